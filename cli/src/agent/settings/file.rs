@@ -161,10 +161,11 @@ mod tests {
         assert_eq!(services, [("a", 1), ("b", 0), ("c", 0)]);
         let checks: Vec<_> = config.checks.iter().flatten().map(|check| (&*check.id, &*check.name)).collect();
         assert_eq!(checks, [("", "d"), ("e", "")]);
-        assert_eq!(
-            read(&json!({ "service": { "name": "x", "port": "a" } })).unwrap_err(),
-            "service 'x': 1 error(s) decoding:\n\n* 'Port' expected type 'int', got unconvertible type 'string'"
-        );
+        let mistyped = json!({ "name": "x", "port": "a" });
+        let why = "1 error(s) decoding:\n\n* 'Port' expected type 'int', got unconvertible type 'string'";
+        assert_eq!(read(&json!({ "service": mistyped })).unwrap_err(), why);
+        let among_many = read(&json!({ "services": [mistyped] })).unwrap_err();
+        assert!(among_many.ends_with(&format!("service 'x': {why}")), "{among_many}");
     }
 
     #[test]
