@@ -71,6 +71,9 @@ fn the_agent_is_built_without_the_simulator() {
     }
 }
 
+/// The folders that group the modules of the engine.
+const GROUPS: [&str; 5] = ["disk", "peers", "rules", "services", "state"];
+
 /// Which modules of the engine each of them may use. `agent` alone knows all.
 const ARROWS: &[(&str, &[&str])] = &[
     ("hcl", &[]),
@@ -141,7 +144,8 @@ fn the_engines_modules_use_each_other_one_way() {
     let is_test = |file: &PathBuf| file.file_stem().is_some_and(|name| name.to_string_lossy().ends_with("tests"));
     for file in rust_files(&source).into_iter().filter(|file| !is_test(file)) {
         let place = file.strip_prefix(&source).expect("below core/engine/src").with_extension("");
-        let module = place.components().next().expect("a name").as_os_str().to_string_lossy().into_owned();
+        let mut names = place.iter().map(|name| name.to_string_lossy().into_owned());
+        let module = names.find(|name| !GROUPS.contains(&name.as_str())).expect("a name");
         let text = fs::read_to_string(&file).expect("a source file");
         let code = text.lines().take_while(|line| *line != "#[cfg(test)]");
         for line in code.filter(|line| !line.trim_start().starts_with("//")) {

@@ -21,17 +21,20 @@
 //! |---|---|
 //! | [`api`] | public operations and their results, free of HTTP |
 //! | [`error`] | errors of calls, in Consul's words |
+//!
+//! | rules, in `rules/` | |
+//! |---|---|
 //! | [`acl`] | rules of access control tokens |
 //! | [`hcl`] | parser of rules and configurations in HCL |
 //!
-//! | the replicated state | |
+//! | the replicated state, in `state/` | |
 //! |---|---|
 //! | [`store`] | keys, catalog, sessions, prepared queries and tokens |
 //! | [`view`] | read snapshots, from which any thread answers reads |
 //! | [`watch`] | watches of blocked queries |
 //! | [`prepared`] | validation and execution of prepared queries |
 //!
-//! | the disk | |
+//! | the disk, in `disk/` | |
 //! |---|---|
 //! | [`wal`] | format, writer and recovery of the log |
 //! | [`snapshot`] | format of snapshots |
@@ -39,7 +42,7 @@
 //! | [`recovery`] | recovery of a server from all its files |
 //! | [`file`](mod@file) | file operations, which the owner carries out |
 //!
-//! | other agents | |
+//! | other agents, in `peers/` | |
 //! |---|---|
 //! | [`rpc`] | messages between agents |
 //! | [`wire`] | frames of these messages |
@@ -47,46 +50,37 @@
 //! | [`server_info`] | servers, as their gossip tags describe them |
 //! | [`keyring`] | keys that encrypt gossip, as text and on the disk |
 //!
-//! | services of one agent | |
+//! | services of one agent, in `services/` | |
 //! |---|---|
 //! | [`registrations`] | services and checks, and their synchronization with the catalog |
 //! | [`check_run`] | runs of checks, which the owner carries out |
+//! | [`dns`] | names, and the records that answer them |
 //! | [`event`] | user events |
 //! | [`exec`] | remote execution of commands |
 //!
 //! Consensus ([`raft`]) and membership ([`gossip`]) are crates of their own, as are the basic types
 //! ([`id`], [`time`], [`duration`], [`rng`]).
 
-pub mod acl;
 pub mod agent;
 pub mod api;
-mod authorize;
-pub mod check_run;
 pub mod config;
-pub mod dns;
+mod disk;
 pub mod error;
-pub mod event;
-pub mod exec;
-pub mod file;
-pub mod hcl;
 pub mod io;
-pub mod keyring;
-mod layout;
 pub mod notice;
-mod pool_view;
-pub mod prepared;
-pub mod protocol;
-pub mod recovery;
-pub mod registrations;
-pub mod rpc;
-pub mod server_info;
-pub mod snapshot;
-pub mod state_file;
-pub mod store;
-pub mod view;
-pub mod wal;
-pub mod watch;
-pub mod wire;
+mod peers;
+mod rules;
+mod services;
+mod state;
+
+// The folders are for readers. Code names each module from the root, inside the crate and outside.
+pub use disk::{file, recovery, state_file, wal};
+pub use peers::{keyring, protocol, rpc, server_info, wire};
+use peers::{layout, pool_view};
+pub use rules::{acl, hcl};
+pub use services::{check_run, dns, event, exec, registrations};
+use state::authorize;
+pub use state::{prepared, snapshot, store, view, watch};
 
 #[doc(no_inline)]
 pub use lictor_base::{admission, duration, id, reach, rng, time};

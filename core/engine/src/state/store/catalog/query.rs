@@ -17,12 +17,12 @@ use crate::time::Duration;
 
 impl Catalog {
     /// Returns the last index at which the results of a topic may have changed.
-    pub(in crate::store) fn changed_at(&self, topic: &CatalogTopic) -> Index {
+    pub(in crate::state::store) fn changed_at(&self, topic: &CatalogTopic) -> Index {
         self.modify_indexes.of(topic)
     }
 
     /// Returns whether a topic has no results. The lists of everything count as results even if they are empty.
-    pub(in crate::store) fn is_vacant(&self, topic: &CatalogTopic) -> bool {
+    pub(in crate::state::store) fn is_vacant(&self, topic: &CatalogTopic) -> bool {
         match topic {
             CatalogTopic::Nodes | CatalogTopic::ServiceNames | CatalogTopic::Coordinates | CatalogTopic::AnyState => {
                 false
@@ -36,7 +36,7 @@ impl Catalog {
     }
 
     /// Returns whether at least `count` rows are under a topic.
-    pub(in crate::store) fn has_rows(&self, topic: &CatalogTopic, count: usize) -> bool {
+    pub(in crate::state::store) fn has_rows(&self, topic: &CatalogTopic, count: usize) -> bool {
         let rows = match topic {
             CatalogTopic::Nodes | CatalogTopic::Coordinates => self.nodes.len(),
             CatalogTopic::ServiceNames => {
@@ -57,7 +57,7 @@ impl Catalog {
     }
 
     /// Returns the results of a query; `None` if it is not about the catalog, or a write.
-    pub(in crate::store) fn find(&self, query: StoreQuery<'_>) -> Option<Body> {
+    pub(in crate::state::store) fn find(&self, query: StoreQuery<'_>) -> Option<Body> {
         use crate::api::coordinate::Request as Coordinate;
         Some(match query {
             StoreQuery::Kv(_)

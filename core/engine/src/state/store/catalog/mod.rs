@@ -50,7 +50,7 @@ type Path = (Name, Name);
 /// - every coordinate belongs to an existing node;
 /// - for each node, service and check `1 <= create_index <= modify_index <= changed`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::store) struct Catalog {
+pub(in crate::state::store) struct Catalog {
     nodes: OrdMap<Name, Arc<Row>>,
     instances: OrdMap<Name, OrdSet<Path>>,
     checks: OrdMap<Name, OrdSet<Path>>,
@@ -74,12 +74,12 @@ impl Eq for Coordinates {}
 
 impl Catalog {
     /// Returns a node.
-    pub(in crate::store) fn node(&self, name: &str) -> Option<&Arc<Node>> {
+    pub(in crate::state::store) fn node(&self, name: &str) -> Option<&Arc<Node>> {
         self.row(name).map(|row| &row.node)
     }
 
     /// Returns the node that `node` names, by its name or else by its ID.
-    pub(in crate::store) fn find_node(&self, node: &Node) -> Option<&Arc<Node>> {
+    pub(in crate::state::store) fn find_node(&self, node: &Node) -> Option<&Arc<Node>> {
         if node.name.is_empty() && !node.id.is_empty() {
             return self.nodes().find(|known| known.id.eq_ignore_ascii_case(&node.id));
         }
@@ -87,68 +87,68 @@ impl Catalog {
     }
 
     /// Returns a service of a node.
-    pub(in crate::store) fn service(&self, node: &str, id: &str) -> Option<&Arc<Service>> {
+    pub(in crate::state::store) fn service(&self, node: &str, id: &str) -> Option<&Arc<Service>> {
         self.row(node)?.services.get(&Name::of(id))
     }
 
     /// Returns all nodes by name.
-    pub(in crate::store) fn nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
+    pub(in crate::state::store) fn nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
         self.nodes.values().map(|row| &row.node)
     }
 
     /// Returns the services of a node by ID.
-    pub(in crate::store) fn services_of(&self, node: &str) -> impl Iterator<Item = &Arc<Service>> {
+    pub(in crate::state::store) fn services_of(&self, node: &str) -> impl Iterator<Item = &Arc<Service>> {
         self.row(node).into_iter().flat_map(|row| row.services.values())
     }
 
     /// Returns the checks of a node and of its services by ID.
-    pub(in crate::store) fn checks_of(&self, node: &str) -> impl Iterator<Item = &Arc<Check>> {
+    pub(in crate::state::store) fn checks_of(&self, node: &str) -> impl Iterator<Item = &Arc<Check>> {
         self.row(node).into_iter().flat_map(|row| row.checks.values())
     }
 
     /// Returns a check of a node or of one of its services.
-    pub(in crate::store) fn check(&self, node: &str, id: &str) -> Option<&Arc<Check>> {
+    pub(in crate::state::store) fn check(&self, node: &str, id: &str) -> Option<&Arc<Check>> {
         self.row(node)?.checks.get(&Name::of(id))
     }
 
     /// Returns the coordinate of a node.
-    pub(in crate::store) fn coordinate(&self, node: &str) -> Option<&Coordinate> {
+    pub(in crate::state::store) fn coordinate(&self, node: &str) -> Option<&Coordinate> {
         self.coordinates.by_node.get(&Name::of(node)).map(|node| &node.coordinate)
     }
 
     /// Returns the index of the last change of anything but coordinates; 0 if there was none.
-    pub(in crate::store) fn changed(&self) -> Index {
+    pub(in crate::state::store) fn changed(&self) -> Index {
         self.changed
     }
 
     /// Returns whether the catalog was never changed.
-    pub(in crate::store) fn is_unchanged(&self) -> bool {
+    pub(in crate::state::store) fn is_unchanged(&self) -> bool {
         self.changed == Index(0)
     }
 
     /// Reaps the tombstones up to and including `up_to`.
-    pub(in crate::store) fn reap_tombstones(&mut self, up_to: Index) {
+    pub(in crate::state::store) fn reap_tombstones(&mut self, up_to: Index) {
         self.modify_indexes.reap(up_to);
     }
 
     /// Returns the number of tombstones: topics that have a modify index but no result.
-    pub(in crate::store) fn tombstone_len(&self) -> usize {
+    pub(in crate::state::store) fn tombstone_len(&self) -> usize {
         self.modify_indexes.tombstones()
     }
 
     /// Returns the index of the newest tombstone.
-    pub(in crate::store) fn newest_tombstone(&self) -> Option<Index> {
+    pub(in crate::state::store) fn newest_tombstone(&self) -> Option<Index> {
         self.modify_indexes.newest()
     }
 
     /// Returns the index of the oldest tombstone.
-    pub(in crate::store) fn oldest_tombstone(&self) -> Option<Index> {
+    pub(in crate::state::store) fn oldest_tombstone(&self) -> Option<Index> {
         self.modify_indexes.oldest()
     }
 
     /// Returns the catalog after a restoration at `index`, which changes every topic. No index from before is ever
     /// reported again, so none needs to be kept.
-    pub(in crate::store) fn restored(self, index: Index) -> Self {
+    pub(in crate::state::store) fn restored(self, index: Index) -> Self {
         Self { modify_indexes: ModifyIndexes::default(), changed: index, ..self }
     }
 

@@ -7,10 +7,10 @@ use crate::rpc::Envelope;
 use crate::store::Command;
 use crate::wire::{Frame, HEADER_BYTES, decode_body, encode_frame};
 
-const FRAMES_7: &str = include_str!("../../samples/frames-7.txt");
-const FRAMES_8: &str = include_str!("../../samples/frames-8.txt");
-const COMMANDS_2: &str = include_str!("../../samples/commands-2.txt");
-const COMMANDS_8: &str = include_str!("../../samples/commands-8.txt");
+const FRAMES_7: &str = include_str!("../../../samples/frames-7.txt");
+const FRAMES_8: &str = include_str!("../../../samples/frames-8.txt");
+const COMMANDS_2: &str = include_str!("../../../samples/commands-2.txt");
+const COMMANDS_8: &str = include_str!("../../../samples/commands-8.txt");
 
 /// Returns a value as one version has it, and whether anything was left out; `None` if it is one that this version does not know.
 fn in_version<T: Layout>(value: &T, version: Protocol) -> Option<(Vec<u8>, bool)> {

@@ -17,22 +17,22 @@ const NO_NODE: &str = "something is registered on a node that is not there";
 
 impl Catalog {
     /// Returns an empty catalog with the totals of an image, whose rows follow.
-    pub(in crate::store) fn with_totals(changed: Index, floor: Index) -> Self {
+    pub(in crate::state::store) fn with_totals(changed: Index, floor: Index) -> Self {
         Self { modify_indexes: ModifyIndexes::above(floor), changed, ..Self::default() }
     }
 
     /// Returns the newest of the reaped modify indexes.
-    pub(in crate::store) fn floor(&self) -> Index {
+    pub(in crate::state::store) fn floor(&self) -> Index {
         self.modify_indexes.floor()
     }
 
     /// Returns the nodes after this one, by name; without one, all nodes.
-    pub(in crate::store) fn nodes_after(&self, name: Option<&Name>) -> impl Iterator<Item = (&Name, &Node)> {
+    pub(in crate::state::store) fn nodes_after(&self, name: Option<&Name>) -> impl Iterator<Item = (&Name, &Node)> {
         after(&self.nodes, name).map(|(name, row)| (name, &*row.node))
     }
 
     /// Returns the services after this one, by node and ID; without one, all services.
-    pub(in crate::store) fn services_after<'a>(
+    pub(in crate::state::store) fn services_after<'a>(
         &'a self,
         path: Option<&'a Path>,
     ) -> impl Iterator<Item = (Path, &'a Service)> {
@@ -45,7 +45,7 @@ impl Catalog {
     }
 
     /// Returns the checks after this one, by node and ID; without one, all checks.
-    pub(in crate::store) fn checks_after<'a>(
+    pub(in crate::state::store) fn checks_after<'a>(
         &'a self,
         path: Option<&'a Path>,
     ) -> impl Iterator<Item = (Path, &'a Check)> {
@@ -57,7 +57,7 @@ impl Catalog {
     }
 
     /// Returns the checks with definitions after this one, by node and ID; without one, all of them.
-    pub(in crate::store) fn definitions_after(
+    pub(in crate::state::store) fn definitions_after(
         &self,
         path: Option<&Path>,
     ) -> impl Iterator<Item = (Path, &Check, &HealthCheckDefinition)> {
@@ -70,7 +70,7 @@ impl Catalog {
     }
 
     /// Returns the services with details after this one, by node and ID; without one, all of them.
-    pub(in crate::store) fn details_after(
+    pub(in crate::state::store) fn details_after(
         &self,
         path: Option<&Path>,
     ) -> impl Iterator<Item = (Path, &Service, &ServiceDetails)> {
@@ -83,7 +83,7 @@ impl Catalog {
     }
 
     /// Returns the coordinates after this node's, by name; without one, all coordinates.
-    pub(in crate::store) fn coordinates_after(
+    pub(in crate::state::store) fn coordinates_after(
         &self,
         name: Option<&Name>,
     ) -> impl Iterator<Item = (&Name, &NodeCoordinate)> {
@@ -91,7 +91,7 @@ impl Catalog {
     }
 
     /// Returns the modify indexes after this topic's; without one, all of them.
-    pub(in crate::store) fn modify_indexes_after(
+    pub(in crate::state::store) fn modify_indexes_after(
         &self,
         topic: Option<&CatalogTopic>,
     ) -> impl Iterator<Item = (&CatalogTopic, &Index)> {
@@ -99,7 +99,7 @@ impl Catalog {
     }
 
     /// Adds a node from an image.
-    pub(in crate::store) fn load_node(&mut self, node: Node) -> Result<(), &'static str> {
+    pub(in crate::state::store) fn load_node(&mut self, node: Node) -> Result<(), &'static str> {
         self.check_indexes(node.create_index, node.modify_index)?;
         let name = Name::of(&node.name);
         if name.is_empty() || self.nodes.get_max().is_some_and(|(last, _)| *last >= name) {
@@ -110,7 +110,7 @@ impl Catalog {
     }
 
     /// Adds a service from an image. All nodes must be loaded before.
-    pub(in crate::store) fn load_service(&mut self, service: Service) -> Result<(), &'static str> {
+    pub(in crate::state::store) fn load_service(&mut self, service: Service) -> Result<(), &'static str> {
         self.check_indexes(service.create_index, service.modify_index)?;
         let path = (Name::of(&service.node), Name::of(&service.id));
         let row = self.nodes.get(&path.0).ok_or(NO_NODE)?;
@@ -125,7 +125,7 @@ impl Catalog {
     }
 
     /// Adds a check from an image. All services must be loaded before.
-    pub(in crate::store) fn load_check(&mut self, check: Check) -> Result<(), &'static str> {
+    pub(in crate::state::store) fn load_check(&mut self, check: Check) -> Result<(), &'static str> {
         self.check_indexes(check.create_index, check.modify_index)?;
         let path = (Name::of(&check.node), Name::of(&check.id));
         let row = self.nodes.get(&path.0).ok_or(NO_NODE)?;
@@ -140,7 +140,7 @@ impl Catalog {
     }
 
     /// Adds the definition of a check from an image. The check must be loaded before.
-    pub(in crate::store) fn load_definition(
+    pub(in crate::state::store) fn load_definition(
         &mut self,
         path: Path,
         definition: HealthCheckDefinition,
@@ -155,7 +155,11 @@ impl Catalog {
     }
 
     /// Adds the details of a service from an image. The service must be loaded before.
-    pub(in crate::store) fn load_details(&mut self, path: Path, details: ServiceDetails) -> Result<(), &'static str> {
+    pub(in crate::state::store) fn load_details(
+        &mut self,
+        path: Path,
+        details: ServiceDetails,
+    ) -> Result<(), &'static str> {
         if self.detailed.get_max().is_some_and(|last| *last >= path) {
             return Err(ORDER);
         }
@@ -165,7 +169,7 @@ impl Catalog {
     }
 
     /// Adds a coordinate from an image. All nodes must be loaded before.
-    pub(in crate::store) fn load_coordinate(&mut self, node: NodeCoordinate) -> Result<(), &'static str> {
+    pub(in crate::state::store) fn load_coordinate(&mut self, node: NodeCoordinate) -> Result<(), &'static str> {
         let name = Name::of(&node.node);
         if !self.nodes.contains_key(&name) {
             return Err("a node that is not there has a place");
@@ -178,7 +182,7 @@ impl Catalog {
     }
 
     /// Adds a modify index from an image. All other rows must be loaded before.
-    pub(in crate::store) fn load_modify_index(
+    pub(in crate::state::store) fn load_modify_index(
         &mut self,
         topic: CatalogTopic,
         index: Index,

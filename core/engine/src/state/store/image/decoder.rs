@@ -82,7 +82,7 @@ impl Decoder {
 
     /// Returns a decoder for a restoration. It ignores a restoration that was in progress when the image was made, as
     /// that one belongs to another log.
-    pub(in crate::store) fn without_staging() -> Self {
+    pub(in crate::state::store) fn without_staging() -> Self {
         Self { keep_staging: false, ..Self::new() }
     }
 

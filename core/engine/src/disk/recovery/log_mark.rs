@@ -51,6 +51,6 @@ mod tests {
 
     #[test]
     fn mark_is_that_of_version_1() {
-        state_file::assert_same::<LogMark>(include_str!("../../samples/state-1/log.txt"));
+        state_file::assert_same::<LogMark>(include_str!("../../../samples/state-1/log.txt"));
     }
 }

@@ -12,7 +12,7 @@ use crate::api::health::CRITICAL;
 use crate::id::Index;
 
 /// The topics that a command has changed.
-pub(in crate::store) type Topics = BTreeSet<CatalogTopic>;
+pub(in crate::state::store) type Topics = BTreeSet<CatalogTopic>;
 
 impl Catalog {
     /// Applies a registration. What exists and does not differ keeps its indexes. If anything has changed, the node's
@@ -21,7 +21,11 @@ impl Catalog {
     /// # Errors
     /// Fails, and changes nothing, if any part is invalid: a check of a node or service that does not exist, or
     /// something without an ID.
-    pub(in crate::store) fn register(&mut self, index: Index, registration: Registration) -> Result<Topics, Error> {
+    pub(in crate::state::store) fn register(
+        &mut self,
+        index: Index,
+        registration: Registration,
+    ) -> Result<Topics, Error> {
         let mut next = self.clone();
         let mut topics = Topics::new();
         next.apply_registration(index, registration, &mut topics)?;
@@ -33,7 +37,7 @@ impl Catalog {
     }
 
     /// Deregisters a node, service or check. One that does not exist counts as removed.
-    pub(in crate::store) fn deregister(&mut self, index: Index, what: &Deregistration) -> Topics {
+    pub(in crate::state::store) fn deregister(&mut self, index: Index, what: &Deregistration) -> Topics {
         let mut topics = Topics::new();
         let node = Name::of(&what.node);
         if !what.service_id.is_empty() {
@@ -48,7 +52,7 @@ impl Catalog {
     }
 
     /// Updates the coordinates of nodes. Ignores invalid coordinates and unknown nodes.
-    pub(in crate::store) fn update_coordinates(&mut self, index: Index, updates: Vec<NodeCoordinate>) -> Topics {
+    pub(in crate::state::store) fn update_coordinates(&mut self, index: Index, updates: Vec<NodeCoordinate>) -> Topics {
         let mut topics = Topics::new();
         for mut update in updates {
             let name = Name::of(&update.node);
@@ -64,7 +68,7 @@ impl Catalog {
     }
 
     /// Moves the modify indexes of the topics that a change affects, once it is complete.
-    pub(in crate::store) fn set_modify_indexes(&mut self, index: Index, topics: &Topics) {
+    pub(in crate::state::store) fn set_modify_indexes(&mut self, index: Index, topics: &Topics) {
         for topic in topics {
             let vacant = self.is_vacant(topic);
             self.modify_indexes.set(topic.clone(), index, vacant);

@@ -181,7 +181,7 @@ fn rows_are_those_of_version_1() {
     rows().next().expect("a row").encode(V7, &mut piece);
     frame::Header::seal(V7, 7, &mut piece);
     encoded.push(("a piece".to_owned(), piece));
-    let samples = include_str!("../../../samples/snapshot-1.txt");
+    let samples = include_str!("../../../../samples/snapshot-1.txt");
     lictor_samples::assert_same("version 1 of snapshots", samples, encoded);
     for (row, (name, bytes)) in rows().zip(lictor_samples::read(samples)) {
         assert_eq!(Row::decode(V7, &mut &bytes[..]).as_ref(), Ok(&row), "{name}");

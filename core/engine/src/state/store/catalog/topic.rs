@@ -101,7 +101,7 @@ impl CatalogTopic {
     }
 
     /// Returns the topic's number and name in an image. They never change.
-    pub(in crate::store) fn parts(&self) -> (u8, &str) {
+    pub(in crate::state::store) fn parts(&self) -> (u8, &str) {
         match self {
             Self::Nodes => (0, ""),
             Self::ServiceNames => (1, ""),
@@ -117,7 +117,7 @@ impl CatalogTopic {
     }
 
     /// Returns the topic with this number and name; `None` if there is none.
-    pub(in crate::store) fn from_parts(kind: u8, name: &str) -> Option<Self> {
+    pub(in crate::state::store) fn from_parts(kind: u8, name: &str) -> Option<Self> {
         let named = || Name::of(name);
         let topic = match kind {
             0 => Self::Nodes,

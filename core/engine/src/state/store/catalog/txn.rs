@@ -16,7 +16,7 @@ impl Catalog {
     ///
     /// # Errors
     /// Returns the reason why the operation fails.
-    pub(in crate::store) fn operate(
+    pub(in crate::state::store) fn operate(
         &mut self,
         index: Index,
         verb: &CatalogVerb,
@@ -99,7 +99,7 @@ impl Record {
     }
 
     /// Returns the error for an unknown verb.
-    pub(in crate::store) fn unknown_verb(&self, verb: &str) -> String {
+    pub(in crate::state::store) fn unknown_verb(&self, verb: &str) -> String {
         let kind = match self {
             Self::Node(_) => "Node",
             Self::Service(_) => "Service",
@@ -121,7 +121,7 @@ impl fmt::Display for Record {
 }
 
 /// Returns the record that an operation writes or names, with its IDs filled in, if it says what it must.
-pub(in crate::store) fn complete(verb: &CatalogVerb, record: &Record) -> Result<Record, Error> {
+pub(in crate::state::store) fn complete(verb: &CatalogVerb, record: &Record) -> Result<Record, Error> {
     let writes = matches!(verb, CatalogVerb::Set | CatalogVerb::Cas);
     let is_named = !record.node().is_empty() || matches!(record, Record::Node(node) if !writes && !node.id.is_empty());
     if !is_named {

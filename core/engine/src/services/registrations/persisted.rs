@@ -106,16 +106,16 @@ mod tests {
 
     #[test]
     fn services_are_those_of_version_1() {
-        assert_same::<ServiceDefinition>(include_str!("../../samples/state-1/services.txt"));
+        assert_same::<ServiceDefinition>(include_str!("../../../samples/state-1/services.txt"));
     }
 
     #[test]
     fn checks_are_those_of_version_1() {
-        assert_same::<PersistedCheck>(include_str!("../../samples/state-1/checks.txt"));
+        assert_same::<PersistedCheck>(include_str!("../../../samples/state-1/checks.txt"));
     }
 
     #[test]
     fn states_are_those_of_version_1() {
-        assert_same::<PersistedState>(include_str!("../../samples/state-1/states.txt"));
+        assert_same::<PersistedState>(include_str!("../../../samples/state-1/states.txt"));
     }
 }

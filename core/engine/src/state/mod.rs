@@ -1,0 +1,8 @@
+//! The replicated state, and all that reads it.
+
+pub(crate) mod authorize;
+pub mod prepared;
+pub mod snapshot;
+pub mod store;
+pub mod view;
+pub mod watch;
