@@ -54,7 +54,7 @@ fn catalog(criterion: &mut Criterion) {
         read: ReadOptions::default(),
     };
     criterion.bench_function("1,000 passing instances among 11,000", |bencher| {
-        bencher.iter(|| black_box(store.query(&passing)));
+        bencher.iter(|| black_box(store.read(&passing)));
     });
     criterion
         .bench_function("whether they have changed", |bencher| bencher.iter(|| black_box(store.changed(&passing))));

@@ -8,8 +8,7 @@ use super::calls::target::Target;
 use super::calls::{Caller, OpenCall, Stage, limits, resend};
 use crate::acl::Authority;
 use crate::api::snapshot::Step;
-use crate::api::{Error, ReadMeta, ReadOptions, Reply, Response};
-use crate::authorize::{self, filter};
+use crate::api::{Error, Reply, Response};
 use crate::id::{Index, Ticket};
 use crate::io::{Notice, Output, ServerEvent};
 use crate::raft::{Entry, Event, Payload};
@@ -17,7 +16,8 @@ use crate::rpc::{Body, ForwardOutcome};
 use crate::store::kv::Sweeping;
 use crate::store::{Command, StoreChange, StoreQuery};
 use crate::time::{Duration, Instant};
-use crate::view::{self, AgentStatistics, View, is_news, respond};
+use crate::view::read::{self, Evaluation, IfUnchanged};
+use crate::view::{AgentStatistics, View};
 use crate::watch::Interest;
 
 /// The pause between two batches that write some of what large changes have left.
@@ -119,7 +119,10 @@ impl Agent {
             Stage::CatchingUp(_) => open.call.request.read_options().is_none(),
             _ => false,
         };
-        for ticket in self.calls.in_stage(|open| relied(open) && Target::of(&open.call.request) == Target::Leader) {
+        for ticket in self
+            .calls
+            .in_stage(|open| relied(open) && Target::of(&self.cx.config, &open.call.request) == Target::Leader)
+        {
             self.calls.unblock(ticket);
             self.restart(ticket);
         }
@@ -200,7 +203,7 @@ impl Agent {
         }
         if let Command::ReapTombstones { .. } = command {
             // It may raise the index of any list, and touches none.
-            self.calls.shared.forget();
+            self.shared_result.forget();
         }
         if let Command::Upgrade { to } = command
             && to > self.store.protocol()
@@ -218,6 +221,7 @@ impl Agent {
 
     /// Wakes whoever waits for a change of the store.
     pub(super) fn handle_change(&mut self, touch: &StoreChange) {
+        self.shared_result.note_change(touch);
         self.calls.wake(touch);
         self.leadership.observe_change(self.cx.now, &self.store, touch);
     }
@@ -229,82 +233,47 @@ impl Agent {
         }
     }
 
-    /// Answers a read that may block, or blocks it.
+    /// Answers a read of the store's tables, blocks it, or queues it if it takes long.
     pub(super) fn answer_or_block(&mut self, ticket: Ticket, authority: &Authority) {
+        let until = self.block_until(ticket).unwrap_or(self.cx.now);
         let Some(open) = self.calls.get(ticket) else { return };
-        let Some(question) = StoreQuery::of(&open.call.request) else { return };
-        let Some(ReadOptions { index, wait, .. }) = open.call.request.read_options().cloned() else { return };
-        // Whatever a caller sees, it sees the same as before if nothing has changed.
-        let is_known = index > Index(0) && (authority.may_manage() || open.seen.is_some());
-        if is_known && !self.store.may_have_changed(question, index) {
-            let (seen, until) = (open.seen, self.block_until(ticket, wait));
-            if until > self.cx.now {
-                return self.block(ticket, until, seen);
+        let (store, request) = (&self.store, &open.call.request);
+        let if_unchanged =
+            if until > self.cx.now { IfUnchanged::Block { seen: open.seen } } else { IfUnchanged::Answer };
+        let has_turn = matches!(open.stage, Stage::Queued(_));
+        let evaluation =
+            read::evaluate(store, authority, request, self.read_meta(), if_unchanged, |query| match has_turn {
+                true => self.shared_result.read(store, request, self.calls.has_others_queued()),
+                false if store.takes_long(query) => None,
+                false => store.read(query),
+            });
+        // A queued read is counted already.
+        let room = if has_turn { Ok(()) } else { self.calls.check_blocked(self.cx.config.limits.blocked_queries) };
+        match (evaluation, room) {
+            (Evaluation::Answer(reply), _) => self.calls.reply(ticket, reply),
+            (_, Err(busy)) => self.calls.reply(ticket, Err(busy)),
+            (Evaluation::Block { seen }, _) => {
+                let interest = StoreQuery::of(request).and_then(Interest::of);
+                self.calls.block(ticket, interest, until, seen);
+            }
+            (Evaluation::Deferred, _) if has_turn => self.calls.reply(ticket, Err(Error::NoAnswer)),
+            (Evaluation::Deferred, _) => {
+                lictor_base::reached!("a long read waits for its turn");
+                self.calls.queue(ticket);
             }
         }
-        let Some(open) = self.calls.get(ticket) else { return };
-        let Some(question) = StoreQuery::of(&open.call.request) else { return };
-        let is_queued = matches!(open.stage, Stage::Queued(_));
-        if !is_queued && self.store.takes_long(question) {
-            lictor_base::reached!("a long read waits for its turn");
-            self.calls.unblock(ticket);
-            return match self.calls.check_blocked(self.cx.config.limits.blocked_queries) {
-                Ok(()) => self.calls.queue(ticket),
-                Err(busy) => self.calls.reply(ticket, Err(busy)),
-            };
-        }
-        let request = &open.call.request;
-        let shared = if is_queued { self.calls.shared.of(&self.store, request) } else { None };
-        let is_new_to_all = shared.is_none();
-        let Some(mut answer) = shared.or_else(|| view::query(&self.store, request)) else { return };
-        // What the caller may see is compared with what it saw: it learns nothing of changes that are hidden from it.
-        let seen = match index {
-            Index(0) => None,
-            _ if authority.may_manage() => None,
-            _ => Some(authorize::fingerprint(authority, &self.store, &open.call.request, &answer)),
-        };
-        let is_new = match open.seen {
-            Some(before) => is_news(answer.changed, index) && seen != Some(before),
-            None => is_news(authorize::visible_change(authority, &open.call.request, answer.changed), index),
-        };
-        if is_queued && is_new_to_all && self.calls.has_others_queued() {
-            let request = request.clone();
-            self.calls.shared.keep(&request, &answer);
-        }
-        let until = if is_new { self.cx.now } else { self.block_until(ticket, wait) };
-        if until > self.cx.now {
-            return self.block(ticket, until, seen);
-        }
-        let ReadMeta { known_leader, last_contact, .. } = self.read_meta();
-        let Some(open) = self.calls.get(ticket) else { return };
-        let seen = filter(authority, &self.store, &open.call.request, &mut answer);
-        self.calls.reply(ticket, seen.and_then(|()| respond(answer, known_leader, last_contact)));
     }
 
-    /// Returns until when a query blocks at most. That is drawn once, by the agent that its client has asked.
-    pub(super) fn block_until(&mut self, ticket: Ticket, wait: Option<Duration>) -> Instant {
-        let Some(open) = self.calls.get_mut(ticket) else { return self.cx.now };
+    /// Returns until when a query blocks at most; `None` if it does not block. The client's own agent draws the jitter, once.
+    pub(super) fn block_until(&mut self, ticket: Ticket) -> Option<Instant> {
+        let open = self.calls.get_mut(ticket).filter(|open| open.call.request.is_blocking())?;
+        let wait = open.call.request.read_options()?.wait;
         let limits = &self.cx.config.limits;
-        *open.block_until.get_or_insert_with(|| match wait {
+        Some(*open.block_until.get_or_insert_with(|| match wait {
             // The agent that asked has drawn its share, and gives up soon after: neither more nor less is wanted.
             Some(wait) if open.caller.is_agent() => self.cx.now + wait.min(limits::longest_draw(limits)),
             wait => self.cx.now + limits::longest_block(limits, &mut self.rng, wait),
-        })
-    }
-
-    /// Blocks a query whose caller has `seen` the result as it is.
-    fn block(&mut self, ticket: Ticket, until: Instant, seen: Option<u64>) {
-        // One that waited for its turn was counted then.
-        let is_counted = self.calls.get(ticket).is_some_and(|open| matches!(open.stage, Stage::Queued(_)));
-        if !is_counted && let Err(busy) = self.calls.check_blocked(self.cx.config.limits.blocked_queries) {
-            return self.calls.reply(ticket, Err(busy));
-        }
-        let question = self.calls.get(ticket).and_then(|open| StoreQuery::of(&open.call.request));
-        let interest = question.and_then(Interest::of);
-        self.calls.block(ticket, interest, until);
-        if let Some(open) = self.calls.get_mut(ticket) {
-            open.seen = seen;
-        }
+        }))
     }
 
     /// Returns whether a blocked call's result may be newer than what it asked for.
@@ -339,7 +308,7 @@ impl Agent {
             self.advance(ticket);
         }
         if self.calls.next_queued().is_none() {
-            self.calls.shared.forget();
+            self.shared_result.forget();
         }
     }
 
@@ -364,7 +333,7 @@ impl Agent {
         if self.cx.chooses_rarely(&mut self.rng, 16) {
             view = view.without_lease();
         }
-        if !view.says_the_same_as(&self.view) {
+        if !view.is_equivalent_to(&self.view) {
             self.view = Arc::new(view);
             self.cx.output(Output::Publish(Arc::clone(&self.view)));
         }

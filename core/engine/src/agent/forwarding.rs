@@ -5,14 +5,14 @@ use std::net::SocketAddr;
 use super::Agent;
 use super::calls::internal::InternalCall;
 use super::calls::query::{Failover, NEXT_DATACENTER_AFTER};
-use super::calls::resend::{LONGEST_RESEND, RESEND_ABROAD_AFTER, RESEND_AFTER, is_idempotent};
+use super::calls::resend::{LONGEST_RESEND, RESEND_ABROAD_AFTER, RESEND_AFTER};
 use super::calls::target::Target;
 use super::calls::{Caller, OpenCall, Stage};
 use super::context::Origin;
 use super::membership::key_operations::{self, KeysElsewhere};
 use super::membership::router::ServerRouter;
 use crate::api::{Call, Error, Reply, Request, Response, keyring};
-use crate::id::{CallId, Index, PeerId, Term, Ticket};
+use crate::id::{CallId, PeerId, Term, Ticket};
 use crate::io::Notice;
 use crate::layout;
 use crate::protocol::Protocol;
@@ -98,7 +98,7 @@ impl Agent {
                 };
                 entries.iter().all(is_command).then_some(()).ok_or(Malformed::Body)
             }
-            Body::Forward(forward) if !Target::may_be_forwarded(&forward.call.request) => Err(Malformed::Request),
+            Body::Forward(forward) if !forward.call.request.may_be_forwarded() => Err(Malformed::Request),
             _ => Ok(()),
         }
     }
@@ -205,7 +205,7 @@ impl Agent {
 
     /// Forwards a call to the leader of a term; or to any server, for which the term is 0.
     pub(super) fn forward(&mut self, ticket: Ticket, to: PeerId, term: Term) {
-        let blocks_until = self.blocking_end(ticket).unwrap_or(self.cx.now);
+        let blocks_until = self.block_until(ticket).unwrap_or(self.cx.now);
         let is_keyring = self.calls.get(ticket).is_some_and(|open| changes_keyring(&open.call.request));
         let wait = match self.cx.config.server {
             _ if !is_keyring => self.cx.config.limits.forward_wait,
@@ -222,18 +222,11 @@ impl Agent {
     fn forward_until(&mut self, ticket: Ticket, to: PeerId, term: Term, give_up: Instant) {
         let Some(open) = self.calls.get(ticket) else { return };
         // An agent that is no server must find out by itself whether the leader is still there.
-        let looks_again = is_idempotent(&open.call.request) || !self.cx.config.server;
+        let looks_again = open.call.request.is_idempotent() || !self.cx.config.server;
         let resend = self.first_resend(&open.call);
         let first = if looks_again { give_up.min(self.cx.now + resend) } else { give_up };
         self.calls.enter(ticket, Stage::Forwarded { to, term, give_up, resend }, Some(first));
         self.send_forward(ticket, to, term);
-    }
-
-    /// Returns until when a forwarded query blocks; `None` if it does not.
-    fn blocking_end(&mut self, ticket: Ticket) -> Option<Instant> {
-        let read = self.calls.get(ticket)?.call.request.read_options().filter(|read| read.index > Index(0))?;
-        let wait = read.wait;
-        Some(self.block_until(ticket, wait))
     }
 
     fn send_forward(&mut self, ticket: Ticket, to: PeerId, term: Term) {
@@ -248,7 +241,7 @@ impl Agent {
             let error = self.not_yet(needed);
             return self.calls.reply(ticket, Err(error));
         }
-        let happens_once = term == Term(0) && !is_idempotent(&call.request);
+        let happens_once = term == Term(0) && !call.request.is_idempotent();
         let run = if happens_once { self.known_run(&call, to) } else { 0 };
         if let Some(open) = self.calls.get_mut(ticket) {
             open.is_inquiry = happens_once && run == 0;
@@ -302,7 +295,7 @@ impl Agent {
         if self.calls.by_caller(&caller).is_some() {
             return;
         }
-        let is_idempotent = is_idempotent(&forward.call.request);
+        let is_idempotent = forward.call.request.is_idempotent();
         if !is_idempotent && forward.term == Term(0) && forward.run != self.calls.origin {
             lictor_base::reached!("a call is meant for an earlier run of its server");
             let outcome = ForwardOutcome::OtherRun { named: forward.run, run: self.calls.origin };
@@ -405,7 +398,7 @@ impl Agent {
         let Some(open) = self.calls.get(ticket) else { return false };
         let Stage::Forwarded { give_up, .. } = open.stage else { return false };
         let (leader_deadline, leader_wait) = (open.leader_deadline, self.cx.config.limits.leader_wait);
-        let blocks = open.call.request.read_options().is_some_and(|read| read.index > Index(0));
+        let blocks = open.call.request.is_blocking();
         let blocks = blocks || changes_keyring(&open.call.request);
         let repeats = may_repeat(open);
         let Some(datacenter) = open.call.datacenter.clone() else { return false };
@@ -495,7 +488,7 @@ impl Agent {
     /// Returns the error of a call that was forwarded and is not answered.
     pub(super) fn lost_contact(&self, ticket: Ticket) -> Error {
         let call = self.calls.get(ticket).map(|open| &open.call).filter(|call| self.is_for_abroad(call));
-        match call.and_then(|call| Some((call.datacenter.clone()?, is_idempotent(&call.request)))) {
+        match call.and_then(|call| Some((call.datacenter.clone()?, call.request.is_idempotent()))) {
             Some((datacenter, true)) => Error::DatacenterUnreachable(datacenter),
             Some((datacenter, false)) => Error::DatacenterSilent(datacenter),
             None => Error::LeaderUnreachable,
@@ -535,13 +528,13 @@ impl Agent {
         let was_heard = self.membership.router.heard(to).is_some_and(|heard| self.cx.now.since(heard) < resend);
         // A query that blocks is not answered for long, but the server is there all the same: it is asked each time, so
         // that it has been heard the next time.
-        let blocks = open.call.request.read_options().is_some_and(|read| read.index > Index(0));
+        let blocks = open.call.request.is_blocking();
         // Nor is one for another datacenter, which the server asks.
         let blocks = blocks || self.is_for_abroad(&open.call);
         // Nor is one for which it waits for all agents: with two servers at it, each would refuse the other.
         let blocks = blocks || changes_keyring(&open.call.request);
         // Nor is one that it passes on to the leader.
-        let blocks = blocks || Target::of(&open.call.request) == Target::Leader;
+        let blocks = blocks || Target::of(&self.cx.config, &open.call.request) == Target::Leader;
         let repeats = may_repeat(open);
         let router = &mut self.membership.router;
         if term == Term(0) && blocks && (was_heard || resend == RESEND_AFTER) {
@@ -668,7 +661,7 @@ impl Agent {
     fn leave(&mut self, ticket: Ticket) {
         let Some(open) = self.calls.get(ticket) else { return };
         let Stage::Forwarded { to, term, give_up, resend } = open.stage else { return };
-        if is_idempotent(&open.call.request) {
+        if open.call.request.is_idempotent() {
             self.abandon(to, ticket);
             self.restart(ticket);
         } else {
@@ -691,5 +684,5 @@ const fn changes_keyring(request: &Request) -> bool {
 
 /// Returns whether it does no harm to send a forwarded call again.
 fn may_repeat(open: &OpenCall) -> bool {
-    open.is_inquiry || is_idempotent(&open.call.request)
+    open.is_inquiry || open.call.request.is_idempotent()
 }

@@ -33,6 +33,7 @@ mod tests;
 
 use std::sync::Arc;
 
+use calls::shared::SharedResult;
 use calls::{Caller, Calls};
 use context::Context;
 use imbl::OrdMap;
@@ -70,6 +71,7 @@ pub struct Agent {
     raft: Raft,
     store: Store,
     calls: Calls,
+    shared_result: SharedResult,
     membership: Membership,
     leadership: Leadership,
     storage: Storage,
@@ -144,6 +146,7 @@ impl Agent {
             raft,
             store,
             calls: Calls::new(origin),
+            shared_result: SharedResult::default(),
             membership,
             leadership: Leadership::default(),
             storage,

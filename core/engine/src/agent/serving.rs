@@ -4,15 +4,14 @@ use std::sync::Arc;
 
 use super::Agent;
 use super::calls::internal::InternalCall;
-use super::calls::target::{Kind, Target};
-use super::calls::tokens;
-use super::calls::{Caller, OpenCall, Stage, limits, query, write};
+use super::calls::target::Target;
+use super::calls::{Caller, OpenCall, Stage, limits, query, tokens, write};
 use super::leadership::Leadership;
 use super::leadership::operator::{self, Progress};
 use super::services::events;
 use crate::acl::Authority;
 use crate::api::{
-    Call, Consistency, Error, Read, ReadMeta, Reply, Request, Response, acl, agent, coordinate, event,
+    Call, Consistency, Error, Kind, Read, ReadMeta, Reply, Request, Response, Source, acl, agent, coordinate, event,
     operator as operators, session, snapshot,
 };
 use crate::authorize;
@@ -96,7 +95,7 @@ impl Agent {
         if self.is_for_abroad(call) {
             // What is about an agent itself goes nowhere. Nor does a call that has come here from another datacenter: there is no way
             // back.
-            let stays = caller.is_abroad() || !Target::may_be_forwarded(&call.request);
+            let stays = caller.is_abroad() || !call.request.may_be_forwarded();
             let is_lost =
                 stays || config.server && !self.membership.knows(call.datacenter.as_deref().unwrap_or_default());
             return is_lost.then_some(Err(Error::NoPathToDatacenter));
@@ -107,7 +106,7 @@ impl Agent {
             return Some(reply);
         }
         let is_known_here = config.server && matches!(call.request, Request::Status(_));
-        if is_known_here || self.target(&call.request) == Target::Here {
+        if is_known_here || Target::of(&self.cx.config, &call.request) == Target::Here {
             return self.view.answer(self.cx.now, call);
         }
         limits::check(&config.limits, &call.request).err().map(Err)
@@ -116,19 +115,6 @@ impl Agent {
     /// Returns until when a call waits for a leader.
     fn leader_deadline(&self) -> Instant {
         self.cx.now + self.cx.config.limits.leader_wait
-    }
-
-    /// Returns where a request runs, as this agent is set up.
-    fn target(&self, request: &Request) -> Target {
-        match request {
-            // Who may fire an event, servers know.
-            Request::Event(event::Request::Fire(_)) if self.cx.config.acl.is_on() && !self.cx.config.server => {
-                Target::AnyServer
-            }
-            // Only servers know other datacenters.
-            request if Target::is_about_datacenters(request) && !self.cx.config.server => Target::AnyServer,
-            request => Target::of(request),
-        }
     }
 
     /// Takes a call as far as it gets: when it comes, and after every wake-up, whatever the cause.
@@ -154,7 +140,7 @@ impl Agent {
         if self.is_for_abroad(&open.call) {
             return Step::Abroad;
         }
-        match self.target(request) {
+        match Target::of(&self.cx.config, request) {
             Target::Here => return Step::Here,
             target if !self.cx.config.server => return Step::Server(target),
             Target::AnyServer => return Step::Read,
@@ -162,7 +148,7 @@ impl Agent {
         }
         // Does this server know all that is committed, as far as the call needs that?
         if self.is_certain(open) {
-            return if Kind::of(request) == Kind::Change { Step::Write } else { Step::Read };
+            return if matches!(request.kind(), Kind::Write | Kind::Operate) { Step::Write } else { Step::Read };
         }
         // If not: does it lead, or who does?
         let in_a_moment = |pause| Step::Wait(open.leader_deadline.min(self.cx.now + pause));
@@ -184,13 +170,13 @@ impl Agent {
         let request = &open.call.request;
         let has_passed = match open.stage {
             Stage::Confirming(round) => self.raft.confirmed_round().is_some_and(|confirmed| round <= confirmed),
-            Stage::CatchingUp(_) | Stage::Queued(_) => Kind::of(request) != Kind::Change,
+            Stage::CatchingUp(_) | Stage::Queued(_) => request.read_options().is_some(),
             _ => false,
         };
-        let consistency = match Kind::of(request) {
-            Kind::Read(read) => read.consistency,
+        let consistency = match request.kind() {
+            Kind::Read(_, read) => read.consistency,
             // Without tokens a write needs no certainty: the log decides whether it takes place.
-            Kind::Change if !self.cx.config.acl.is_on() => Consistency::Stale,
+            Kind::Write | Kind::Operate if !self.cx.config.acl.is_on() => Consistency::Stale,
             // A renewal writes nothing, but a server that does not lead any more must not promise anything.
             _ => Consistency::Default,
         };
@@ -216,7 +202,7 @@ impl Agent {
     /// Gives a query that has blocked for long the full time to find another leader: there was one until a moment ago.
     pub(super) fn renew_leader_deadline(&mut self, ticket: Ticket) {
         let (now, deadline) = (self.cx.now, self.leader_deadline());
-        let blocks = |open: &OpenCall| open.call.request.read_options().is_some_and(|read| read.index > Index(0));
+        let blocks = |open: &OpenCall| open.call.request.is_blocking();
         if let Some(open) = self.calls.get_mut(ticket).filter(|open| open.leader_deadline <= now && blocks(open)) {
             open.leader_deadline = deadline;
         }
@@ -412,9 +398,13 @@ impl Agent {
                 let request = request.clone();
                 return self.serve_keyring(ticket, &request);
             }
-            Request::Operator(_) | Request::Snapshot(_) => return self.answer_from_view(ticket),
-            request if query::is_query(request) => return self.execute(ticket),
-            _ => return self.answer_or_block(ticket, &authority),
+            request => {
+                return match request.kind() {
+                    Kind::Read(Source::Cluster, _) => self.answer_from_view(ticket),
+                    Kind::Read(Source::PreparedQuery, _) => self.execute(ticket),
+                    _ => self.answer_or_block(ticket, &authority),
+                };
+            }
         };
         self.calls.reply(ticket, reply);
     }
@@ -619,7 +609,10 @@ impl Agent {
             Stage::Blocked if matches!(open.call.request, Request::Event(_)) => {
                 return self.services.answer_listing(&mut self.calls, ticket);
             }
-            Stage::Blocked => return self.advance(ticket),
+            Stage::Blocked => {
+                self.calls.unblock(ticket);
+                return self.advance(ticket);
+            }
             Stage::Confirming(_) | Stage::CatchingUp(_) | Stage::Queued(_) => Error::NoLeader,
             Stage::Transferring => Error::NoSuccessor,
             Stage::Pending if matches!(open.call.request, Request::Event(_)) => {

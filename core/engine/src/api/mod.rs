@@ -12,6 +12,7 @@ pub mod event;
 pub mod exec;
 pub mod health;
 pub mod keyring;
+mod kind;
 pub mod kv;
 pub mod operator;
 pub mod prepared;
@@ -26,6 +27,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+
+pub(crate) use kind::{Kind, Source};
 
 pub use crate::error::{Error, EventFilter};
 use crate::id::{Index, SessionId};
@@ -51,8 +54,7 @@ impl Call {
     }
 }
 
-/// A public operation, by subject. The compiler demands a route for each new one: see the one `match` in
-/// [`crate::agent`]'s `target.rs`.
+/// A public operation, by subject. The compiler demands a kind for each new one: see `kind.rs`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Request {
     /// An operation on the key-value store.
@@ -116,83 +118,6 @@ requests_of! {
     keyring => Keyring,
 }
 
-/// Finds the read options of a request, by shared or by mutable reference: the one list of all reads.
-macro_rules! read_options_of {
-    ($request:expr) => {
-        match $request {
-            Request::Kv(
-                kv::Request::Get { read, .. } | kv::Request::List { read, .. } | kv::Request::Keys { read, .. },
-            )
-            | Request::Operator(
-                operator::Request::RaftConfiguration { read } | operator::Request::AutopilotConfiguration { read },
-            )
-            | Request::Snapshot(snapshot::Request::Save { read } | snapshot::Request::Read { read, .. })
-            | Request::Catalog(
-                catalog::Request::Nodes { read, .. }
-                | catalog::Request::Services { read, .. }
-                | catalog::Request::Service { read, .. }
-                | catalog::Request::Node { read, .. }
-                | catalog::Request::At { read, .. },
-            )
-            | Request::Health(
-                health::Request::Node { read, .. }
-                | health::Request::Checks { read, .. }
-                | health::Request::Service { read, .. }
-                | health::Request::State { read, .. },
-            )
-            | Request::Coordinate(coordinate::Request::Nodes { read })
-            | Request::Session(
-                session::Request::Info { read, .. }
-                | session::Request::Node { read, .. }
-                | session::Request::List { read },
-            )
-            | Request::Prepared(
-                prepared::Request::Get { read, .. }
-                | prepared::Request::List { read }
-                | prepared::Request::Execute { read, .. }
-                | prepared::Request::Remote { read, .. }
-                | prepared::Request::Explain { read, .. },
-            )
-            | Request::Acl(
-                acl::Request::Info { read, .. } | acl::Request::Resolve { read, .. } | acl::Request::List { read },
-            ) => Some(read),
-            Request::Txn(txn::Request { ops, read }) if txn::is_read_only(ops) => Some(read),
-            Request::Kv(kv::Request::Put { .. } | kv::Request::Delete { .. } | kv::Request::DeleteTree { .. })
-            | Request::Operator(
-                operator::Request::RemovePeer(_)
-                | operator::Request::AddPeer { .. }
-                | operator::Request::TransferLeader { .. }
-                | operator::Request::SetAutopilotConfiguration { .. }
-                | operator::Request::AutopilotHealth,
-            )
-            | Request::Snapshot(snapshot::Request::Restore { .. })
-            | Request::Catalog(
-                catalog::Request::Register(_) | catalog::Request::Deregister(_) | catalog::Request::Datacenters,
-            )
-            | Request::Coordinate(coordinate::Request::Datacenters | coordinate::Request::Update(_))
-            | Request::Session(
-                session::Request::Create(_) | session::Request::Destroy { .. } | session::Request::Renew { .. },
-            )
-            | Request::Prepared(
-                prepared::Request::Create(_) | prepared::Request::Update { .. } | prepared::Request::Delete { .. },
-            )
-            | Request::Acl(
-                acl::Request::Set(_)
-                | acl::Request::Clone { .. }
-                | acl::Request::Destroy { .. }
-                | acl::Request::Permit(_)
-                | acl::Request::Replication,
-            )
-            | Request::Txn(_)
-            | Request::Event(_)
-            | Request::Exec(_)
-            | Request::Keyring(_)
-            | Request::Status(_)
-            | Request::Agent(_) => None,
-        }
-    };
-}
-
 impl Request {
     /// Returns whether the request sorts its results by distance from the receiving agent ([`catalog::THIS_AGENT`]).
     #[must_use]
@@ -244,17 +169,6 @@ impl Request {
             _ => {}
         }
     }
-
-    /// Returns the read options; `None` unless the request reads replicated data.
-    #[must_use]
-    pub fn read_options(&self) -> Option<&ReadOptions> {
-        read_options_of!(self)
-    }
-
-    /// Returns the read options for changing; `None` unless the request reads replicated data.
-    pub fn read_options_mut(&mut self) -> Option<&mut ReadOptions> {
-        read_options_of!(self)
-    }
 }
 
 /// The consistency modes of `http-api.txt`, "Consistency Modes".
@@ -299,6 +213,13 @@ pub struct Read<T> {
     pub meta: ReadMeta,
     /// The result, for the body.
     pub value: T,
+}
+
+impl<T> Read<T> {
+    /// Returns a result whose metadata is yet to be filled in.
+    pub fn new(value: T) -> Self {
+        Self { meta: ReadMeta::default(), value }
+    }
 }
 
 /// The result of a call.
@@ -494,16 +415,23 @@ impl Response {
     /// Returns whether this is so much that a thread which serves others, too, should not convert it.
     #[must_use]
     pub fn is_long(&self) -> bool {
-        let rows = match self {
+        match self {
             Self::KvEntries(read) if read.value.len() < LONG => {
-                return read.value.iter().map(|entry| entry.value.len()).sum::<usize>() >= LONG_BYTES;
+                read.value.iter().map(|entry| entry.value.len()).sum::<usize>() >= LONG_BYTES
             }
+            _ => self.rows().is_some_and(|rows| rows >= LONG),
+        }
+    }
+
+    /// Returns the number of the store's rows in the result; `None` if it does not consist of rows.
+    pub(crate) fn rows(&self) -> Option<usize> {
+        Some(match self {
             Self::KvEntries(read) => read.value.len(),
             Self::KvKeys(read) => read.value.len(),
             Self::Nodes(read) => read.value.len(),
             Self::ServiceNames(read) => read.value.len(),
             Self::Instances(read) => read.value.len(),
-            Self::NodeServices(read) => read.value.as_ref().map_or(0, |node| node.services.len()),
+            Self::NodeServices(read) => read.value.as_ref().map_or(0, |node| 1 + node.services.len()),
             Self::Checks(read) => read.value.len(),
             Self::HealthOf(read) => read.value.len(),
             Self::Executed(read) => read.value.instances.len(),
@@ -511,9 +439,9 @@ impl Response {
             Self::Sessions(read) => read.value.len(),
             Self::Tokens(read) => read.value.len(),
             Self::Txn(outcome) => outcome.results.len(),
-            _ => 0,
-        };
-        rows >= LONG
+            Self::Queries(read) => read.value.len(),
+            _ => return None,
+        })
     }
 }
 
@@ -536,14 +464,11 @@ mod tests {
         let executed = prepared::ExecutedQuery { service: service_name, instances, dns_ttl, datacenter, failovers: 0 };
         let of_node = catalog::NodeServices { node: node.clone(), services: vec![service.clone()] };
         let instance = catalog::Instance { node: node.clone(), service: service.clone() };
-        fn read<T>(value: T) -> Read<T> {
-            Read { value, meta: ReadMeta::default() }
-        }
         for mut response in [
-            Response::NodeServices(read(Some(of_node))),
-            Response::Instances(read(vec![instance])),
-            Response::HealthOf(read(vec![healthy()])),
-            Response::Executed(read(executed)),
+            Response::NodeServices(Read::new(Some(of_node))),
+            Response::Instances(Read::new(vec![instance])),
+            Response::HealthOf(Read::new(vec![healthy()])),
+            Response::Executed(Read::new(executed)),
         ] {
             response.use_outer_addresses();
             let (node, service) = match &response {

@@ -1,25 +1,27 @@
 //! Read snapshots of the store, for reads that need not enter the engine.
 
 pub(crate) mod queries;
+pub(crate) mod read;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use read::{Evaluation, IfUnchanged};
+
 use crate::api::acl::Token;
 use crate::api::agent::AgentInfo;
-use crate::api::txn::Outcome;
 use crate::api::{
     Call, Consistency, Error, LONG, Read, ReadMeta, Reply, Request, Response, agent, kv, operator, snapshot, status,
 };
-use crate::authorize::{self, filter};
+use crate::authorize::{self};
 use crate::config::Config;
 use crate::id::Index;
 use crate::pool_view::{PoolView, Section};
 use crate::raft::{Configuration, Position, Raft, SnapshotMeta, Status};
 use crate::registrations::Counts;
-use crate::store::{Answer, Body, Store, StoreQuery};
+use crate::store::{Store, StoreQuery};
 use crate::time::{Duration, Instant};
 
 /// A read snapshot of the store, with what its server knew when it was taken. Cheap to clone; any thread may read from
@@ -95,7 +97,7 @@ impl View {
     }
 
     /// Returns whether both views would give the same answers (statistics apart).
-    pub(crate) fn says_the_same_as(&self, other: &Self) -> bool {
+    pub(crate) fn is_equivalent_to(&self, other: &Self) -> bool {
         self.store.index() == other.store.index()
             && Arc::ptr_eq(&self.config, &other.config)
             && (self.leader, self.is_leader) == (other.leader, other.is_leader)
@@ -128,18 +130,7 @@ impl View {
                 None
             }
             Request::Agent(agent::Request::AgentInfo) => Some(Ok(Response::AgentInfo(Box::new(self.agent_info(now))))),
-            // Other requests to the agent itself change something, or need the engine.
-            Request::Agent(_) | Request::Event(_) | Request::Exec(_) | Request::Keyring(_) => None,
-            Request::Kv(_)
-            | Request::Operator(_)
-            | Request::Snapshot(_)
-            | Request::Catalog(_)
-            | Request::Health(_)
-            | Request::Coordinate(_)
-            | Request::Session(_)
-            | Request::Txn(_)
-            | Request::Prepared(_)
-            | Request::Acl(_) => self.read(now, call),
+            _ => self.read(now, call),
         }
     }
 
@@ -192,18 +183,16 @@ impl View {
         if request.means_this_agent() {
             request.to_mut().name_this_agent(&self.config.name);
         }
-        let may_be_news = |question| read.index == Index(0) || self.store.may_have_changed(question, read.index);
-        if !StoreQuery::of(&request).is_some_and(may_be_news) {
-            return None;
+        let fetch = |query: StoreQuery<'_>| self.store.read(query);
+        match read::evaluate(&self.store, &authority, &request, self.read_meta(now), IfUnchanged::Defer, fetch) {
+            Evaluation::Answer(reply) => Some(reply),
+            Evaluation::Block { .. } | Evaluation::Deferred => None,
         }
-        let mut answer = query(&self.store, &request)?;
-        if !is_news(authorize::visible_change(&authority, &request, answer.changed), read.index) {
-            return None;
-        }
-        if let Err(error) = filter(&authority, &self.store, &request, &mut answer) {
-            return Some(Err(error));
-        }
-        Some(respond(answer, self.leader(now).is_some(), self.contact_age(now)))
+    }
+
+    /// Returns the metadata of a read, without its index.
+    fn read_meta(&self, now: Instant) -> ReadMeta {
+        ReadMeta { index: Index(0), known_leader: self.leader(now).is_some(), last_contact: self.contact_age(now) }
     }
 
     /// Returns the answer to a read that never blocks; `None` for any other request.
@@ -216,11 +205,7 @@ impl View {
                 Some(Response::Autopilot(self.store.autopilot().clone()))
             }
             Request::Snapshot(snapshot::Request::Save { .. }) => {
-                let meta = ReadMeta {
-                    index: self.store.visible_index().max(Index(1)),
-                    known_leader: self.leader(now).is_some(),
-                    last_contact: self.contact_age(now),
-                };
+                let meta = ReadMeta { index: self.store.visible_index().max(Index(1)), ..self.read_meta(now) };
                 Some(Response::Snapshot(Read { meta, value: self.image() }))
             }
             _ => None,
@@ -381,36 +366,4 @@ pub(crate) fn is_certain(consistency: Consistency, now: Instant, lease_until: In
         // The only voter need not ask any other.
         Consistency::Consistent => lease_until == Instant::NEVER,
     }
-}
-
-/// Returns the store's answer to a read of replicated data; `None` for any other request.
-pub(crate) fn query(store: &Store, request: &Request) -> Option<Answer> {
-    store.query(StoreQuery::of(request)?)
-}
-
-/// Returns whether a read that blocks until its result is newer than `asked` can return a result of index `changed`.
-pub(crate) fn is_news(changed: Index, asked: Index) -> bool {
-    asked == Index(0) || changed > asked
-}
-
-/// Converts a store's answer into a reply.
-pub(crate) fn respond(answer: Answer, known_leader: bool, last_contact: Duration) -> Reply {
-    let meta = ReadMeta { index: answer.index, known_leader, last_contact };
-    Ok(match answer.body {
-        Body::Entries(value) => Response::KvEntries(Read { meta, value }),
-        Body::Keys(value) => Response::KvKeys(Read { meta, value }),
-        Body::Nodes(value) => Response::Nodes(Read { meta, value }),
-        Body::ServiceNames(value) => Response::ServiceNames(Read { meta, value }),
-        Body::Instances(value) => Response::Instances(Read { meta, value }),
-        Body::NodeServices(value) => Response::NodeServices(Read { meta, value }),
-        Body::Checks(value) => Response::Checks(Read { meta, value }),
-        Body::HealthOf(value) => Response::HealthOf(Read { meta, value }),
-        Body::Coordinates(value) => Response::NodeCoordinates(Read { meta, value }),
-        Body::Sessions(value) => Response::Sessions(Read { meta, value }),
-        Body::Txn(outcome) => Response::Txn(Outcome { read: Some(meta), ..outcome }),
-        Body::Queries(value) => Response::Queries(Read { meta, value }),
-        Body::Tokens(value) => Response::Tokens(Read { meta, value }),
-        Body::KnownToken => Response::TokenUnchanged,
-        Body::NoSuchQuery => return Err(Error::NoSuchQuery),
-    })
 }

@@ -19,7 +19,7 @@ pub(super) mod internal;
 pub(super) mod limits;
 pub(super) mod query;
 pub(super) mod resend;
-mod shared;
+pub(super) mod shared;
 pub(super) mod target;
 pub(super) mod tokens;
 pub(super) mod write;
@@ -31,7 +31,6 @@ use std::ops::Bound;
 use dedup::Deduplication;
 use internal::InternalCalls;
 use query::Failover;
-use shared::SharedAnswer;
 use tokens::KnownTokens;
 
 use crate::acl::Authority;
@@ -143,7 +142,6 @@ pub(super) struct Calls {
     pub(super) internal: InternalCalls,
     pub(super) seen: Deduplication,
     pub(super) tokens: KnownTokens,
-    pub(super) shared: SharedAnswer,
     last: Ticket,
     open: BTreeMap<Ticket, OpenCall>,
     by_caller: BTreeMap<Caller, Ticket>,
@@ -254,8 +252,9 @@ impl Calls {
     }
 
     /// Blocks a call until its result may have changed, and until `until` at most.
-    pub(super) fn block(&mut self, ticket: Ticket, interest: Option<Interest>, until: Instant) {
+    pub(super) fn block(&mut self, ticket: Ticket, interest: Option<Interest>, until: Instant, seen: Option<u64>) {
         if let Some(open) = self.open.get_mut(&ticket) {
+            open.seen = seen;
             open.block_until = Some(until);
             if let Some(interest) = interest {
                 self.watches.add(ticket, interest);
@@ -289,7 +288,6 @@ impl Calls {
 
     /// Wakes the blocked calls whose result this change may have changed: they are looked at when the batch is closed.
     pub(super) fn wake(&mut self, touch: &StoreChange) {
-        self.shared.note_change(touch);
         self.watches.touched(touch, &mut self.woken);
     }
 

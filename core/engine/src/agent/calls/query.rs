@@ -12,11 +12,6 @@ use crate::time::Duration;
 /// datacenter that is out of reach count as silent later than that.
 pub(crate) const NEXT_DATACENTER_AFTER: Duration = Duration::from_secs(1);
 
-/// Returns whether a request executes or explains a prepared query.
-pub(crate) fn is_query(request: &AnyRequest) -> bool {
-    matches!(request, AnyRequest::Prepared(Request::Execute { .. } | Request::Remote { .. } | Request::Explain { .. }))
-}
-
 /// A prepared query that has found nothing in its own datacenter, on its way through others.
 #[derive(Clone, Debug)]
 pub(crate) struct Failover {

@@ -1,7 +1,6 @@
 //! Calls on their way to another agent: which may be sent again, after how long, and what a reply may hold.
 
-use super::target::Kind;
-use crate::api::{Error, Reply, Request, Response};
+use crate::api::{Error, Reply, Response};
 use crate::layout;
 use crate::protocol::Protocol;
 use crate::time::Duration;
@@ -15,11 +14,6 @@ pub(crate) const RESEND_ABROAD_AFTER: Duration = Duration::from_secs(2);
 
 /// … up to this: for so long a query may sleep, at most, once a server that was cut off can be reached again.
 pub(crate) const LONGEST_RESEND: Duration = Duration::from_secs(4);
-
-/// Returns whether it does no harm to carry a request out twice.
-pub(crate) fn is_idempotent(request: &Request) -> bool {
-    Kind::of(request).is_idempotent()
-}
 
 /// Returns the reply, or an error in its place if no message could hold it, or the agent that asked does not know it: it reads this version.
 pub(crate) fn fit(reply: Reply, reads: Protocol) -> Reply {

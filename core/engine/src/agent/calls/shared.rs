@@ -3,29 +3,39 @@
 //! If many clients wait for news of one list, all of them wake together, and each has a turn. The first one goes through the list,
 //! and the others get its answer, as long as nothing changes it.
 
-use crate::api::kv;
-use crate::api::{ReadOptions, Request};
+use crate::api::{ReadOptions, Request, kv};
 use crate::id::Index;
-use crate::store::{Answer, Store, StoreChange};
+use crate::store::{QueryResult, Store, StoreChange, StoreQuery};
 
 /// The last answer to a long read, as long as it holds.
 #[derive(Debug, Default)]
-pub(in crate::agent) struct SharedAnswer(Option<(Request, Answer)>);
+pub(in crate::agent) struct SharedResult(Option<(Request, QueryResult)>);
 
-impl SharedAnswer {
-    /// Keeps the answer to a read.
-    pub(in crate::agent) fn keep(&mut self, request: &Request, answer: &Answer) {
-        self.0 = Some((apart_from_waiting(request), answer.clone()));
+impl SharedResult {
+    /// Returns the kept result if it answers this request. Otherwise reads the store, and keeps the result if `others_wait`.
+    pub(in crate::agent) fn read(
+        &mut self,
+        store: &Store,
+        request: &Request,
+        others_wait: bool,
+    ) -> Option<QueryResult> {
+        self.of(store, request).or_else(|| {
+            let result = store.read(StoreQuery::of(request)?)?;
+            if others_wait {
+                self.0 = Some((apart_from_waiting(request), result.clone()));
+            }
+            Some(result)
+        })
     }
 
     /// Returns the answer to a request, if somebody has asked for the same.
-    pub(in crate::agent) fn of(&self, store: &Store, request: &Request) -> Option<Answer> {
+    fn of(&self, store: &Store, request: &Request) -> Option<QueryResult> {
         let (list, answer) = self.0.as_ref()?;
         if *list != apart_from_waiting(request) {
             return None;
         }
         let mut answer = answer.clone();
-        if answer.body.is_empty() && matches!(request, Request::Kv(_)) {
+        if answer.is_empty() && matches!(request, Request::Kv(_)) {
             // It has the index of the last change of any key, which must not go back.
             answer.index = answer.index.max(store.kv_changed()).max(Index(1));
         }

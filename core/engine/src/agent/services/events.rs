@@ -139,7 +139,7 @@ impl Services {
             _ => None,
         };
         let until = cx.now + limits::longest_block(&cx.config.limits, rng, wait);
-        calls.block(ticket, Some(Interest::Event), until);
+        calls.block(ticket, Some(Interest::Event), until, None);
     }
 
     /// Answers a listing as it is now.

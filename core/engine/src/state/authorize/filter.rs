@@ -9,11 +9,11 @@ use crate::acl::Authority;
 use crate::api::catalog::{Check, Node, Service};
 use crate::api::prepared::{self, Queries, Query};
 use crate::api::txn::{self, KvOp, Op, OpError, OpResult, Outcome, Record, Verb};
-use crate::api::{Error, Request, Response, catalog, health, kv, session};
+use crate::api::{Error, Read, Request, Response, catalog, health, kv, session};
 use crate::id::Index;
 use crate::prepared::REDACTED;
 use crate::store::txn::prepare;
-use crate::store::{Answer, Body, Store};
+use crate::store::{QueryResult, Store};
 
 /// Removes from an answer to `request` what the caller may not read.
 ///
@@ -23,42 +23,49 @@ pub(crate) fn filter(
     authority: &Authority,
     store: &Store,
     request: &Request,
-    answer: &mut Answer,
+    answer: &mut QueryResult,
 ) -> Result<(), Error> {
     if authority.may_manage() {
         return Ok(());
     }
-    let was_there = !answer.body.is_empty();
-    match &mut answer.body {
-        Body::Entries(entries) => entries.retain(|entry| authority.may_read_key(&entry.key)),
-        Body::Keys(keys) => keys.retain(|key| authority.may_read_key(key)),
-        Body::ServiceNames(names) => names.retain(|name, _| authority.may_read_service(name)),
-        Body::Instances(instances) => {
+    let was_there = !answer.is_empty();
+    let Ok(response) = &mut answer.reply else { return Ok(()) };
+    match response {
+        Response::KvEntries(Read { value: entries, .. }) => entries.retain(|entry| authority.may_read_key(&entry.key)),
+        Response::KvKeys(Read { value: keys, .. }) => keys.retain(|key| authority.may_read_key(key)),
+        Response::ServiceNames(Read { value: names, .. }) => names.retain(|name, _| authority.may_read_service(name)),
+        Response::Instances(Read { value: instances, .. }) => {
             instances.retain(|instance| {
                 authority.may_read_node(&instance.node.name) && authority.may_read_service(&instance.service.name)
             });
         }
-        Body::NodeServices(node) => {
+        Response::NodeServices(Read { value: node, .. }) => {
             node.take_if(|node| !authority.may_read_node(&node.node.name));
             if let Some(node) = node {
                 node.services.retain(|service| authority.may_read_service(&service.name));
             }
         }
-        Body::Checks(checks) => checks.retain(|check| may_read_check(authority, check)),
-        Body::HealthOf(instances) => {
+        Response::Checks(Read { value: checks, .. }) => checks.retain(|check| may_read_check(authority, check)),
+        Response::HealthOf(Read { value: instances, .. }) => {
             instances.retain(|instance| {
                 authority.may_read_node(&instance.node.name) && authority.may_read_service(&instance.service.name)
             });
         }
-        Body::Nodes(nodes) => nodes.retain(|node| authority.may_read_node(&node.name)),
-        Body::Coordinates(coordinates) => coordinates.retain(|coordinate| authority.may_read_node(&coordinate.node)),
-        Body::Sessions(sessions) => sessions.retain(|session| authority.may_read_sessions(&session.node)),
-        Body::Txn(outcome) => filter_txn(authority, store, request, outcome),
-        Body::Queries(queries) => filter_queries(authority, request, queries)?,
+        Response::Nodes(Read { value: nodes, .. }) => nodes.retain(|node| authority.may_read_node(&node.name)),
+        Response::NodeCoordinates(Read { value: coordinates, .. }) => {
+            coordinates.retain(|coordinate| authority.may_read_node(&coordinate.node))
+        }
+        Response::Sessions(Read { value: sessions, .. }) => {
+            sessions.retain(|session| authority.may_read_sessions(&session.node))
+        }
+        Response::Txn(outcome) => filter_txn(authority, store, request, outcome),
+        Response::Queries(Read { value: queries, .. }) => filter_queries(authority, request, queries)?,
         // Only management tokens list tokens; whoever reads one token knows its secret.
-        Body::NoSuchQuery | Body::Tokens(_) | Body::KnownToken => {}
+        Response::Tokens(_) | Response::TokenUnchanged => {}
+        // A response without a rule is shown to nobody.
+        _ => return Err(Error::PermissionDenied),
     }
-    if was_there && answer.body.is_empty() {
+    if was_there && answer.is_empty() {
         answer.index = answer.index.max(index_of_nothing(store, request));
     }
     Ok(())
@@ -125,8 +132,8 @@ pub(crate) fn filter_local(authority: &Authority, response: &mut Response) {
 }
 
 /// Returns a hash of what the caller may see of an answer, whatever the index.
-pub(crate) fn fingerprint(authority: &Authority, store: &Store, request: &Request, answer: &Answer) -> u64 {
-    let mut visible = Answer { index: Index(0), changed: Index(0), body: answer.body.clone() };
+pub(crate) fn fingerprint(authority: &Authority, store: &Store, request: &Request, answer: &QueryResult) -> u64 {
+    let mut visible = answer.clone();
     let mut hasher = DefaultHasher::new();
     // What was restored may have the indexes that something else had before.
     store.restored_at().hash(&mut hasher);
@@ -138,24 +145,26 @@ pub(crate) fn fingerprint(authority: &Authority, store: &Store, request: &Reques
     let hash_check = |check: &Check, hasher: &mut DefaultHasher| {
         (&check.node, &check.id, check.modify_index).hash(hasher);
     };
-    match (filter(authority, store, request, &mut visible), &visible.body) {
-        (Ok(()), Body::Entries(entries)) => {
+    match filter(authority, store, request, &mut visible).and(visible.reply) {
+        Ok(Response::KvEntries(Read { value: entries, .. })) => {
             entries.iter().for_each(|entry| (&entry.key, entry.modify_index).hash(&mut hasher));
         }
-        (Ok(()), Body::Keys(keys)) => keys.hash(&mut hasher),
-        (Ok(()), Body::Nodes(nodes)) => nodes.iter().for_each(|node| hash_node(node, &mut hasher)),
-        (Ok(()), Body::Checks(checks)) => checks.iter().for_each(|check| hash_check(check, &mut hasher)),
-        (Ok(()), Body::Instances(instances)) => instances.iter().for_each(|instance| {
+        Ok(Response::KvKeys(Read { value: keys, .. })) => keys.hash(&mut hasher),
+        Ok(Response::Nodes(Read { value: nodes, .. })) => nodes.iter().for_each(|node| hash_node(node, &mut hasher)),
+        Ok(Response::Checks(Read { value: checks, .. })) => {
+            checks.iter().for_each(|check| hash_check(check, &mut hasher))
+        }
+        Ok(Response::Instances(Read { value: instances, .. })) => instances.iter().for_each(|instance| {
             hash_node(&instance.node, &mut hasher);
             hash_service(&instance.service, &mut hasher);
         }),
-        (Ok(()), Body::HealthOf(instances)) => instances.iter().for_each(|instance| {
+        Ok(Response::HealthOf(Read { value: instances, .. })) => instances.iter().for_each(|instance| {
             hash_node(&instance.node, &mut hasher);
             hash_service(&instance.service, &mut hasher);
             instance.checks.iter().for_each(|check| hash_check(check, &mut hasher));
         }),
-        (Ok(()), body) => format!("{body:?}").hash(&mut hasher),
-        (Err(error), _) => error.to_string().hash(&mut hasher),
+        Ok(response) => format!("{response:?}").hash(&mut hasher),
+        Err(error) => error.to_string().hash(&mut hasher),
     }
     hasher.finish()
 }

@@ -2,13 +2,12 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::acl::{Access, Policy};
-use crate::api::ReadOptions;
 use crate::api::catalog::{Check, Filter, Instance, Node, NodeServices, Registration, Service};
 use crate::api::kv::Entry;
 use crate::api::prepared::Template;
 use crate::api::txn::{KvOp, Op, OpResult};
-use crate::api::{self, kv};
-use crate::store::{Command, kv as stored};
+use crate::api::{self, Read, ReadOptions, Response, kv};
+use crate::store::{Command, StoreQuery, kv as stored};
 
 /// May read keys below `pub/`, write those below `own/`, see the service `web`, and see queries whose names begin with `prod-`.
 fn somebody() -> Authority {
@@ -29,17 +28,17 @@ fn list() -> Request {
 }
 
 /// What is left of an answer, with its index.
-fn seen_in(store: &Store, request: &Request, body: Body) -> Result<(Body, Index), Error> {
-    let mut answer = Answer { index: Index(5), changed: Index(5), body };
+fn seen_in(store: &Store, request: &Request, response: Response) -> Result<(Response, Index), Error> {
+    let mut answer = QueryResult { index: Index(5), changed: Index(5), reply: Ok(response) };
     let mut untouched = answer.clone();
     filter(&Authority::everything(), store, request, &mut untouched)?;
     assert_eq!(untouched, answer, "who manages sees all");
     filter(&somebody(), store, request, &mut answer)?;
-    Ok((answer.body, answer.index))
+    Ok((answer.reply?, answer.index))
 }
 
-fn seen(request: &Request, body: Body) -> Body {
-    seen_in(&Store::default(), request, body).unwrap().0
+fn seen(request: &Request, response: Response) -> Response {
+    seen_in(&Store::default(), request, response).unwrap().0
 }
 
 fn entry(key: &'static str) -> Arc<Entry> {
@@ -68,10 +67,10 @@ fn query(name: &str, token: &str) -> Arc<Query> {
 
 #[test]
 fn unreadable_keys_are_left_out() {
-    let entries = Body::Entries(vec![entry("own/a"), entry("pub"), entry("pub/b"), entry("secret")]);
-    assert_eq!(seen(&list(), entries), Body::Entries(vec![entry("own/a"), entry("pub/b")]));
-    let keys = Body::Keys(vec!["own/".into(), "pu".into(), "pub/".into()]);
-    assert_eq!(seen(&list(), keys), Body::Keys(vec!["own/".into(), "pub/".into()]));
+    let entries = Response::KvEntries(Read::new(vec![entry("own/a"), entry("pub"), entry("pub/b"), entry("secret")]));
+    assert_eq!(seen(&list(), entries), Response::KvEntries(Read::new(vec![entry("own/a"), entry("pub/b")])));
+    let keys = Response::KvKeys(Read::new(vec!["own/".into(), "pu".into(), "pub/".into()]));
+    assert_eq!(seen(&list(), keys), Response::KvKeys(Read::new(vec!["own/".into(), "pub/".into()])));
 }
 
 #[test]
@@ -84,11 +83,11 @@ fn unreadable_key_has_index_of_missing_key() {
     }
     let get = |key: &'static str| Request::Kv(kv::Request::Get { key: key.into(), read: read() });
     let (hidden, absent) = (get("secret"), get("nosuch"));
-    let mut answer = crate::view::query(&store, &hidden).unwrap();
+    let mut answer = store.read(StoreQuery::of(&hidden).unwrap()).unwrap();
     assert_eq!(answer.index, Index(2));
     filter(&somebody(), &store, &hidden, &mut answer).unwrap();
-    let nothing = crate::view::query(&store, &absent).unwrap();
-    assert_eq!((answer.index, answer.body), (nothing.index, nothing.body));
+    let nothing = store.read(StoreQuery::of(&absent).unwrap()).unwrap();
+    assert_eq!((answer.index, answer.reply), (nothing.index, nothing.reply));
 }
 
 #[test]
@@ -104,35 +103,36 @@ fn unreadable_service_has_index_of_missing_service() {
         let name = name.to_owned();
         Request::Catalog(catalog::Request::Service { name, tag: None, filter: Filter::default(), read: read() })
     };
-    let mut answer = crate::view::query(&store, &of("db")).unwrap();
+    let mut answer = store.read(StoreQuery::of(&of("db")).unwrap()).unwrap();
     assert_eq!(answer.index, Index(2));
     filter(&somebody(), &store, &of("db"), &mut answer).unwrap();
-    let nothing = crate::view::query(&store, &of("nosuch")).unwrap();
-    assert_eq!((answer.index, answer.body), (nothing.index, nothing.body));
+    let nothing = store.read(StoreQuery::of(&of("nosuch")).unwrap()).unwrap();
+    assert_eq!((answer.index, answer.reply), (nothing.index, nothing.reply));
 }
 
 #[test]
 fn unreadable_services_are_left_out() {
     let request = Request::Catalog(catalog::Request::Services { node_meta: BTreeMap::new(), read: read() });
-    let names =
-        |names: &[&str]| Body::ServiceNames(names.iter().map(|name| ((*name).to_owned(), Vec::new())).collect());
+    let names = |names: &[&str]| {
+        Response::ServiceNames(Read::new(names.iter().map(|name| ((*name).to_owned(), Vec::new())).collect()))
+    };
     assert_eq!(seen(&request, names(&["consul", "db", "web"])), names(&["consul", "web"]));
     let node = Arc::new(Node::default());
     let instances = |names: &[&str]| {
         let of = |name: &&str| Instance { node: Arc::clone(&node), service: service(name) };
-        Body::Instances(names.iter().map(of).collect())
+        Response::Instances(Read::new(names.iter().map(of).collect()))
     };
     assert_eq!(seen(&request, instances(&["db", "web-2"])), instances(&["web-2"]));
     let on_node = |names: &[&str]| {
         let services = names.iter().map(|name| service(name)).collect();
-        Body::NodeServices(Some(NodeServices { node: Arc::clone(&node), services }))
+        Response::NodeServices(Read::new(Some(NodeServices { node: Arc::clone(&node), services })))
     };
     assert_eq!(seen(&request, on_node(&["db", "web", "consul"])), on_node(&["web", "consul"]));
     assert_eq!(seen(&request, on_node(&["db"])), on_node(&[]), "the node itself may be seen");
     let health = |names: &[&str]| {
         let of =
             |name: &&str| api::health::Instance { node: Arc::clone(&node), service: service(name), checks: vec![] };
-        Body::HealthOf(names.iter().map(of).collect())
+        Response::HealthOf(Read::new(names.iter().map(of).collect()))
     };
     assert_eq!(seen(&request, health(&["web", "db"])), health(&["web"]));
 }
@@ -140,18 +140,21 @@ fn unreadable_services_are_left_out() {
 #[test]
 fn checks_follow_their_service() {
     let request = Request::Health(health::Request::Node { name: "n".to_owned(), read: read() });
-    let checks = |names: &[&str]| Body::Checks(names.iter().map(|name| check(name)).collect());
+    let checks = |names: &[&str]| Response::Checks(Read::new(names.iter().map(|name| check(name)).collect()));
     assert_eq!(seen(&request, checks(&["", "db", "web", "consul"])), checks(&["", "web", "consul"]));
 }
 
 #[test]
 fn nodes_coordinates_and_sessions_are_readable() {
     let request = Request::Catalog(catalog::Request::Nodes { filter: Filter::default(), read: read() });
-    let nodes = Body::Nodes(vec![Arc::new(Node::default())]);
+    let nodes = Response::Nodes(Read::new(vec![Arc::new(Node::default())]));
     assert_eq!(seen(&request, nodes.clone()), nodes);
-    let sessions = Body::Sessions(Vec::new());
+    let sessions = Response::Sessions(Read::new(Vec::new()));
     assert_eq!(seen(&request, sessions.clone()), sessions);
-    assert_eq!(seen(&request, Body::Coordinates(Vec::new())), Body::Coordinates(Vec::new()));
+    assert_eq!(
+        seen(&request, Response::NodeCoordinates(Read::new(Vec::new()))),
+        Response::NodeCoordinates(Read::new(Vec::new()))
+    );
 }
 
 fn op(verb: Verb, key: &'static str) -> Op {
@@ -187,11 +190,11 @@ fn txn_result_is_filtered() {
     let request = |ops| Request::Txn(txn::Request { ops, read: read() });
     let reads = request(vec![op(Verb::Get, "pub/a"), op(Verb::Get, "secret"), op(Verb::GetTree, "own/")]);
     let expected = Outcome { results: vec![result("pub/a"), result("own/b")], ..Outcome::default() };
-    assert_eq!(seen(&reads, Body::Txn(outcome())), Body::Txn(expected));
+    assert_eq!(seen(&reads, Response::Txn(outcome())), Response::Txn(expected));
     let checks = request(vec![op(Verb::Get, "pub/a"), op(Verb::CheckIndex, "secret"), op(Verb::Get, "")]);
     let fault = |op, what: &str| OpError { op, what: what.to_owned() };
     let faults = vec![fault(1, "Permission denied"), fault(2, "Must provide key")];
-    assert_eq!(seen(&checks, Body::Txn(outcome())), Body::Txn(Outcome { faults, ..Outcome::default() }));
+    assert_eq!(seen(&checks, Response::Txn(outcome())), Response::Txn(Outcome { faults, ..Outcome::default() }));
 }
 
 #[test]
@@ -208,15 +211,17 @@ fn query_list_is_filtered_and_redacted() {
     let for_all = Arc::new(Query { template, ..Query::default() });
     let all = vec![query("prod-a", "secret"), query("prod-b", ""), query("test", "secret"), query("", ""), for_all];
     let left = vec![query("prod-a", "<hidden>"), query("prod-b", "")];
-    assert_eq!(seen(&request, Body::Queries(all)), Body::Queries(left));
+    assert_eq!(seen(&request, Response::Queries(Read::new(all))), Response::Queries(Read::new(left)));
 }
 
 #[test]
 fn unnamed_query_is_readable_by_id() {
     let request = Request::Prepared(prepared::Request::Get { id: "x".to_owned(), read: read() });
-    let shown = |query| seen_in(&Store::default(), &request, Body::Queries(vec![query])).map(|(body, _)| body);
-    assert_eq!(shown(query("prod-a", "secret")), Ok(Body::Queries(vec![query("prod-a", "<hidden>")])));
-    assert_eq!(shown(query("", "secret")), Ok(Body::Queries(vec![query("", "<hidden>")])));
+    let shown = |query| {
+        seen_in(&Store::default(), &request, Response::Queries(Read::new(vec![query]))).map(|(response, _)| response)
+    };
+    assert_eq!(shown(query("prod-a", "secret")), Ok(Response::Queries(Read::new(vec![query("prod-a", "<hidden>")]))));
+    assert_eq!(shown(query("", "secret")), Ok(Response::Queries(Read::new(vec![query("", "<hidden>")]))));
     assert_eq!(shown(query("test", "")), Err(Error::PermissionDenied));
 }
 

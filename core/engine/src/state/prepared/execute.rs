@@ -7,10 +7,10 @@ use super::resolve;
 use crate::api::catalog::{Filter, Meta, THIS_AGENT};
 use crate::api::health::{self, CRITICAL, Instance, PASSING};
 use crate::api::prepared::{ExecutedQuery, Failover, Query, Service, THIS_CLIENT};
-use crate::api::{Error, ReadOptions};
+use crate::api::{Error, Read, ReadOptions, Response};
 use crate::coordinate::distance;
 use crate::rng::Rng;
-use crate::store::{Body, Store};
+use crate::store::Store;
 use crate::time::Duration;
 
 /// The number of instances at the front among which one on the very node to sort by is looked for and moved to the
@@ -86,8 +86,8 @@ fn instances_of(store: &Store, service: &str) -> Vec<Instance> {
         filter: Filter::default(),
         read: ReadOptions::default(),
     };
-    match store.query(&request).map(|answer| answer.body) {
-        Some(Body::HealthOf(instances)) => instances,
+    match store.read(&request).map(|answer| answer.reply) {
+        Some(Ok(Response::HealthOf(Read { value: instances, .. }))) => instances,
         _ => Vec::new(),
     }
 }

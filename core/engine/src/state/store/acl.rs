@@ -15,10 +15,10 @@ use serde::{Deserialize, Serialize};
 
 use super::table::after;
 use super::tombstone::Tombstones;
-use super::{Answer, Applied, Body, Store, StoreChange, Topic};
+use super::{Applied, QueryResult, Store, StoreChange, Topic};
 use crate::acl::{Authority, BadRules, Policy};
 use crate::api::acl::{ANONYMOUS, Kind, Request, Token, is_built_in};
-use crate::api::{Error, Response};
+use crate::api::{Error, Read, Response};
 use crate::id::Index;
 
 /// A change of the tokens. Tokens were validated before.
@@ -321,7 +321,7 @@ impl Store {
     }
 
     /// Returns the answer to a query of tokens; `None` for any other request.
-    pub(super) fn query_tokens(&self, request: &Request) -> Option<Answer> {
+    pub(super) fn query_tokens(&self, request: &Request) -> Option<QueryResult> {
         let topic = TokenTopic::of(request)?;
         let changed = self.tokens.changed_at(&topic).max(self.restored_at);
         let found = self.tokens.find(&topic);
@@ -330,8 +330,8 @@ impl Store {
             Request::Resolve { known: Some(known), .. } => found.iter().any(|token| token.fingerprint() == *known),
             _ => false,
         };
-        let body = if is_known { Body::KnownToken } else { Body::Tokens(found) };
-        Some(Answer { index: index.max(changed).max(Index(1)), changed, body })
+        let response = if is_known { Response::TokenUnchanged } else { Response::Tokens(Read::new(found)) };
+        Some(QueryResult { index: index.max(changed).max(Index(1)), changed, reply: Ok(response) })
     }
 }
 

@@ -1,8 +1,8 @@
 //! What tokens allow, and what is told of them.
 
 use super::*;
-use crate::api::ReadOptions;
 use crate::api::snapshot::Step;
+use crate::api::{Read, ReadOptions, Response};
 use crate::store::image::{Decoder, Encoder};
 use crate::store::{Command as AnyCommand, image};
 use uuid::Uuid;
@@ -47,9 +47,9 @@ fn list(store: &Store) -> (u64, u64, Vec<(String, u64, u64)>) {
 }
 
 fn ask(store: &Store, request: &Request) -> (u64, u64, Vec<(String, u64, u64)>) {
-    let answer = store.query(request).expect("a read");
+    let answer = store.read(request).expect("a read");
     assert_eq!(store.changed(request), Some(answer.changed));
-    let Body::Tokens(tokens) = answer.body else { panic!("{:?}", answer.body) };
+    let Ok(Response::Tokens(Read { value: tokens, .. })) = answer.reply else { panic!("{:?}", answer.reply) };
     let found = tokens.iter().map(|token| (token.id.clone(), token.create_index.0, token.modify_index.0));
     (answer.index.0, answer.changed.0, found.collect())
 }

@@ -14,10 +14,10 @@ use super::lock::{Delay, Locks};
 use super::session::Sessions;
 use super::table::{after, merge, under};
 use super::tombstone::Tombstones;
-use super::{Applied, Body, StoreChange};
+use super::{Applied, StoreChange};
 use crate::api::kv::{Entry, Key};
 use crate::api::session::Session;
-use crate::api::{Error, Response};
+use crate::api::{Error, Read, Response};
 use crate::id::{Index, SessionId};
 
 /// A change of the key-value store: a validated write of [`api::kv::Request`](crate::api::kv::Request) with its session
@@ -202,19 +202,19 @@ impl Table {
     }
 
     /// Returns one key as a list of at most one entry.
-    pub(super) fn get(&self, key: &[u8]) -> (Index, Body) {
+    pub(super) fn get(&self, key: &[u8]) -> (Index, Response) {
         match self.rows.get(key).map(|row| self.seen(row)) {
-            None => (self.tombstones.of(key), Body::Entries(Vec::new())),
-            Some(Err(deleted)) => (deleted.max(self.tombstones.floor()), Body::Entries(Vec::new())),
-            Some(Ok(entry)) => (entry.modify_index, Body::Entries(vec![entry.into_owned()])),
+            None => (self.tombstones.of(key), Response::KvEntries(Read::new(Vec::new()))),
+            Some(Err(deleted)) => (deleted.max(self.tombstones.floor()), Response::KvEntries(Read::new(Vec::new()))),
+            Some(Ok(entry)) => (entry.modify_index, Response::KvEntries(Read::new(vec![entry.into_owned()]))),
         }
     }
 
     /// Returns all entries whose keys begin with `prefix`.
-    pub(super) fn list(&self, prefix: &[u8]) -> (Index, Body) {
+    pub(super) fn list(&self, prefix: &[u8]) -> (Index, Response) {
         let mut found = Vec::new();
         let latest = self.visit_under(prefix, |entry| found.push(entry.into_owned()));
-        (latest, Body::Entries(found))
+        (latest, Response::KvEntries(Read::new(found)))
     }
 
     /// Visits all entries whose keys begin with `prefix`, in byte order. Returns the last index at which one of them changed, or
@@ -238,7 +238,7 @@ impl Table {
     /// Folded keys are still visited: the index of the list is that of its latest write, as in Consul, wherever in a
     /// folded subtree that was. That allocates nothing, and needs no search for the separator, as all keys that begin
     /// with a folded one are adjacent.
-    pub(super) fn keys(&self, prefix: &[u8], separator: &[u8]) -> (Index, Body) {
+    pub(super) fn keys(&self, prefix: &[u8], separator: &[u8]) -> (Index, Response) {
         let mut found = Vec::new();
         let mut folded: Option<Key> = None;
         let latest = self.visit_under(prefix, |entry| {
@@ -255,7 +255,7 @@ impl Table {
                 None => found.push(key.clone()),
             }
         });
-        (latest, Body::Keys(found))
+        (latest, Response::KvKeys(Read::new(found)))
     }
 
     /// Returns the entries after this key; without one, all entries. Finds the first in O(log n).

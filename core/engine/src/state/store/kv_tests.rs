@@ -8,7 +8,8 @@ use uuid::Uuid;
 use super::*;
 use crate::api::kv::Request;
 use crate::api::session::Behavior;
-use crate::store::{Answer, Store};
+use crate::api::{Read, Response};
+use crate::store::{QueryResult, Store};
 use crate::time::Duration;
 
 const A: SessionId = SessionId(Uuid::from_u128(0xa));
@@ -84,7 +85,9 @@ fn locks_that_end_together_are_released_in_steps() {
     let applied = store.apply(end, crate::store::Command::DestroySession { id: A, expired: true });
     assert!(applied.touched.contains(&StoreChange::Tree(key("locks/"))), "one change stands for all keys");
     let is_released = |store: &Store| {
-        let Body::Entries(entries) = store.kv.list(b"locks/").1 else { panic!("a list is of entries") };
+        let Response::KvEntries(Read { value: entries, .. }) = store.kv.list(b"locks/").1 else {
+            panic!("a list is of entries")
+        };
         entries.len() == KEYS && entries.iter().all(|entry| (entry.session, entry.modify_index) == (None, end))
     };
     let unsettled = |store: &Store| store.kv.rows.values().filter(|row| row.session.is_some()).count();
@@ -101,13 +104,15 @@ fn locks_that_end_together_are_released_in_steps() {
 }
 
 /// The answer to a read of one key.
-fn get(store: &Store, text: &str) -> Answer {
-    store.query(&Request::Get { key: key(text), read: Default::default() }).expect("a get is a read")
+fn get(store: &Store, text: &str) -> QueryResult {
+    store.read(&Request::Get { key: key(text), read: Default::default() }).expect("a get is a read")
 }
 
 /// An entry as a row: value, flags, create index, modify index, lock index, holder.
 fn row(store: &Store, text: &str) -> Option<(String, u64, u64, u64, u64, Option<SessionId>)> {
-    let Body::Entries(entries) = get(store, text).body else { panic!("a get answers with entries") };
+    let Ok(Response::KvEntries(Read { value: entries, .. })) = get(store, text).reply else {
+        panic!("a get answers with entries")
+    };
     entries.first().map(|e| {
         let value = String::from_utf8(e.value.to_vec()).expect("these tests put text");
         (value, e.flags, e.create_index.0, e.modify_index.0, e.lock_index, e.session)
@@ -116,8 +121,10 @@ fn row(store: &Store, text: &str) -> Option<(String, u64, u64, u64, u64, Option<
 
 fn folded(store: &Store, prefix: &str, separator: &'static str) -> Vec<String> {
     let (prefix, separator) = (key(prefix), Bytes::from_static(separator.as_bytes()));
-    let answer = store.query(&Request::Keys { prefix, separator, read: Default::default() });
-    let Some(Answer { body: Body::Keys(keys), .. }) = answer else { panic!("keys are answered with keys") };
+    let answer = store.read(&Request::Keys { prefix, separator, read: Default::default() });
+    let Some(QueryResult { reply: Ok(Response::KvKeys(Read { value: keys, .. })), .. }) = answer else {
+        panic!("keys are answered with keys")
+    };
     keys.iter().map(|key| key.escape_ascii().to_string()).collect()
 }
 

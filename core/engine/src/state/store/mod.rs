@@ -1,7 +1,7 @@
 //! The replicated state, which every server computes by applying the log.
 //!
 //! [`Store::apply`] is a total function of the state, an index and a command; it uses no clock and no randomness, so
-//! every server that applies the same log holds the same store. [`Store::query`] only reads.
+//! every server that applies the same log holds the same store. [`Store::read`] only reads.
 //!
 //! All tables are persistent maps: a clone costs a few reference counts and shares everything with the original, and a
 //! later change copies only the path to what it changes. So a published view, a snapshot and the second evaluation of a
@@ -9,7 +9,7 @@
 //!
 //! # Indexes
 //!
-//! Every change has the (visible) index of the log entry that made it. An [`Answer`] has two indexes: the one that is
+//! Every change has the (visible) index of the log entry that made it. A [`QueryResult`] has two indexes: the one that is
 //! reported to the client, who returns it as `?index=` to wait for something newer, and the precise one, which decides
 //! whether a blocked query wakes. They differ only for empty results: there the client gets the index of the table's
 //! last change, which may be far ahead of anything that concerns its query. That is safe, as whatever changes the
@@ -37,6 +37,7 @@
 
 pub mod acl;
 mod backlog;
+mod body;
 pub mod catalog;
 pub mod command;
 mod contents;
@@ -53,7 +54,7 @@ mod tombstone;
 pub mod txn;
 mod v1;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -66,6 +67,7 @@ use crate::coordinate::Coordinate;
 use crate::id::{Index, SessionId};
 use crate::protocol::Protocol;
 
+pub use body::{Answer, Body};
 pub use command::Command;
 pub use contents::{Contents, Inconsistent};
 pub use lock::Delay;
@@ -126,9 +128,9 @@ pub enum StoreChange {
     Everything,
 }
 
-/// The answer to a query.
+/// The result of a query.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Answer {
+pub struct QueryResult {
     /// The index for the client (`X-Consul-Index`). At least 1, and at least `changed`.
     pub index: Index,
     /// The last index at which this result may have changed: a query that waits for something newer than `asked` is
@@ -137,66 +139,27 @@ pub struct Answer {
     /// everything; a query that never blocks has the highest possible index; and in the catalog a change counts even if
     /// a filter hides it: see [`CatalogTopic`].
     pub changed: Index,
-    /// The result.
-    pub body: Body,
+    /// The reply, without its metadata.
+    pub reply: api::Reply,
 }
 
-/// The result of a query, by the request that it answers.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Body {
-    /// [`api::kv::Request::Get`] and `List`: the entries in the byte order of their keys, shared with the store.
-    Entries(api::kv::Entries),
-    /// [`api::kv::Request::Keys`]: the keys in byte order.
-    Keys(Vec<api::kv::Key>),
-    /// [`api::catalog::Request::Nodes`].
-    Nodes(Vec<Arc<Node>>),
-    /// [`api::catalog::Request::Services`]: the names with all their tags, each once, in byte order.
-    ServiceNames(BTreeMap<String, Vec<String>>),
-    /// [`api::catalog::Request::Service`].
-    Instances(Vec<api::catalog::Instance>),
-    /// [`api::catalog::Request::Node`].
-    NodeServices(Option<api::catalog::NodeServices>),
-    /// [`api::health::Request::Node`], `Checks` and `State`.
-    Checks(Vec<Arc<Check>>),
-    /// [`api::health::Request::Service`].
-    HealthOf(Vec<api::health::Instance>),
-    /// [`api::coordinate::Request::Nodes`].
-    Coordinates(Vec<api::coordinate::NodeCoordinate>),
-    /// [`api::session::Request::Info`], `Node` and `List`: the sessions by ID.
-    Sessions(Vec<Arc<Session>>),
-    /// [`api::Request::Txn`].
-    Txn(api::txn::Outcome),
-    /// [`api::prepared::Request::Get`] and `List`: the queries by ID.
-    Queries(api::prepared::Queries),
-    /// [`api::acl::Request::Info`], `Resolve` and `List`: the tokens by ID.
-    Tokens(Vec<Arc<api::acl::Token>>),
-    /// [`api::acl::Request::Resolve`] of a token that the agent knows.
-    KnownToken,
-    /// [`api::prepared::Request::Get`] of a query that does not exist.
-    NoSuchQuery,
-}
-
-impl Body {
-    /// Returns whether the result is empty.
+impl QueryResult {
+    /// Returns whether nothing was found.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        match self {
-            Self::Entries(entries) => entries.is_empty(),
-            Self::Keys(keys) => keys.is_empty(),
-            Self::Nodes(nodes) => nodes.is_empty(),
-            Self::ServiceNames(names) => names.is_empty(),
-            Self::Instances(instances) => instances.is_empty(),
-            Self::NodeServices(node) => node.is_none(),
-            Self::Checks(checks) => checks.is_empty(),
-            Self::HealthOf(instances) => instances.is_empty(),
-            Self::Coordinates(coordinates) => coordinates.is_empty(),
-            Self::Sessions(sessions) => sessions.is_empty(),
-            Self::Txn(outcome) => outcome.results.is_empty(),
-            Self::Queries(queries) => queries.is_empty(),
-            Self::Tokens(tokens) => tokens.is_empty(),
-            Self::KnownToken => false,
-            Self::NoSuchQuery => true,
+        self.reply.as_ref().map_or(true, |response| response.rows() == Some(0))
+    }
+
+    /// Returns the reply for the client, with the result's index and the rest of `meta`.
+    pub(crate) fn into_reply(self, meta: api::ReadMeta) -> api::Reply {
+        let meta = api::ReadMeta { index: self.index, ..meta };
+        let mut response = self.reply?;
+        if let api::Response::Txn(outcome) = &mut response {
+            outcome.read = Some(meta);
+        } else if let Some(blank) = response.meta_mut() {
+            *blank = meta;
         }
+        Ok(response)
     }
 }
 
@@ -340,7 +303,7 @@ impl Store {
 
     /// Returns the answer to a query; `None` if the request is a write, or not about the store.
     #[must_use]
-    pub fn query<'a>(&self, query: impl Into<StoreQuery<'a>>) -> Option<Answer> {
+    pub fn read<'a>(&self, query: impl Into<StoreQuery<'a>>) -> Option<QueryResult> {
         match query.into() {
             StoreQuery::Kv(request) => self.query_kv(request),
             StoreQuery::Session(request) => self.query_sessions(request),
@@ -351,7 +314,7 @@ impl Store {
         }
     }
 
-    /// Returns [`Answer::changed`] alone, which for the catalog needs no search.
+    /// Returns [`QueryResult::changed`] alone, which for the catalog needs no search.
     #[must_use]
     pub fn changed<'a>(&self, query: impl Into<StoreQuery<'a>>) -> Option<Index> {
         match query.into() {
@@ -402,36 +365,36 @@ impl Store {
         changed.max(self.restored_at)
     }
 
-    fn query_sessions(&self, request: &api::session::Request) -> Option<Answer> {
+    fn query_sessions(&self, request: &api::session::Request) -> Option<QueryResult> {
         let topic = SessionTopic::of(request)?;
         let changed = self.sessions.changed_at(&topic).max(self.restored_at);
         let index = self.sessions.changed().max(changed).max(Index(1));
-        Some(Answer { index, changed, body: self.sessions.find(&topic) })
+        Some(QueryResult { index, changed, reply: Ok(self.sessions.find(&topic)) })
     }
 
-    fn query_kv(&self, request: &api::kv::Request) -> Option<Answer> {
+    fn query_kv(&self, request: &api::kv::Request) -> Option<QueryResult> {
         use api::kv::Request;
-        let (changed, body) = match request {
+        let (changed, response) = match request {
             Request::Get { key, .. } => self.kv.get(key),
             Request::List { prefix, .. } => self.kv.list(prefix),
             Request::Keys { prefix, separator, .. } => self.kv.keys(prefix, separator),
             Request::Put { .. } | Request::Delete { .. } | Request::DeleteTree { .. } => return None,
         };
         let changed = changed.max(self.restored_at);
-        let index = if body.is_empty() { self.kv.changed() } else { changed };
-        Some(Answer { index: index.max(Index(1)), changed, body })
+        let index = if response.rows() == Some(0) { self.kv.changed() } else { changed };
+        Some(QueryResult { index: index.max(Index(1)), changed, reply: Ok(response) })
     }
 
-    fn query_catalog(&self, query: StoreQuery<'_>) -> Option<Answer> {
+    fn query_catalog(&self, query: StoreQuery<'_>) -> Option<QueryResult> {
         let Some(topic) = CatalogTopic::of(query) else {
             let index = self.catalog.changed().max(self.restored_at).max(Index(1));
-            return self.catalog.find(query).map(|body| Answer { index, changed: index, body });
+            return self.catalog.find(query).map(|response| QueryResult { index, changed: index, reply: Ok(response) });
         };
         let changed = self.catalog.changed_at(&topic).max(self.restored_at);
         // Results that only a filter hides count as results: otherwise the index of a query for one service would move
         // with all others.
         let index = if self.catalog.is_vacant(&topic) { self.catalog.changed() } else { changed };
-        Some(Answer { index: index.max(changed).max(Index(1)), changed, body: self.catalog.find(query)? })
+        Some(QueryResult { index: index.max(changed).max(Index(1)), changed, reply: Ok(self.catalog.find(query)?) })
     }
 
     /// Returns a node of the catalog. The name is compared without regard to case.

@@ -14,9 +14,9 @@ use uuid::Uuid;
 use super::catalog::Name;
 use super::session::Sessions;
 use super::table::after;
-use super::{Answer, Applied, Body, Ended, Store, StoreChange, Topic};
+use super::{Applied, Ended, QueryResult, Store, StoreChange, Topic};
 use crate::api::prepared::{Query, Request};
-use crate::api::{Error, Response};
+use crate::api::{Error, Read, Response};
 use crate::id::{Index, SessionId, parse_uuid};
 
 /// A change of the prepared queries. Queries were validated before.
@@ -290,17 +290,19 @@ impl Store {
 
     /// Returns the answer to a read of prepared queries; `None` for any other request. A read of one that does not
     /// exist never blocks.
-    pub(super) fn query_queries(&self, request: &Request) -> Option<Answer> {
+    pub(super) fn query_queries(&self, request: &Request) -> Option<QueryResult> {
         let topic = QueryTopic::of(request)?;
         let changed = self.queries.changed_at(&topic).max(self.restored_at);
-        let body = match topic {
-            QueryTopic::All => Some(Body::Queries(self.queries.iter().cloned().collect())),
-            QueryTopic::One(id) => self.queries.get(id).map(|query| Body::Queries(vec![Arc::clone(query)])),
+        let response = match topic {
+            QueryTopic::All => Some(Response::Queries(Read::new(self.queries.iter().cloned().collect()))),
+            QueryTopic::One(id) => {
+                self.queries.get(id).map(|query| Response::Queries(Read::new(vec![Arc::clone(query)])))
+            }
         };
         let index = changed.max(Index(1));
-        Some(match body {
-            Some(body) => Answer { index, changed, body },
-            None => Answer { index, changed: Index(u64::MAX), body: Body::NoSuchQuery },
+        Some(match response {
+            Some(response) => QueryResult { index, changed, reply: Ok(response) },
+            None => QueryResult { index, changed: Index(u64::MAX), reply: Err(Error::NoSuchQuery) },
         })
     }
 }

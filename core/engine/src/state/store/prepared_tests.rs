@@ -5,9 +5,9 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::*;
-use crate::api::ReadOptions;
 use crate::api::prepared::{Service, Template};
 use crate::api::session::Session;
+use crate::api::{Read, ReadOptions, Response};
 use crate::store::Command as StoreCommand;
 use crate::store::image::{Decoder, Encoder};
 
@@ -47,21 +47,21 @@ fn update(store: &mut Store, query: Query) -> Result<Response, String> {
     apply(store, Command::Update(Box::new(query))).response.map_err(|error| error.to_string())
 }
 
-fn read(store: &Store, id: u128) -> Answer {
+fn read(store: &Store, id: u128) -> QueryResult {
     let request = Request::Get { id: Uuid::from_u128(id).to_string(), read: ReadOptions::default() };
-    store.query(&request).expect("it names a query")
+    store.read(&request).expect("it names a query")
 }
 
 fn list(store: &Store) -> (Index, Vec<u128>) {
-    let answer = store.query(&Request::List { read: ReadOptions::default() }).expect("a list is a read");
-    let Body::Queries(queries) = answer.body else { panic!("a list has queries") };
+    let answer = store.read(&Request::List { read: ReadOptions::default() }).expect("a list is a read");
+    let Ok(Response::Queries(Read { value: queries, .. })) = answer.reply else { panic!("a list has queries") };
     (answer.index, queries.iter().map(|query| query.id.as_u128()).collect())
 }
 
 #[test]
 fn queries_are_created_updated_and_deleted() {
     let mut s = store();
-    assert_eq!((list(&s), read(&s, 1).body), ((Index(1), vec![]), Body::NoSuchQuery));
+    assert_eq!((list(&s), read(&s, 1).reply), ((Index(1), vec![]), Err(Error::NoSuchQuery)));
     assert_eq!(create(&mut s, query(2, "b")), Ok(Response::QueryCreated(Uuid::from_u128(2))));
     let applied = apply(&mut s, Command::Create(Box::new(query(1, "a"))));
     let both = |id| {
@@ -71,12 +71,12 @@ fn queries_are_created_updated_and_deleted() {
     assert_eq!(list(&s), (Index(12), vec![1, 2]));
     assert_eq!((read(&s, 2).index, read(&s, 2).changed), (Index(11), Index(11)));
     assert_eq!(update(&mut s, query(2, "c")), Ok(Response::Done(true)));
-    let Body::Queries(found) = read(&s, 2).body else { panic!("it is there") };
+    let Ok(Response::Queries(Read { value: found, .. })) = read(&s, 2).reply else { panic!("it is there") };
     assert_eq!((found[0].create_index, found[0].modify_index, &*found[0].name), (Index(11), Index(13), "c"));
     assert!(s.prepared_query_for("b").is_none() && s.prepared_query_for("C").is_some());
     assert_eq!(apply(&mut s, Command::Delete(Uuid::from_u128(2))).response, Ok(Response::Done(true)));
     assert_eq!(list(&s), (Index(14), vec![1]));
-    assert_eq!(read(&s, 2), Answer { index: Index(14), changed: Index(u64::MAX), body: Body::NoSuchQuery });
+    assert_eq!(read(&s, 2), QueryResult { index: Index(14), changed: Index(u64::MAX), reply: Err(Error::NoSuchQuery) });
     assert_eq!(read(&s, 1).changed, Index(12), "what becomes of others is no news of it");
     let missing = "Cannot modify non-existent prepared query: '00000000-0000-0000-0000-000000000002'";
     assert_eq!(update(&mut s, query(2, "c")), Err(missing.to_owned()));

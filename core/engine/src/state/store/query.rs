@@ -53,39 +53,26 @@ pub enum StoreQuery<'a> {
     Acl(&'a api::acl::Request),
 }
 
-impl<'a> StoreQuery<'a> {
-    /// Returns the query in a request; `None` if it is not about the store.
-    #[must_use]
-    pub fn of(request: &'a api::Request) -> Option<Self> {
-        match request {
-            api::Request::Kv(request) => Some(Self::Kv(request)),
-            api::Request::Catalog(request) => Some(Self::Catalog(request)),
-            api::Request::Health(request) => Some(Self::Health(request)),
-            api::Request::Coordinate(request) => Some(Self::Coordinate(request)),
-            api::Request::Session(request) => Some(Self::Session(request)),
-            api::Request::Txn(request) => Some(Self::Txn(request)),
-            api::Request::Prepared(request) => Some(Self::Prepared(request)),
-            api::Request::Acl(request) => Some(Self::Acl(request)),
-            api::Request::Status(_)
-            | api::Request::Agent(_)
-            | api::Request::Operator(_)
-            | api::Request::Snapshot(_)
-            | api::Request::Event(_)
-            | api::Request::Exec(_)
-            | api::Request::Keyring(_) => None,
-        }
-    }
-}
-
-/// Implements the conversion of each subject's requests into [`StoreQuery`].
+/// Implements the conversion of requests into [`StoreQuery`], for the subjects that have a table.
 macro_rules! queries_of {
-    ($($subject:ident => $variant:ident),+ $(,)?) => {$(
-        impl<'a> From<&'a api::$subject::Request> for StoreQuery<'a> {
+    ($($subject:ident => $variant:ident),+ $(,)?) => {
+        impl<'a> StoreQuery<'a> {
+            /// Returns the query in a request; `None` if it is not about the store.
+            #[must_use]
+            pub fn of(request: &'a api::Request) -> Option<Self> {
+                match request {
+                    $(api::Request::$variant(request) => Some(Self::$variant(request)),)+
+                    _ => None,
+                }
+            }
+        }
+
+        $(impl<'a> From<&'a api::$subject::Request> for StoreQuery<'a> {
             fn from(request: &'a api::$subject::Request) -> Self {
                 Self::$variant(request)
             }
-        }
-    )+};
+        })+
+    };
 }
 
 queries_of! {

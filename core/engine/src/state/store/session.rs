@@ -10,12 +10,11 @@ use std::sync::Arc;
 use imbl::ordmap::Entry;
 use imbl::{OrdMap, OrdSet};
 
-use super::Body;
 use super::catalog::{Catalog, Name};
 use super::table::after;
-use crate::api::Error;
 use crate::api::health::CRITICAL;
 use crate::api::session::{Request, Session};
+use crate::api::{Error, Read, Response};
 use crate::id::{Index, SessionId};
 
 /// The sessions that a query reads.
@@ -103,12 +102,12 @@ impl Sessions {
     }
 
     /// Returns the sessions under a topic by ID.
-    pub(super) fn find(&self, topic: &SessionTopic) -> Body {
-        Body::Sessions(match topic {
+    pub(super) fn find(&self, topic: &SessionTopic) -> Response {
+        Response::Sessions(Read::new(match topic {
             SessionTopic::All => self.by_id.values().cloned().collect(),
             SessionTopic::Node(name) => self.of_node(name).filter_map(|id| self.by_id.get(&id).cloned()).collect(),
             SessionTopic::One(id) => self.by_id.get(id).cloned().into_iter().collect(),
-        })
+        }))
     }
 
     /// Returns the sessions of a node by ID.

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::catalog::{Catalog, Name, Topics, complete_record};
 use super::kv::{self, Mode, Refusal, Table};
 use super::session::Sessions;
-use super::{Answer, Applied, Body, Store, StoreChange, done};
+use super::{Applied, QueryResult, Store, StoreChange, done};
 use crate::api::kv::{Entry, Key};
 use crate::api::txn::{self, CatalogOp, CatalogVerb, KvOp, OpError, OpResult, Outcome, Verb};
 use crate::api::{Error, Response};
@@ -153,7 +153,7 @@ impl Store {
     }
 
     /// Returns the answer to a transaction that only reads; `None` if it writes. It never blocks.
-    pub(super) fn query_txn(&self, request: &txn::Request) -> Option<Answer> {
+    pub(super) fn query_txn(&self, request: &txn::Request) -> Option<QueryResult> {
         if !request.is_read_only() {
             return None;
         }
@@ -164,7 +164,7 @@ impl Store {
         let reads_catalog = request.ops.iter().any(|op| matches!(op, txn::Op::Catalog(_)));
         let catalog = if reads_catalog { self.catalog.changed() } else { Index(0) };
         let index = self.kv.changed().max(catalog).max(self.restored_at).max(Index(1));
-        Some(Answer { index, changed: Index(u64::MAX), body: Body::Txn(outcome) })
+        Some(QueryResult { index, changed: Index(u64::MAX), reply: Ok(Response::Txn(outcome)) })
     }
 }
 

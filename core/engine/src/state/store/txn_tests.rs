@@ -8,9 +8,9 @@ use proptest::sample::select;
 use uuid::Uuid;
 
 use super::*;
-use crate::api::ReadOptions;
 use crate::api::kv::Request;
 use crate::api::session::Session;
+use crate::api::{Read, ReadOptions, Response};
 use crate::store::Command;
 use crate::time::Duration;
 
@@ -229,8 +229,8 @@ fn read_only_txn_is_a_query() {
     transact(&mut s, &[set("a", "1")]);
     let read = |ops: Vec<KvOp>| {
         let request = txn::Request { ops: on_keys(&ops), read: ReadOptions::default() };
-        s.query(&request).map(|answer| match answer.body {
-            Body::Txn(outcome) => (answer.index, outcome),
+        s.read(&request).map(|answer| match answer.reply {
+            Ok(Response::Txn(outcome)) => (answer.index, outcome),
             other => panic!("{other:?}"),
         })
     };
@@ -315,10 +315,10 @@ proptest! {
             } else {
                 prop_assert!(s.kv == before.kv && touched.is_empty() && outcome.results.is_empty());
             }
-            let Some(answer) = s.query(&Request::List { prefix: Key::new(), read: ReadOptions::default() }) else {
+            let Some(answer) = s.read(&Request::List { prefix: Key::new(), read: ReadOptions::default() }) else {
                 panic!("a list is a read")
             };
-            let Body::Entries(entries) = &answer.body else { panic!("a list has entries") };
+            let Ok(Response::KvEntries(Read { value: entries, .. })) = &answer.reply else { panic!("a list has entries") };
             let shown: Plain = entries.iter().map(|entry| {
                 let key = String::from_utf8(entry.key.to_vec()).expect("these tests use text");
                 (key, (entry.value.clone(), entry.create_index, entry.modify_index, entry.session))
@@ -369,16 +369,16 @@ impl Script {
     fn show(&self) -> String {
         let read = ReadOptions::default;
         let mut shown = format!("keys changed at {}:", self.store.kv_changed());
-        let list = self.store.query(&Request::List { prefix: Key::new(), read: read() }).expect("a list is a read");
-        let Body::Entries(entries) = list.body else { panic!("a list has entries") };
+        let list = self.store.read(&Request::List { prefix: Key::new(), read: read() }).expect("a list is a read");
+        let Ok(Response::KvEntries(Read { value: entries, .. })) = list.reply else { panic!("a list has entries") };
         for entry in entries {
             let holder = entry.session.map(|session| if session == A { " held by A" } else { " held by B" });
             let (key, value) = (entry.key.escape_ascii(), entry.value.escape_ascii());
             shown += &format!(" {key}={value}@{}{}", entry.modify_index, holder.unwrap_or_default());
         }
         for key in ["a", "b", "c", "gone", "new"] {
-            let answer = self.store.query(&Request::Get { key: key.into(), read: read() }).expect("a get is a read");
-            if answer.body.is_empty() && answer.changed > Index(0) {
+            let answer = self.store.read(&Request::Get { key: key.into(), read: read() }).expect("a get is a read");
+            if answer.is_empty() && answer.changed > Index(0) {
                 shown += &format!(" {key} deleted@{}", answer.changed);
             }
         }

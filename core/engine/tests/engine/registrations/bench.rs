@@ -8,14 +8,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lictor_core::api::agent::{CheckDefinition, ServiceDefinition};
 use lictor_core::api::catalog::{Check, Deregistration, Node, NodeServices, Registration, Service};
-use lictor_core::api::{Error, Read, ReadMeta, Reply, Request, Response, catalog, health};
+use lictor_core::api::{Error, Read, Reply, Request, Response, catalog, health};
 use lictor_core::check_run::{CheckResult, CheckRun};
 use lictor_core::config::Config;
 use lictor_core::id::{CheckRunId, Index, PeerId};
 use lictor_core::registrations::{RegistrationEvent, Registrations, RegistrationsOutput, StateFileChange};
 use lictor_core::rng::Rng;
 use lictor_core::state_file::FOLDER;
-use lictor_core::store::{Body, Command, Store, StoreQuery};
+use lictor_core::store::{Command, Store, StoreQuery};
 use lictor_core::time::{Duration, Instant};
 
 pub(crate) const NODE: &str = "foobar";
@@ -175,15 +175,7 @@ impl Bench {
             Request::Catalog(catalog::Request::Deregister(deregistration)) => {
                 self.apply(Command::Deregister(deregistration.clone()))
             }
-            request => {
-                let answer = self.store.query(StoreQuery::of(request).expect("a read")).expect("an answer");
-                let meta = ReadMeta::default();
-                Ok(match answer.body {
-                    Body::NodeServices(value) => Response::NodeServices(Read { meta, value }),
-                    Body::Checks(value) => Response::Checks(Read { meta, value }),
-                    other => panic!("{other:?} to {request:?}"),
-                })
-            }
+            request => self.store.read(StoreQuery::of(request).expect("a read")).expect("an answer").reply,
         }
     }
 
@@ -209,8 +201,8 @@ impl Bench {
     /// The node with its services in the catalog.
     pub(crate) fn node(&self) -> Option<NodeServices> {
         let request = catalog::Request::Node { name: NODE.to_owned(), read: Default::default() }.into();
-        match self.store.query(StoreQuery::of(&request).unwrap()).unwrap().body {
-            Body::NodeServices(node) => node,
+        match self.store.read(StoreQuery::of(&request).unwrap()).unwrap().reply {
+            Ok(Response::NodeServices(Read { value: node, .. })) => node,
             other => panic!("{other:?}"),
         }
     }
@@ -221,8 +213,8 @@ impl Bench {
 
     pub(crate) fn catalog_checks(&self) -> Vec<Arc<Check>> {
         let request = health::Request::Node { name: NODE.to_owned(), read: Default::default() }.into();
-        match self.store.query(StoreQuery::of(&request).unwrap()).unwrap().body {
-            Body::Checks(checks) => checks,
+        match self.store.read(StoreQuery::of(&request).unwrap()).unwrap().reply {
+            Ok(Response::Checks(Read { value: checks, .. })) => checks,
             other => panic!("{other:?}"),
         }
     }

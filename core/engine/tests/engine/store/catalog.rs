@@ -10,11 +10,11 @@ use lictor_core::api::catalog::{
 };
 use lictor_core::api::coordinate::{self, NodeCoordinate};
 use lictor_core::api::snapshot::Step as Restoring;
-use lictor_core::api::{ReadOptions, Request, Response, health};
+use lictor_core::api::{Read, ReadOptions, Request, Response, health};
 use lictor_core::coordinate::Coordinate;
 use lictor_core::id::{Index, Ticket};
 use lictor_core::store::image::{Decoder, Encoder};
-use lictor_core::store::{Answer, Body, Command, Store, StoreQuery};
+use lictor_core::store::{Command, QueryResult, Store, StoreQuery};
 use lictor_core::watch::{Interest, Watches};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -157,16 +157,16 @@ fn query(request: &Request) -> StoreQuery<'_> {
     StoreQuery::of(request).expect("a query about the store")
 }
 
-fn answer(store: &Store, request: &Request) -> Answer {
-    store.query(query(request)).expect("a read is answered")
+fn answer(store: &Store, request: &Request) -> QueryResult {
+    store.read(query(request)).expect("a read is answered")
 }
 
 /// Coordinates with their nodes' names in lower case, as the model has them.
-fn in_small_letters(body: Body) -> Body {
-    match body {
-        Body::Coordinates(places) => {
+fn in_small_letters(response: Response) -> Response {
+    match response {
+        Response::NodeCoordinates(Read { value: places, .. }) => {
             let small = |place: NodeCoordinate| NodeCoordinate { node: place.node.to_lowercase(), ..place };
-            Body::Coordinates(places.into_iter().map(small).collect())
+            Response::NodeCoordinates(Read::new(places.into_iter().map(small).collect()))
         }
         other => other,
     }
@@ -178,7 +178,7 @@ struct Trial {
     model: Model,
     queries: Vec<Request>,
     watches: Watches,
-    last: Vec<(Answer, About)>,
+    last: Vec<(QueryResult, About)>,
 }
 
 impl Trial {
@@ -226,7 +226,7 @@ impl Trial {
         for (n, request) in self.queries.iter().enumerate() {
             let asked = query(request);
             let now = answer(&self.store, request);
-            prop_assert_eq!(in_small_letters(now.body.clone()), self.model.find(asked), "{:?}", request);
+            prop_assert_eq!(in_small_letters(now.reply.clone().unwrap()), self.model.find(asked), "{:?}", request);
             prop_assert_eq!(self.store.changed(asked), Some(now.changed));
             let about = self.model.about(asked);
             let (before, about_before) = &self.last[n];
@@ -298,7 +298,7 @@ proptest! {
         after in vec(step(), 0..10),
     ) {
         let (mut store, source) = (replayed(&before), replayed(&other));
-        let then: Vec<Answer> = queries().iter().map(|request| answer(&store, request)).collect();
+        let then: Vec<QueryResult> = queries().iter().map(|request| answer(&store, request)).collect();
         let pieces = image(&source, 200);
         let (id, count) = (uuid::Uuid::from_u128(1), u32::try_from(pieces.len()).unwrap());
         let steps = (0..).zip(pieces).map(|(number, bytes)| Restoring::Piece { number, bytes });
@@ -309,7 +309,7 @@ proptest! {
         let at = store.restored_at();
         for (request, then) in queries().iter().zip(then) {
             let now = answer(&store, request);
-            prop_assert_eq!(&now.body, &answer(&source, request).body);
+            prop_assert_eq!(&now.reply, &answer(&source, request).reply);
             prop_assert!(now.changed == at && now.index == at && at > then.index, "{:?}", request);
         }
         prop_assert_eq!(store.tombstone_len(), 0);
@@ -317,7 +317,7 @@ proptest! {
         for step in after {
             let index = store.index().next();
             let Step::Do(command) = step else { continue };
-            let last: Vec<Answer> = queries().iter().map(|request| answer(&store, request)).collect();
+            let last: Vec<QueryResult> = queries().iter().map(|request| answer(&store, request)).collect();
             store.apply(index, command);
             for (request, last) in queries().iter().zip(last) {
                 let now = answer(&store, request);

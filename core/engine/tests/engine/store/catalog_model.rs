@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use lictor_core::api::catalog::{self, Check, Filter, Meta, Node, NodeServices, Registration, Service};
 use lictor_core::api::coordinate::NodeCoordinate;
-use lictor_core::api::{coordinate, health};
+use lictor_core::api::{Read, Response, coordinate, health};
 use lictor_core::coordinate::{Coordinate, distance};
 use lictor_core::id::Index;
-use lictor_core::store::{Body, Command, StoreQuery};
+use lictor_core::store::{Command, StoreQuery};
 
 /// Nodes, services and checks by node and ID in lower case.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -157,13 +157,15 @@ impl Model {
         meta.iter().all(|(key, value)| node.meta.get(key) == Some(value))
     }
 
-    fn checks_where(&self, filter: &Filter, which: impl Fn(&Check) -> bool) -> Body {
+    fn checks_where(&self, filter: &Filter, which: impl Fn(&Check) -> bool) -> Response {
         let found = self.checks.values().filter(|check| which(check) && self.has_meta(&check.node, &filter.node_meta));
-        Body::Checks(self.near(filter, found.cloned().map(Arc::new).collect(), |check| check.node.clone()))
+        Response::Checks(Read::new(
+            self.near(filter, found.cloned().map(Arc::new).collect(), |check| check.node.clone()),
+        ))
     }
 
     /// Returns the expected result of a query.
-    pub(crate) fn find(&self, query: StoreQuery<'_>) -> Body {
+    pub(crate) fn find(&self, query: StoreQuery<'_>) -> Response {
         let tagged = |service: &Service, tag: &Option<String>| match tag {
             None => true,
             Some(tag) => service.tags.iter().flatten().any(|own| small(own) == small(tag)),
@@ -171,7 +173,9 @@ impl Model {
         match query {
             StoreQuery::Catalog(catalog::Request::Nodes { filter, .. }) => {
                 let found = self.nodes.values().filter(|node| self.has_meta(&node.name, &filter.node_meta));
-                Body::Nodes(self.near(filter, found.cloned().map(Arc::new).collect(), |node| node.name.clone()))
+                Response::Nodes(Read::new(
+                    self.near(filter, found.cloned().map(Arc::new).collect(), |node| node.name.clone()),
+                ))
             }
             StoreQuery::Catalog(catalog::Request::Services { node_meta, .. }) => {
                 let mut names: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
@@ -181,7 +185,7 @@ impl Model {
                     names.entry(service.name.clone()).or_default().extend(service.tags.iter().flatten().cloned());
                 }
                 let sorted = names.into_iter().map(|(name, tags)| (name, tags.into_iter().collect()));
-                Body::ServiceNames(sorted.collect())
+                Response::ServiceNames(Read::new(sorted.collect()))
             }
             StoreQuery::Catalog(catalog::Request::Service { name, tag, filter, .. }) => {
                 let found = self.instances(name).into_iter();
@@ -191,14 +195,14 @@ impl Model {
                     node: Arc::new(node.clone()),
                     service: Arc::new(service.clone()),
                 });
-                Body::Instances(self.near(filter, found.collect(), |found| found.node.name.clone()))
+                Response::Instances(Read::new(self.near(filter, found.collect(), |found| found.node.name.clone())))
             }
             StoreQuery::Catalog(catalog::Request::Node { name, .. }) => {
                 let name = small(name);
                 let of = self.services.iter().filter(|((node, _), _)| *node == name);
                 let services = of.map(|(_, service)| Arc::new(service.clone())).collect();
                 let node = self.nodes.get(&name).cloned().map(Arc::new);
-                Body::NodeServices(node.map(|node| NodeServices { node, services }))
+                Response::NodeServices(Read::new(node.map(|node| NodeServices { node, services })))
             }
             StoreQuery::Health(health::Request::Node { name, .. }) => {
                 self.checks_where(&Filter::default(), |check| small(&check.node) == small(name))
@@ -223,13 +227,13 @@ impl Model {
                         });
                     }
                 }
-                Body::HealthOf(self.near(filter, found, |found| found.node.name.clone()))
+                Response::HealthOf(Read::new(self.near(filter, found, |found| found.node.name.clone())))
             }
             StoreQuery::Coordinate(coordinate::Request::Nodes { .. }) => {
                 let place = |(name, coordinate): (&String, &Coordinate)| (small(name), coordinate.clone());
                 let places =
                     self.places.iter().map(place).map(|(node, coordinate)| NodeCoordinate { node, coordinate });
-                Body::Coordinates(places.collect())
+                Response::NodeCoordinates(Read::new(places.collect()))
             }
             query => panic!("{query:?} is none of the catalog"),
         }

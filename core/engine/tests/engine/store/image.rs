@@ -8,12 +8,12 @@ use lictor_core::api::acl::{Kind, Token};
 use lictor_core::api::kv::{Entry, Request};
 use lictor_core::api::operator::Autopilot;
 use lictor_core::api::snapshot::Step;
-use lictor_core::api::{Error, ReadOptions, Response};
+use lictor_core::api::{Error, Read, ReadOptions, Response};
 use lictor_core::id::{Index, Ticket};
 use lictor_core::store::acl::Command as Change;
 use lictor_core::store::image::{Damaged, Decoder, Encoder, HEADER_BYTES};
 use lictor_core::store::kv::{Command as Kv, Mode};
-use lictor_core::store::{Answer, Applied, Body, Command, Store, StoreChange};
+use lictor_core::store::{Applied, Command, QueryResult, Store, StoreChange};
 use lictor_core::time::Duration;
 use lictor_core::watch::{Interest, Watches};
 use proptest::collection::vec;
@@ -145,14 +145,16 @@ fn queries() -> Vec<Request> {
     names.into_iter().flat_map(of).collect()
 }
 
-fn answers(store: &Store) -> Vec<Answer> {
-    queries().iter().map(|query| store.query(query).expect("a read")).collect()
+fn answers(store: &Store) -> Vec<QueryResult> {
+    queries().iter().map(|query| store.read(query).expect("a read")).collect()
 }
 
 /// All entries.
 fn dump(store: &Store) -> Vec<Entry> {
     let all = Request::List { prefix: Bytes::new(), read: ReadOptions::default() };
-    let Some(Answer { body: Body::Entries(entries), .. }) = store.query(&all) else { panic!("a list") };
+    let Some(QueryResult { reply: Ok(Response::KvEntries(Read { value: entries, .. })), .. }) = store.read(&all) else {
+        panic!("a list")
+    };
     entries.iter().map(|entry| Entry::clone(entry)).collect()
 }
 
@@ -323,14 +325,14 @@ proptest! {
         for ((then, now), image) in before.iter().zip(&last).zip(answers(&image)) {
             prop_assert_eq!((now.index, now.changed), (at, at));
             prop_assert!(now.index > then.index && now.changed > then.index && now.index > image.index);
-            prop_assert_eq!(&now.body, &image.body);
+            prop_assert_eq!(&now.reply, &image.reply);
         }
         for command in after {
             let applied = apply(&mut store, command);
             let now = answers(&store);
             for (then, now) in last.iter().zip(&now) {
                 prop_assert!(now.index >= then.index && now.changed >= then.changed);
-                prop_assert!(now.body == then.body || now.changed == store.visible_index(), "not woken");
+                prop_assert!(now.reply == then.reply || now.changed == store.visible_index(), "not woken");
             }
             if applied.touched.is_empty() {
                 prop_assert_eq!(dump(&store).len(), store.kv_len());

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use lictor_core::api::kv::{Entry, Request};
-use lictor_core::api::{Error, ReadOptions, Response};
+use lictor_core::api::{Error, Read, ReadOptions, Response};
 use lictor_core::id::{Index, SessionId, Ticket};
 use lictor_core::store::kv::{Command as Kv, Mode};
-use lictor_core::store::{Answer, Applied, Body, Command, Store, StoreChange};
+use lictor_core::store::{Applied, Command, QueryResult, Store, StoreChange};
 use lictor_core::watch::{Interest, Watches};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -216,8 +216,8 @@ impl Model {
     }
 
     /// Returns the expected answer to a query.
-    fn query(&self, request: &Request) -> Answer {
-        let (changed, body) = match request {
+    fn query(&self, request: &Request) -> QueryResult {
+        let (changed, response) = match request {
             Request::Get { key, .. } => match self.entries.get(key) {
                 Some(entry) => (entry.modify_index, entries(vec![entry.clone()])),
                 None => (self.tombstones.get(key).copied().unwrap_or_default().max(self.floor), entries(vec![])),
@@ -231,12 +231,16 @@ impl Model {
                         keys.push(key);
                     }
                 }
-                (self.changed_under(prefix), Body::Keys(keys))
+                (self.changed_under(prefix), Response::KvKeys(Read::new(keys)))
             }
             _ => panic!("{request:?} is no read"),
         };
-        let index = if body.is_empty() { self.changed } else { changed };
-        Answer { index: index.max(Index(1)), changed, body }
+        let index = if [entries(Vec::new()), Response::KvKeys(Read::new(Vec::new()))].contains(&response) {
+            self.changed
+        } else {
+            changed
+        };
+        QueryResult { index: index.max(Index(1)), changed, reply: Ok(response) }
     }
 
     fn changed_under(&self, prefix: &[u8]) -> Index {
@@ -246,8 +250,8 @@ impl Model {
     }
 }
 
-fn entries(entries: Vec<Entry>) -> Body {
-    Body::Entries(entries.into_iter().map(Into::into).collect())
+fn entries(entries: Vec<Entry>) -> Response {
+    Response::KvEntries(Read::new(entries.into_iter().map(Into::into).collect()))
 }
 
 fn fold(key: &Bytes, from: usize, separator: &[u8]) -> Bytes {
@@ -280,8 +284,8 @@ fn queries(steps: &[Step]) -> Vec<Request> {
     queries
 }
 
-fn answer(store: &Store, query: &Request) -> Answer {
-    store.query(query).expect("a read is answered")
+fn answer(store: &Store, query: &Request) -> QueryResult {
+    store.read(query).expect("a read is answered")
 }
 
 fn touched_keys(applied: &Applied) -> Vec<Bytes> {
@@ -299,7 +303,7 @@ struct Trial {
     queries: Vec<Request>,
     watches: Watches,
     /// For each query its last answer and the entries that it covers.
-    last: Vec<(Answer, Vec<Entry>)>,
+    last: Vec<(QueryResult, Vec<Entry>)>,
 }
 
 impl Trial {
@@ -360,7 +364,7 @@ impl Trial {
                 prop_assert!(now.changed > before.index, "would sleep on: {:?}", query);
             } else if !reaps {
                 prop_assert_eq!(now.changed, before.changed, "did not change: {:?}", query);
-                prop_assert_eq!(&now.body, &before.body, "{:?}", query);
+                prop_assert_eq!(&now.reply, &before.reply, "{:?}", query);
             }
             self.last[n] = (now, about);
         }
@@ -386,10 +390,10 @@ proptest! {
         store.note_applied(Index(1));
         replay(&mut store, &mut model, before)?;
         let clone = store.clone();
-        let then: Vec<Answer> = queries.iter().map(|query| answer(&store, query)).collect();
+        let then: Vec<QueryResult> = queries.iter().map(|query| answer(&store, query)).collect();
         let (index, tombstones) = (store.index(), store.tombstone_len());
         replay(&mut store, &mut model, after)?;
-        let now: Vec<Answer> = queries.iter().map(|query| answer(&clone, query)).collect();
+        let now: Vec<QueryResult> = queries.iter().map(|query| answer(&clone, query)).collect();
         prop_assert_eq!(now, then);
         prop_assert_eq!((clone.index(), clone.tombstone_len()), (index, tombstones));
     }
@@ -436,8 +440,8 @@ fn replay(store: &mut Store, model: &mut Model, steps: Vec<Step>) -> Result<(), 
 #[test]
 fn writes_are_not_queries() {
     let store = Store::default();
-    assert_eq!(store.query(&Request::Delete { key: Bytes::new(), cas: None }), None);
-    assert_eq!(store.query(&Request::DeleteTree { prefix: Bytes::new() }), None);
+    assert_eq!(store.read(&Request::Delete { key: Bytes::new(), cas: None }), None);
+    assert_eq!(store.read(&Request::DeleteTree { prefix: Bytes::new() }), None);
 }
 
 /// Many keys, so that the maps grow several levels, split and merge.
@@ -456,11 +460,13 @@ fn large_table_stays_ordered() {
     for n in 0..KEYS - 1 {
         store.apply(Index(KEYS + n + 2), Kv::Delete { key: name(n), cas: None }.into());
     }
-    let Body::Entries(found) = answer(&full, &all).body else { panic!("a list answers with entries") };
+    let Ok(Response::KvEntries(Read { value: found, .. })) = answer(&full, &all).reply else {
+        panic!("a list answers with entries")
+    };
     assert_eq!(found.len() as u64, KEYS);
     assert!(found.is_sorted_by(|a, b| a.key < b.key));
     let left = answer(&store, &all);
-    let Body::Entries(found) = &left.body else { panic!("a list answers with entries") };
+    let Ok(Response::KvEntries(Read { value: found, .. })) = &left.reply else { panic!("a list answers with entries") };
     assert_eq!(found.iter().map(|entry| entry.key.clone()).collect::<Vec<_>>(), [name(KEYS - 1)]);
     assert_eq!(left.changed, store.index());
     store.apply(Index(3 * KEYS), Command::ReapTombstones { up_to: store.index() });

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use lictor_core::api::catalog::{Check, Deregistration, Node, Registration};
 use lictor_core::api::session::{Behavior, Request, Session, Ttl};
-use lictor_core::api::{Error, ReadOptions, Response, kv as api};
+use lictor_core::api::{Error, Read, ReadOptions, Response, kv as api};
 use lictor_core::id::{Index, SessionId};
 use lictor_core::store::kv::{Command as Kv, Mode};
-use lictor_core::store::{Body, Command, Store, StoreChange, StoreQuery, Topic};
+use lictor_core::store::{Command, Store, StoreChange, StoreQuery, Topic};
 use lictor_core::time::Duration;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -238,8 +238,8 @@ fn compare(store: &Store, model: &Model) {
     let expected: Vec<_> = model.delays.iter().map(|(key, since)| (key.as_bytes().to_vec(), *since)).collect();
     assert_eq!(delays, expected);
     let read = ReadOptions::default();
-    let all = store.query(&api::Request::List { prefix: Bytes::new(), read }).unwrap();
-    let Body::Entries(entries) = all.body else { panic!("a list is of entries") };
+    let all = store.read(&api::Request::List { prefix: Bytes::new(), read }).unwrap();
+    let Ok(Response::KvEntries(Read { value: entries, .. })) = all.reply else { panic!("a list is of entries") };
     let held = |entry: &api::Entry| {
         let Held { holder, lock_index, modified } =
             Held { holder: entry.session, lock_index: entry.lock_index, modified: entry.modify_index };
@@ -278,16 +278,16 @@ proptest! {
                 _ => None,
             }).collect();
             for query in queries() {
-                let (then, now) = (before.query(&query).unwrap(), store.query(&query).unwrap());
+                let (then, now) = (before.read(&query).unwrap(), store.read(&query).unwrap());
                 prop_assert!(now.index >= then.index && now.changed >= then.changed, "an index went back: {shown}");
                 prop_assert!(now.index >= now.changed);
                 let topic = Topic::of(StoreQuery::from(&query)).unwrap();
-                if now.body != then.body {
+                if now.reply != then.reply {
                     prop_assert!(now.changed > then.index, "{shown}: a watcher sleeps on: {query:?}");
                     prop_assert!(topics.contains(&topic), "{shown}: nobody is woken: {query:?}");
                 } else {
                     prop_assert!(!topics.contains(&topic), "{shown}: woken without need: {query:?}");
-                    prop_assert!(then.body.is_empty() || now.changed == then.changed, "{shown}: woken without need");
+                    prop_assert!(then.is_empty() || now.changed == then.changed, "{shown}: woken without need");
                 }
             }
             let told: BTreeSet<&[u8]> = touched.iter().filter_map(|touch| match touch {

@@ -194,13 +194,13 @@ proptest! {
             }).collect();
             let before = &past.last().unwrap().0;
             for query in queries() {
-                let (then, now) = (before.query(&query).unwrap(), store.query(&query).unwrap());
+                let (then, now) = (before.read(&query).unwrap(), store.read(&query).unwrap());
                 prop_assert!(now.index >= then.index && now.changed >= then.changed, "an index went back: {}", shown);
                 prop_assert!(now.index >= now.changed);
                 let topic = Topic::of(StoreQuery::from(&query)).unwrap();
                 if restores {
                     prop_assert!(now.changed > then.index, "{}: a watcher sleeps on: {:?}", shown, query);
-                } else if now.body != then.body {
+                } else if now.reply != then.reply {
                     prop_assert!(now.changed > then.index, "{}: a watcher sleeps on: {:?}", shown, query);
                     prop_assert!(topics.contains(&topic), "{}: nobody is woken: {:?}", shown, query);
                 } else {

@@ -9,7 +9,6 @@ use lictor_core::io::{Input, Notice};
 use lictor_core::protocol::Protocol;
 use lictor_core::rpc::{Body, Envelope, Forward, ForwardOutcome};
 use lictor_core::snapshot::Decoder;
-use lictor_core::store::Body as Found;
 use lictor_core::wire::cluster_tag;
 use uuid::Uuid;
 
@@ -155,8 +154,11 @@ fn state_is_read_piece_by_piece_where_there_is_none() {
         }
         assert!(decoder.pieces() > 8, "{}", decoder.pieces());
         let saved = decoder.finish().unwrap();
-        let answer = saved.store.query(&get("h", Consistency::Stale)).expect("an answer");
-        assert!(matches!(answer.body, Found::Entries(entries) if entries[0].value == text), "{at} {datacenter}");
+        let answer = saved.store.read(&get("h", Consistency::Stale)).expect("an answer");
+        assert!(
+            matches!(answer.reply, Ok(Response::KvEntries(read)) if read.value[0].value == text),
+            "{at} {datacenter}"
+        );
     }
     let gone = snapshot::Request::Read { id: Uuid::from_u128(99), number: 1, read: ReadOptions::default() };
     assert_eq!(world.ask_in(4, "dc2", gone), Err(Error::SnapshotGone));

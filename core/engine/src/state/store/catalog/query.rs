@@ -10,9 +10,10 @@ use super::tables::Row;
 use super::{Catalog, CatalogTopic, Name, Path};
 use crate::api::catalog::{self, Check, Filter, Instance, Meta, Node, NodeServices, Service};
 use crate::api::health::{self, PASSING};
+use crate::api::{Read, Response};
 use crate::coordinate::distance;
 use crate::id::Index;
-use crate::store::{Body, StoreQuery};
+use crate::store::StoreQuery;
 use crate::time::Duration;
 
 impl Catalog {
@@ -57,7 +58,7 @@ impl Catalog {
     }
 
     /// Returns the results of a query; `None` if it is not about the catalog, or a write.
-    pub(in crate::state::store) fn find(&self, query: StoreQuery<'_>) -> Option<Body> {
+    pub(in crate::state::store) fn find(&self, query: StoreQuery<'_>) -> Option<Response> {
         use crate::api::coordinate::Request as Coordinate;
         Some(match query {
             StoreQuery::Kv(_)
@@ -68,39 +69,43 @@ impl Catalog {
                 return None;
             }
             StoreQuery::Catalog(request) => match request {
-                catalog::Request::Nodes { filter, .. } => Body::Nodes(self.find_nodes(filter)),
-                catalog::Request::Services { node_meta, .. } => Body::ServiceNames(self.find_names(node_meta)),
-                catalog::Request::Service { name, tag, filter, .. } => {
-                    Body::Instances(self.find_instances(name, tag.as_deref(), filter))
+                catalog::Request::Nodes { filter, .. } => Response::Nodes(Read::new(self.find_nodes(filter))),
+                catalog::Request::Services { node_meta, .. } => {
+                    Response::ServiceNames(Read::new(self.find_names(node_meta)))
                 }
-                catalog::Request::Node { name, .. } => Body::NodeServices(self.node_services(name)),
-                catalog::Request::At { address, .. } => Body::Instances(self.instances_at(*address)),
+                catalog::Request::Service { name, tag, filter, .. } => {
+                    Response::Instances(Read::new(self.find_instances(name, tag.as_deref(), filter)))
+                }
+                catalog::Request::Node { name, .. } => Response::NodeServices(Read::new(self.node_services(name))),
+                catalog::Request::At { address, .. } => Response::Instances(Read::new(self.instances_at(*address))),
                 catalog::Request::Register(_) | catalog::Request::Deregister(_) | catalog::Request::Datacenters => {
                     return None;
                 }
             },
             StoreQuery::Health(request) => match request {
-                health::Request::Node { name, .. } => Body::Checks(self.checks_of(name).cloned().collect()),
+                health::Request::Node { name, .. } => {
+                    Response::Checks(Read::new(self.checks_of(name).cloned().collect()))
+                }
                 health::Request::Checks { service, filter, .. } => {
                     let paths = self.checks.get(&Name::of(service)).into_iter().flatten();
-                    Body::Checks(self.find_checks(paths, filter))
+                    Response::Checks(Read::new(self.find_checks(paths, filter)))
                 }
                 health::Request::Service { name, tag, passing, filter, .. } => {
-                    Body::HealthOf(self.find_health(name, tag.as_deref(), *passing, filter))
+                    Response::HealthOf(Read::new(self.find_health(name, tag.as_deref(), *passing, filter)))
                 }
                 health::Request::State { state, filter, .. } if state == health::ANY => {
                     let all = self.nodes.values().filter(|row| has_meta(&row.node, &filter.node_meta));
                     let checks = all.flat_map(|row| row.checks.values().cloned()).collect();
-                    Body::Checks(self.near(filter, checks, |check: &Arc<Check>| &check.node))
+                    Response::Checks(Read::new(self.near(filter, checks, |check: &Arc<Check>| &check.node)))
                 }
                 health::Request::State { state, filter, .. } => {
                     let paths = self.states.get(state.as_str()).into_iter().flatten();
-                    Body::Checks(self.find_checks(paths, filter))
+                    Response::Checks(Read::new(self.find_checks(paths, filter)))
                 }
             },
-            StoreQuery::Coordinate(Coordinate::Nodes { .. }) => {
-                Body::Coordinates(self.coordinates.by_node.values().map(|coordinate| (**coordinate).clone()).collect())
-            }
+            StoreQuery::Coordinate(Coordinate::Nodes { .. }) => Response::NodeCoordinates(Read::new(
+                self.coordinates.by_node.values().map(|coordinate| (**coordinate).clone()).collect(),
+            )),
             StoreQuery::Coordinate(Coordinate::Datacenters | Coordinate::Update(_)) => return None,
         })
     }

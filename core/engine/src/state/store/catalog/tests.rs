@@ -2,11 +2,10 @@
 
 use crate::api::catalog::{Check, Deregistration, Filter, Node, Registration, Request, Service};
 use crate::api::coordinate::NodeCoordinate;
-use crate::api::health;
-use crate::api::{Error, ReadOptions};
+use crate::api::{Error, Read, ReadOptions, Response, health};
 use crate::coordinate::Coordinate;
 use crate::id::Index;
-use crate::store::{Answer, Body, Command, Store};
+use crate::store::{Command, QueryResult, Store};
 
 fn node(name: &str, address: &str) -> Node {
     Node { name: name.to_owned(), address: address.to_owned(), ..Node::default() }
@@ -40,9 +39,9 @@ fn store() -> Store {
     store
 }
 
-fn instances(store: &Store, name: &str) -> Answer {
+fn instances(store: &Store, name: &str) -> QueryResult {
     let (name, read) = (name.to_owned(), ReadOptions::default());
-    store.query(&Request::Service { name, tag: None, filter: Filter::default(), read }).unwrap()
+    store.read(&Request::Service { name, tag: None, filter: Filter::default(), read }).unwrap()
 }
 
 /// Node and service indexes: `(create, modify)`.
@@ -138,7 +137,7 @@ fn deregistration_removes_dependents() {
         filter: Filter::default(),
         read: ReadOptions::default(),
     };
-    assert_eq!(s.query(&state).unwrap().body, Body::Checks(Vec::new()));
+    assert_eq!(s.read(&state).unwrap().reply.unwrap(), Response::Checks(Read::new(Vec::new())));
 }
 
 #[test]
@@ -174,12 +173,12 @@ fn node_check_changes_only_its_services() {
     let changed = |s: &Store, name: &str| {
         let (name, read) = (name.to_owned(), ReadOptions::default());
         let request = health::Request::Service { name, tag: None, passing: true, filter: Filter::default(), read };
-        s.query(&request).unwrap().changed.0
+        s.read(&request).unwrap().changed.0
     };
     let (before, names) = (changed(&s, "web-b"), instances(&s, "web-a").changed);
     let failed = register(&mut s, node("a", "x"), None, vec![check("serfHealth", "", "critical")]);
     assert_eq!((changed(&s, "web-a"), changed(&s, "web-b")), (failed, before));
     assert_eq!(instances(&s, "web-a").changed, names, "the catalog's own list does not show checks");
     let list = Request::Services { node_meta: Default::default(), read: ReadOptions::default() };
-    assert!(s.query(&list).unwrap().index.0 < failed, "nor does the list of services");
+    assert!(s.read(&list).unwrap().index.0 < failed, "nor does the list of services");
 }

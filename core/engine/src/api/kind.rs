@@ -1,0 +1,156 @@
+//! The classification of requests. Whether one is a read, where it runs, what answers it and whether it may be repeated
+//! all follow from its [`Kind`].
+
+use super::{ReadOptions, Request};
+use crate::id::Index;
+
+/// The kind of a request. `R` is a shared or a mutable reference to its [`ReadOptions`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind<R> {
+    /// A request about the agent that receives it. It is never forwarded.
+    Local,
+    /// A new user event. Any agent can fire it, but only a server can authorize it.
+    Fire,
+    /// A query of the WAN pool, of which only servers are members.
+    Datacenters,
+    /// An idempotent request that any server carries out without the log.
+    AnyServer,
+    /// A read of replicated data.
+    Read(Source, R),
+    /// The renewal of a session, which the leader grants without writing anything.
+    Renewal,
+    /// A request that becomes a command in the log.
+    Write,
+    /// A change of raft's members or leader, or a query of the leader's own tasks.
+    Operate,
+}
+
+/// The source of the answer to a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// A table of the store. Only these reads block.
+    Table,
+    /// The execution of a prepared query.
+    PreparedQuery,
+    /// The cluster as a whole: its members, its settings or a snapshot.
+    Cluster,
+}
+
+/// Classifies a request, by shared or by mutable reference.
+macro_rules! kind_of {
+    ($request:expr) => {{
+        use super::acl::{Permission, Request as Acl};
+        use super::catalog::Request as Catalog;
+        use super::coordinate::Request as Coordinate;
+        use super::event::Request as Event;
+        use super::health::Request as Health;
+        use super::kv::Request as Kv;
+        use super::operator::Request as Operator;
+        use super::prepared::Request as Prepared;
+        use super::session::Request as Session;
+        use super::snapshot::Request as Snapshot;
+        use super::txn;
+
+        match $request {
+            Request::Agent(_) | Request::Exec(_) | Request::Event(Event::List { .. }) => Kind::Local,
+            Request::Event(Event::Fire(_)) => Kind::Fire,
+            Request::Status(_) | Request::Keyring(_) => Kind::AnyServer,
+            Request::Kv(request) => match request {
+                Kv::Get { read, .. } | Kv::List { read, .. } | Kv::Keys { read, .. } => Kind::Read(Source::Table, read),
+                Kv::Put { .. } | Kv::Delete { .. } | Kv::DeleteTree { .. } => Kind::Write,
+            },
+            Request::Txn(txn::Request { ops, read }) if txn::is_read_only(ops) => Kind::Read(Source::Table, read),
+            Request::Txn(_) => Kind::Write,
+            Request::Catalog(request) => match request {
+                Catalog::Nodes { read, .. }
+                | Catalog::Services { read, .. }
+                | Catalog::Service { read, .. }
+                | Catalog::Node { read, .. }
+                | Catalog::At { read, .. } => Kind::Read(Source::Table, read),
+                Catalog::Register(_) | Catalog::Deregister(_) => Kind::Write,
+                Catalog::Datacenters => Kind::Datacenters,
+            },
+            Request::Health(
+                Health::Node { read, .. }
+                | Health::Checks { read, .. }
+                | Health::Service { read, .. }
+                | Health::State { read, .. },
+            ) => Kind::Read(Source::Table, read),
+            Request::Coordinate(request) => match request {
+                Coordinate::Nodes { read } => Kind::Read(Source::Table, read),
+                Coordinate::Update(_) => Kind::Write,
+                Coordinate::Datacenters => Kind::Datacenters,
+            },
+            Request::Session(request) => match request {
+                Session::Info { read, .. } | Session::Node { read, .. } | Session::List { read } => {
+                    Kind::Read(Source::Table, read)
+                }
+                Session::Create(_) | Session::Destroy { .. } => Kind::Write,
+                Session::Renew { .. } => Kind::Renewal,
+            },
+            Request::Prepared(request) => match request {
+                Prepared::Get { read, .. } | Prepared::List { read } => Kind::Read(Source::Table, read),
+                Prepared::Execute { read, .. } | Prepared::Remote { read, .. } | Prepared::Explain { read, .. } => {
+                    Kind::Read(Source::PreparedQuery, read)
+                }
+                Prepared::Create(_) | Prepared::Update { .. } | Prepared::Delete { .. } => Kind::Write,
+            },
+            Request::Acl(request) => match request {
+                Acl::Info { read, .. } | Acl::Resolve { read, .. } | Acl::List { read } => {
+                    Kind::Read(Source::Table, read)
+                }
+                Acl::Set(_) | Acl::Clone { .. } | Acl::Destroy { .. } => Kind::Write,
+                Acl::Permit(Permission::ReadAgent | Permission::WriteAgent) => Kind::Local,
+                Acl::Permit(_) => Kind::AnyServer,
+                Acl::Replication => Kind::Operate,
+            },
+            Request::Operator(request) => match request {
+                Operator::RaftConfiguration { read } | Operator::AutopilotConfiguration { read } => {
+                    Kind::Read(Source::Cluster, read)
+                }
+                Operator::SetAutopilotConfiguration { .. } => Kind::Write,
+                Operator::AddPeer { .. }
+                | Operator::RemovePeer(_)
+                | Operator::TransferLeader { .. }
+                | Operator::AutopilotHealth => Kind::Operate,
+            },
+            Request::Snapshot(request) => match request {
+                Snapshot::Save { read } | Snapshot::Read { read, .. } => Kind::Read(Source::Cluster, read),
+                Snapshot::Restore { .. } => Kind::Write,
+            },
+        }
+    }};
+}
+
+impl Request {
+    /// Returns the kind of the request.
+    pub(crate) fn kind(&self) -> Kind<&ReadOptions> {
+        kind_of!(self)
+    }
+
+    /// Returns the read options; `None` unless the request reads replicated data.
+    #[must_use]
+    pub fn read_options(&self) -> Option<&ReadOptions> {
+        if let Kind::Read(_, read) = self.kind() { Some(read) } else { None }
+    }
+
+    /// Returns the read options for changing; `None` unless the request reads replicated data.
+    pub fn read_options_mut(&mut self) -> Option<&mut ReadOptions> {
+        if let Kind::Read(_, read) = kind_of!(self) { Some(read) } else { None }
+    }
+
+    /// Returns whether the request is a blocking query.
+    pub(crate) fn is_blocking(&self) -> bool {
+        self.read_options().is_some_and(|read| read.index > Index(0))
+    }
+
+    /// Returns whether it does no harm to carry the request out twice.
+    pub(crate) fn is_idempotent(&self) -> bool {
+        matches!(self.kind(), Kind::Datacenters | Kind::AnyServer | Kind::Read(..) | Kind::Renewal)
+    }
+
+    /// Returns whether an agent accepts the request from another agent.
+    pub(crate) fn may_be_forwarded(&self) -> bool {
+        !matches!(self.kind(), Kind::Local)
+    }
+}

@@ -1,0 +1,74 @@
+//! The evaluation of a read of the store's tables. A published view and the agent both call [`evaluate`].
+
+use crate::acl::Authority;
+use crate::api::{ReadMeta, Reply, Request};
+use crate::authorize;
+use crate::id::Index;
+use crate::store::{QueryResult, Store, StoreQuery};
+
+/// The treatment of a blocking query whose result has not changed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum IfUnchanged {
+    /// It is answered all the same: its time is up.
+    Answer,
+    /// It is left to the agent, as a view cannot wait.
+    Defer,
+    /// It blocks. `seen` comes from its last [`Evaluation::Block`].
+    Block { seen: Option<u64> },
+}
+
+/// The outcome of [`evaluate`].
+#[derive(Debug)]
+pub(crate) enum Evaluation {
+    /// The reply, without what the caller may not read.
+    Answer(Reply),
+    /// Nothing new. `seen` is a hash of the part of the result that the caller may read, unless it may read everything.
+    Block { seen: Option<u64> },
+    /// No decision: see [`IfUnchanged::Defer`], and `fetch` of [`evaluate`].
+    Deferred,
+}
+
+/// Evaluates an authorized read: compares its index with the result's, and filters the result.
+///
+/// `fetch` reads the store, and is called only if the indexes alone do not decide. It returns `None` to defer the read.
+pub(crate) fn evaluate(
+    store: &Store,
+    authority: &Authority,
+    request: &Request,
+    meta: ReadMeta,
+    if_unchanged: IfUnchanged,
+    fetch: impl FnOnce(StoreQuery<'_>) -> Option<QueryResult>,
+) -> Evaluation {
+    let (Some(query), Some(read)) = (StoreQuery::of(request), request.read_options()) else {
+        return Evaluation::Deferred;
+    };
+    let if_unchanged = if read.index == Index(0) { IfUnchanged::Answer } else { if_unchanged };
+    let sees_all = authority.may_manage();
+    let is_untouched = || !store.may_have_changed(query, read.index);
+    match if_unchanged {
+        IfUnchanged::Defer if is_untouched() => return Evaluation::Deferred,
+        IfUnchanged::Block { seen } if (sees_all || seen.is_some()) && is_untouched() => {
+            return Evaluation::Block { seen };
+        }
+        _ => {}
+    }
+
+    let Some(mut result) = fetch(query) else { return Evaluation::Deferred };
+    let is_new = || authorize::visible_change(authority, request, result.changed) > read.index;
+    // A change that is hidden from the caller must not wake it, so what it may read is compared with what it saw.
+    let visible = || (!sees_all).then(|| authorize::fingerprint(authority, store, request, &result));
+    match if_unchanged {
+        IfUnchanged::Defer if !is_new() => return Evaluation::Deferred,
+        IfUnchanged::Block { seen: None } if !is_new() => return Evaluation::Block { seen: visible() },
+        IfUnchanged::Block { seen: before @ Some(_) } => {
+            let seen = visible();
+            if result.changed <= read.index || seen == before {
+                return Evaluation::Block { seen };
+            }
+        }
+        _ => {}
+    }
+
+    let filtered = authorize::filter(authority, store, request, &mut result);
+    Evaluation::Answer(filtered.and_then(|()| result.into_reply(meta)))
+}
