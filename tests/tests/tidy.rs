@@ -168,83 +168,63 @@ fn the_engines_modules_use_each_other_one_way() {
     assert!(used.contains(&("agent".to_owned(), "store".to_owned())), "the check sees nothing: {used:?}");
 }
 
-/// The module that a file of the agent is, from `agent` on.
-fn module_of(file: &Path, agent: &Path) -> Vec<String> {
-    let below = file.strip_prefix(agent).expect("a file of the agent").with_extension("");
-    let names = below.components().map(|name| name.as_os_str().to_string_lossy().into_owned());
-    std::iter::once("agent".to_owned()).chain(names.filter(|name| name != "mod")).collect()
+/// Returns the code of each file below a folder of the engine, without comments and tests.
+fn code_below(folder: &str) -> BTreeMap<PathBuf, String> {
+    let source = root().join("core/engine/src");
+    let code = rust_files(&source.join(folder)).into_iter().map(|file| {
+        let text = fs::read_to_string(&file).expect("a source file");
+        let lines = text.lines().take_while(|line| *line != "mod tests {").map(str::trim);
+        let code: Vec<&str> = lines.filter(|line| !line.starts_with("//")).collect();
+        (file.strip_prefix(&source).expect("a file of the engine").to_owned(), code.join("\n").replace("\n.", "."))
+    });
+    code.filter(|(file, _)| !file.to_string_lossy().contains("tests")).collect()
 }
 
-/// The words of code that name things: comments and tests apart.
-fn code_of(file: &Path) -> String {
-    let text = fs::read_to_string(file).expect("a source file");
-    let lines =
-        text.lines().take_while(|line| *line != "mod tests {").filter(|line| !line.trim_start().starts_with("//"));
-    lines.collect::<Vec<_>>().join("\n")
-}
-
-/// The files of the agent that each of them uses: by its imports, and by methods of a type that stand in another file than the type.
-fn uses_within_the_agent() -> BTreeMap<Vec<String>, BTreeSet<Vec<String>>> {
-    let agent = root().join("core/engine/src/agent");
-    let is_test = |file: &PathBuf| file.to_string_lossy().contains("tests");
-    let code: BTreeMap<Vec<String>, String> = rust_files(&agent)
-        .into_iter()
-        .filter(|file| !is_test(file))
-        .map(|file| (module_of(&file, &agent), code_of(&file)))
-        .collect();
-    let word = |text: &str| text.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect::<String>();
-    let mut uses: BTreeMap<Vec<String>, BTreeSet<Vec<String>>> =
-        code.keys().map(|at| (at.clone(), BTreeSet::new())).collect();
-    for (at, text) in &code {
-        for import in text.split("use ").skip(1).filter_map(|rest| rest.split(';').next()) {
-            let mut names: Vec<String> = import.split("::").map(|name| word(name.trim_start_matches('{'))).collect();
-            let mut path = match names[0].as_str() {
-                "crate" => Vec::new(),
-                "super" => at[..at.len() - 1].to_vec(),
-                _ => at.clone(),
-            };
-            if matches!(names[0].as_str(), "crate" | "super") {
-                names.remove(0);
-            }
-            path.extend(names);
-            while !path.is_empty() && !code.contains_key(&path) {
-                path.pop();
-            }
-            if !path.is_empty() && path != *at {
-                uses.get_mut(at).expect("each file is there").insert(path);
-            }
-        }
-        for name in text.split("\nimpl ").skip(1).map(word) {
-            let definition = format!("struct {name} ");
-            let home = code.iter().find(|(_, text)| text.contains(&definition)).map(|(home, _)| home);
-            if let Some(home) = home.filter(|home| *home != at) {
-                uses.get_mut(at).expect("each file is there").insert(home.clone());
-                uses.get_mut(home).expect("each file is there").insert(at.clone());
-            }
-        }
-    }
-    uses
+fn words(code: &str) -> impl Iterator<Item = &str> {
+    code.split(|c: char| !c.is_alphanumeric() && c != '_')
 }
 
 #[test]
-fn few_files_of_the_agent_call_each_other_both_ways() {
-    let uses = uses_within_the_agent();
-    let reachable = |from: &Vec<String>| {
-        let (mut found, mut todo) = (BTreeSet::new(), vec![from.clone()]);
-        while let Some(at) = todo.pop() {
-            todo.extend(uses[&at].iter().filter(|next| found.insert((*next).clone())).cloned());
-        }
-        found
+fn methods_of_the_agent_form_no_loop_through_several_files() {
+    let mut files = code_below("agent");
+    files.retain(|_, code| code.contains("impl Agent {"));
+    let calls = |caller: &str, callee: &str| {
+        let mut methods = callee.split("fn ").skip(1).filter_map(|rest| words(rest).next());
+        methods.any(|name| ["self.", "agent.", "Self::"].iter().any(|on| caller.contains(&format!("{on}{name}("))))
     };
-    let reached: BTreeMap<&Vec<String>, BTreeSet<Vec<String>>> = uses.keys().map(|at| (at, reachable(at))).collect();
-    let mut largest = 0;
-    for (at, from_here) in &reached {
-        let knot: Vec<String> =
-            from_here.iter().filter(|other| reached[other].contains(*at)).map(|other| other.join("/")).collect();
-        assert!(knot.len() <= 5, "these files of the agent call each other both ways: {knot:?}");
-        largest = largest.max(knot.len());
+    // Takes away the files that call no other, layer by layer. A loop would remain.
+    let mut layers = 0;
+    while !files.is_empty() {
+        let before = files.clone();
+        files.retain(|file, code| before.iter().any(|(other, callee)| other != file && calls(code, callee)));
+        assert!(files.len() < before.len(), "some of these files call each other in a loop: {:?}", files.keys());
+        layers += 1;
     }
-    assert_eq!(largest, 5, "the files with `impl Agent` are found");
+    assert!(layers > 3, "the check sees no calls");
+}
+
+#[test]
+fn machines_know_neither_calls_nor_raft_nor_each_other() {
+    const MACHINES: [&str; 4] = ["Leadership", "Membership", "Services", "Storage"];
+    for machine in MACHINES {
+        for (file, code) in code_below(&format!("agent/{}", machine.to_lowercase())) {
+            let file = file.display();
+            for name in ["Calls", "OpenCall", "Stage", "Raft"] {
+                assert!(!words(&code).any(|word| word == name), "{file} knows `{name}`: return an `Action` instead");
+            }
+            let others = MACHINES.iter().filter(|other| **other != machine).map(|other| other.to_lowercase());
+            for name in others.chain(["Agent".to_owned()]) {
+                let is_used = ["agent", "super"].iter().any(|parent| code.contains(&format!("{parent}::{name}")));
+                assert!(!is_used, "{file} knows `{name}`: return an `Action` instead");
+            }
+        }
+    }
+}
+
+#[test]
+fn the_architecture_fits_in_1600_words() {
+    let words = fs::read_to_string(root().join("ARCHITECTURE.md")).expect("a page").split_whitespace().count();
+    assert!(words <= 1600, "ARCHITECTURE.md has {words} words: details belong in docs/internals");
 }
 
 #[test]

@@ -1,169 +1,86 @@
-//! The close of a batch: what was committed is applied, calls are answered, and all that is to be written or sent leaves at once.
-//! Reads that wait for news are looked at here, and those that take long take turns.
+//! The close of a batch: committed entries are applied, calls are answered, and all writes and messages leave at once.
 
 use std::sync::Arc;
 
 use super::Agent;
-use super::calls::target::Target;
-use super::calls::{Caller, OpenCall, Stage, limits, resend};
-use crate::acl::Authority;
-use crate::api::snapshot::Step;
-use crate::api::{Error, Reply, Response};
-use crate::id::{Index, Ticket};
+use super::calls::{Caller, resend};
+use super::raft_view::RaftView;
+use crate::acl::BadRules;
+use crate::api::{Error, Reply, Response, snapshot};
+use crate::id::Index;
 use crate::io::{Notice, Output, ServerEvent};
 use crate::raft::{Entry, Event, Payload};
+use crate::recovery::needed;
 use crate::rpc::{Body, ForwardOutcome};
+use crate::store::Command;
+use crate::store::acl::flaw_of;
 use crate::store::kv::Sweeping;
-use crate::store::{Command, StoreChange, StoreQuery};
-use crate::time::{Duration, Instant};
-use crate::view::read::{self, Evaluation, IfUnchanged};
-use crate::view::{AgentStatistics, View};
-use crate::watch::Interest;
+use crate::time::Duration;
 
-/// The pause between two batches that write some of what large changes have left.
+/// The pause between two sweeps of the store's backlog.
 const SWEEP_PAUSE: Duration = Duration::from_millis(10);
 
-/// How many woken calls are looked at in one batch.
-const WOKEN_AT_ONCE: usize = 1024;
-
 impl Agent {
-    /// Closes the batch. Each step stands where it does for a reason.
+    /// Closes the batch. The order of the steps matters.
     pub(super) fn close_batch(&mut self) {
-        // First, as calls that relied on the last leader must not be answered by anything below.
+        // 1. Nothing below may answer a call that relied on the last leader.
         self.follow_leader();
-        // They lead to calls on the cluster, whose proposals belong into this batch's write.
+
+        // 2. The proposals of internal calls belong in this batch's write.
         self.poll_services();
-        // Before anything is read from the store.
+
+        // 3. All later steps see a store that has everything committed.
         self.apply_committed();
-        // Once for all that was applied: at a start, a later entry may have mended what an earlier one wrote.
         self.report_useless_tokens();
-        // Compares the catalog with the pool: once all that was committed is in the catalog, and nothing is proposed twice.
-        let (cx, raft, storage) = (&mut self.cx, &mut self.raft, &mut self.storage);
-        self.leadership.reconcile(cx, raft, storage, &self.membership.gossip, &self.store);
-        // A snapshot is of all that is applied.
-        let is_early = cx.chooses_rarely(&mut self.rng, 512);
-        storage.poll_snapshots(cx, raft, &self.store, is_early);
-        let (now, lately) = (cx.now, cx.config.raft.election_timeout);
-        let said = |id| self.peers.knows(now, lately, id);
-        if self.leadership.observe(cx, raft, storage, &self.store, &said) {
-            self.route_held();
-        }
-        // Once for the whole batch, however many entries have touched what a call waits for.
-        self.answer_woken();
-        // All reads that came or woke in this batch share one round, …
+        self.reconcile();
+        self.poll_snapshots();
+        self.observe_store();
+
+        // 4. A blocked query is evaluated once, however many entries have woken it. All reads share one read-index round.
+        self.advance_woken();
         self.raft.begin_requested_round();
-        // … and those of earlier rounds are answered. A write among them is the last thing that this batch may propose.
-        self.answer_confirmed();
-        self.answer_queued();
-        let seq = self.storage.last_seq().next();
-        let ready = self.raft.poll_ready(seq);
-        for event in ready.events {
-            let leader = if let Event::LeaderChanged { leader, .. } = &event { *leader } else { None };
-            let name = leader.and_then(|id| self.membership.view().names.get(&id).cloned());
-            self.cx.notify(Notice::Raft(event));
-            if let Some(name) = name {
-                self.cx.notify(Notice::Servers(ServerEvent::NewLeader { name }));
-            }
-        }
-        // The view has the pool's in it.
-        self.membership.refresh_view(&self.cx);
-        self.cx.protocols = Arc::clone(&self.membership.view().protocols);
-        // Before anything leaves that others may act on: an older view may claim a lease that we have given up.
+        self.advance_confirmed();
+        self.advance_queued();
+        self.perform_actions();
+
+        // 5. Nothing is proposed from here on.
+        let ready = self.raft.poll_ready(self.storage.last_seq().next());
+        ready.events.into_iter().for_each(|event| self.report_raft_event(event));
+
+        // 6. The view goes first: the last one may claim a lease that was given up, or lack a write that is about to be answered.
         self.publish();
-        // The older view may have held what is discarded.
         self.storage.discard_obsolete_stores(&mut self.cx);
         self.send_replies();
-        // After the replies: the owner stops with that.
+        // After the replies, as the owner stops at this notice.
         self.membership.notify_left(&mut self.cx);
-        // Messages that need not wait for the disk may overtake the write.
-        self.storage.write(&mut self.cx, &self.raft, seq, ready.write);
-        while let Some((to, message)) = self.raft.poll_message() {
-            if self.can_read(to, &message) {
-                self.send(to, Body::Raft(message));
-            }
-        }
-        if self.cx.config.server {
-            // After the write, which takes from what was reserved.
-            self.storage.reserve(&mut self.cx);
-            self.storage.assess(&self.cx, &mut self.raft);
-            self.storage.mark_log(&mut self.cx, &self.raft);
-        }
-        // Nobody waits for that, and many batches may follow each other at once.
-        if self.next_sweep.is_none_or(|due| due <= self.cx.now) {
-            let limits = &self.cx.config.limits;
-            let has_more = self.store.sweep(Sweeping { large_change: limits.large_change, rows: limits.sweep_rows });
-            self.next_sweep = has_more.then(|| self.cx.now + SWEEP_PAUSE);
-        }
-        // Last, as it may lead to another batch.
+        self.flush_raft(ready.write);
+
+        // 7. No client waits for these. The replies to internal calls may open another batch.
+        self.maybe_sweep();
         self.handle_internal_replies();
     }
 
-    /// Compares who leads with the last batch, and moves the calls that relied on it.
+    /// Moves calls and the leader's tasks if the leader or the term has changed since the last batch.
     fn follow_leader(&mut self) {
-        let Some(known) = self.leadership.observe_leader(&self.raft) else { return };
+        let Some(known) = self.leadership.observe_leader(&RaftView::of(&self.raft)) else { return };
         // Even if we did not lead when the last batch was closed: leadership may be won and lost in one.
         self.handle_leadership_lost();
-        self.leadership.begin(&self.cx, &self.raft);
+        if known.is_us {
+            let unapplied = self.raft.log().from(self.raft.applied().index.next());
+            self.leadership.become_leader(&self.cx, needed(unapplied));
+        } else {
+            self.leadership.become_follower();
+        }
         self.led_since = self.cx.now;
         if known.leader.is_some() {
             self.handle_new_leader();
         }
     }
 
-    /// Restarts the calls that relied on our leadership, if we led and do not any more, or do so again in another
-    /// term.
-    fn handle_leadership_lost(&mut self) {
-        let relied = |open: &OpenCall| match open.stage {
-            Stage::Confirming(_) | Stage::Blocked | Stage::Queued(_) => true,
-            // It waited until we know all tokens.
-            Stage::CatchingUp(_) => open.call.request.read_options().is_none(),
-            _ => false,
-        };
-        for ticket in self
-            .calls
-            .in_stage(|open| relied(open) && Target::of(&self.cx.config, &open.call.request) == Target::Leader)
-        {
-            self.calls.unblock(ticket);
-            self.restart(ticket);
-        }
-        self.answer_transfers();
-        // Proposals may yet be committed by our successor: we shall see them applied, or others in their place.
-        let deadline = self.cx.now + self.cx.config.limits.leader_wait;
-        let (leads, term) = (self.raft.is_leader(), self.raft.status().term);
-        let left = |open: &OpenCall| matches!(open.stage, Stage::Proposed(at) if !leads || at.term < term);
-        for ticket in self.calls.in_stage(left) {
-            self.calls.limit_deadline(ticket, deadline);
-        }
-    }
-
-    /// Answers those who have asked for leadership to be transferred, once it is known who leads.
-    fn answer_transfers(&mut self) {
-        use crate::api::{Request, agent, operator};
-
-        let Some(leader) = self.raft.leader() else { return };
-        for ticket in self.calls.in_stage(|open| open.stage == Stage::Transferring) {
-            let is_wanted = self.calls.get(ticket).is_some_and(|open| match open.call.request {
-                Request::Operator(operator::Request::TransferLeader { to }) => to.unwrap_or(leader) == leader,
-                Request::Agent(agent::Request::StepDown) => true,
-                _ => false,
-            });
-            let is_done = leader != self.cx.config.id && is_wanted;
-            let ends = self.calls.get(ticket).is_some_and(|open| open.call.request == agent::Request::StepDown.into());
-            if is_done && ends {
-                // The owner ends us with the answer. Others must learn first who leads: what they send us meanwhile is refused, and
-                // not lost.
-                let later = self.cx.now + self.cx.config.raft.heartbeat_interval * 2;
-                self.calls.enter(ticket, Stage::Pending, Some(later));
-                continue;
-            }
-            self.calls.reply(ticket, if is_done { Ok(Response::Done(true)) } else { Err(Error::NoSuccessor) });
-        }
-    }
-
-    /// Applies whatever was committed.
+    /// Applies the committed entries, and answers the calls that proposed them.
     pub(super) fn apply_committed(&mut self) {
         while let Some(entry) = self.raft.poll_committed() {
-            self.storage.note_applied(entry.size());
+            self.storage.snapshots.note_applied(entry.size());
             let reply = self.apply(&entry);
             for (term, ticket) in self.calls.proposed_at(entry.index) {
                 if term == entry.term {
@@ -176,7 +93,7 @@ impl Agent {
                 }
             }
         }
-        self.answer_caught_up();
+        self.advance_caught_up();
     }
 
     fn apply(&mut self, entry: &Entry) -> Reply {
@@ -211,124 +128,41 @@ impl Agent {
             self.cx.notify(Notice::Servers(ServerEvent::InForce { version: to }));
         }
         self.leadership.note_command(&self.cx, &self.membership.gossip, &command);
-        let replaces_much = matches!(command, Command::Restore { step: Step::Finish { .. } | Step::Abort, .. });
+        let replaces_much =
+            matches!(command, Command::Restore { step: snapshot::Step::Finish { .. } | snapshot::Step::Abort, .. });
         let before = replaces_much.then(|| self.store.clone());
         let applied = self.store.apply(index, command);
-        self.storage.retire(before);
-        applied.touched.iter().for_each(|touch| self.handle_change(touch));
+        self.storage.snapshots.retire(before);
+        applied.touched.iter().for_each(|change| self.handle_change(change));
         applied.response
     }
 
-    /// Wakes whoever waits for a change of the store.
-    pub(super) fn handle_change(&mut self, touch: &StoreChange) {
-        self.shared_result.note_change(touch);
-        self.calls.wake(touch);
-        self.leadership.observe_change(self.cx.now, &self.store, touch);
+    /// Reports the tokens whose rules have become invalid. Once per batch, as a later entry may have mended them.
+    fn report_useless_tokens(&mut self) {
+        let useless = self.store.useless_tokens();
+        if useless.is_empty() && self.useless_tokens.is_empty() || *useless == self.useless_tokens {
+            return;
+        }
+        for (id, index) in useless.iter().filter(|(id, index)| self.useless_tokens.get(*id) != Some(index)) {
+            let Some(token) = self.store.token(id) else { continue };
+            let Some(BadRules(reason)) = flaw_of(token) else { continue };
+            self.cx.notify(Notice::UselessToken { name: token.name.clone(), index: *index, reason });
+        }
+        self.useless_tokens = useless.clone();
     }
 
-    /// Goes on with the calls that waited for our store to get as far as the leader's was.
-    pub(super) fn answer_caught_up(&mut self) {
-        for ticket in self.calls.caught_up_by(self.store.index()) {
-            self.advance(ticket);
+    fn report_raft_event(&mut self, event: Event) {
+        let leader = if let Event::LeaderChanged { leader, .. } = &event { *leader } else { None };
+        self.cx.notify(Notice::Raft(event));
+        if let Some(name) = leader.and_then(|id| self.membership.view().names.get(&id).cloned()) {
+            self.cx.notify(Notice::Servers(ServerEvent::NewLeader { name }));
         }
     }
 
-    /// Answers a read of the store's tables, blocks it, or queues it if it takes long.
-    pub(super) fn answer_or_block(&mut self, ticket: Ticket, authority: &Authority) {
-        let until = self.block_until(ticket).unwrap_or(self.cx.now);
-        let Some(open) = self.calls.get(ticket) else { return };
-        let (store, request) = (&self.store, &open.call.request);
-        let if_unchanged =
-            if until > self.cx.now { IfUnchanged::Block { seen: open.seen } } else { IfUnchanged::Answer };
-        let has_turn = matches!(open.stage, Stage::Queued(_));
-        let evaluation =
-            read::evaluate(store, authority, request, self.read_meta(), if_unchanged, |query| match has_turn {
-                true => self.shared_result.read(store, request, self.calls.has_others_queued()),
-                false if store.takes_long(query) => None,
-                false => store.read(query),
-            });
-        // A queued read is counted already.
-        let room = if has_turn { Ok(()) } else { self.calls.check_blocked(self.cx.config.limits.blocked_queries) };
-        match (evaluation, room) {
-            (Evaluation::Answer(reply), _) => self.calls.reply(ticket, reply),
-            (_, Err(busy)) => self.calls.reply(ticket, Err(busy)),
-            (Evaluation::Block { seen }, _) => {
-                let interest = StoreQuery::of(request).and_then(Interest::of);
-                self.calls.block(ticket, interest, until, seen);
-            }
-            (Evaluation::Deferred, _) if has_turn => self.calls.reply(ticket, Err(Error::NoAnswer)),
-            (Evaluation::Deferred, _) => {
-                lictor_base::reached!("a long read waits for its turn");
-                self.calls.queue(ticket);
-            }
-        }
-    }
-
-    /// Returns until when a query blocks at most; `None` if it does not block. The client's own agent draws the jitter, once.
-    pub(super) fn block_until(&mut self, ticket: Ticket) -> Option<Instant> {
-        let open = self.calls.get_mut(ticket).filter(|open| open.call.request.is_blocking())?;
-        let wait = open.call.request.read_options()?.wait;
-        let limits = &self.cx.config.limits;
-        Some(*open.block_until.get_or_insert_with(|| match wait {
-            // The agent that asked has drawn its share, and gives up soon after: neither more nor less is wanted.
-            Some(wait) if open.caller.is_agent() => self.cx.now + wait.min(limits::longest_draw(limits)),
-            wait => self.cx.now + limits::longest_block(limits, &mut self.rng, wait),
-        }))
-    }
-
-    /// Returns whether a blocked call's result may be newer than what it asked for.
-    fn may_have_news(&self, ticket: Ticket) -> bool {
-        let Some(open) = self.calls.get(ticket) else { return false };
-        let Some(read) = open.call.request.read_options() else { return false };
-        open.stage == Stage::Blocked
-            && StoreQuery::of(&open.call.request)
-                .is_some_and(|question| self.store.may_have_changed(question, read.index))
-    }
-
-    /// Looks again at the blocked calls whose result may have changed. Very many have to wait for the next batch.
-    fn answer_woken(&mut self) {
-        if self.cx.chooses_rarely(&mut self.rng, 8)
-            && let Some(ticket) = self.calls.any_blocked(&mut self.rng)
-        {
-            self.calls.unblock(ticket);
-            self.advance(ticket);
-        }
-        for _ in 0..WOKEN_AT_ONCE {
-            let Some(ticket) = self.calls.pop_woken() else { return };
-            if self.may_have_news(ticket) {
-                self.calls.unblock(ticket);
-                self.advance(ticket);
-            }
-        }
-    }
-
-    /// Looks at one of the reads that take long. What else is due has its turn before the next one.
-    fn answer_queued(&mut self) {
-        if let Some(ticket) = self.calls.next_queued() {
-            self.advance(ticket);
-        }
-        if self.calls.next_queued().is_none() {
-            self.shared_result.forget();
-        }
-    }
-
-    /// Goes on with the calls that waited for a quorum to confirm that we lead.
-    fn answer_confirmed(&mut self) {
-        let Some(round) = self.raft.confirmed_round() else { return };
-        for ticket in self.calls.confirmed_by(round) {
-            self.advance(ticket);
-        }
-    }
-
-    /// Returns a view of the store as it is now.
-    pub(super) fn take_view(&self) -> View {
-        let registered = self.services.counts(&self.cx);
-        let statistics =
-            AgentStatistics { dropped: self.dropped, snapshot: self.storage.newest_snapshot(), registered };
-        View::new(&self.cx.config, &self.raft, self.serves_as_leader(), &self.store, self.membership.view(), statistics)
-    }
-
+    /// Publishes a new view, unless it would give the same answers as the last one.
     fn publish(&mut self) {
+        self.membership.refresh_view(&self.cx);
+        self.cx.protocols = Arc::clone(&self.membership.view().protocols);
         let mut view = self.take_view();
         if self.cx.chooses_rarely(&mut self.rng, 16) {
             view = view.without_lease();
@@ -349,6 +183,15 @@ impl Agent {
                     self.cx.reply_to(peer, address, knows, Body::ForwardReply { id, origin, outcome });
                 }
             }
+        }
+    }
+
+    /// Sweeps a part of the store's backlog, if that is due.
+    fn maybe_sweep(&mut self) {
+        if self.next_sweep.is_none_or(|due| due <= self.cx.now) {
+            let limits = &self.cx.config.limits;
+            let has_more = self.store.sweep(Sweeping { large_change: limits.large_change, rows: limits.sweep_rows });
+            self.next_sweep = has_more.then(|| self.cx.now + SWEEP_PAUSE);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What every machine of the agent is given: the time, the configuration, and the way to the owner.
+//! What every machine of the agent is given: the time, the configuration, and the queues for its actions and outputs.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -7,7 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::storage::file_tasks::{FileTasks, Purpose, WhenDurable};
+use super::action::Action;
+use super::file_tasks::{FileTasks, Purpose, WhenDurable};
 use crate::config::Config;
 use crate::file::{FileOp, Job};
 use crate::id::PeerId;
@@ -18,16 +19,19 @@ use crate::registrations::StateFileChange;
 use crate::rng::Rng;
 use crate::rpc::{Body, Envelope};
 use crate::state_file::{FOLDER, UNFINISHED, seal};
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
 use crate::wire;
 
-/// Where a message comes from.
+/// As in Consul, a query blocks up to a sixteenth longer, so that those that began together do not all return together.
+const JITTER_FRACTION: u32 = 16;
+
+/// The sender of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
     /// An agent of this datacenter.
     Here,
     /// A server of another datacenter.
-    Abroad,
+    Remote,
 }
 
 /// The time, the configuration, and what the owner is to do.
@@ -40,6 +44,7 @@ pub(super) struct Context {
     /// The checksum of the datacenter's name, which every message carries.
     cluster: u32,
     outputs: VecDeque<Output>,
+    actions: VecDeque<Action>,
     /// The newest version of the protocol that each live member reads, in the pools of this datacenter and of all servers.
     pub(super) protocols: Arc<BTreeMap<PeerId, Protocol>>,
 }
@@ -53,6 +58,7 @@ impl Context {
             file_tasks: FileTasks::default(),
             cluster,
             outputs: VecDeque::new(),
+            actions: VecDeque::new(),
             protocols: Arc::default(),
         }
     }
@@ -62,12 +68,34 @@ impl Context {
         self.config.rare_choices && rng.one_in(n)
     }
 
+    /// Returns until when a query blocks: for the wait that it asks for, within the limit, plus jitter.
+    pub(super) fn draw_block_deadline(&self, rng: &mut Rng, wait: Option<Duration>) -> Instant {
+        let limit = self.config.limits.max_wait;
+        let wait = wait.filter(|wait| !wait.is_zero()).map_or(limit, |wait| wait.min(limit));
+        self.now + wait + rng.duration(Duration::ZERO, wait / JITTER_FRACTION)
+    }
+
+    /// Returns the longest time for which a query blocks, jitter included.
+    pub(super) fn longest_block(&self) -> Duration {
+        self.config.limits.max_wait + self.config.limits.max_wait / JITTER_FRACTION
+    }
+
     /// Returns the newest version of the protocol that an agent reads, as far as we know.
     pub(super) fn reads(&self, peer: PeerId) -> Protocol {
         self.protocols.get(&peer).copied().unwrap_or_default().min(self.config.protocol)
     }
 
-    /// Adds something that the owner is to do.
+    /// Queues an action for the agent.
+    pub(super) fn act(&mut self, action: Action) {
+        self.actions.push_back(action);
+    }
+
+    /// Returns the next action for the agent.
+    pub(super) fn poll_action(&mut self) -> Option<Action> {
+        self.actions.pop_front()
+    }
+
+    /// Queues an output for the owner.
     pub(super) fn output(&mut self, output: Output) {
         self.outputs.push_back(output);
     }
@@ -99,7 +127,7 @@ impl Context {
     }
 
     /// Sends a message to a server of another datacenter, which answers to where it finds us.
-    pub(super) fn send_abroad(&mut self, to: PeerId, address: SocketAddr, datacenter: String, body: Body) {
+    pub(super) fn send_remote(&mut self, to: PeerId, address: SocketAddr, datacenter: String, body: Body) {
         let Config { id: from, address: own, .. } = *self.config;
         let own = self.config.wan.as_ref().map_or(own, |wan| SocketAddr::new(wan.address.ip(), own.port()));
         let envelope = Envelope {
@@ -121,7 +149,7 @@ impl Context {
         } else if envelope.cluster == self.cluster {
             Some(Origin::Here)
         } else {
-            (self.config.wan.is_some() && envelope.body.crosses_datacenters()).then_some(Origin::Abroad)
+            (self.config.wan.is_some() && envelope.body.crosses_datacenters()).then_some(Origin::Remote)
         }
     }
 

@@ -1,30 +1,40 @@
-//! The agent: a value that holds machines, and alone knows them all.
+//! The agent: raft, the store, the open calls and four machines, and the code that connects them.
 //!
-//! | machine | folder | subject |
-//! |---|---|---|
-//! | `Calls` | `calls/` | every open call: its stage, its deadline, its reply |
-//! | `Membership` | `membership/` | the gossip pool: joining, leaving, bootstrapping a cluster, the list of servers |
-//! | `Leadership` | `leadership/` | what a leader does of its own accord, session timers, lock delays |
-//! | `Storage` | `storage/` | the log's writer, snapshots, files beside them |
-//! | `Services` | `services/` | services and checks, user events, remote execution |
+//! | machine | subject |
+//! |---|---|
+//! | `membership/` | the gossip pools: joining, leaving, bootstrapping a cluster, choosing servers |
+//! | `leadership/` | the leader's tasks, session timers, lock delays |
+//! | `storage/` | the log's writer, and snapshots |
+//! | `services/` | services and checks, user events, remote execution |
 //!
-//! No machine knows the agent: each gets what it needs as arguments, and gives back values. Five files wire them:
+//! A machine knows neither the agent, nor its calls, nor raft, nor another machine. It gets a `Context` and plain data such as a
+//! `RaftView`. It returns values, and queues `Action`s for the agent and `Output`s for the owner.
 //!
-//! - this one has the doors, [`Agent::handle_input`], [`Agent::poll_output`] and [`Agent::poll_timeout`]; [`crate::io`] has the
-//!   contract with the owner;
-//! - `batch.rs` closes a batch, step by step: there a PUT is applied, and reads that wait for news are woken;
-//! - `serving.rs` has the way of a call: where it runs, whether it is certain that we lead, the answer;
-//! - `forwarding.rs` has what agents say to each other, and the calls that run elsewhere;
-//! - `reports.rs` has what the machines report, and the calls that they make on the cluster.
+//! The methods of [`Agent`] lie in layers, and each file calls only into those below it:
+//!
+//! | file | subject |
+//! |---|---|
+//! | this one | [`Agent::handle_input`], [`Agent::poll_output`] and [`Agent::poll_timeout`]; [`crate::io`] has their contract |
+//! | `batch.rs` | the close of a batch, step by step |
+//! | `messages.rs` | messages from other agents |
+//! | `machines.rs` | polls the machines, and performs their actions |
+//! | `serving/` | the way of a call. `calls/` has the table of open calls, and the rules that need no agent |
+//! | `replication.rs` | connects raft to the disk and to other servers |
+//!
+//! Read `serving/advance.rs` first, then `batch.rs`: together they are the way of a write.
 
+mod action;
 mod batch;
 mod calls;
 mod context;
-mod forwarding;
+mod file_tasks;
 mod leadership;
+mod machines;
 mod membership;
+mod messages;
 mod peers;
-mod reports;
+mod raft_view;
+mod replication;
 mod services;
 mod serving;
 mod storage;
@@ -40,6 +50,7 @@ use imbl::OrdMap;
 use leadership::Leadership;
 use membership::Membership;
 use peers::Peers;
+use raft_view::RaftView;
 use services::Services;
 use storage::Storage;
 use uuid::Uuid;
@@ -49,7 +60,7 @@ use crate::config::Config;
 use crate::exec::Runner;
 use crate::exec::collector::Collector;
 use crate::gossip::Gossip;
-use crate::id::{CallId, Index, PeerId, Term, WriteSeq};
+use crate::id::{CallId, Index, PeerId, WriteSeq};
 use crate::io::{Input, Output};
 use crate::raft::{InitialState, Raft, Status};
 use crate::recovery::Recovered;
@@ -86,8 +97,7 @@ pub struct Agent {
     view: Arc<View>,
     /// The tokens that were reported as useless, each with the index of its last change.
     useless_tokens: OrdMap<String, Index>,
-    /// Messages that were dropped.
-    dropped: u64,
+    dropped_messages: u64,
     /// An input was handled since the last batch was closed.
     open_batch: bool,
 }
@@ -131,12 +141,12 @@ impl Agent {
         let config = Arc::new(config);
         let gossip = membership::gossip(&config, Rng::seeded(rng.u64()), now);
         let services = Services::new(&config, &recovered.files, Rng::seeded(rng.u64()), now);
-        let origin = rng.u64();
-        let rngs = (Rng::seeded(!origin), Rng::seeded(rng.u64()));
+        let run_id = rng.u64();
+        let rngs = (Rng::seeded(!run_id), Rng::seeded(rng.u64()));
         let membership = Membership::new(&config, gossip, &recovered.files, rngs, now);
         let statistics = AgentStatistics {
             dropped: 0,
-            snapshot: storage.newest_snapshot(),
+            snapshot: storage.snapshots.newest(),
             registered: services.registrations.counts(),
         };
         let mut agent = Self {
@@ -145,7 +155,7 @@ impl Agent {
             rng,
             raft,
             store,
-            calls: Calls::new(origin),
+            calls: Calls::new(run_id),
             shared_result: SharedResult::default(),
             membership,
             leadership: Leadership::default(),
@@ -156,7 +166,7 @@ impl Agent {
             next_announcement: now,
             next_sweep: None,
             useless_tokens: OrdMap::new(),
-            dropped: 0,
+            dropped_messages: 0,
             open_batch: true,
         };
         // A restarted server answers stale reads from all that it knew to be committed.
@@ -172,7 +182,7 @@ impl Agent {
         self.cx.now = now;
         self.open_batch = true;
         match input {
-            Input::Call { id, call } => self.admit(Caller::Client(id), call, Term(0)),
+            Input::Call { id, call } => self.admit(Caller::Client(id), call, None),
             Input::Hangup { id } => self.hang_up(Caller::Client(id)),
             Input::Message(envelope) => self.handle_message(envelope),
             Input::Datagram { from, bytes } => self.membership.gossip.handle_datagram(now, from, &bytes),
@@ -180,7 +190,7 @@ impl Agent {
             Input::Unreachable { to, reason } => self.membership.gossip.handle_unreachable(now, to, &reason),
             Input::Wan(received) => self.membership.handle_wan(now, &received),
             Input::Resolved { name, addresses } => {
-                self.membership.handle_resolved(&mut self.cx, &mut self.calls, &name, &addresses);
+                self.membership.handle_resolved(&mut self.cx, &name, &addresses);
             }
             Input::CheckDone { id, finding } => self.services.registrations.handle_check_result(now, id, finding),
             Input::Child { id, event } => self.services.runner.handle_child(now, id, event),
@@ -190,6 +200,7 @@ impl Agent {
             Input::JobDone { id, outcome } => self.handle_file_task(id, outcome),
             Input::Timeout => {}
         }
+        self.perform_actions();
         self.handle_timeouts(now);
     }
 
@@ -207,8 +218,8 @@ impl Agent {
         while let Some(ticket) = self.calls.pop_due(now) {
             self.handle_deadline(ticket);
         }
-        let (raft, storage, view) = (&mut self.raft, &mut self.storage, self.membership.view());
-        self.leadership.propose_due(&mut self.cx, raft, storage, &self.store, view);
+        self.perform_actions();
+        self.poll_leadership();
         self.maybe_announce();
         if self.raft.is_leader() {
             // Servers that moved say so to us; that we did ourselves, no other can tell.
@@ -241,7 +252,7 @@ impl Agent {
         next = Instant::earlier(next, self.storage.poll_timeout());
         next = Instant::earlier(next, self.services.poll_timeout());
         next = Instant::earlier(next, self.next_sweep);
-        next = Instant::earlier(next, self.leadership.poll_timeout(&self.raft));
+        next = Instant::earlier(next, self.leadership.poll_timeout(&RaftView::of(&self.raft)));
         Instant::earlier(next, self.announces().then_some(self.next_announcement))
     }
 
@@ -287,8 +298,8 @@ impl Agent {
     #[must_use]
     pub fn last_word(&self, id: CallId) -> Error {
         let ticket = self.calls.by_caller(&Caller::Client(id));
-        match ticket.and_then(|ticket| Some((ticket, self.calls.get(ticket)?))) {
-            Some((ticket, open)) if open.may_have_written() => self.lost_contact(ticket),
+        match ticket.and_then(|ticket| self.calls.get(ticket)) {
+            Some(open) if open.may_have_written() => self.lost_contact(&open.call),
             _ => Error::ShuttingDown,
         }
     }

@@ -1,6 +1,7 @@
 //! One agent alone, driven by hand.
 
 mod asking;
+mod machines;
 mod snapshots;
 mod watching;
 
@@ -20,7 +21,7 @@ use crate::wal;
 
 /// When something other than the gossip pool and what goes on beside it wants to be woken.
 fn next_but_pool(agent: &Agent) -> Option<Instant> {
-    let leadership = agent.leadership.poll_timeout(&agent.raft);
+    let leadership = agent.leadership.poll_timeout(&super::RaftView::of(&agent.raft));
     let due = [agent.raft.poll_timeout(), agent.calls.poll_timeout(), agent.storage.poll_timeout(), leadership];
     due.into_iter().flatten().min()
 }

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::ANY_SERVER;
+use crate::agent::raft_view::RaftView;
 use crate::id::{CallId, PeerId, Term};
-use crate::raft::Raft;
 use crate::rpc::Forward;
 
 /// The deduplication table.
@@ -18,11 +19,11 @@ impl Deduplication {
     /// Returns whether a write was surely not accepted before. If it is a copy, even "we do not lead, nothing was
     /// done" would be wrong of a write whose reply is on its way. Of terms that we led in a previous run we know
     /// nothing, and say nothing; whoever asked finds out that we lost our leadership, and what that means.
-    pub(crate) fn is_new(&mut self, from: PeerId, forward: &Forward, raft: &Raft) -> bool {
-        if forward.term == Term(0) {
+    pub(crate) fn is_new(&mut self, from: PeerId, forward: &Forward, raft: &RaftView<'_>) -> bool {
+        if forward.term == ANY_SERVER {
             return self.to_any_server.is_new(from, forward.origin, forward.id);
         }
-        let (term, leads) = (raft.status().term, raft.is_leader());
+        let (term, leads) = (raft.term, raft.is_leader());
         if leads && self.writes.term != term {
             self.writes = SeenWrites { term, ..SeenWrites::default() };
         }

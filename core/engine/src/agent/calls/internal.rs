@@ -2,28 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use crate::agent::action::InternalCall;
 use crate::api::Reply;
-use crate::exec::PendingRequest;
-use crate::id::{InternalCallId, Ticket};
-
-/// What an internal call is for: whoever made it is given the reply.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum InternalCall {
-    /// The agent's network coordinate, for the servers.
-    Coordinate,
-    /// Anti-entropy's call with this number.
-    Registrations(u64),
-    /// A call for a job of remote execution.
-    Exec(PendingRequest),
-    /// The question what the token with this ID allows. Any server may answer that it exists, and the leader that it does not.
-    Token { id: String, of_leader: bool },
-    /// The tokens of the datacenter that keeps them, which the leader copies.
-    TokenList,
-    /// An operation on the keys that encrypt gossip, in another datacenter.
-    Keys { operation: u64, datacenter: String },
-    /// The execution of a prepared query in another datacenter, as the own one has found nothing: for this call.
-    Failover(Ticket),
-}
+use crate::id::InternalCallId;
 
 /// The internal calls without a reply yet.
 #[derive(Debug, Default)]

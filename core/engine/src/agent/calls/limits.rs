@@ -4,8 +4,6 @@ use super::write::{check_query, check_session, check_token};
 use crate::api::snapshot::Step;
 use crate::api::{Error, Request, catalog, kv, snapshot};
 use crate::config::Limits;
-use crate::rng::Rng;
-use crate::time::Duration;
 use crate::wire;
 
 /// The most of an image that one step of a restoration may bring: it is one entry of the log.
@@ -13,21 +11,6 @@ const PIECE_BYTES: usize = 1 << 20;
 
 /// The most bytes that a registration may be of: it is one entry of the log too.
 const REGISTRATION_BYTES: usize = 512 << 10;
-
-/// Returns the longest time that [`longest_block`] draws.
-pub(crate) fn longest_draw(limits: &Limits) -> Duration {
-    limits.max_wait * 17 / 16
-}
-
-/// Draws for how long a query may block: what it asks for, within the limit, and up to a sixteenth more, so that
-/// those that began together do not all come back together (as Consul does).
-pub(crate) fn longest_block(limits: &Limits, rng: &mut Rng, wait: Option<Duration>) -> Duration {
-    let wait = match wait {
-        None | Some(Duration::ZERO) => limits.max_wait,
-        Some(wait) => wait.min(limits.max_wait),
-    };
-    wait + rng.duration(Duration::ZERO, wait / 16)
-}
 
 /// Refuses a request that is too large, or names something in a way that nothing can be named.
 ///

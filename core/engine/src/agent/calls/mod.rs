@@ -5,19 +5,19 @@
 //! | `target.rs` | where a request runs: here, on any server, or on the leader |
 //! | `limits.rs` | what is too large, wherever it would run |
 //! | `write/` | the last checks before the log, and the command for a write |
-//! | `query.rs` | prepared queries, executed or explained |
+//! | `failover.rs` | prepared queries in other datacenters |
 //! | `shared.rs` | the answer to a long read that others ask for as well |
-//! | `resend.rs` | what may be sent again, after how long, and what a reply may hold |
+//! | `resend.rs` | the policy for servers that do not answer, and what a reply may hold |
 //! | `tokens.rs` | what tokens allow, for an agent that stores none |
 //! | `dedup.rs` | the writes of other agents that were seen before |
 //! | `internal.rs` | calls that the agent itself makes |
 //!
-//! The way of a call from one stage to the next stands in `serving.rs` and `forwarding.rs`, beside this folder.
+//! The way of a call from one stage to the next stands in `serving/`, beside this folder.
 
 mod dedup;
+pub(super) mod failover;
 pub(super) mod internal;
 pub(super) mod limits;
-pub(super) mod query;
 pub(super) mod resend;
 pub(super) mod shared;
 pub(super) mod target;
@@ -29,11 +29,14 @@ use std::net::SocketAddr;
 use std::ops::Bound;
 
 use dedup::Deduplication;
+use failover::Failover;
 use internal::InternalCalls;
-use query::Failover;
+use resend::Attempt;
 use tokens::KnownTokens;
 
+use super::action::Served;
 use crate::acl::Authority;
+use crate::api::event::Event;
 use crate::api::{Call, Error, Reply};
 use crate::authorize;
 use crate::error::Busy;
@@ -42,10 +45,13 @@ use crate::protocol::Protocol;
 use crate::raft::Position;
 use crate::rng::Rng;
 use crate::store::StoreChange;
-use crate::time::{Deadlines, Duration, Instant};
+use crate::time::{Deadlines, Instant};
 use crate::watch::{Interest, Watches};
 
-/// Who waits for the reply.
+/// The term by which a forwarded call says that its server need not lead.
+pub(super) const ANY_SERVER: Term = Term(0);
+
+/// The receiver of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Caller {
     /// A client of this agent.
@@ -54,13 +60,13 @@ pub(super) enum Caller {
     Internal(InternalCallId),
     /// Another agent, for a client of its own. The reply goes to the address from which it asked: it need not be a member
     /// of raft, nor of this datacenter. `knows` is the newest version of the protocol that it reads.
-    Peer { peer: PeerId, address: SocketAddr, origin: u64, id: CallId, abroad: bool, knows: Protocol },
+    Peer { peer: PeerId, address: SocketAddr, origin: u64, id: CallId, remote: bool, knows: Protocol },
 }
 
 impl Caller {
     /// Returns whether it is an agent of this datacenter, which finds the leader itself unless it asks for no term.
     pub(super) const fn is_neighbour(self) -> bool {
-        matches!(self, Self::Peer { abroad: false, .. })
+        matches!(self, Self::Peer { remote: false, .. })
     }
 
     /// Returns whether it is another agent, which has drawn for how long a query blocks at most.
@@ -70,19 +76,18 @@ impl Caller {
 
     /// Returns whether it is a server of another datacenter: for it, this one finds the leader. Its calls go no
     /// further.
-    pub(super) const fn is_abroad(self) -> bool {
-        matches!(self, Self::Peer { abroad: true, .. })
+    pub(super) const fn is_remote(self) -> bool {
+        matches!(self, Self::Peer { remote: true, .. })
     }
 }
 
 /// What a call waits for.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) enum Stage {
     /// For a leader to be known.
     Held,
-    /// For the reply of `to`, which leads `term`, or is any server if that is 0. Reads are sent again after `resend`,
-    /// writes never.
-    Forwarded { to: PeerId, term: Term, give_up: Instant, resend: Duration },
+    /// For the reply of another agent.
+    Forwarded(Attempt),
     /// For this position of the log to be applied.
     Proposed(Position),
     /// For a quorum to confirm that we lead.
@@ -95,7 +100,13 @@ pub(super) enum Stage {
     CatchingUp(Index),
     /// For leadership to be transferred to another server.
     Transferring,
-    /// For something that this very agent is about to do.
+    /// For the other servers to learn of this one's successor.
+    SteppingDown,
+    /// For the user event that it has fired to be delivered to this agent.
+    Firing(Box<Event>),
+    /// For other datacenters to execute its prepared query.
+    FailingOver(Box<Failover>),
+    /// For a machine of this agent to answer.
     Pending,
     /// For a server to tell what the token with this ID allows.
     Authorizing(String),
@@ -115,19 +126,15 @@ pub(super) struct OpenCall {
     pub(super) seen: Option<u64>,
     /// What the caller may do, if the call is about this very agent.
     pub(super) authority: Option<Authority>,
-    /// Of another agent's call: the term in which that agent takes us for the leader.
-    pub(super) asked_in: Term,
-    /// It was forwarded to a server whose run is not known, so that nothing was done yet: see [`Forward::run`](crate::rpc::Forward::run).
-    pub(super) is_inquiry: bool,
-    /// Of a prepared query that has found nothing here: the datacenters that have their turn.
-    pub(super) failover: Option<Failover>,
+    /// The term whose leader a forwarded call is meant for; `None` if it is meant for any server, or was not forwarded.
+    pub(super) asked_in: Option<Term>,
 }
 
 impl OpenCall {
     /// Returns whether it is a write that may have taken place, or will.
     pub(super) fn may_have_written(&self) -> bool {
-        let is_read = self.is_inquiry || self.call.request.read_options().is_some();
-        !is_read && matches!(self.stage, Stage::Forwarded { .. } | Stage::Proposed(_))
+        let has_left = matches!(self.stage, Stage::Forwarded(Attempt { is_inquiry: false, .. }) | Stage::Proposed(_));
+        has_left && self.call.request.read_options().is_none()
     }
 }
 
@@ -138,7 +145,7 @@ impl OpenCall {
 #[derive(Debug, Default)]
 pub(super) struct Calls {
     /// Drawn at the start, so that replies to the forwarded calls of a previous run are recognised.
-    pub(super) origin: u64,
+    pub(super) run_id: u64,
     pub(super) internal: InternalCalls,
     pub(super) seen: Deduplication,
     pub(super) tokens: KnownTokens,
@@ -162,8 +169,8 @@ pub(super) struct Calls {
 }
 
 impl Calls {
-    pub(super) fn new(origin: u64) -> Self {
-        Self { origin, ..Self::default() }
+    pub(super) fn new(run_id: u64) -> Self {
+        Self { run_id, ..Self::default() }
     }
 
     /// Returns how many calls are blocked, or were and wait for their turn.
@@ -177,7 +184,13 @@ impl Calls {
     }
 
     /// Takes a call in; it waits for a leader until it is told otherwise.
-    pub(super) fn open(&mut self, caller: Caller, call: Call, leader_deadline: Instant, asked_in: Term) -> Ticket {
+    pub(super) fn open(
+        &mut self,
+        caller: Caller,
+        call: Call,
+        leader_deadline: Instant,
+        asked_in: Option<Term>,
+    ) -> Ticket {
         let ticket = self.last.next();
         self.last = ticket;
         self.by_caller.insert(caller, ticket);
@@ -190,8 +203,6 @@ impl Calls {
             seen: None,
             authority: None,
             asked_in,
-            is_inquiry: false,
-            failover: None,
         };
         self.open.insert(ticket, open);
         ticket
@@ -235,13 +246,28 @@ impl Calls {
             Stage::Confirming(round) => set(&mut self.confirming, (*round, ticket), is_there.then_some(())),
             Stage::CatchingUp(index) => set(&mut self.catching_up, (*index, ticket), is_there.then_some(())),
             Stage::Queued(turn) => set(&mut self.queued, (*turn, ticket), is_there.then_some(())),
-            Stage::Held
-            | Stage::Forwarded { .. }
-            | Stage::Blocked
-            | Stage::Transferring
-            | Stage::Pending
-            | Stage::Authorizing(_) => {}
+            _ => {}
         }
+    }
+
+    /// Holds a call that cannot go on, until `retry_at` or the end of its wait for a leader.
+    pub(super) fn hold(&mut self, ticket: Ticket, retry_at: Instant) {
+        let deadline = self.get(ticket).map(|open| open.leader_deadline.min(retry_at));
+        self.enter(ticket, Stage::Held, deadline);
+    }
+
+    /// Answers a call that a machine has served, or has it wait for the machine.
+    pub(super) fn handle_served(&mut self, ticket: Ticket, served: Served) {
+        match served {
+            Served::Now(reply) => self.reply(ticket, reply),
+            Served::Later(deadline) => self.enter(ticket, Stage::Pending, deadline),
+        }
+    }
+
+    /// Returns a forwarded call with its attempt; `None` if the call is closed or in another stage.
+    pub(super) fn forwarded(&self, ticket: Ticket) -> Option<(&OpenCall, Attempt)> {
+        let open = self.get(ticket)?;
+        if let Stage::Forwarded(attempt) = open.stage { Some((open, attempt)) } else { None }
     }
 
     /// Sets when a call is due, if it was not due at all.
@@ -287,8 +313,8 @@ impl Calls {
     }
 
     /// Wakes the blocked calls whose result this change may have changed: they are looked at when the batch is closed.
-    pub(super) fn wake(&mut self, touch: &StoreChange) {
-        self.watches.touched(touch, &mut self.woken);
+    pub(super) fn wake(&mut self, change: &StoreChange) {
+        self.watches.touched(change, &mut self.woken);
     }
 
     /// Takes out the next call that was woken.

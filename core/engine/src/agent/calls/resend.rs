@@ -1,19 +1,87 @@
-//! Calls on their way to another agent: which may be sent again, after how long, and what a reply may hold.
+//! The policy for servers that do not answer a forwarded call, and the limits of a reply.
+//!
+//! A client agent chooses among the servers of its datacenter, and a server among those of another one. Both follow
+//! [`Silence::remedy`].
 
 use crate::api::{Error, Reply, Response};
+use crate::id::{PeerId, Term};
 use crate::layout;
 use crate::protocol::Protocol;
-use crate::time::Duration;
+use crate::time::{Duration, Instant};
 use crate::wire;
 
-/// After how long without a reply a read is sent again, at first; the time doubles …
+/// The first timeout of a forwarded call. It doubles with each resend.
 pub(crate) const RESEND_AFTER: Duration = Duration::from_millis(500);
 
-/// The same for a server of another datacenter, which may be half a second away.
-pub(crate) const RESEND_ABROAD_AFTER: Duration = Duration::from_secs(2);
+/// The first timeout for a server of another datacenter, which may be half a second away.
+pub(crate) const RESEND_REMOTE_AFTER: Duration = Duration::from_secs(2);
 
-/// … up to this: for so long a query may sleep, at most, once a server that was cut off can be reached again.
+/// The longest timeout. It bounds how late a blocked query wakes after a partition has healed.
 pub(crate) const LONGEST_RESEND: Duration = Duration::from_secs(4);
+
+/// An attempt to have one server carry out a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Attempt {
+    pub(crate) to: PeerId,
+    /// The term that the server is taken to lead; `None` if any server will do.
+    pub(crate) term: Option<Term>,
+    /// The time at which the call fails.
+    pub(crate) give_up: Instant,
+    /// The current timeout.
+    pub(crate) resend: Duration,
+    /// Whether the message names no [run](crate::rpc::Forward::run) of the server, which therefore only tells its run.
+    pub(crate) is_inquiry: bool,
+}
+
+/// The facts about a forwarded call whose timeout has passed.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Silence {
+    /// The call was meant for the leader, and for no other server.
+    pub(crate) is_for_leader: bool,
+    /// The server has sent something else during the timeout.
+    pub(crate) was_heard: bool,
+    /// This is the attempt's first timeout, so the server was not probed yet.
+    pub(crate) is_first: bool,
+    /// A healthy server takes long, too: the call blocks, or the server waits for others.
+    pub(crate) is_slow: bool,
+    /// Sending the call again does no harm.
+    pub(crate) may_repeat: bool,
+    /// The call is for another datacenter, none of whose servers was heard for as long as calls wait for a leader.
+    pub(crate) is_datacenter_silent: bool,
+}
+
+/// The reaction to a [`Silence`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Remedy {
+    /// Doubles the timeout, and sends the call again if it may be repeated.
+    Wait,
+    /// Waits, and asks the server for a sign of life.
+    Probe,
+    /// Waits, as the call may have taken effect. Later calls go to other servers.
+    Deprioritize,
+    /// Sends this call and later ones to the next server.
+    Switch,
+    /// Asks the servers who leads.
+    SuspectLeader,
+    /// Fails the call, as the datacenter cannot be reached.
+    Fail,
+}
+
+impl Silence {
+    /// Returns what to do about the silence.
+    pub(crate) const fn remedy(self) -> Remedy {
+        match self {
+            Self { was_heard: true, is_for_leader: true, .. } | Self { was_heard: true, is_slow: false, .. } => {
+                Remedy::Wait
+            }
+            Self { is_for_leader: true, .. } => Remedy::SuspectLeader,
+            Self { is_datacenter_silent: true, may_repeat: true, .. } => Remedy::Fail,
+            Self { is_slow: true, .. } if self.was_heard || self.is_first => Remedy::Probe,
+            Self { may_repeat: true, .. } => Remedy::Switch,
+            Self { may_repeat: false, .. } => Remedy::Deprioritize,
+        }
+    }
+}
 
 /// Returns the reply, or an error in its place if no message could hold it, or the agent that asked does not know it: it reads this version.
 pub(crate) fn fit(reply: Reply, reads: Protocol) -> Reply {
@@ -53,6 +121,26 @@ mod tests {
     use super::*;
     use crate::api::{Read, ReadMeta, kv};
     use crate::id::Index;
+
+    #[test]
+    fn slow_call_switches_servers_only_after_an_unanswered_probe() {
+        let blocked = Silence { is_slow: true, may_repeat: true, ..Silence::default() };
+        assert_eq!(Silence { is_first: true, ..blocked }.remedy(), Remedy::Probe);
+        assert_eq!(Silence { was_heard: true, ..blocked }.remedy(), Remedy::Probe);
+        assert_eq!(blocked.remedy(), Remedy::Switch);
+        assert_eq!(Silence { is_datacenter_silent: true, ..blocked }.remedy(), Remedy::Fail);
+    }
+
+    #[test]
+    fn write_that_may_have_taken_effect_stays_with_its_server() {
+        for bits in 0..32 {
+            let [is_for_leader, was_heard, is_first, is_slow, is_datacenter_silent] =
+                [1, 2, 4, 8, 16].map(|bit| bits & bit != 0);
+            let write =
+                Silence { is_for_leader, was_heard, is_first, is_slow, may_repeat: false, is_datacenter_silent };
+            assert!(!matches!(write.remedy(), Remedy::Switch | Remedy::Fail), "{write:?}");
+        }
+    }
 
     #[test]
     fn an_answer_that_no_message_can_hold_is_an_error_and_not_silence() {

@@ -6,11 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use crate::agent::raft_view::RaftView;
 use crate::api::operator::{Autopilot as Settings, Health, ServerHealth};
 use crate::config::Config;
 use crate::id::{Index, PeerId, Term};
 use crate::pool_view::PoolView;
-use crate::raft::{Change, Configuration, Progress, Raft, Role, quorum};
+use crate::raft::{Change, Configuration, Progress, quorum};
 use crate::time::{Duration, Instant};
 
 /// How often the servers are looked at, at most.
@@ -27,10 +28,10 @@ pub(super) struct Autopilot {
 
 /// What the servers are judged by.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Context<'a> {
+pub(super) struct AutopilotContext<'a> {
     pub(super) now: Instant,
     pub(super) config: &'a Config,
-    pub(super) raft: &'a Raft,
+    pub(super) raft: &'a RaftView<'a>,
     pub(super) settings: &'a Settings,
     pub(super) pool_view: &'a PoolView,
 }
@@ -61,13 +62,13 @@ impl Autopilot {
     }
 
     /// Returns when to look again; a server that is alone need not.
-    pub(super) fn poll_timeout(&self, raft: &Raft) -> Option<Instant> {
-        (raft.members().servers.len() > 1).then_some(self.next_look)
+    pub(super) fn poll_timeout(&self, raft: &RaftView<'_>) -> Option<Instant> {
+        (raft.members.servers.len() > 1).then_some(self.next_look)
     }
 
     /// Looks at the servers if it is time to. Gives the change that is due, if any.
-    pub(super) fn poll_change(&mut self, cx: &Context<'_>) -> Option<Change> {
-        let Context { now, config, raft, settings, .. } = *cx;
+    pub(super) fn poll_change(&mut self, cx: &AutopilotContext<'_>) -> Option<Change> {
+        let AutopilotContext { now, config, raft, settings, .. } = *cx;
         if self.next_look > now {
             return None;
         }
@@ -76,7 +77,7 @@ impl Autopilot {
         }
         let pause = (settings.server_stabilization_time / 4).min(LONGEST_PAUSE).max(config.raft.heartbeat_interval);
         self.next_look = now + pause;
-        let members = raft.members();
+        let members = raft.members;
         self.seen.retain(|id, _| members.is_member(*id));
         for id in members.servers.keys() {
             let healthy = condition(*id, cx).healthy;
@@ -89,9 +90,9 @@ impl Autopilot {
     }
 
     /// Returns the change that is due.
-    fn due(&self, cx: &Context<'_>) -> Option<Change> {
-        let Context { now, config, raft, settings, pool_view } = *cx;
-        let members = raft.members();
+    fn due(&self, cx: &AutopilotContext<'_>) -> Option<Change> {
+        let AutopilotContext { now, config, raft, settings, pool_view } = *cx;
+        let members = raft.members;
         let mut conditions: BTreeMap<PeerId, Condition> =
             members.servers.keys().map(|id| (*id, condition(*id, cx))).collect();
         // Whom we have just begun to listen to may only have had no time to speak. Where gossip says the same, that is known as
@@ -115,11 +116,10 @@ impl Autopilot {
         due(members, &conditions, waiting, config.gossip.bootstrap_expect as usize)
     }
 
-    /// Returns the health of the servers.
-    pub(super) fn health(&self, cx: &Context<'_>) -> Health {
-        let Context { now, config, raft, pool_view, .. } = *cx;
-        let members = raft.members();
-        let log = raft.log();
+    /// Returns the health of the servers. `term_at` returns the term of an entry of the log.
+    pub(super) fn health(&self, cx: &AutopilotContext<'_>, term_at: impl Fn(Index) -> Option<Term>) -> Health {
+        let AutopilotContext { now, config, raft, pool_view, .. } = *cx;
+        let members = raft.members;
         let servers: Vec<ServerHealth> = members
             .servers
             .iter()
@@ -135,7 +135,7 @@ impl Autopilot {
                     healthy,
                     dead,
                     last_contact: contact,
-                    last_term: log.term(last).unwrap_or(Term(0)),
+                    last_term: term_at(last).unwrap_or(Term(0)),
                     last_index: last,
                     stable_for: now.since(since),
                 }
@@ -151,23 +151,22 @@ impl Autopilot {
 }
 
 /// Returns the condition of a server.
-fn condition(id: PeerId, cx: &Context<'_>) -> Condition {
-    let Context { now, config, raft, settings, pool_view } = *cx;
-    let log = raft.log();
-    let Role::Leader(leader) = raft.role() else {
+fn condition(id: PeerId, cx: &AutopilotContext<'_>) -> Condition {
+    let AutopilotContext { now, config, raft, settings, pool_view } = *cx;
+    let Some(followers) = raft.followers else {
         return Condition { contact: Duration::ZERO, last: Index(0), healthy: false, silent: false, dead: false };
     };
     if id == config.id {
-        let last = log.last().index;
-        let healthy = !raft.is_hampered();
+        let last = raft.last_index;
+        let healthy = !raft.is_disk_unhealthy;
         return Condition { contact: Duration::ZERO, last, healthy, silent: false, dead: false };
     }
-    let progress = leader.progress.get(&id);
+    let progress = followers.get(&id);
     let contact = progress.map_or(Duration::MAX, |progress| now.since(progress.heard));
     let last = progress.map_or(Index(0), Progress::matched);
     // It is heard no more often than it is spoken to. And what is not committed yet is on its way to everybody.
     let timeout = settings.last_contact_threshold.max(config.raft.heartbeat_interval * 3);
-    let trailing = log.commit().0.saturating_sub(last.0);
+    let trailing = raft.commit.0.saturating_sub(last.0);
     Condition {
         contact,
         last,

@@ -8,31 +8,38 @@ mod bootstrap_tokens;
 mod coordinates;
 mod first_settings;
 pub(super) mod lock_delays;
-pub(super) mod operator;
 mod reap;
 mod reconcile;
 mod restoration;
 mod session_timers;
-mod tasks;
 mod token_copies;
 mod upgrade;
 
+use autopilot::{Autopilot, AutopilotContext};
+use bootstrap_tokens::BootstrapTokens;
+use coordinates::Coordinates;
+use first_settings::FirstSettings;
 use lock_delays::LockDelays;
-use reconcile::{Context as ReconcileContext, Step};
-use tasks::LeaderTasks;
+use reap::Reaper;
+use reconcile::{Correction, Reconcile, ReconcileContext};
+use restoration::Restoration;
+use session_timers::SessionTimers;
+use token_copies::TokenCopies;
+use upgrade::Upgrade;
 
 use super::context::Context;
-use super::storage::Storage;
+use crate::agent::raft_view::RaftView;
 use crate::api::acl::Replication;
 use crate::api::coordinate::NodeCoordinate;
 use crate::api::operator::Health;
 use crate::api::{Call, Error, Reply, Response};
+use crate::config::Config;
 use crate::gossip::{Gossip, Member, Status};
-use crate::id::{PeerId, Term};
+use crate::id::{Index, PeerId, Term};
 use crate::io::{Notice, ServerEvent};
 use crate::pool_view::PoolView;
 use crate::protocol::Protocol;
-use crate::raft::{ChangeError, Raft};
+use crate::raft::{Change, ChangeError, Position};
 use crate::server_info::ServerInfo;
 use crate::store::{Command, SessionTopic, Store, StoreChange, Topic};
 use crate::time::Instant;
@@ -53,133 +60,119 @@ pub(super) struct KnownLeader {
     pub(super) is_us: bool,
 }
 
+/// An entry that reconciliation wants in the log.
+#[derive(Debug, PartialEq)]
+pub(super) enum Proposal {
+    /// A correction of the catalog.
+    Command(Box<Command>),
+    /// A change of raft's members, on account of this member of the pool.
+    Change { member: String, change: Change },
+}
+
 impl Leadership {
-    pub(super) fn poll_timeout(&self, raft: &Raft) -> Option<Instant> {
+    pub(super) fn poll_timeout(&self, raft: &RaftView<'_>) -> Option<Instant> {
         let tasks = self.tasks.as_ref().and_then(|tasks| tasks.poll_timeout(raft));
         let delays = self.lock_delays.poll_timeout().filter(|_| raft.is_leader());
         Instant::earlier(tasks, delays)
     }
 
-    /// Compares who leads with the last batch. Returns who does if that has changed: then [`begin`](Self::begin) follows, once the calls
-    /// that relied on the last leader have moved.
-    pub(super) fn observe_leader(&mut self, raft: &Raft) -> Option<KnownLeader> {
-        let known = KnownLeader { term: raft.status().term, leader: raft.leader(), is_us: raft.is_leader() };
+    /// Returns the leader and the term if they have changed since the last batch.
+    pub(super) fn observe_leader(&mut self, raft: &RaftView<'_>) -> Option<KnownLeader> {
+        let known = KnownLeader { term: raft.term, leader: raft.leader, is_us: raft.is_leader() };
         let before = std::mem::replace(&mut self.known, known);
         (before != known).then_some(known)
     }
 
-    /// Begins or ends the leader's tasks.
-    pub(super) fn begin(&mut self, cx: &Context, raft: &Raft) {
-        self.tasks = self.known.is_us.then(|| LeaderTasks::new(&cx.config, raft, cx.now));
+    /// Starts the leader's tasks. `needed_by_log` is the version of the protocol that the unapplied entries need.
+    pub(super) fn become_leader(&mut self, cx: &Context, needed_by_log: Protocol) {
+        self.tasks = Some(LeaderTasks::new(&cx.config, needed_by_log, cx.now));
     }
 
-    /// Looks at the store after a batch. `said` returns the newest version of the protocol that a server knows, if it was heard lately. Returns
-    /// whether this server has just become ready to serve as the leader.
+    /// Drops the leader's tasks.
+    pub(super) fn become_follower(&mut self) {
+        self.tasks = None;
+    }
+
+    /// Updates lock delays and tasks from the store. `said` returns the newest version of the protocol that a server knows, if it was
+    /// heard lately. Returns an upgrade that is due, which cannot wait for the next batch: the clients of a new cluster wait for it.
     pub(super) fn observe(
         &mut self,
         cx: &Context,
-        raft: &mut Raft,
-        storage: &mut Storage,
+        raft: &RaftView<'_>,
         store: &Store,
         said: &dyn Fn(PeerId) -> Option<Protocol>,
-    ) -> bool {
+        is_disk_full: bool,
+    ) -> Option<Command> {
         self.lock_delays.observe(cx.now, store);
-        let was_ready = self.is_ready();
-        if let Some(tasks) = &mut self.tasks {
-            tasks.observe(cx, raft, store, said, storage.is_full());
-            // In this very batch, as clients of a new cluster wait for it.
-            if let Some(command) = tasks.upgrade.poll_command(cx.now) {
-                storage.propose(raft, &command);
-            }
-        }
-        self.is_ready() && !was_ready
+        let tasks = self.tasks.as_mut()?;
+        tasks.observe(cx, raft, store, said, is_disk_full);
+        tasks.upgrade.poll_command(cx.now)
     }
 
     /// Returns whether this server leads and serves calls. Until then, clients know of no leader.
     pub(super) fn is_ready(&self) -> bool {
-        self.tasks.as_ref().is_some_and(LeaderTasks::is_ready)
+        self.tasks.as_ref().is_some_and(|tasks| tasks.is_ready)
     }
 
-    /// Proposes the commands that are due of our own accord. No call waits for them, and what is refused now for lack of room is
-    /// not lost: the next leader finds it still to be done.
-    pub(super) fn propose_due(
+    /// Returns the next command that is due. It need not reach the log: its task, or the next leader, finds it due again.
+    pub(super) fn poll_command(&mut self, now: Instant, is_leader: bool, store: &Store) -> Option<Command> {
+        let ended_delays = if is_leader { self.lock_delays.poll_command(now, store) } else { None };
+        ended_delays.or_else(|| self.tasks.as_mut()?.poll_command(now))
+    }
+
+    /// Reports servers whose build is too old, and returns the change of raft's members that autopilot wants.
+    pub(super) fn poll_change(
         &mut self,
         cx: &mut Context,
-        raft: &mut Raft,
-        storage: &mut Storage,
+        raft: &RaftView<'_>,
         store: &Store,
         pool_view: &PoolView,
-    ) {
-        self.end_lock_delays(cx, raft, storage, store);
-        if storage.is_useless(cx)
-            && let Some(to) = raft.hand_over_if_hampered()
-        {
-            cx.notify(Notice::Servers(ServerEvent::HandsOver { to }));
-        }
-        let Some(tasks) = &mut self.tasks else { return };
+    ) -> Option<Change> {
+        let tasks = self.tasks.as_mut()?;
         while let Some((id, knows)) = tasks.upgrade.poll_too_old() {
             let name = pool_view.names.get(&id).cloned().unwrap_or_else(|| id.to_string());
             cx.notify(Notice::Servers(ServerEvent::TooOld { name, knows, needed: tasks.upgrade.needed(store) }));
         }
-        while let Some(command) = tasks.poll_command(cx.now) {
-            storage.propose(raft, &command);
-        }
-        if let Some(change) = tasks.poll_change(cx.now, &cx.config, raft, store, pool_view) {
-            // Refused now, it is still due the next time.
-            let _ = storage.change_members(raft, change);
-        }
+        let (now, config, settings) = (cx.now, &*cx.config, store.autopilot());
+        tasks.autopilot.poll_change(&AutopilotContext { now, config, raft, settings, pool_view })
     }
 
-    fn end_lock_delays(&mut self, cx: &Context, raft: &mut Raft, storage: &mut Storage, store: &Store) {
-        if !raft.is_leader() {
-            return;
-        }
-        if let Some(command) = self.lock_delays.poll_command(cx.now, store) {
-            // Refused now, it is tried again later.
-            storage.propose(raft, &command);
-        }
-    }
-
-    /// Brings what gossip knows of the members into raft and into the catalog, if we lead.
+    /// Returns the proposals that bring raft's members and the catalog in line with the pool. All that is committed must be
+    /// applied. [`handle_proposed`](Self::handle_proposed) takes the result of each.
     pub(super) fn reconcile(
         &mut self,
         cx: &mut Context,
-        raft: &mut Raft,
-        storage: &mut Storage,
+        raft: &RaftView<'_>,
         gossip: &Gossip,
         store: &Store,
-    ) {
-        let Some(tasks) = &mut self.tasks else { return };
+    ) -> Vec<Proposal> {
+        let Some(tasks) = &mut self.tasks else { return Vec::new() };
         let needed = tasks.upgrade.needed(store);
-        for step in tasks.poll_steps(cx.now, ReconcileContext { config: &cx.config, raft, gossip, store, needed }) {
-            let proposed = match step {
-                Step::Command(command) => {
-                    let proposed = storage.propose(raft, &command);
-                    if proposed.is_none() {
-                        tasks.note_undone(cx.now);
-                    }
-                    proposed
-                }
-                Step::Change(name, change) => match storage.change_members(raft, change) {
-                    Ok(position) => Some(position),
-                    Err(ChangeError::TooSoon | ChangeError::NotLeader) => None,
-                    Err(_) => {
-                        tasks.note_refused(name);
-                        None
-                    }
-                },
-                Step::SecondBootstrap(name) => {
-                    cx.notify(Notice::Servers(ServerEvent::SecondBootstrap { name }));
-                    None
-                }
-                Step::TooOld { name, knows } => {
+        let mut proposals = Vec::new();
+        for correction in
+            tasks.reconcile.poll(cx.now, ReconcileContext { config: &cx.config, raft, gossip, store, needed })
+        {
+            match correction {
+                Correction::Command(command) => proposals.push(Proposal::Command(command)),
+                Correction::Change(member, change) => proposals.push(Proposal::Change { member, change }),
+                Correction::SecondBootstrap(name) => cx.notify(Notice::Servers(ServerEvent::SecondBootstrap { name })),
+                Correction::TooOld { name, knows } => {
                     cx.notify(Notice::Servers(ServerEvent::TooOld { name, knows, needed }));
-                    None
                 }
-            };
-            if let Some(position) = proposed {
-                tasks.note_proposed(position.index);
             }
+        }
+        proposals
+    }
+
+    /// Records where a proposal stands in the log, or why it was refused.
+    pub(super) fn handle_proposed(&mut self, now: Instant, proposal: Proposal, result: Result<Position, ChangeError>) {
+        let Some(LeaderTasks { reconcile, .. }) = &mut self.tasks else { return };
+        match (proposal, result) {
+            (_, Ok(position)) => reconcile.note_proposed(position.index),
+            (Proposal::Command(_), Err(_)) => reconcile.note_undone(now),
+            // The member stays due.
+            (Proposal::Change { .. }, Err(ChangeError::TooSoon | ChangeError::NotLeader)) => {}
+            (Proposal::Change { member, .. }, Err(_)) => reconcile.note_refused(member),
         }
     }
 
@@ -188,9 +181,9 @@ impl Leadership {
         let Some(tasks) = &mut self.tasks else { return };
         if is_forgotten {
             let server = ServerInfo::of(member, &cx.config.datacenter).map(|server| server.id);
-            tasks.note_forgotten(member.name.as_str(), server);
+            tasks.reconcile.note_forgotten(member.name.as_str(), server);
         } else {
-            tasks.note_member(member.name.as_str());
+            tasks.reconcile.note_member(member.name.as_str());
         }
     }
 
@@ -206,24 +199,17 @@ impl Leadership {
     pub(super) fn note_command(&mut self, cx: &Context, gossip: &Gossip, command: &Command) {
         let (Command::Register(registration), Some(tasks)) = (command, &mut self.tasks) else { return };
         if gossip.member(&registration.node.name).is_some_and(|member| member.status() == Status::Left) {
-            tasks.note_stale_registration(cx.now);
+            tasks.reconcile.note_stale_registration(cx.now);
         }
     }
 
-    /// Measures what a command has changed of sessions.
-    pub(super) fn observe_change(&mut self, now: Instant, store: &Store, touch: &StoreChange) {
-        match touch {
-            StoreChange::Topic(Topic::Sessions(SessionTopic::One(id))) => {
-                if let Some(tasks) = &mut self.tasks {
-                    tasks.note_session(now, store, *id);
-                }
-            }
+    /// Starts and stops the timers of the sessions that a change concerns.
+    pub(super) fn observe_change(&mut self, now: Instant, store: &Store, change: &StoreChange) {
+        let Some(LeaderTasks { session_timers, .. }) = &mut self.tasks else { return };
+        match change {
+            StoreChange::Topic(Topic::Sessions(SessionTopic::One(id))) => session_timers.note(now, store, *id),
+            StoreChange::Everything => session_timers.arm(now, store),
             StoreChange::Topic(_) | StoreChange::Key(_) | StoreChange::Tree(_) => {}
-            StoreChange::Everything => {
-                if let Some(tasks) = &mut self.tasks {
-                    tasks.arm_sessions(now, store);
-                }
-            }
         }
     }
 
@@ -232,7 +218,7 @@ impl Leadership {
         let unknown = || Error::NoSuchSession(id.to_owned());
         let session = store.session(id.parse()?).ok_or_else(unknown)?;
         // Without tasks we have just been elected: every session is about to get its full time.
-        let is_alive = self.tasks.as_mut().is_none_or(|tasks| tasks.renew(now, session));
+        let is_alive = self.tasks.as_mut().is_none_or(|tasks| tasks.session_timers.renew(now, session));
         if is_alive { Ok(Response::Renewed(session.clone())) } else { Err(unknown()) }
     }
 
@@ -240,7 +226,7 @@ impl Leadership {
     /// Returns false if we have just been elected, and gather nothing yet.
     pub(super) fn gather_coordinate(&mut self, now: Instant, place: &NodeCoordinate) -> bool {
         let Some(tasks) = &mut self.tasks else { return false };
-        tasks.gather(now, place.clone());
+        tasks.coordinates.gather(now, place.clone());
         true
     }
 
@@ -261,8 +247,115 @@ impl Leadership {
         self.tasks.as_ref().map(|tasks| tasks.token_copies.status(now))
     }
 
-    /// Returns the health of the servers, if we lead.
-    pub(super) fn health(&self, cx: &Context, raft: &Raft, store: &Store, pool_view: &PoolView) -> Option<Health> {
-        self.tasks.as_ref().map(|tasks| tasks.health(cx.now, &cx.config, raft, store, pool_view))
+    /// Returns the health of the servers, if this one leads. `term_at` returns the term of an entry of the log.
+    pub(super) fn health(
+        &self,
+        cx: &Context,
+        raft: &RaftView<'_>,
+        store: &Store,
+        pool_view: &PoolView,
+        term_at: impl Fn(Index) -> Option<Term>,
+    ) -> Option<Health> {
+        let (now, config, settings) = (cx.now, &*cx.config, store.autopilot());
+        Some(
+            self.tasks
+                .as_ref()?
+                .autopilot
+                .health(&AutopilotContext { now, config, raft, settings, pool_view }, term_at),
+        )
+    }
+}
+
+/// The background tasks of one term of leadership.
+#[derive(Debug)]
+struct LeaderTasks {
+    autopilot: Autopilot,
+    coordinates: Coordinates,
+    session_timers: SessionTimers,
+    reaper: Reaper,
+    restoration: Restoration,
+    reconcile: Reconcile,
+    bootstrap_tokens: BootstrapTokens,
+    first_settings: FirstSettings,
+    upgrade: Upgrade,
+    token_copies: TokenCopies,
+    /// Whether what clients rely on is there: all that earlier leaders committed, this server's
+    /// node, the tokens, and the newest version of the protocol.
+    is_ready: bool,
+}
+
+impl LeaderTasks {
+    /// Returns the tasks of a server that was just elected.
+    fn new(config: &Config, needed_by_log: Protocol, now: Instant) -> Self {
+        Self {
+            autopilot: Autopilot::new(now),
+            coordinates: Coordinates::default(),
+            session_timers: SessionTimers::default(),
+            reaper: Reaper::new(config.limits.tombstone_ttl),
+            restoration: Restoration::default(),
+            reconcile: Reconcile::new(now),
+            bootstrap_tokens: BootstrapTokens::new(config),
+            first_settings: FirstSettings::new(config),
+            upgrade: Upgrade::new(config, needed_by_log, now),
+            token_copies: TokenCopies::new(config, now),
+            is_ready: false,
+        }
+    }
+
+    /// Looks at the store after a batch.
+    fn observe(
+        &mut self,
+        cx: &Context,
+        raft: &RaftView<'_>,
+        store: &Store,
+        said: &dyn Fn(PeerId) -> Option<Protocol>,
+        is_full: bool,
+    ) {
+        let now = cx.now;
+        let caught_up = raft.is_caught_up;
+        if self.session_timers.is_unarmed() && caught_up {
+            self.session_timers.arm(now, store);
+        }
+        self.bootstrap_tokens.observe(now, caught_up, store);
+        self.first_settings.observe(now, caught_up, store);
+        if caught_up {
+            self.upgrade.observe(now, &cx.config, raft, store, said);
+        }
+        self.upgrade.observe_members(&cx.config, raft, store, said);
+        self.reaper.observe(now, store);
+        self.restoration.observe(now, store);
+        // What a full disk keeps out of the log is not waited for.
+        let is_there =
+            || store.node(&cx.config.name).is_some() && self.bootstrap_tokens.are_there() && self.upgrade.is_settled();
+        self.is_ready = self.is_ready || caught_up && (is_full || is_there());
+    }
+
+    /// Returns when the next task is due.
+    fn poll_timeout(&self, raft: &RaftView<'_>) -> Option<Instant> {
+        let due = [
+            self.coordinates.poll_timeout(),
+            self.session_timers.poll_timeout(),
+            self.reaper.poll_timeout(),
+            self.restoration.poll_timeout(),
+            self.autopilot.poll_timeout(raft),
+            self.bootstrap_tokens.poll_timeout(),
+            self.first_settings.poll_timeout(),
+            self.upgrade.poll_timeout(),
+            self.token_copies.poll_timeout(),
+        ];
+        due.into_iter().flatten().min().into_iter().chain([self.reconcile.poll_timeout()]).min()
+    }
+
+    /// Returns the next command that is due.
+    fn poll_command(&mut self, now: Instant) -> Option<Command> {
+        self.reaper
+            .poll_command(now)
+            .or_else(|| self.restoration.poll_command(now))
+            .or_else(|| self.coordinates.poll_command(now))
+            .or_else(|| self.session_timers.poll_command(now))
+            .or_else(|| self.bootstrap_tokens.poll_command(now))
+            .or_else(|| self.first_settings.poll_command(now))
+            .or_else(|| self.upgrade.poll_command(now))
+            .or_else(|| self.token_copies.poll_command(now))
     }
 }

@@ -13,13 +13,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::agent::raft_view::RaftView;
 use crate::api::catalog::{Check, Deregistration, Node, Registration, Service};
 use crate::api::health::{CRITICAL, PASSING, SERF_ALIVE, SERF_CHECK_ID, SERF_CHECK_NAME, SERF_FAILED};
 use crate::config::Config;
 use crate::gossip::{Gossip, Member, Status};
 use crate::id::{Index, PeerId};
 use crate::protocol::Protocol;
-use crate::raft::{Change, Raft, Role};
+use crate::raft::Change;
 use crate::server_info::{ROLE, ServerInfo};
 use crate::store::{Command, Store};
 use crate::time::{Duration, Instant};
@@ -42,7 +43,7 @@ const AT_ONCE: usize = 128;
 
 /// Something to be done.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Step {
+pub(super) enum Correction {
     /// The catalog is to be changed.
     Command(Box<Command>),
     /// Raft's members are to be changed, on account of this member of the pool.
@@ -82,9 +83,9 @@ pub(super) struct Reconcile {
 
 /// What a member is looked at with.
 #[derive(Clone, Copy)]
-pub(super) struct Context<'a> {
+pub(super) struct ReconcileContext<'a> {
     pub(super) config: &'a Config,
-    pub(super) raft: &'a Raft,
+    pub(super) raft: &'a RaftView<'a>,
     pub(super) gossip: &'a Gossip,
     pub(super) store: &'a Store,
     /// The version of the protocol that a server must know to be added.
@@ -146,10 +147,10 @@ impl Reconcile {
     }
 
     /// Returns what is to be done now.
-    pub(super) fn poll(&mut self, now: Instant, cx: Context<'_>) -> Vec<Step> {
-        let Context { raft, store, .. } = cx;
+    pub(super) fn poll(&mut self, now: Instant, cx: ReconcileContext<'_>) -> Vec<Correction> {
+        let ReconcileContext { raft, store, .. } = cx;
         // Before that we do not know what earlier leaders have brought into the store.
-        if raft.confirmed_round().is_none() || store.index() < self.proposed {
+        if !raft.is_caught_up || store.index() < self.proposed {
             if self.next_full <= now {
                 self.next_full = now + PAUSE;
             }
@@ -161,7 +162,7 @@ impl Reconcile {
             self.next_full = now + FULL_EVERY;
             self.look_at_all(now, cx);
         }
-        let (mut steps, mut changes) = (Vec::new(), false);
+        let (mut corrections, mut changes) = (Vec::new(), false);
         for name in std::mem::take(&mut self.due) {
             let command = self.command(now, &name, cx);
             if command.is_none() {
@@ -169,7 +170,8 @@ impl Reconcile {
             }
             let command = command.filter(|wanted| self.tried.get(&name) != Some(wanted));
             let change = self.change(&name, cx).filter(|_| !self.refused.contains(&name));
-            if !matches!(change, Some(Step::SecondBootstrap(_) | Step::TooOld { .. })) && !self.refused.contains(&name)
+            if !matches!(change, Some(Correction::SecondBootstrap(_) | Correction::TooOld { .. }))
+                && !self.refused.contains(&name)
             {
                 self.told.remove(&name);
             }
@@ -179,30 +181,30 @@ impl Reconcile {
             }
             // The next look shows whether that was done, and takes up what is too much for this one.
             self.due.insert(name.clone());
-            if let Some(command) = command.filter(|_| steps.len() < AT_ONCE) {
+            if let Some(command) = command.filter(|_| corrections.len() < AT_ONCE) {
                 self.tried.insert(name.clone(), command.clone());
-                steps.push(Step::Command(Box::new(command)));
+                corrections.push(Correction::Command(Box::new(command)));
             }
             match change {
                 // One at a time: the next must wait for it anyway.
-                Some(change @ Step::Change(..)) if !changes => {
+                Some(change @ Correction::Change(..)) if !changes => {
                     changes = true;
-                    steps.push(change);
+                    corrections.push(change);
                 }
-                Some(refusal @ (Step::SecondBootstrap(_) | Step::TooOld { .. })) => {
+                Some(refusal @ (Correction::SecondBootstrap(_) | Correction::TooOld { .. })) => {
                     self.refused.insert(name.clone());
                     if self.told.insert(name) {
-                        steps.push(refusal);
+                        corrections.push(refusal);
                     }
                 }
                 _ => {}
             }
         }
-        steps
+        corrections
     }
 
     /// Makes all members due, and the nodes in the catalog that seem to have been members.
-    fn look_at_all(&mut self, now: Instant, cx: Context<'_>) {
+    fn look_at_all(&mut self, now: Instant, cx: ReconcileContext<'_>) {
         self.tried.clear();
         self.refused.clear();
         self.due.extend(cx.gossip.members().map(|member| member.name.to_string()));
@@ -220,8 +222,8 @@ impl Reconcile {
     }
 
     /// Returns what the catalog should say of a member and does not.
-    fn command(&self, now: Instant, name: &str, cx: Context<'_>) -> Option<Command> {
-        let Context { config, gossip, store, .. } = cx;
+    fn command(&self, now: Instant, name: &str, cx: ReconcileContext<'_>) -> Option<Command> {
+        let ReconcileContext { config, gossip, store, .. } = cx;
         let Some(member) = gossip.member(name) else {
             let gone = self.forgotten.contains_key(name)
                 || self.missing.get(name).is_some_and(|since| now.since(*since) >= MISSING_FOR);
@@ -241,13 +243,13 @@ impl Reconcile {
     }
 
     /// Returns what should change in raft on account of a member.
-    fn change(&self, name: &str, cx: Context<'_>) -> Option<Step> {
-        let Context { config, raft, gossip, .. } = cx;
-        let members = raft.members();
+    fn change(&self, name: &str, cx: ReconcileContext<'_>) -> Option<Correction> {
+        let ReconcileContext { config, raft, gossip, .. } = cx;
+        let members = raft.members;
         let live = |id: PeerId| servers(cx).any(|server| server.id == id && server.status.is_live());
         let remove = |id: PeerId| {
             let goes = id != config.id && members.is_member(id) && !live(id);
-            goes.then(|| Step::Change(name.to_owned(), Change::Remove(id)))
+            goes.then(|| Correction::Change(name.to_owned(), Change::Remove(id)))
         };
         let Some(member) = gossip.member(name) else {
             return self.forgotten.get(name).copied().flatten().and_then(remove);
@@ -257,21 +259,21 @@ impl Reconcile {
             Status::Left => remove(id),
             Status::Alive if id == config.id => None,
             Status::Alive if protocol < cx.needed && !members.is_member(id) => {
-                Some(Step::TooOld { name: name.to_owned(), knows: protocol })
+                Some(Correction::TooOld { name: name.to_owned(), knows: protocol })
             }
             Status::Alive => match members.address(id) {
                 None if bootstrap && servers(cx).any(|other| other.bootstrap && other.id != id) => {
-                    Some(Step::SecondBootstrap(name.to_owned()))
+                    Some(Correction::SecondBootstrap(name.to_owned()))
                 }
                 None => {
                     // Whoever had the address before has lost it, and with it what it was.
                     let former = members.servers.iter().find(|(_, server)| server.address == address);
                     let former = former.and_then(|(former, _)| remove(*former));
-                    Some(former.unwrap_or_else(|| Step::Change(name.to_owned(), Change::Add { id, address })))
+                    Some(former.unwrap_or_else(|| Correction::Change(name.to_owned(), Change::Add { id, address })))
                 }
                 // One that answers us is where we believe it to be, whatever gossip says.
                 Some(known) if known != address && !is_heard(id, cx) => {
-                    Some(Step::Change(name.to_owned(), Change::Move { id, address }))
+                    Some(Correction::Change(name.to_owned(), Change::Move { id, address }))
                 }
                 Some(_) => None,
             },
@@ -280,22 +282,20 @@ impl Reconcile {
     }
 }
 
-fn servers<'a>(cx: Context<'a>) -> impl Iterator<Item = ServerInfo> + 'a {
+fn servers<'a>(cx: ReconcileContext<'a>) -> impl Iterator<Item = ServerInfo> + 'a {
     ServerInfo::all(cx.gossip, &cx.config.datacenter)
 }
 
 /// Returns whether a member of raft has spoken to us, the leader, lately.
-fn is_heard(id: PeerId, cx: Context<'_>) -> bool {
-    let Role::Leader(leader) = cx.raft.role() else { return false };
-    let timeout = cx.config.raft.election_timeout;
-    leader.progress.get(&id).is_some_and(|progress| cx.raft.now().since(progress.heard) < timeout)
+fn is_heard(id: PeerId, cx: ReconcileContext<'_>) -> bool {
+    cx.raft.responsive_follower(id, cx.config.raft.election_timeout).is_some()
 }
 
 /// Returns whether all the servers that we speak with are in our pool. If not, it tells nothing about who else is
 /// gone.
-fn is_pool_whole(cx: Context<'_>) -> bool {
+fn is_pool_whole(cx: ReconcileContext<'_>) -> bool {
     let pool: BTreeSet<PeerId> = servers(cx).map(|server| server.id).collect();
-    cx.raft.members().others(cx.config.id).all(|id| pool.contains(&id) || !is_heard(id, cx))
+    cx.raft.members.others(cx.config.id).all(|id| pool.contains(&id) || !is_heard(id, cx))
 }
 
 /// Returns whether a live member has the same node in the catalog, which does not tell names apart by their case. It

@@ -5,11 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use crate::agent::raft_view::RaftView;
 use crate::config::Config;
 use crate::id::PeerId;
 use crate::protocol::Protocol;
-use crate::raft::Raft;
-use crate::recovery::needed;
 use crate::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
@@ -38,12 +37,12 @@ pub(super) struct Upgrade {
 
 impl Upgrade {
     /// Returns the task of a server that was just elected. What its log has of earlier terms may be committed with its first entry.
-    pub(super) fn new(config: &Config, raft: &Raft, now: Instant) -> Self {
+    pub(super) fn new(config: &Config, needed_by_log: Protocol, now: Instant) -> Self {
         let patient_until = now + config.raft.heartbeat_interval * 3;
         Self {
             wanted: None,
             due: None,
-            proposed: needed(raft.log().from(raft.applied().index.next())),
+            proposed: needed_by_log,
             too_old: BTreeMap::new(),
             patient_until,
             look_again: None,
@@ -56,7 +55,7 @@ impl Upgrade {
         &mut self,
         now: Instant,
         config: &Config,
-        raft: &Raft,
+        raft: &RaftView<'_>,
         store: &Store,
         said: &dyn Fn(PeerId) -> Option<Protocol>,
     ) {
@@ -65,7 +64,7 @@ impl Upgrade {
             return;
         }
         let (mut known_to_all, mut is_anybody_silent) = (config.protocol, false);
-        for id in raft.members().others(config.id) {
+        for id in raft.members.others(config.id) {
             match said(id) {
                 Some(knows) => known_to_all = known_to_all.min(knows),
                 None => is_anybody_silent = true,
@@ -86,7 +85,7 @@ impl Upgrade {
     pub(super) fn observe_members(
         &mut self,
         config: &Config,
-        raft: &Raft,
+        raft: &RaftView<'_>,
         store: &Store,
         said: &dyn Fn(PeerId) -> Option<Protocol>,
     ) {
@@ -94,7 +93,7 @@ impl Upgrade {
         if needed == Protocol::default() {
             return;
         }
-        for id in raft.members().others(config.id) {
+        for id in raft.members.others(config.id) {
             match said(id) {
                 Some(knows) if knows < needed => drop(self.too_old.entry(id).or_insert((knows, false))),
                 Some(_) => drop(self.too_old.remove(&id)),

@@ -20,13 +20,15 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::agent::context::Context as AgentContext;
-use crate::agent::storage::file_tasks::WhenDurable;
+use crate::agent::action::Action;
+use crate::agent::context::Context;
+use crate::agent::file_tasks::WhenDurable;
+use crate::agent::raft_view::RaftView;
 use crate::file::{FileName, JobOutcome};
 use crate::gossip::{Gossip, Status};
 use crate::id::{Index, PeerId};
 use crate::io::{Notice, ServerEvent};
-use crate::raft::{Configuration, Raft};
+use crate::raft::Configuration;
 use crate::rng::Rng;
 use crate::rpc::{Body, BootstrapMessage};
 use crate::server_info::ServerInfo;
@@ -80,26 +82,26 @@ enum Wait {
 }
 
 /// What a bootstrap works with.
-pub(super) struct Context<'a> {
-    pub(super) cx: &'a mut AgentContext,
-    pub(super) raft: &'a mut Raft,
+pub(super) struct BootstrapContext<'a> {
+    pub(super) agent: &'a mut Context,
+    pub(super) raft: &'a RaftView<'a>,
     pub(super) gossip: &'a Gossip,
     pub(super) rng: &'a mut Rng,
 }
 
-impl Context<'_> {
+impl BootstrapContext<'_> {
     /// Returns the servers in the pool, whatever has become of them.
     fn servers(&self) -> impl Iterator<Item = ServerInfo> + '_ {
-        ServerInfo::all(self.gossip, &self.cx.config.datacenter)
+        ServerInfo::all(self.gossip, &self.agent.config.datacenter)
     }
 
     fn send_to(&mut self, to: PeerId, address: SocketAddr, message: BootstrapMessage) {
-        self.cx.send_to(to, address, Body::Bootstrap(message));
+        self.agent.send_to(to, address, Body::Bootstrap(message));
     }
 
     /// Returns whether we are to bootstrap a cluster, and belong to none.
     fn may_bootstrap(&self) -> bool {
-        self.cx.config.gossip.bootstrap_expect > 0 && self.raft.is_blank()
+        self.agent.config.gossip.bootstrap_expect > 0 && self.raft.is_blank
     }
 }
 
@@ -121,44 +123,44 @@ impl Bootstrapper {
     }
 
     /// Goes on with the bootstrap of a cluster that does not exist yet.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>, pool_has_changed: bool) {
+    pub(super) fn poll(&mut self, cx: &mut BootstrapContext<'_>, pool_has_changed: bool) {
         if self.promise.is_none() && self.proposal.is_none() && !cx.may_bootstrap() {
             // A proposal that was withdrawn may have left a timer.
             self.next = None;
             return;
         }
-        if !cx.raft.is_blank() {
+        if !cx.raft.is_blank {
             return self.stop(cx);
         }
         if pool_has_changed {
             self.release_if_proposer_is_gone(cx);
             self.reconsider(cx);
         }
-        if self.next.is_some_and(|due| due <= cx.cx.now) {
+        if self.next.is_some_and(|due| due <= cx.agent.now) {
             self.next = None;
             self.reconsider(cx);
-            self.send_unanswered(cx.cx, cx.gossip);
+            self.send_unanswered(cx.agent, cx.gossip);
         }
         let waits = self.proposal.is_some() || self.promise.is_some();
-        if waits && self.next.is_none() && cx.raft.is_blank() {
-            self.next = Some(cx.cx.now + cx.cx.config.raft.election_timeout);
+        if waits && self.next.is_none() && cx.raft.is_blank {
+            self.next = Some(cx.agent.now + cx.agent.config.raft.election_timeout);
         }
     }
 
     /// Stops, as we belong to a cluster.
-    fn stop(&mut self, cx: &mut Context<'_>) {
+    fn stop(&mut self, cx: &mut BootstrapContext<'_>) {
         self.next = None;
         self.proposal = None;
         // Until there is something in the log, a promise is all that tells where we belong.
-        if self.promise.is_some() && cx.raft.log().last().index > Index(0) {
+        if self.promise.is_some() && cx.raft.last_index > Index(0) {
             self.promise = None;
-            cx.cx.delete_state(FILE);
+            cx.agent.delete_state(FILE);
         }
     }
 
     /// Returns the members that a cluster is to begin with, as far as we see, with us as the proposer.
-    fn first_members(&self, cx: &Context<'_>) -> Result<Configuration, Wait> {
-        let config = &cx.cx.config;
+    fn first_members(&self, cx: &BootstrapContext<'_>) -> Result<Configuration, Wait> {
+        let config = &cx.agent.config;
         let expect = config.gossip.bootstrap_expect;
         if !cx.may_bootstrap() || self.promise.is_some() {
             return Err(Wait::Quietly);
@@ -196,7 +198,7 @@ impl Bootstrapper {
     }
 
     /// Looks at the pool, and proposes what is to be proposed now.
-    fn reconsider(&mut self, cx: &mut Context<'_>) {
+    fn reconsider(&mut self, cx: &mut BootstrapContext<'_>) {
         let present: BTreeSet<PeerId> = cx.servers().map(|server| server.id).collect();
         self.settled.retain(|id| present.contains(id));
         match self.first_members(cx) {
@@ -206,9 +208,9 @@ impl Bootstrapper {
                     return;
                 }
                 self.withdraw(cx);
-                let (number, promised) = (cx.rng.u64(), BTreeSet::from([cx.cx.config.id]));
+                let (number, promised) = (cx.rng.u64(), BTreeSet::from([cx.agent.config.id]));
                 self.proposal = Some(Proposal { number, configuration, promised });
-                self.send_unanswered(cx.cx, cx.gossip);
+                self.send_unanswered(cx.agent, cx.gossip);
                 self.maybe_bootstrap(cx);
             }
             Err(wait) => {
@@ -216,22 +218,22 @@ impl Bootstrapper {
                 let Wait::Tell(event) = wait else { return };
                 if self.told.as_ref() != Some(&event) {
                     self.told = Some(event.clone());
-                    cx.cx.notify(Notice::Servers(event));
+                    cx.agent.notify(Notice::Servers(event));
                 }
             }
         }
     }
 
     /// Takes our proposal back: nothing will ever come of it.
-    fn withdraw(&mut self, cx: &mut Context<'_>) {
+    fn withdraw(&mut self, cx: &mut BootstrapContext<'_>) {
         let Some(Proposal { number, configuration, .. }) = self.proposal.take() else { return };
-        for (id, address) in others(&configuration, cx.cx.config.id) {
+        for (id, address) in others(&configuration, cx.agent.config.id) {
             cx.send_to(id, address, BootstrapMessage::Withdrawn { number });
         }
     }
 
     /// Sends what was not answered yet: our proposal, or our promise.
-    fn send_unanswered(&self, cx: &mut AgentContext, gossip: &Gossip) {
+    fn send_unanswered(&self, cx: &mut Context, gossip: &Gossip) {
         if let Some(Proposal { number, configuration, promised }) = &self.proposal {
             let proposed = BootstrapMessage::Proposed { number: *number, configuration: configuration.clone() };
             for (id, address) in others(configuration, cx.config.id) {
@@ -250,21 +252,17 @@ impl Bootstrapper {
     }
 
     /// Bootstraps the cluster if all have promised to take part.
-    fn maybe_bootstrap(&mut self, cx: &mut Context<'_>) {
+    fn maybe_bootstrap(&mut self, cx: &mut BootstrapContext<'_>) {
         let all = |proposal: &mut Proposal| proposal.promised.len() == proposal.configuration.servers.len();
         let Some(proposal) = self.proposal.take_if(all) else { return };
-        let members = proposal.configuration.servers.len();
-        if cx.raft.bootstrap(cx.cx.now, proposal.configuration) {
-            cx.cx.notify(Notice::Servers(ServerEvent::Bootstrapped { members }));
-            cx.raft.handle_timeout(cx.cx.now);
-        }
+        cx.agent.act(Action::Bootstrap(proposal.configuration));
         self.next = None;
     }
 
     /// Handles another server's message about bootstrapping a cluster.
     pub(super) fn handle_message(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut BootstrapContext<'_>,
         from: PeerId,
         address: SocketAddr,
         message: BootstrapMessage,
@@ -281,7 +279,7 @@ impl Bootstrapper {
                     self.maybe_bootstrap(cx);
                 }
                 // We hold nothing of a cluster, so nothing came of that, and nothing will.
-                _ if cx.raft.is_blank() => cx.send_to(from, address, BootstrapMessage::Withdrawn { number }),
+                _ if cx.raft.is_blank => cx.send_to(from, address, BootstrapMessage::Withdrawn { number }),
                 _ => {}
             },
             BootstrapMessage::Declined { number, settled } => {
@@ -302,12 +300,12 @@ impl Bootstrapper {
     /// Handles another server's proposal of a cluster's members.
     fn handle_proposal(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut BootstrapContext<'_>,
         (from, address): (PeerId, SocketAddr),
         number: u64,
         configuration: &Configuration,
     ) {
-        let settled = !cx.raft.is_blank();
+        let settled = !cx.raft.is_blank;
         let Some(name) = self.acceptable(cx, from, configuration).filter(|_| !settled) else {
             return cx.send_to(from, address, BootstrapMessage::Declined { number, settled });
         };
@@ -321,15 +319,15 @@ impl Bootstrapper {
             Some(_) => {}
             None => {
                 let promise = Promise { proposer: from, name, number, is_durable: false };
-                cx.cx.write_state(FILE, &promise, WhenDurable::Promise(number));
+                cx.agent.write_state(FILE, &promise, WhenDurable::Promise(number));
                 self.promise = Some(promise);
             }
         }
     }
 
     /// Returns the proposer's name, if we can accept its proposal.
-    fn acceptable(&self, cx: &Context<'_>, proposer: PeerId, configuration: &Configuration) -> Option<String> {
-        let config = &cx.cx.config;
+    fn acceptable(&self, cx: &BootstrapContext<'_>, proposer: PeerId, configuration: &Configuration) -> Option<String> {
+        let config = &cx.agent.config;
         let expect = usize::try_from(config.gossip.bootstrap_expect).unwrap_or(usize::MAX);
         let is_free =
             self.proposal.is_none() && self.promise.as_ref().is_none_or(|promise| promise.proposer == proposer);
@@ -346,13 +344,7 @@ impl Bootstrapper {
     }
 
     /// Handles the end of a write: our promise is on the disk, or found no room there.
-    pub(super) fn handle_persisted(
-        &mut self,
-        cx: &mut AgentContext,
-        gossip: &Gossip,
-        number: u64,
-        outcome: JobOutcome,
-    ) {
+    pub(super) fn handle_persisted(&mut self, cx: &mut Context, gossip: &Gossip, number: u64, outcome: JobOutcome) {
         match &mut self.promise {
             Some(promise) if promise.number == number && outcome == JobOutcome::Done => {
                 promise.is_durable = true;
@@ -366,10 +358,10 @@ impl Bootstrapper {
 
     /// Takes back the promise to a proposer that has left for good, or has lost its disk: it will not come back to
     /// its proposal.
-    fn release_if_proposer_is_gone(&mut self, cx: &mut Context<'_>) {
+    fn release_if_proposer_is_gone(&mut self, cx: &mut BootstrapContext<'_>) {
         let Some(Promise { proposer, name, .. }) = &self.promise else { return };
         let is_gone = cx.gossip.member(name).is_some_and(|member| {
-            let server = ServerInfo::of(member, &cx.cx.config.datacenter);
+            let server = ServerInfo::of(member, &cx.agent.config.datacenter);
             server.is_none_or(|server| server.id != *proposer || server.status == Status::Left)
         });
         if is_gone {
@@ -379,8 +371,8 @@ impl Bootstrapper {
     }
 
     /// Takes back our promise.
-    fn release(&mut self, cx: &mut Context<'_>) {
-        cx.cx.delete_state(FILE);
+    fn release(&mut self, cx: &mut BootstrapContext<'_>) {
+        cx.agent.delete_state(FILE);
         self.next = None;
         self.reconsider(cx);
     }

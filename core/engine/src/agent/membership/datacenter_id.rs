@@ -21,13 +21,14 @@ use uuid::Uuid;
 use super::datacenter_names::taken_name_tag;
 use super::{Membership, notify};
 use crate::agent::context::Context;
-use crate::agent::storage::file_tasks::WhenDurable;
+use crate::agent::file_tasks::WhenDurable;
+use crate::agent::raft_view::RaftView;
 use crate::config::{DATACENTER_ID_TAG, PROPOSED_DATACENTER_ID_TAG};
 use crate::file::{FileName, JobOutcome};
 use crate::gossip::{Gossip, Status, Tags};
 use crate::id::PeerId;
 use crate::io::PoolEvent;
-use crate::raft::{Configuration, Raft};
+use crate::raft::Configuration;
 use crate::rng::Rng;
 use crate::server_info::ServerInfo;
 use crate::state_file::{self, FOLDER};
@@ -137,9 +138,9 @@ impl OwnDatacenter {
     }
 
     /// Makes an ID, or takes over another one, if that is due.
-    pub(super) fn poll(&mut self, cx: &mut Context, raft: &Raft, lan: &Gossip, rng: &mut Rng) {
+    pub(super) fn poll(&mut self, cx: &mut Context, raft: &RaftView<'_>, lan: &Gossip, rng: &mut Rng) {
         self.is_due |= self.retry_at.take_if(|at| *at <= cx.now).is_some();
-        let (leader, members) = (raft.leader(), raft.members());
+        let (leader, members) = (raft.leader, raft.members);
         let is_seen = self.seen.0 == leader && self.seen.1.as_ref().is_some_and(|seen| Arc::ptr_eq(seen, members));
         if self.writing.is_some() || self.retry_at.is_some() || is_seen && !self.is_due {
             return;
@@ -156,11 +157,11 @@ impl OwnDatacenter {
     }
 
     /// Returns the ID that we should have.
-    fn next(&self, cx: &Context, raft: &Raft, lan: &Gossip, rng: &mut Rng) -> Option<DatacenterId> {
+    fn next(&self, cx: &Context, raft: &RaftView<'_>, lan: &Gossip, rng: &mut Rng) -> Option<DatacenterId> {
         if let Some(id) = cx.config.datacenter_id {
             return Some(DatacenterId { id, is_agreed: true });
         }
-        let (us, members) = (cx.config.id, raft.members());
+        let (us, members) = (cx.config.id, raft.members);
         let others = Others::of(members, us, lan, &cx.config.datacenter);
         if raft.is_leader() && members.is_member(us) {
             let mut own = match (self.durable, others.best()) {
@@ -175,7 +176,7 @@ impl OwnDatacenter {
             own.is_agreed |= self.durable.is_some_and(|shown| shown.id == own.id) && others.all_show(own.id);
             return Some(own);
         }
-        let leaders = raft.leader().and_then(|leader| *others.shown.get(&leader)?);
+        let leaders = raft.leader.and_then(|leader| *others.shown.get(&leader)?);
         match (self.durable, leaders) {
             (Some(own), Some(leaders)) if own.id == leaders.id => {
                 Some(DatacenterId { is_agreed: own.is_agreed || leaders.is_agreed, ..own })

@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use super::join::Pool;
 use crate::agent::context::Context;
-use crate::agent::storage::file_tasks::WhenDurable;
+use crate::agent::file_tasks::WhenDurable;
 use crate::config::{DATACENTER_ID_TAG, IN_MEMORY_TAG};
 use crate::file::{FileName, JobOutcome};
 use crate::gossip::{Gossip, Member, Name, Status};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use crate::agent::calls::{Calls, Stage};
+use crate::agent::action::{Action, Served};
 use crate::agent::context::Context;
 use crate::api::{Error, Response};
 use crate::config::{Config, Retry};
@@ -122,10 +122,9 @@ struct Join {
     errors: Vec<String>,
 }
 
-/// What joining has to do with: the calls that wait for it, and the pool.
-pub(super) struct Around<'a> {
+/// The agent's context, and the pool to be joined.
+pub(super) struct JoinContext<'a> {
     pub(super) cx: &'a mut Context,
-    pub(super) calls: &'a mut Calls,
     pub(super) gossip: &'a mut Gossip,
 }
 
@@ -194,12 +193,12 @@ impl Joins {
     }
 
     /// Does what is due. An agent that leaves joins nobody. `is_served` tells whether the cluster has a leader, as far as we know.
-    pub(super) fn handle_timeout(&mut self, around: &mut Around<'_>, is_leaving: bool, is_served: bool) {
-        while let Some(due) = self.timers.pop_due(around.cx.now) {
+    pub(super) fn handle_timeout(&mut self, context: &mut JoinContext<'_>, is_leaving: bool, is_served: bool) {
+        while let Some(due) = self.timers.pop_due(context.cx.now) {
             match due {
                 Due::Retry if is_leaving => {}
-                Due::Retry => self.retry(around, is_served),
-                Due::Resolve(id) => self.give_up_resolving(around, id),
+                Due::Retry => self.retry(context, is_served),
+                Due::Resolve(id) => self.give_up_resolving(context, id),
             }
         }
     }
@@ -207,29 +206,29 @@ impl Joins {
     /// Joins what the configuration names, unless an earlier attempt has led to those whom we need. Whoever has lost them tries again:
     /// they may have been replaced at other addresses, and nobody else knows of it. So does whoever knows no leader: there may be another
     /// company that has one, and neither knows of the other.
-    fn retry(&mut self, around: &mut Around<'_>, is_served: bool) {
-        let Retry { join, interval, .. } = self.pool.retry(&around.cx.config);
-        if self.was_joined && is_served && self.pool.is_complete(&around.cx.config, around.gossip) {
-            self.timers.set(Due::Retry, around.cx.now + interval);
+    fn retry(&mut self, context: &mut JoinContext<'_>, is_served: bool) {
+        let Retry { join, interval, .. } = self.pool.retry(&context.cx.config);
+        if self.was_joined && is_served && self.pool.is_complete(&context.cx.config, context.gossip) {
+            self.timers.set(Due::Retry, context.cx.now + interval);
         } else {
-            self.begin(around, Purpose::Retry, &join);
+            self.begin(context, Purpose::Retry, &join);
         }
     }
 
     /// Joins others for a client.
-    pub(super) fn serve(&mut self, around: &mut Around<'_>, ticket: Ticket, addresses: &[String]) {
+    pub(super) fn serve(&mut self, context: &mut JoinContext<'_>, ticket: Ticket, addresses: &[String]) -> Served {
         if self.open.len() >= MAX_JOINS || addresses.len() > MAX_ADDRESSES {
             let limit = if addresses.len() > MAX_ADDRESSES { MAX_ADDRESSES } else { MAX_JOINS };
-            return around.calls.reply(ticket, Err(Error::Busy { what: Busy::Joins, limit: limit as u64 }));
+            return Served::Now(Err(Error::Busy { what: Busy::Joins, limit: limit as u64 }));
         }
-        around.calls.enter(ticket, Stage::Pending, Some(around.cx.now + CALL_TIMEOUT));
-        self.begin(around, Purpose::Call(ticket), addresses);
+        self.begin(context, Purpose::Call(ticket), addresses);
+        Served::Later(Some(context.cx.now + CALL_TIMEOUT))
     }
 
-    fn begin(&mut self, around: &mut Around<'_>, purpose: Purpose, addresses: &[String]) {
+    fn begin(&mut self, context: &mut JoinContext<'_>, purpose: Purpose, addresses: &[String]) {
         self.last = JoinId(self.last.0 + 1);
-        let (id, now) = (self.last, around.cx.now);
-        let own = self.pool.own_address(&around.cx.config);
+        let (id, now) = (self.last, context.cx.now);
+        let own = self.pool.own_address(&context.cx.config);
         let mut join =
             Join { purpose, hosts: Vec::new(), awaited: BTreeSet::new(), joined: 0, own: 0, errors: Vec::new() };
         let mut names = Vec::new();
@@ -248,23 +247,23 @@ impl Joins {
                 }
             }
         }
-        around.gossip.join(now, join.awaited.iter().copied());
+        context.gossip.join(now, join.awaited.iter().copied());
         if !join.hosts.is_empty() {
             self.timers.set(Due::Resolve(id), now + RESOLVE_TIMEOUT);
         }
         self.open.insert(id, join);
         for name in names {
             if self.resolving.insert(name.clone()) {
-                around.cx.output(Output::Resolve { name });
+                context.cx.output(Output::Resolve { name });
             }
         }
-        self.maybe_end(around, id);
+        self.maybe_end(context, id);
     }
 
     /// Handles the addresses of a host, of which there may be none.
-    pub(super) fn handle_resolved(&mut self, around: &mut Around<'_>, name: &str, addresses: &[IpAddr]) {
+    pub(super) fn handle_resolved(&mut self, context: &mut JoinContext<'_>, name: &str, addresses: &[IpAddr]) {
         self.resolving.remove(name);
-        let own = self.pool.own_address(&around.cx.config);
+        let own = self.pool.own_address(&context.cx.config);
         let mut wanted = BTreeSet::new();
         let ids: Vec<JoinId> = self.open.keys().copied().collect();
         for join in self.open.values_mut() {
@@ -284,22 +283,27 @@ impl Joins {
                 }
             }
         }
-        around.gossip.join(around.cx.now, wanted);
-        ids.into_iter().for_each(|id| self.maybe_end(around, id));
+        context.gossip.join(context.cx.now, wanted);
+        ids.into_iter().for_each(|id| self.maybe_end(context, id));
     }
 
     /// Gives up on hosts whose addresses the owner has not found in time.
-    fn give_up_resolving(&mut self, around: &mut Around<'_>, id: JoinId) {
+    fn give_up_resolving(&mut self, context: &mut JoinContext<'_>, id: JoinId) {
         let Some(join) = self.open.get_mut(&id) else { return };
         for host in std::mem::take(&mut join.hosts) {
             join.errors.push(no_such_host(&host, "i/o timeout"));
             self.resolving.remove(&host.name);
         }
-        self.maybe_end(around, id);
+        self.maybe_end(context, id);
     }
 
     /// Handles the answer from an address that was joined, or the reason why there is none.
-    pub(super) fn handle_result(&mut self, around: &mut Around<'_>, address: SocketAddr, failed: Option<&JoinError>) {
+    pub(super) fn handle_result(
+        &mut self,
+        context: &mut JoinContext<'_>,
+        address: SocketAddr,
+        failed: Option<&JoinError>,
+    ) {
         let error = failed.map(|reason| format!("Failed to join {}: dial tcp {address}: {reason}", address.ip()));
         let waits = self.open.iter_mut().filter(|(_, join)| join.awaited.contains(&address));
         let mut ids = Vec::new();
@@ -311,11 +315,11 @@ impl Joins {
             }
             ids.push(*id);
         }
-        ids.into_iter().for_each(|id| self.maybe_end(around, id));
+        ids.into_iter().for_each(|id| self.maybe_end(context, id));
     }
 
     /// Ends a join that waits for nothing any more.
-    fn maybe_end(&mut self, around: &mut Around<'_>, id: JoinId) {
+    fn maybe_end(&mut self, context: &mut JoinContext<'_>, id: JoinId) {
         let open = &mut self.open;
         if open.get(&id).is_none_or(|join| !join.awaited.is_empty() || !join.hosts.is_empty()) {
             return;
@@ -326,16 +330,16 @@ impl Joins {
             Purpose::Call(ticket) => {
                 let any = joined + own > 0 || errors.is_empty();
                 let reply = if any { Ok(Response::Joined(joined + own)) } else { Err(Error::JoinFailed(errors)) };
-                around.calls.reply(ticket, reply);
+                context.cx.act(Action::Reply(ticket, reply));
             }
-            Purpose::Retry => self.end_retry(around, joined, own, errors),
+            Purpose::Retry => self.end_retry(context, joined, own, errors),
         }
     }
 
     /// Ends an attempt to join what the configuration names.
     fn end_retry(
         &mut self,
-        Around { cx, gossip, .. }: &mut Around<'_>,
+        JoinContext { cx, gossip }: &mut JoinContext<'_>,
         joined: usize,
         own: usize,
         errors: Vec<String>,

@@ -7,11 +7,11 @@
 //!
 //! A new key is installed wherever that is possible: it harms nobody.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use super::join::Pool;
-use crate::agent::calls::{Calls, Stage as CallStage};
+use crate::agent::action::{Action, InternalCall, Served};
 use crate::agent::context::Context;
 use crate::api::keyring::{Request, Ring};
 use crate::api::{Call, Error, Reply, Response};
@@ -40,7 +40,7 @@ enum Part {
 
 /// What the pools are asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum KeyPhase {
     /// All pools list or install a key.
     Everywhere,
     /// Our own agree to a change.
@@ -75,8 +75,8 @@ struct Operation {
     ticket: Ticket,
     request: Request,
     token: Option<String>,
-    stage: Stage,
-    /// The pools that have not answered in this stage.
+    phase: KeyPhase,
+    /// The pools that have not answered in this phase.
     awaited: BTreeSet<Part>,
     rings: BTreeMap<Part, Ring>,
     /// The numbers that the gossip of our own pools has given to it.
@@ -103,21 +103,11 @@ impl Operation {
     }
 }
 
-/// A request to another datacenter.
-#[derive(Debug)]
-pub(in crate::agent) struct KeysElsewhere {
-    /// The number of the operation.
-    pub(in crate::agent) operation: u64,
-    pub(in crate::agent) datacenter: String,
-    pub(in crate::agent) call: Call,
-}
-
 /// All operations on keyrings that are under way.
 #[derive(Debug, Default)]
 pub(super) struct KeyOperations {
     last: u64,
     open: BTreeMap<u64, Operation>,
-    requests: VecDeque<KeysElsewhere>,
 }
 
 impl KeyOperations {
@@ -125,12 +115,11 @@ impl KeyOperations {
     /// asked, too.
     pub(super) fn begin(
         &mut self,
-        cx: &Context,
+        cx: &mut Context,
         mut pools: OwnPools<'_>,
-        calls: &mut Calls,
-        (ticket, request): (Ticket, &Request),
+        (ticket, token, request): (Ticket, Option<String>, &Request),
         (unmet, elsewhere): ([Vec<(Name, SocketAddr)>; 2], Vec<String>),
-    ) {
+    ) -> Served {
         let operation = match request {
             Request::List => Ok(KeyOperation::List),
             Request::Install(key) => keyring::parse_key(key).map(KeyOperation::Install),
@@ -146,7 +135,7 @@ impl KeyOperations {
                     refused: Some(error.to_string()),
                     ..Ring::default()
                 };
-                return calls.reply(ticket, Ok(Response::Keyrings(vec![refused(true), refused(false)])));
+                return Served::Now(Ok(Response::Keyrings(vec![refused(true), refused(false)])));
             }
         };
         let is_staged = matches!(request, Request::Use(_) | Request::Remove(_));
@@ -158,16 +147,14 @@ impl KeyOperations {
             }
         }
         if !queries.contains_key(&Part::Lan) {
-            return calls.reply(ticket, Err(Error::Busy { what: Busy::KeyOperations, limit: MAX_OPERATIONS as u64 }));
+            return Served::Now(Err(Error::Busy { what: Busy::KeyOperations, limit: MAX_OPERATIONS as u64 }));
         }
         let former = pools.lan.encryption().map(|encryption| keyring::format_key(encryption.keyring.primary()));
-        let token = calls.get(ticket).and_then(|open| open.call.token.clone());
-        calls.enter(ticket, CallStage::Pending, Some(cx.now + LONGEST));
         let mut operation = Operation {
             ticket,
             request: request.clone(),
             token,
-            stage: if is_staged { Stage::Own } else { Stage::Everywhere },
+            phase: if is_staged { KeyPhase::Own } else { KeyPhase::Everywhere },
             awaited: queries.keys().cloned().collect(),
             rings: BTreeMap::new(),
             queries,
@@ -177,19 +164,10 @@ impl KeyOperations {
         self.last += 1;
         if !is_staged {
             let everybody = operation.elsewhere.clone();
-            self.ask_elsewhere(self.last, &mut operation, &everybody, request);
+            ask_datacenters(cx, self.last, &mut operation, &everybody, request);
         }
         self.open.insert(self.last, operation);
-    }
-
-    /// Sends a request to these datacenters.
-    fn ask_elsewhere(&mut self, number: u64, operation: &mut Operation, datacenters: &[String], request: &Request) {
-        for datacenter in datacenters {
-            operation.awaited.insert(Part::Elsewhere(datacenter.clone()));
-            let (token, request) = (operation.token.clone(), request.clone().into());
-            let call = Call { datacenter: Some(datacenter.clone()), token, request };
-            self.requests.push_back(KeysElsewhere { operation: number, datacenter: datacenter.clone(), call });
-        }
+        Served::Later(Some(cx.now + LONGEST))
     }
 
     /// Handles the answers of one of our pools, whose members have answered, or had the time to.
@@ -231,7 +209,7 @@ impl KeyOperations {
         let ring = ring.unwrap_or_else(|| refused(Error::NoAnswer.to_string()));
         let part = Part::Elsewhere(datacenter.to_owned());
         operation.awaited.remove(&part);
-        if operation.stage != Stage::TakeBack {
+        if operation.phase != KeyPhase::TakeBack {
             operation.rings.insert(part, ring);
         } else if let (Some(error), Some(made)) = (ring.error(), operation.rings.get_mut(&part))
             && made.error().is_none()
@@ -241,52 +219,67 @@ impl KeyOperations {
         }
     }
 
-    /// Goes on with the operations that all have answered. Returns the next request to another datacenter.
-    pub(super) fn poll(&mut self, now: Instant, pools: &mut OwnPools<'_>, calls: &mut Calls) -> Option<KeysElsewhere> {
+    /// Goes on with the operations that all have answered.
+    pub(super) fn poll(&mut self, cx: &mut Context, pools: &mut OwnPools<'_>) {
         while let Some(number) =
             self.open.iter().find_map(|(number, operation)| operation.awaited.is_empty().then_some(*number))
         {
             let Some(mut operation) = self.open.remove(&number) else { break };
-            if self.advance(now, pools, (number, &mut operation)) {
+            if Self::advance(cx, pools, (number, &mut operation)) {
                 self.open.insert(number, operation);
             } else {
                 let rings = operation.rings.into_values().collect();
-                calls.reply(operation.ticket, Ok(Response::Keyrings(rings)));
+                cx.act(Action::Reply(operation.ticket, Ok(Response::Keyrings(rings))));
             }
         }
-        self.requests.pop_front()
     }
 
-    /// Begins the next stage of an operation that all have answered. Returns whether there is one.
-    fn advance(&mut self, now: Instant, pools: &mut OwnPools<'_>, (number, operation): (u64, &mut Operation)) -> bool {
+    /// Begins the next phase of an operation that all have answered. Returns whether there is one.
+    fn advance(cx: &mut Context, pools: &mut OwnPools<'_>, (number, operation): (u64, &mut Operation)) -> bool {
         let is_agreed = operation.rings.values().all(|ring| ring.error().is_none());
-        let before = operation.stage;
+        let before = operation.phase;
         match before {
-            Stage::Everywhere | Stage::TakeBack => return false,
-            Stage::Own if is_agreed && !operation.elsewhere.is_empty() => {
-                operation.stage = Stage::Elsewhere;
+            KeyPhase::Everywhere | KeyPhase::TakeBack => return false,
+            KeyPhase::Own if is_agreed && !operation.elsewhere.is_empty() => {
+                operation.phase = KeyPhase::Elsewhere;
                 let (everybody, request) = (operation.elsewhere.clone(), operation.request.clone());
-                self.ask_elsewhere(number, operation, &everybody, &request);
+                ask_datacenters(cx, number, operation, &everybody, &request);
             }
-            Stage::Own | Stage::Elsewhere if is_agreed => {
-                operation.stage = Stage::Change;
-                decide(now, pools, operation, KeyDecision::Proceed);
+            KeyPhase::Own | KeyPhase::Elsewhere if is_agreed => {
+                operation.phase = KeyPhase::Change;
+                decide(cx.now, pools, operation, KeyDecision::Proceed);
             }
-            Stage::Change if is_agreed => {
-                decide(now, pools, operation, KeyDecision::Proceed);
+            KeyPhase::Change if is_agreed => {
+                decide(cx.now, pools, operation, KeyDecision::Proceed);
                 return false;
             }
-            Stage::Own | Stage::Elsewhere | Stage::Change => {
-                operation.stage = Stage::TakeBack;
-                decide(now, pools, operation, KeyDecision::TakeBack);
-                if let Some(inverse) = operation.inverse().filter(|_| before != Stage::Own) {
+            KeyPhase::Own | KeyPhase::Elsewhere | KeyPhase::Change => {
+                operation.phase = KeyPhase::TakeBack;
+                decide(cx.now, pools, operation, KeyDecision::TakeBack);
+                if let Some(inverse) = operation.inverse().filter(|_| before != KeyPhase::Own) {
                     let mut changed = operation.elsewhere.clone();
                     changed.retain(|datacenter| operation.may_have_changed(datacenter));
-                    self.ask_elsewhere(number, operation, &changed, &inverse);
+                    ask_datacenters(cx, number, operation, &changed, &inverse);
                 }
             }
         }
         true
+    }
+}
+
+/// Sends a request to these datacenters.
+fn ask_datacenters(
+    cx: &mut Context,
+    number: u64,
+    operation: &mut Operation,
+    datacenters: &[String],
+    request: &Request,
+) {
+    for datacenter in datacenters {
+        operation.awaited.insert(Part::Elsewhere(datacenter.clone()));
+        let (token, request) = (operation.token.clone(), request.clone().into());
+        let call = Call { datacenter: Some(datacenter.clone()), token, request };
+        cx.act(Action::Call(InternalCall::Keys { operation: number, datacenter: datacenter.clone() }, call));
     }
 }
 

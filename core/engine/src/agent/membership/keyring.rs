@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::join::Pool;
 use crate::agent::context::Context;
-use crate::agent::storage::file_tasks::WhenDurable;
+use crate::agent::file_tasks::WhenDurable;
 use crate::config::Config;
 use crate::file::{FileName, JobOutcome};
 use crate::gossip::{Encryption, Gossip, Keyring};

@@ -9,12 +9,12 @@
 //! Nothing of this can fail so that we stay: what does not succeed in time is left to those who remain.
 
 use super::{Due, Membership};
-use crate::agent::calls::{Calls, Stage};
+use crate::agent::action::{Action, Served};
 use crate::agent::context::Context;
+use crate::agent::raft_view::RaftView;
 use crate::api::Response;
 use crate::id::Ticket;
 use crate::io::Notice;
-use crate::raft::Raft;
 use crate::time::{Duration, Instant};
 
 /// How long a leader tries to transfer its leadership.
@@ -26,7 +26,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What leaving waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Step {
+enum LeaveStep {
     /// For another server to lead.
     TransferringLeadership { give_up: Instant },
     /// For each pool that we are in to know.
@@ -40,55 +40,52 @@ enum Step {
 /// The step that leaving is in, and who has asked for it.
 #[derive(Debug)]
 pub(super) struct Leaving {
-    step: Step,
+    step: LeaveStep,
     callers: Vec<Ticket>,
 }
 
 impl Membership {
-    /// Leaves the pool for a client.
-    pub(super) fn serve_leave(&mut self, cx: &mut Context, raft: &mut Raft, calls: &mut Calls, ticket: Ticket) {
-        calls.enter(ticket, Stage::Pending, Some(cx.now + CALL_TIMEOUT));
-        if let Some(leaving) = &mut self.leaving {
-            return leaving.callers.push(ticket);
-        }
-        let step = Step::TransferringLeadership { give_up: cx.now + TRANSFER_TIMEOUT };
-        self.leaving = Some(Leaving { step, callers: vec![ticket] });
-        self.advance_leaving(cx, raft);
+    /// Begins to leave the pool, unless that is under way. The request is answered once the agent has left.
+    pub(super) fn serve_leave(&mut self, now: Instant, ticket: Ticket) -> Served {
+        let leaving = self.leaving.get_or_insert_with(|| {
+            self.timers.set(Due::Leave, now);
+            Leaving { step: LeaveStep::TransferringLeadership { give_up: now + TRANSFER_TIMEOUT }, callers: Vec::new() }
+        });
+        leaving.callers.push(ticket);
+        Served::Later(Some(now + CALL_TIMEOUT))
     }
 
     /// Takes the next step of leaving, if what the last one waited for has come.
-    pub(crate) fn advance_leaving(&mut self, cx: &mut Context, raft: &mut Raft) {
+    pub(super) fn advance_leaving(&mut self, cx: &mut Context, raft: &RaftView<'_>) {
         match self.leaving.as_ref().map(|leaving| leaving.step) {
-            Some(Step::TransferringLeadership { give_up }) => self.transfer_or_announce(cx, raft, give_up),
-            Some(Step::AwaitingRemoval) if !is_needed(cx, raft) => self.begin_persisting(cx),
+            Some(LeaveStep::TransferringLeadership { give_up }) => self.transfer_or_announce(cx, raft, give_up),
+            Some(LeaveStep::AwaitingRemoval) if !is_needed(cx, raft) => self.begin_persisting(cx),
             _ => {}
         }
     }
 
     pub(super) fn handle_leave_timeout(&mut self, cx: &mut Context) {
-        if self.leaving.as_ref().is_some_and(|leaving| leaving.step == Step::AwaitingRemoval) {
+        if self.leaving.as_ref().is_some_and(|leaving| leaving.step == LeaveStep::AwaitingRemoval) {
             self.begin_persisting(cx);
         }
     }
 
-    fn enter_step(&mut self, step: Step) {
+    fn enter_step(&mut self, step: LeaveStep) {
         if let Some(leaving) = &mut self.leaving {
             leaving.step = step;
         }
     }
 
-    fn transfer_or_announce(&mut self, cx: &Context, raft: &mut Raft, give_up: Instant) {
-        let others_may_lead = raft.members().voters().any(|id| id != cx.config.id);
+    fn transfer_or_announce(&mut self, cx: &mut Context, raft: &RaftView<'_>, give_up: Instant) {
+        let others_may_lead = raft.members.voters().any(|id| id != cx.config.id);
         if raft.is_leader() && others_may_lead && cx.now < give_up {
-            if !raft.is_transferring() {
-                // No other server may be prepared just now: then it is tried again.
-                raft.transfer_leadership(None);
-            }
+            // Repeated, as no other server may be prepared yet.
+            cx.act(Action::TransferLeadership);
             let again = give_up.min(cx.now + cx.config.raft.heartbeat_interval);
             return self.timers.set(Due::Leave, again);
         }
         self.timers.clear(&Due::Leave);
-        self.enter_step(Step::Announcing { lan: true, wan: self.wan.is_some() });
+        self.enter_step(LeaveStep::Announcing { lan: true, wan: self.wan.is_some() });
         self.gossip.leave(cx.now);
         if let Some(wan) = &mut self.wan {
             wan.gossip.leave(cx.now);
@@ -96,27 +93,27 @@ impl Membership {
     }
 
     /// Goes on with leaving, as the datacenter's pool knows that we have left.
-    pub(super) fn handle_left_pool(&mut self, cx: &mut Context, raft: &Raft) {
-        if let Some(Leaving { step: Step::Announcing { lan, .. }, .. }) = &mut self.leaving {
+    pub(super) fn handle_left_pool(&mut self, cx: &mut Context, raft: &RaftView<'_>) {
+        if let Some(Leaving { step: LeaveStep::Announcing { lan, .. }, .. }) = &mut self.leaving {
             *lan = false;
         }
         self.maybe_end_announcing(cx, raft);
     }
 
     /// Goes on with leaving, as the pool of all datacenters' servers knows that we have left.
-    pub(super) fn handle_left_wan(&mut self, cx: &mut Context, raft: &Raft) {
-        if let Some(Leaving { step: Step::Announcing { wan, .. }, .. }) = &mut self.leaving {
+    pub(super) fn handle_left_wan(&mut self, cx: &mut Context, raft: &RaftView<'_>) {
+        if let Some(Leaving { step: LeaveStep::Announcing { wan, .. }, .. }) = &mut self.leaving {
             *wan = false;
         }
         self.maybe_end_announcing(cx, raft);
     }
 
-    fn maybe_end_announcing(&mut self, cx: &mut Context, raft: &Raft) {
-        if self.leaving.as_ref().map(|leaving| leaving.step) != Some(Step::Announcing { lan: false, wan: false }) {
+    fn maybe_end_announcing(&mut self, cx: &mut Context, raft: &RaftView<'_>) {
+        if self.leaving.as_ref().map(|leaving| leaving.step) != Some(LeaveStep::Announcing { lan: false, wan: false }) {
             return;
         }
         if is_needed(cx, raft) {
-            self.enter_step(Step::AwaitingRemoval);
+            self.enter_step(LeaveStep::AwaitingRemoval);
             self.timers.set(Due::Leave, cx.now + REMOVAL_TIMEOUT);
         } else {
             self.begin_persisting(cx);
@@ -125,15 +122,15 @@ impl Membership {
 
     fn begin_persisting(&mut self, cx: &mut Context) {
         self.timers.clear(&Due::Leave);
-        self.enter_step(Step::Persisting);
+        self.enter_step(LeaveStep::Persisting);
         self.persist_leaving(cx);
     }
 
     /// Goes on with leaving, as it is on the disk that we have left, or cannot be.
-    pub(crate) fn handle_leaving_persisted(&mut self, calls: &mut Calls) {
+    pub(crate) fn handle_leaving_persisted(&mut self, cx: &mut Context) {
         let callers = self.leaving.as_mut().map(|leaving| std::mem::take(&mut leaving.callers));
         for ticket in callers.into_iter().flatten() {
-            calls.reply(ticket, Ok(Response::Done(true)));
+            cx.act(Action::Reply(ticket, Ok(Response::Done(true))));
         }
         self.has_left = true;
     }
@@ -147,7 +144,7 @@ impl Membership {
 }
 
 /// Returns whether we take part in raft beside others.
-fn is_needed(cx: &Context, raft: &Raft) -> bool {
-    let members = raft.members();
+fn is_needed(cx: &Context, raft: &RaftView<'_>) -> bool {
+    let members = raft.members;
     members.is_member(cx.config.id) && members.servers.len() > 1
 }

@@ -37,10 +37,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use uuid::Uuid;
 
-use bootstrap::Bootstrapper;
+use bootstrap::{BootstrapContext, Bootstrapper};
 use datacenter_id::OwnDatacenter;
-use join::{Around, Joins, Pool};
-use key_operations::{KeyOperations, KeysElsewhere, OwnPools};
+use join::{JoinContext, Joins, Pool};
+use key_operations::{KeyOperations, OwnPools};
 use keyring::StoredKeyring;
 use leave::Leaving;
 use persisted::PersistedPool;
@@ -48,18 +48,18 @@ use rejoin::Rejoining;
 use router::ServerRouter;
 use wan::Wan;
 
-use super::calls::Calls;
 use super::context::Context;
+use crate::agent::action::{Action, InternalCall, Served};
+use crate::agent::raft_view::RaftView;
 use crate::api::coordinate::{Datacenter, NodeCoordinate};
 use crate::api::{self, Error, Reply, Response, agent};
 use crate::config::Config;
 use crate::file::{FileName, JobOutcome};
-use crate::gossip::{self, Event as GossipEvent, Gossip, JoinError, Member, Received, Status, TimedEvent, Transmit};
+use crate::gossip::{self, Event as GossipEvent, Gossip, JoinError, Received, Status, Transmit};
 use crate::id::{LamportTime, PeerId, Ticket};
 use crate::io::{Notice, Output, PoolEvent};
 use crate::pool_view::PoolView;
 use crate::protocol::Protocol;
-use crate::raft::Raft;
 use crate::rng::Rng;
 use crate::rpc::BootstrapMessage;
 use crate::server_info::ServerInfo;
@@ -93,17 +93,6 @@ enum Due {
     Coordinate,
     /// A step of leaving has taken too long.
     Leave,
-}
-
-/// What has happened in the pool that concerns others than gossip.
-#[derive(Debug)]
-pub(super) enum Event {
-    /// A member has come, gone or changed.
-    Changed(Member),
-    /// A member that was gone is forgotten.
-    Forgotten(Member),
-    /// A user event was fired, and a restart cannot bring it again.
-    Fired(TimedEvent),
 }
 
 /// The gossip pool, and what the agent does about it.
@@ -209,40 +198,55 @@ impl Membership {
         self.leaving.is_some()
     }
 
-    /// Carries out what is asked of the pool.
-    pub(super) fn serve(&mut self, cx: &mut Context, raft: &mut Raft, calls: &mut Calls, ticket: Ticket) {
-        let Some(open) = calls.get(ticket) else { return };
-        let response = match open.call.request.clone() {
-            api::Request::Agent(agent::Request::Members { wan: true }) => {
-                Response::Members(self.wan_members(&cx.config))
-            }
-            api::Request::Agent(agent::Request::Members { wan: false }) => {
+    /// Carries out a request about the pools; `None` for any other request.
+    pub(super) fn serve(&mut self, cx: &mut Context, ticket: Ticket, request: &api::Request) -> Option<Served> {
+        use api::Request::{Agent, Catalog, Coordinate};
+
+        let response = match request {
+            Agent(agent::Request::Members { wan: true }) => Response::Members(self.wan_members(&cx.config)),
+            Agent(agent::Request::Members { wan: false }) => {
                 Response::Members(self.gossip.members().map(view::member).collect())
             }
-            api::Request::Agent(agent::Request::Join { addresses, wan }) => {
-                return self.serve_join(cx, calls, ticket, &addresses, wan);
+            Agent(agent::Request::Join { addresses, wan }) => {
+                return Some(self.serve_join(cx, ticket, addresses, *wan));
             }
-            api::Request::Agent(agent::Request::ForceLeave { node, prune }) => {
-                // As Consul does, one that nobody knows is gone as well.
-                self.gossip.force_leave(cx.now, &node, prune);
-                self.persisted.forget(&node);
-                if let Some(wan) = &mut self.wan {
-                    wan.forget(&node);
-                    let name = cx.config.wan_name(&node);
-                    let _ =
-                        wan.gossip.force_leave(cx.now, &name, prune) || wan.gossip.force_leave(cx.now, &node, prune);
-                }
+            Agent(agent::Request::Leave) => return Some(self.serve_leave(cx.now, ticket)),
+            Agent(agent::Request::ForceLeave { node, prune }) => {
+                // As in Consul, an unknown member counts as gone.
+                self.force_leave(cx, node, *prune);
                 Response::Done(true)
             }
-            api::Request::Agent(agent::Request::Leave) => return self.serve_leave(cx, raft, calls, ticket),
-            api::Request::Catalog(_) => Response::Datacenters(self.datacenters(&cx.config)),
-            api::Request::Coordinate(_) => Response::DatacenterCoordinates(match &self.wan {
+            Catalog(api::catalog::Request::Datacenters) => Response::Datacenters(self.datacenters(&cx.config)),
+            Coordinate(api::coordinate::Request::Datacenters) => Response::DatacenterCoordinates(match &self.wan {
                 Some(wan) => wan.places(),
                 None => vec![own_datacenter(&cx.config)],
             }),
-            _ => return,
+            _ => return None,
         };
-        calls.reply(ticket, Ok(response));
+        Some(Served::Now(Ok(response)))
+    }
+
+    /// Forces a failed member into the left state, in both pools.
+    fn force_leave(&mut self, cx: &Context, node: &str, prune: bool) {
+        self.gossip.force_leave(cx.now, node, prune);
+        self.persisted.forget(node);
+        if let Some(wan) = &mut self.wan {
+            wan.forget(node);
+            if !wan.gossip.force_leave(cx.now, &cx.config.wan_name(node), prune) {
+                wan.gossip.force_leave(cx.now, node, prune);
+            }
+        }
+    }
+
+    /// Runs the timers that are due, handles the events of both pools, and sends their packets. To be called after every input.
+    pub(super) fn poll(&mut self, cx: &mut Context, raft: &RaftView<'_>) {
+        self.handle_timeouts(cx, raft);
+        self.advance_leaving(cx, raft);
+        self.poll_lan(cx, raft);
+        self.poll_wan(cx, raft);
+        let wan = self.wan.as_mut().map(|wan| &mut wan.gossip);
+        self.key_operations.poll(cx, &mut OwnPools { lan: &mut self.gossip, wan });
+        self.send_packets(cx);
     }
 
     /// Returns the names of all datacenters, ours first and then the nearest.
@@ -260,19 +264,13 @@ impl Membership {
         us.map(|us| agent::Member { name, port: config.wan_port(), ..view::member(us) }).into_iter().collect()
     }
 
-    /// Does what is due. Returns the coordinate that is to be sent to the servers, if that is due: then more may be.
-    pub(super) fn handle_timeouts(
-        &mut self,
-        cx: &mut Context,
-        raft: &Raft,
-        calls: &mut Calls,
-    ) -> Option<NodeCoordinate> {
+    fn handle_timeouts(&mut self, cx: &mut Context, raft: &RaftView<'_>) {
         self.keyring.handle_timeout(cx, &self.gossip);
         let is_leaving = self.leaving.is_some();
-        let is_served = raft.leader().is_some() || self.router.last_leader().is_some();
-        self.joins.handle_timeout(&mut Around { cx, calls, gossip: &mut self.gossip }, is_leaving, is_served);
+        let is_served = raft.leader.is_some() || self.router.last_leader().is_some();
+        self.joins.handle_timeout(&mut JoinContext { cx, gossip: &mut self.gossip }, is_leaving, is_served);
         if let Some(wan) = &mut self.wan {
-            wan.handle_timeout(cx, calls, (&self.gossip, self.own_datacenter.agreed()), is_leaving);
+            wan.handle_timeout(cx, (&self.gossip, self.own_datacenter.agreed()), is_leaving);
         }
         while let Some(due) = self.timers.pop_due(cx.now) {
             match due {
@@ -281,96 +279,82 @@ impl Membership {
                 Due::PersistClocks => self.persist_clocks(cx),
                 Due::Coordinate => {
                     if let Some(place) = self.coordinate_to_send(cx) {
-                        return Some(place);
+                        let call = api::Call::new(api::coordinate::Request::Update(place));
+                        cx.act(Action::Call(InternalCall::Coordinate, call));
                     }
                 }
                 Due::Leave => self.handle_leave_timeout(cx),
             }
         }
-        None
     }
 
-    /// Returns the next thing that has happened in the pool and concerns others than gossip.
-    pub(super) fn poll_event(&mut self, cx: &mut Context, raft: &Raft, calls: &mut Calls) -> Option<Event> {
-        while let Some(news) = self.gossip.poll_event() {
-            if let Some(notice) = events::reported(&news, &cx.config.name) {
+    /// Handles the events of the LAN pool.
+    fn poll_lan(&mut self, cx: &mut Context, raft: &RaftView<'_>) {
+        while let Some(event) = self.gossip.poll_event() {
+            if let Some(notice) = events::reported(&event, &cx.config.name) {
                 notify(cx, notice);
             }
-            let event = match news {
+            match event {
                 GossipEvent::Joined(member)
                 | GossipEvent::Updated(member)
                 | GossipEvent::Failed(member)
-                | GossipEvent::Left(member) => Event::Changed(member),
-                GossipEvent::Reaped(member) => Event::Forgotten(member),
-                GossipEvent::UserEvent(event) => match self.hold_event(cx, event) {
-                    Some(event) => return Some(Event::Fired(event)),
-                    None => continue,
-                },
-                GossipEvent::KeyringChanged { revision } => {
-                    self.keyring.handle_changed(cx, &self.gossip, revision);
-                    continue;
+                | GossipEvent::Left(member) => {
+                    self.note_changed_members(cx.now);
+                    cx.act(Action::MemberChanged(member));
                 }
+                GossipEvent::Reaped(member) => {
+                    self.note_changed_members(cx.now);
+                    cx.act(Action::MemberReaped(member));
+                }
+                GossipEvent::UserEvent(event) => self.hold_event(cx, event),
+                GossipEvent::KeyringChanged { revision } => self.keyring.handle_changed(cx, &self.gossip, revision),
                 GossipEvent::KeysAnswered { id, outcome } => {
                     self.key_operations.handle_answers((&cx.config, &self.gossip), (Pool::Lan, id), outcome);
-                    continue;
                 }
-                GossipEvent::JoinSucceeded { address } => {
-                    self.handle_join_result(cx, calls, address, None);
-                    continue;
-                }
-                GossipEvent::JoinFailed { address, reason } => {
-                    self.handle_join_result(cx, calls, address, Some(&reason));
-                    continue;
-                }
-                GossipEvent::LeaveDone => {
-                    self.handle_left_pool(cx, raft);
-                    continue;
-                }
-                _ => continue,
-            };
-            (self.is_view_outdated, self.is_changed) = (true, true);
-            self.persist_members_soon(cx.now);
-            self.own_datacenter.handle_changed_member();
-            if let Some(wan) = &mut self.wan {
-                wan.look_soon(cx.now);
+                GossipEvent::JoinSucceeded { address } => self.handle_join_result(cx, address, None),
+                GossipEvent::JoinFailed { address, reason } => self.handle_join_result(cx, address, Some(&reason)),
+                GossipEvent::LeaveDone => self.handle_left_pool(cx, raft),
+                _ => {}
             }
-            return Some(event);
         }
-        None
+    }
+
+    /// Schedules all that depends on the members of the LAN pool.
+    fn note_changed_members(&mut self, now: Instant) {
+        (self.is_view_outdated, self.is_changed) = (true, true);
+        self.persist_members_soon(now);
+        self.own_datacenter.handle_changed_member();
+        if let Some(wan) = &mut self.wan {
+            wan.look_soon(now);
+        }
     }
 
     /// Handles the answer from an address that was joined, or the reason why there is none.
-    fn handle_join_result(
-        &mut self,
-        cx: &mut Context,
-        calls: &mut Calls,
-        address: SocketAddr,
-        failed: Option<&JoinError>,
-    ) {
+    fn handle_join_result(&mut self, cx: &mut Context, address: SocketAddr, failed: Option<&JoinError>) {
         self.handle_rejoin_result(cx, address, failed.is_none());
-        self.joins.handle_result(&mut Around { cx, calls, gossip: &mut self.gossip }, address, failed);
+        self.joins.handle_result(&mut JoinContext { cx, gossip: &mut self.gossip }, address, failed);
     }
 
     /// Joins others for a client.
-    fn serve_join(&mut self, cx: &mut Context, calls: &mut Calls, ticket: Ticket, addresses: &[String], wan: bool) {
+    fn serve_join(&mut self, cx: &mut Context, ticket: Ticket, addresses: &[String], wan: bool) -> Served {
         if wan && !cx.config.server {
-            return calls.reply(ticket, Err(Error::NotAServer));
+            return Served::Now(Err(Error::NotAServer));
         }
         if self.leaving.is_some() {
-            return calls.reply(ticket, Err(Error::Leaving));
+            return Served::Now(Err(Error::Leaving));
         }
         match &mut self.wan {
-            Some(wan_pool) if wan => wan_pool.serve_join(cx, calls, ticket, addresses),
-            None if wan => calls.reply(ticket, Err(Error::NoWan)),
-            _ => self.joins.serve(&mut Around { cx, calls, gossip: &mut self.gossip }, ticket, addresses),
+            Some(wan_pool) if wan => wan_pool.serve_join(cx, ticket, addresses),
+            None if wan => Served::Now(Err(Error::NoWan)),
+            _ => self.joins.serve(&mut JoinContext { cx, gossip: &mut self.gossip }, ticket, addresses),
         }
     }
 
     /// Handles the addresses of a host, of which there may be none.
-    pub(super) fn handle_resolved(&mut self, cx: &mut Context, calls: &mut Calls, name: &str, addresses: &[IpAddr]) {
-        self.joins.handle_resolved(&mut Around { cx, calls, gossip: &mut self.gossip }, name, addresses);
+    pub(super) fn handle_resolved(&mut self, cx: &mut Context, name: &str, addresses: &[IpAddr]) {
+        self.joins.handle_resolved(&mut JoinContext { cx, gossip: &mut self.gossip }, name, addresses);
         if let Some(wan) = &mut self.wan {
-            wan.handle_resolved(cx, calls, (name, addresses));
+            wan.handle_resolved(cx, name, addresses);
         }
     }
 
@@ -381,12 +365,11 @@ impl Membership {
         }
     }
 
-    /// Takes note of what has happened among the servers of all datacenters. Returns those of other datacenters that are gone; `None` if
-    /// nothing has changed there.
-    pub(super) fn poll_wan(&mut self, cx: &mut Context, raft: &Raft, calls: &mut Calls) -> Option<Vec<PeerId>> {
-        let wan = self.wan.as_mut()?;
+    /// Handles the events of the WAN pool.
+    fn poll_wan(&mut self, cx: &mut Context, raft: &RaftView<'_>) {
+        let Some(wan) = &mut self.wan else { return };
         let had_left = wan.has_left();
-        for (id, outcome) in wan.poll_events(cx, calls) {
+        for (id, outcome) in wan.poll_events(cx) {
             self.key_operations.handle_answers((&cx.config, &wan.gossip), (Pool::Wan, id), outcome);
         }
         let gone = wan.update_routes(cx, (&self.gossip, self.own_datacenter.agreed()));
@@ -394,24 +377,24 @@ impl Membership {
         if !had_left && wan.has_left() {
             self.handle_left_wan(cx, raft);
         }
-        if gone.is_some() {
+        if let Some(gone) = gone {
             self.show_tags(cx);
+            cx.act(Action::RemoteServersLost(gone));
         }
-        gone
     }
 
-    /// Returns whether there is another datacenter of this name.
-    pub(super) fn knows(&self, datacenter: &str) -> bool {
-        self.wan.as_ref().is_some_and(|wan| wan.knows(datacenter))
+    /// Returns the router of another datacenter; `None` if there is no such datacenter.
+    pub(super) fn remote_router(&self, datacenter: &str) -> Option<&ServerRouter> {
+        self.wan.as_ref()?.router(datacenter)
     }
 
-    /// Returns who knows which server of another datacenter is asked; `None` if there is no such datacenter.
-    pub(super) fn route_to(&mut self, datacenter: &str) -> Option<&mut ServerRouter> {
-        self.wan.as_mut()?.route(datacenter)
+    /// Returns the router that chooses the server for a call to `datacenter`. A server has none for its own: it follows raft.
+    pub(super) fn router_for(&mut self, config: &Config, datacenter: Option<&str>) -> Option<&mut ServerRouter> {
+        if config.server { self.wan.as_mut()?.router_mut(datacenter?) } else { Some(&mut self.router) }
     }
 
     /// Returns the datacenter and the address of a server of another one.
-    pub(super) fn find_abroad(&self, id: PeerId) -> Option<(&str, SocketAddr)> {
+    pub(super) fn find_remote_server(&self, id: PeerId) -> Option<(&str, SocketAddr)> {
         self.wan.as_ref()?.find(id)
     }
 
@@ -426,7 +409,7 @@ impl Membership {
     }
 
     /// Makes the ID of our datacenter, or takes over another one, if that is due.
-    pub(super) fn poll_datacenter_id(&mut self, cx: &mut Context, raft: &Raft) {
+    pub(super) fn poll_datacenter_id(&mut self, cx: &mut Context, raft: &RaftView<'_>) {
         self.own_datacenter.poll(cx, raft, &self.gossip, &mut self.rng);
     }
 
@@ -444,14 +427,14 @@ impl Membership {
     }
 
     /// Records that a server of another datacenter has sent something.
-    pub(super) fn handle_sign_from_abroad(&mut self, now: Instant, from: PeerId) {
+    pub(super) fn note_remote_contact(&mut self, now: Instant, from: PeerId) {
         if let Some(wan) = &mut self.wan {
             wan.handle_sign_of_life(now, from);
         }
     }
 
     /// Sends what gossip wants sent.
-    pub(super) fn send_packets(&mut self, cx: &mut Context) {
+    fn send_packets(&mut self, cx: &mut Context) {
         while let Some(transmit) = self.gossip.poll_transmit() {
             cx.output(match transmit {
                 Transmit::Datagram { to, bytes } => Output::Datagram { to, bytes },
@@ -467,29 +450,22 @@ impl Membership {
     /// concerned.
     pub(super) fn serve_keyring(
         &mut self,
-        cx: &Context,
-        calls: &mut Calls,
-        call: (Ticket, &api::keyring::Request),
-        is_from_abroad: bool,
-    ) {
+        cx: &mut Context,
+        call: (Ticket, Option<String>, &api::keyring::Request),
+        is_remote: bool,
+    ) -> Served {
         self.forget_former(cx.now);
         let unmet_here = self.persisted.unmet();
-        let unmet_abroad = self.wan.as_ref().map_or_else(Vec::new, |wan| wan.unmet(&cx.config, &self.gossip));
-        let mut elsewhere = if is_from_abroad { Vec::new() } else { self.datacenters(&cx.config) };
+        let unmet_remote = self.wan.as_ref().map_or_else(Vec::new, |wan| wan.unmet(&cx.config, &self.gossip));
+        let mut elsewhere = if is_remote { Vec::new() } else { self.datacenters(&cx.config) };
         elsewhere.retain(|datacenter| *datacenter != cx.config.datacenter);
-        let wan = self.wan.as_mut().filter(|_| !is_from_abroad).map(|wan| &mut wan.gossip);
+        let wan = self.wan.as_mut().filter(|_| !is_remote).map(|wan| &mut wan.gossip);
         let pools = OwnPools { lan: &mut self.gossip, wan };
-        self.key_operations.begin(cx, pools, calls, call, ([unmet_abroad, unmet_here], elsewhere));
-    }
-
-    /// Goes on with operations on the keys that encrypt gossip. Returns the next request to another datacenter.
-    pub(super) fn poll_key_operations(&mut self, now: Instant, calls: &mut Calls) -> Option<KeysElsewhere> {
-        let wan = self.wan.as_mut().map(|wan| &mut wan.gossip);
-        self.key_operations.poll(now, &mut OwnPools { lan: &mut self.gossip, wan }, calls)
+        self.key_operations.begin(cx, pools, call, ([unmet_remote, unmet_here], elsewhere))
     }
 
     /// Handles the result of an operation on the keys of another datacenter, or the reason why there is none.
-    pub(super) fn handle_keys_abroad(&mut self, number: u64, datacenter: &str, reply: Reply) {
+    pub(super) fn handle_remote_keys(&mut self, number: u64, datacenter: &str, reply: Reply) {
         self.key_operations.handle_reply(number, datacenter, reply);
     }
 
@@ -524,18 +500,20 @@ impl Membership {
     }
 
     /// Goes on with bootstrapping a cluster, if there is none yet.
-    pub(super) fn poll_bootstrap(&mut self, cx: &mut Context, raft: &mut Raft, rng: &mut Rng, is_changed: bool) {
-        self.bootstrapper.poll(&mut bootstrap::Context { cx, raft, gossip: &self.gossip, rng }, is_changed);
+    pub(super) fn poll_bootstrap(&mut self, cx: &mut Context, raft: &RaftView<'_>, rng: &mut Rng, is_changed: bool) {
+        self.bootstrapper.poll(&mut BootstrapContext { agent: cx, raft, gossip: &self.gossip, rng }, is_changed);
     }
 
     /// Handles another server's message about bootstrapping a cluster.
     pub(super) fn handle_bootstrap(
         &mut self,
-        (cx, raft, rng): (&mut Context, &mut Raft, &mut Rng),
+        cx: &mut Context,
+        raft: &RaftView<'_>,
+        rng: &mut Rng,
         (from, address): (PeerId, SocketAddr),
         message: BootstrapMessage,
     ) {
-        let mut cx = bootstrap::Context { cx, raft, gossip: &self.gossip, rng };
+        let mut cx = BootstrapContext { agent: cx, raft, gossip: &self.gossip, rng };
         self.bootstrapper.handle_message(&mut cx, from, address, message);
     }
 

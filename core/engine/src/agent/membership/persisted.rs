@@ -18,8 +18,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Due, Membership, notify};
+use crate::agent::action::Action;
 use crate::agent::context::Context;
-use crate::agent::storage::file_tasks::WhenDurable;
+use crate::agent::file_tasks::WhenDurable;
 use crate::file::{FileName, JobOutcome};
 use crate::gossip::{Name, Status, Tags, TimedEvent};
 use crate::id::LamportTime;
@@ -203,11 +204,10 @@ impl Membership {
         MembersFile { left, members: members.chain(unmet).collect() }
     }
 
-    /// Holds an event that came, or was fired here. Returns it once a restart cannot bring it again; until then it is
-    /// held.
-    pub(super) fn hold_event(&mut self, cx: &mut Context, event: TimedEvent) -> Option<TimedEvent> {
+    /// Holds a user event until its Lamport time is durable, so that no restart delivers it again.
+    pub(super) fn hold_event(&mut self, cx: &mut Context, event: TimedEvent) {
         if event.time <= self.persisted.durable {
-            return Some(event);
+            return cx.act(Action::Deliver(event));
         }
         if self.persisted.held.len() < MAX_HELD {
             self.persisted.held.push_back(event);
@@ -215,7 +215,6 @@ impl Membership {
         if self.persisted.writing.is_none() && self.timers.get(&Due::PersistClocks).is_none() {
             self.persist_clocks(cx);
         }
-        None
     }
 
     pub(super) fn persist_clocks(&mut self, cx: &mut Context) {
@@ -225,13 +224,13 @@ impl Membership {
         cx.write_state(CLOCKS, &clocks, WhenDurable::DeliverEvents);
     }
 
-    /// Handles the end of a write: the clocks are on the disk, or found no room there. Returns the events that were
+    /// Handles the end of a write: the clocks are on the disk, or found no room there. Delivers the events that were
     /// held for that.
-    pub(crate) fn handle_clocks_persisted(&mut self, cx: &mut Context, outcome: JobOutcome) -> VecDeque<TimedEvent> {
-        let Some(written) = self.persisted.writing.take() else { return VecDeque::new() };
+    pub(crate) fn handle_clocks_persisted(&mut self, cx: &mut Context, outcome: JobOutcome) {
+        let Some(written) = self.persisted.writing.take() else { return };
         if outcome == JobOutcome::NoRoom {
             self.timers.set(Due::PersistClocks, cx.now + RETRY_AFTER);
-            return VecDeque::new();
+            return;
         }
         self.persisted.durable = self.persisted.durable.max(written);
         let held = std::mem::take(&mut self.persisted.held).into_iter();
@@ -240,7 +239,7 @@ impl Membership {
         if !self.persisted.held.is_empty() {
             self.persist_clocks(cx);
         }
-        ready
+        ready.into_iter().for_each(|event| cx.act(Action::Deliver(event)));
     }
 }
 

@@ -47,8 +47,8 @@ pub(super) fn take(config: &Config, gossip: &Gossip, wan: Option<&Wan>) -> PoolV
             };
         }
     }
-    let abroad = wan.into_iter().flat_map(|wan| wan.gossip.members());
-    let live = gossip.members().chain(abroad).filter(|member| member.status().is_live());
+    let remote = wan.into_iter().flat_map(|wan| wan.gossip.members());
+    let live = gossip.members().chain(remote).filter(|member| member.status().is_live());
     let protocols = live.filter_map(|member| {
         let id = Uuid::try_parse(member.tags.get(gossip::ID_TAG)?).ok()?;
         Some((PeerId(id), protocol_of(member)))

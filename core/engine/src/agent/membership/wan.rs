@@ -15,13 +15,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::datacenter_names::{DatacenterNames, said_datacenter};
-use super::join::{Around, Joins, Pool};
+use super::join::{JoinContext, Joins, Pool};
 use super::keyring::StoredKeyring;
 use super::router::ServerRouter;
 use super::{events, view};
-use crate::agent::calls::Calls;
+use crate::agent::action::Served;
 use crate::agent::context::Context;
-use crate::agent::storage::file_tasks::WhenDurable;
+use crate::agent::file_tasks::WhenDurable;
 use crate::api::agent;
 use crate::api::coordinate::{Datacenter, NodeCoordinate};
 use crate::config::{Config, OTHER_DATACENTER_TAG, WAN_ADDRESS_TAG, WAN_PORT_TAG};
@@ -132,18 +132,12 @@ impl Wan {
     }
 
     /// Does what is due. `own` is the pool of our datacenter, and its ID if all its servers have the same one.
-    pub(super) fn handle_timeout(
-        &mut self,
-        cx: &mut Context,
-        calls: &mut Calls,
-        own: (&Gossip, Option<Uuid>),
-        is_leaving: bool,
-    ) {
+    pub(super) fn handle_timeout(&mut self, cx: &mut Context, own: (&Gossip, Option<Uuid>), is_leaving: bool) {
         if self.gossip.poll_timeout().is_some_and(|due| due <= cx.now) {
             self.gossip.handle_timeout(cx.now);
         }
         self.keyring.handle_timeout(cx, &self.gossip);
-        self.joins.handle_timeout(&mut Around { cx, calls, gossip: &mut self.gossip }, is_leaving, true);
+        self.joins.handle_timeout(&mut JoinContext { cx, gossip: &mut self.gossip }, is_leaving, true);
         if self.next_look <= cx.now {
             self.next_look = cx.now + LOOK_INTERVAL;
             if !is_leaving {
@@ -181,8 +175,8 @@ impl Wan {
         let ours = lan.members().filter(|member| member.status() != Status::Left && member.name != *lan.name());
         let ours =
             ours.filter_map(|member| Some((config.wan_name(member.name.as_str()), wan_address(member, config)?)));
-        let abroad = self.former.iter().map(|address| (address.to_string(), *address));
-        ours.chain(abroad).map(|(name, address)| (Name::from(name.as_str()), address)).collect()
+        let remote = self.former.iter().map(|address| (address.to_string(), *address));
+        ours.chain(remote).map(|(name, address)| (Name::from(name.as_str()), address)).collect()
     }
 
     /// Forgets a server of the previous run, as an operator says that it has left.
@@ -225,7 +219,7 @@ impl Wan {
     }
 
     /// Takes note of what has happened in the pool. Returns the results of operations on its keys.
-    pub(super) fn poll_events(&mut self, cx: &mut Context, calls: &mut Calls) -> Vec<(u64, KeyOutcome)> {
+    pub(super) fn poll_events(&mut self, cx: &mut Context) -> Vec<(u64, KeyOutcome)> {
         let mut answers = Vec::new();
         while let Some(event) = self.gossip.poll_event() {
             if let Some(notice) = events::reported(&event, self.gossip.name().as_str()) {
@@ -238,11 +232,11 @@ impl Wan {
                 | GossipEvent::Left(_)
                 | GossipEvent::Reaped(_) => self.is_changed = true,
                 GossipEvent::JoinSucceeded { address } => {
-                    self.joins.handle_result(&mut Around { cx, calls, gossip: &mut self.gossip }, address, None);
+                    self.joins.handle_result(&mut JoinContext { cx, gossip: &mut self.gossip }, address, None);
                 }
                 GossipEvent::JoinFailed { address, reason } => {
-                    let around = &mut Around { cx, calls, gossip: &mut self.gossip };
-                    self.joins.handle_result(around, address, Some(&reason));
+                    let context = &mut JoinContext { cx, gossip: &mut self.gossip };
+                    self.joins.handle_result(context, address, Some(&reason));
                 }
                 GossipEvent::KeyringChanged { revision } => self.keyring.handle_changed(cx, &self.gossip, revision),
                 GossipEvent::KeysAnswered { id, outcome } => answers.push((id, outcome)),
@@ -295,13 +289,12 @@ impl Wan {
         Some(gone)
     }
 
-    /// Returns whether there is another datacenter of this name.
-    pub(super) fn knows(&self, datacenter: &str) -> bool {
-        self.routes.contains_key(datacenter)
+    /// Returns the router of another datacenter; `None` if there is no such datacenter.
+    pub(super) fn router(&self, datacenter: &str) -> Option<&ServerRouter> {
+        self.routes.get(datacenter)
     }
 
-    /// Returns who knows which server of another datacenter is asked; `None` if there is no such datacenter.
-    pub(super) fn route(&mut self, datacenter: &str) -> Option<&mut ServerRouter> {
+    pub(super) fn router_mut(&mut self, datacenter: &str) -> Option<&mut ServerRouter> {
         self.routes.get_mut(datacenter)
     }
 
@@ -368,18 +361,13 @@ impl Wan {
     }
 
     /// Joins servers for a client.
-    pub(super) fn serve_join(&mut self, cx: &mut Context, calls: &mut Calls, ticket: Ticket, addresses: &[String]) {
-        self.joins.serve(&mut Around { cx, calls, gossip: &mut self.gossip }, ticket, addresses);
+    pub(super) fn serve_join(&mut self, cx: &mut Context, ticket: Ticket, addresses: &[String]) -> Served {
+        self.joins.serve(&mut JoinContext { cx, gossip: &mut self.gossip }, ticket, addresses)
     }
 
     /// Handles the addresses of a host, of which there may be none.
-    pub(super) fn handle_resolved(
-        &mut self,
-        cx: &mut Context,
-        calls: &mut Calls,
-        (name, addresses): (&str, &[IpAddr]),
-    ) {
-        self.joins.handle_resolved(&mut Around { cx, calls, gossip: &mut self.gossip }, name, addresses);
+    pub(super) fn handle_resolved(&mut self, cx: &mut Context, name: &str, addresses: &[IpAddr]) {
+        self.joins.handle_resolved(&mut JoinContext { cx, gossip: &mut self.gossip }, name, addresses);
     }
 
     /// Returns whether the others know that we have left.

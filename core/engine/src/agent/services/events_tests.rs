@@ -13,7 +13,7 @@ use crate::gossip::UserEvent;
 use crate::id::{CallId, JobId, PeerId};
 use crate::io::{Input, JobOutcome, Output};
 use crate::recovery::Recovered;
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
 
 struct Lone {
     agent: Agent,
@@ -187,8 +187,7 @@ fn what_others_fire_wrongly_is_ignored() {
     let wrong = event::encode(&Event { node_filter: "(".to_owned(), ..named("a") });
     let foreign = UserEvent { name: "elsewhere:a".to_owned(), ..good.clone() };
     for (time, event) in [wrong, foreign, good].into_iter().enumerate() {
-        let Agent { services, cx, calls, .. } = &mut lone.agent;
-        services.handle_event(cx, calls, TimedEvent { time: LamportTime(time as u64), event });
+        lone.agent.deliver_event(TimedEvent { time: LamportTime(time as u64), event });
     }
     let heard = lone.list("").events;
     assert_eq!(heard.iter().map(|event| event.time).collect::<Vec<_>>(), [LamportTime(2)]);

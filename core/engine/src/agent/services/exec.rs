@@ -3,31 +3,28 @@
 use std::net::SocketAddr;
 
 use super::Services;
-use crate::agent::calls::{Calls, Stage, limits};
+use crate::agent::action::{Action, InternalCall, Served};
 use crate::agent::context::Context;
 use crate::api::exec::{Inbox, Request as Collecting};
-use crate::api::{Call, Error, Request, Response, kv};
+use crate::api::{Call, Error, Response};
 use crate::exec::layout::JobPath;
-use crate::exec::{PendingRequest, RunnerOutput, collector};
+use crate::exec::{RunnerOutput, collector};
 use crate::id::{PeerId, Ticket};
 use crate::io::{Notice, Output};
 use crate::rng::Rng;
 use crate::rpc::{Body, ExecMessage};
 
-/// A call on the cluster that a job makes or gives up.
-pub(crate) enum JobCall {
-    Make(PendingRequest, kv::Request),
-    GiveUp(PendingRequest),
-}
-
 impl Services {
-    /// Goes on with remote execution. Returns the next call that a job makes on the cluster, or gives up.
-    pub(crate) fn poll_exec(&mut self, cx: &mut Context, calls: &mut Calls) -> Option<JobCall> {
+    /// Drains the outputs of the runner and the collector.
+    pub(crate) fn poll_exec(&mut self, cx: &mut Context) {
         loop {
             if let Some(step) = self.runner.poll_output() {
                 match step {
-                    RunnerOutput::Request { id, request } => return Some(JobCall::Make(id, request)),
-                    RunnerOutput::Cancel(id) => return Some(JobCall::GiveUp(id)),
+                    // With the agent's own token, as in Consul: whoever may write the job may have it run.
+                    RunnerOutput::Request { id, request } => {
+                        cx.act(Action::Call(InternalCall::Exec(id), Call::new(request)));
+                    }
+                    RunnerOutput::Cancel(id) => cx.act(Action::Cancel(InternalCall::Exec(id))),
                     RunnerOutput::Send { peer, address, message } => self.send_exec(cx, peer, address, message),
                     RunnerOutput::Child(action) => cx.output(Output::Child(action)),
                     RunnerOutput::Event(event) => cx.notify(Notice::Exec(event)),
@@ -38,12 +35,14 @@ impl Services {
                         self.send_exec(cx, peer, address, ExecMessage::Ack(ack));
                     }
                     collector::CollectorOutput::Answer { ticket, pieces } => {
-                        calls.reply(ticket, Ok(Response::Collected(pieces)));
+                        cx.act(Action::Reply(ticket, Ok(Response::Collected(pieces))));
                     }
-                    collector::CollectorOutput::Refuse(ticket) => calls.reply(ticket, Err(Error::NotCollected)),
+                    collector::CollectorOutput::Refuse(ticket) => {
+                        cx.act(Action::Reply(ticket, Err(Error::NotCollected)));
+                    }
                 }
             } else {
-                return None;
+                return;
             }
         }
     }
@@ -69,12 +68,15 @@ impl Services {
     }
 
     /// Carries out what is asked of the output of a job.
-    pub(crate) fn serve_collecting(&mut self, cx: &Context, calls: &mut Calls, rng: &mut Rng, ticket: Ticket) {
-        let Some(Call { request: Request::Exec(request), token, .. }) = calls.get(ticket).map(|open| &open.call) else {
-            return;
-        };
-        let (place, owner) = (JobPath::new(request.prefix(), request.session()), token.clone());
-        let owner = owner.as_deref();
+    pub(crate) fn serve_collecting(
+        &mut self,
+        cx: &Context,
+        rng: &mut Rng,
+        ticket: Ticket,
+        owner: Option<&str>,
+        request: &Collecting,
+    ) -> Served {
+        let place = JobPath::new(request.prefix(), request.session());
         let reply = match request {
             Collecting::Open { .. } => {
                 let (peer, address) = (cx.config.id, cx.config.address);
@@ -82,24 +84,22 @@ impl Services {
                 opened.map(|id| Response::Inbox(Inbox { id, peer, address }))
             }
             Collecting::Collect { progress, wait, .. } => {
-                let until = cx.now + limits::longest_block(&cx.config.limits, rng, *wait);
+                let until = cx.draw_block_deadline(rng, *wait);
                 match self.collector.collect(&place, owner, ticket, progress.clone(), until) {
                     Ok(Some(pieces)) => Ok(Response::Collected(pieces)),
-                    Ok(None) => return calls.enter(ticket, Stage::Pending, Some(until)),
+                    Ok(None) => return Served::Later(Some(until)),
                     Err(error) => Err(error),
                 }
             }
             Collecting::Close { .. } => self.collector.end(&place, owner).map(|()| Response::Done(true)),
         };
-        calls.reply(ticket, reply);
+        Served::Now(reply)
     }
 
-    /// Answers a call for which nothing has come in time.
-    pub(crate) fn end_collecting(&mut self, calls: &mut Calls, ticket: Ticket) {
-        let Some(Request::Exec(request)) = calls.get(ticket).map(|open| &open.call.request) else { return };
-        let place = JobPath::new(request.prefix(), request.session());
-        self.collector.give_up(&place, ticket);
-        calls.reply(ticket, Ok(Response::Collected(Vec::new())));
+    /// Ends the wait of a request for which no output has arrived in time, and returns its response.
+    pub(crate) fn end_collecting(&mut self, ticket: Ticket, request: &Collecting) -> Response {
+        self.collector.give_up(&JobPath::new(request.prefix(), request.session()), ticket);
+        Response::Collected(Vec::new())
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! | file | subject |
 //! |---|---|
-//! | `registrations.rs` | services and checks: see [`crate::local`] |
+//! | `registrations.rs` | services and checks: see [`crate::registrations`] |
 //! | `events.rs` | user events: fired, received, listed |
 //! | `exec.rs` | remote execution: see [`crate::exec`] |
 
@@ -13,8 +13,6 @@ mod registrations;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-
-pub(super) use exec::JobCall;
 
 use crate::config::Config;
 use crate::event;

@@ -2,9 +2,9 @@
 
 use super::Services;
 use crate::acl::Authority;
-use crate::agent::calls::{Calls, Stage};
+use crate::agent::action::{Action, InternalCall, Served};
 use crate::agent::context::Context;
-use crate::agent::storage::file_tasks::WhenDurable;
+use crate::agent::file_tasks::WhenDurable;
 use crate::api::health::SERVER_SERVICE;
 use crate::api::{Call, Error, Request, Response, agent, catalog};
 use crate::id::Ticket;
@@ -53,10 +53,13 @@ impl Services {
     }
 
     /// Carries out what is asked of the services and checks of this agent. A change is answered once it is on the disk.
-    pub(crate) fn serve_registrations(&mut self, cx: &mut Context, calls: &mut Calls, ticket: Ticket) {
-        let Some(open) = calls.get(ticket) else { return };
-        let Request::Agent(request) = open.call.request.clone() else { return };
-        let token = open.call.token.clone().unwrap_or_default();
+    pub(crate) fn serve_registrations(
+        &mut self,
+        cx: &mut Context,
+        ticket: Ticket,
+        token: &str,
+        request: agent::Request,
+    ) -> Served {
         let reply = match request {
             agent::Request::Services => Ok(Response::LocalServices(self.local_services(cx))),
             agent::Request::Checks => Ok(Response::LocalChecks(self.registrations.checks().cloned().collect())),
@@ -66,18 +69,17 @@ impl Services {
             agent::Request::DeregisterService { id } if cx.config.server && is_same_id(&id, SERVER_SERVICE) => {
                 Err(Error::ProtectedService)
             }
-            request => match self.change(cx.now, request, &token) {
+            request => match self.change(cx.now, request, token) {
                 Ok(changes) => {
-                    calls.enter(ticket, Stage::Pending, None);
                     if cx.change_states(changes, WhenDurable::Answer(ticket)) {
-                        return;
+                        return Served::Later(None);
                     }
                     Ok(Response::Done(true))
                 }
                 Err(error) => Err(error),
             },
         };
-        calls.reply(ticket, reply);
+        Served::Now(reply)
     }
 
     /// Returns how many services and checks there are, with the service of servers if this is one.
@@ -129,16 +131,17 @@ impl Services {
         }
     }
 
-    /// Goes on with checks and anti-entropy. Returns the next call that anti-entropy makes on the cluster, with its number.
-    pub(crate) fn poll_registrations(&mut self, cx: &mut Context) -> Option<(u64, Call)> {
-        while let Some(order) = self.registrations.poll_output() {
-            match order {
+    /// Drains the outputs of checks and anti-entropy.
+    pub(crate) fn poll_registrations(&mut self, cx: &mut Context) {
+        while let Some(output) = self.registrations.poll_output() {
+            match output {
                 RegistrationsOutput::RunCheck(probe) => cx.output(Output::RunCheck(probe)),
                 RegistrationsOutput::CancelCheck(probe) => cx.output(Output::CancelCheck(probe)),
                 RegistrationsOutput::Ask { number, token, request } => {
                     let own = (!token.is_empty()).then_some(token);
                     let token = own.or_else(|| clients_token(cx, &request));
-                    return Some((number, Call { datacenter: None, token, request: *request }));
+                    let call = Call { datacenter: None, token, request: *request };
+                    cx.act(Action::Call(InternalCall::Registrations(number), call));
                 }
                 RegistrationsOutput::PersistStates(changes) => {
                     if !cx.change_states(changes, WhenDurable::CheckStates) {
@@ -149,7 +152,6 @@ impl Services {
                 RegistrationsOutput::Tell(event) => cx.notify(Notice::Local(event)),
             }
         }
-        None
     }
 }
 

@@ -334,14 +334,14 @@ fn what_is_sent_to_a_follower_that_falls_silent_is_forgotten() {
     rejected(&mut server);
     server.lead(1);
     rejected(&mut server);
-    assert_eq!(server.agent.storage.sending(), 1);
+    assert_eq!(server.agent.storage.snapshots.sending(), 1);
     server.lead(8);
-    assert_eq!(server.agent.storage.sending(), 1);
+    assert_eq!(server.agent.storage.snapshots.sending(), 1);
     server.lead(3);
-    assert_eq!(server.agent.storage.sending(), 0);
+    assert_eq!(server.agent.storage.snapshots.sending(), 0);
     // It is back.
     server.hear_from(3, 2, MessageKind::HeartbeatReply { round: crate::id::Round(1), hampered: false });
-    assert_eq!(server.agent.storage.sending(), 1);
+    assert_eq!(server.agent.storage.snapshots.sending(), 1);
 }
 
 /// What is committed in a batch, but not applied yet, may have named other members.

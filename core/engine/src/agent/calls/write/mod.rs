@@ -18,15 +18,24 @@ use crate::acl::Authority;
 use crate::agent::leadership::lock_delays::LockDelays;
 use crate::api::kv::Key;
 use crate::api::{
-    Error, Reply, Request, Response, catalog, coordinate, kv, operator, prepared as prepared_queries,
-    session as sessions, snapshot,
+    Error, Request, Response, catalog, coordinate, kv, operator, prepared as prepared_queries, session as sessions,
+    snapshot,
 };
 use crate::config::Limits;
-use crate::id::{SessionId, UuidError};
+use crate::id::SessionId;
 use crate::store::catalog::complete;
 use crate::store::kv::{Command as Kv, Mode};
 use crate::store::{Command, Store};
 use crate::time::Instant;
+
+/// A valid write.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Validated {
+    /// The command for the log.
+    Propose(Command),
+    /// The response to a write that is known to change nothing.
+    Answer(Response),
+}
 
 /// Checks a write, and turns it into a command.
 #[derive(Clone, Copy, Debug)]
@@ -48,64 +57,65 @@ impl WriteValidator<'_> {
         (!held_back).then_some(Mode::Lock { session, judged_at: self.store.visible_index() })
     }
 
-    /// Returns the command for a write, or what to answer without one.
-    #[expect(clippy::result_large_err, reason = "an answer is made once for each call, and moved on at once")]
-    pub(crate) fn command(&self, request: &Request) -> Result<Command, Reply> {
-        let request = match request {
-            Request::Kv(request) => request,
+    /// Validates a write.
+    ///
+    /// # Errors
+    /// Fails if the request is invalid.
+    pub(crate) fn validate(&self, request: &Request) -> Result<Validated, Error> {
+        Ok(Validated::Propose(match request {
+            Request::Kv(request) => return self.kv(request),
+            Request::Txn(request) => return Ok(self.txn(request)),
+            Request::Session(request) => self.session(request)?,
+            Request::Prepared(request) => self.prepared(request)?,
+            Request::Acl(request) => self.acl(request)?,
             Request::Operator(operator::Request::SetAutopilotConfiguration { settings, cas }) => {
-                return Ok(Command::SetAutopilot { settings: settings.clone(), cas: *cas });
+                Command::SetAutopilot { settings: settings.clone(), cas: *cas }
             }
             Request::Catalog(catalog::Request::Register(registration)) => {
-                return Ok(Command::Register(Box::new(complete::registration(registration).map_err(Err)?)));
+                Command::Register(Box::new(complete::registration(registration)?))
             }
-            Request::Catalog(catalog::Request::Deregister(deregistration)) if deregistration.node.is_empty() => {
-                return Err(Err(Error::MissingNode));
+            Request::Catalog(catalog::Request::Deregister(what)) if what.node.is_empty() => {
+                return Err(Error::MissingNode);
             }
-            Request::Catalog(catalog::Request::Deregister(deregistration)) => {
-                return Ok(Command::Deregister(deregistration.clone()));
-            }
+            Request::Catalog(catalog::Request::Deregister(what)) => Command::Deregister(what.clone()),
             Request::Snapshot(snapshot::Request::Restore { id, step }) => {
-                return Ok(Command::Restore { id: *id, step: step.clone() });
+                Command::Restore { id: *id, step: step.clone() }
             }
-            Request::Session(request) => return self.session(request).map_err(Err),
-            Request::Txn(request) => return self.txn(request),
-            Request::Prepared(request) => return self.prepared(request).map_err(Err),
-            Request::Acl(request) => return self.acl(request).map_err(Err),
-            // A leader that has no tasks yet gathers nothing.
-            Request::Coordinate(coordinate::Request::Update(place)) => {
-                return Ok(Command::UpdateCoordinates(vec![place.clone()]));
+            // A leader that has no tasks yet does not batch coordinates.
+            Request::Coordinate(coordinate::Request::Update(update)) => {
+                Command::UpdateCoordinates(vec![update.clone()])
             }
             _ => unreachable!("{request:?} is no write"),
-        };
-        Ok(Command::Kv(match request {
-            kv::Request::Put { key, value, flags, mode } => {
-                let mode = match mode {
-                    kv::PutMode::Set => Mode::Set,
-                    kv::PutMode::Cas(index) => Mode::Cas(*index),
-                    kv::PutMode::Acquire(session) | kv::PutMode::Release(session) if session.is_empty() => {
-                        return Err(Err(Error::MissingSession));
-                    }
-                    kv::PutMode::Acquire(session) => {
-                        let id: SessionId = session.parse().map_err(|why: UuidError| Err(why.into()))?;
-                        if id.0.is_nil() {
-                            return Err(Err(Error::InvalidSession(session.clone())));
-                        }
-                        self.lock(key, id).ok_or(Ok(Response::Done(false)))?
-                    }
-                    // Whatever holds the key, it is not this.
-                    kv::PutMode::Release(session) => {
-                        Mode::Unlock(SessionId::parse(session).ok_or(Ok(Response::Done(false)))?)
-                    }
-                };
-                Kv::Put { key: key.clone(), value: value.clone(), flags: *flags, mode }
-            }
+        }))
+    }
+
+    fn kv(&self, request: &kv::Request) -> Result<Validated, Error> {
+        Ok(Validated::Propose(Command::Kv(match request {
+            kv::Request::Put { key, value, flags, mode } => match self.put_mode(key, mode)? {
+                Some(mode) => Kv::Put { key: key.clone(), value: value.clone(), flags: *flags, mode },
+                None => return Ok(Validated::Answer(Response::Done(false))),
+            },
             kv::Request::Delete { key, cas } => Kv::Delete { key: key.clone(), cas: *cas },
             kv::Request::DeleteTree { prefix } => Kv::DeleteTree { prefix: prefix.clone() },
-            kv::Request::Get { .. } | kv::Request::List { .. } | kv::Request::Keys { .. } => {
-                unreachable!("{request:?} is no write")
+            _ => unreachable!("{request:?} is no write"),
+        })))
+    }
+
+    /// Returns the condition of a put; `None` if it cannot hold.
+    fn put_mode(&self, key: &Key, mode: &kv::PutMode) -> Result<Option<Mode>, Error> {
+        Ok(match mode {
+            kv::PutMode::Set => Some(Mode::Set),
+            kv::PutMode::Cas(index) => Some(Mode::Cas(*index)),
+            kv::PutMode::Acquire(session) | kv::PutMode::Release(session) if session.is_empty() => {
+                return Err(Error::MissingSession);
             }
-        }))
+            kv::PutMode::Acquire(session) => match session.parse::<SessionId>()? {
+                id if id.0.is_nil() => return Err(Error::InvalidSession(session.clone())),
+                id => self.lock(key, id),
+            },
+            // A malformed ID holds no lock.
+            kv::PutMode::Release(session) => SessionId::parse(session).map(Mode::Unlock),
+        })
     }
 }
 
@@ -136,7 +146,7 @@ mod tests {
             authority: &Authority::everything(),
             fresh: Uuid::nil(),
         };
-        let command = validator.command(&catalog::Request::Deregister(what).into());
-        assert_eq!(command, Err(Err(Error::MissingNode)));
+        let command = validator.validate(&catalog::Request::Deregister(what).into());
+        assert_eq!(command, Err(Error::MissingNode));
     }
 }

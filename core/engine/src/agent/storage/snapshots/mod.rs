@@ -3,27 +3,30 @@
 //! All three are read or written a piece at a time, beside everything else. Taking and sending each hold a clone of the
 //! store, which costs nothing; the store goes on changing under them.
 
-mod lend;
 mod own;
 mod receive;
 mod send;
+mod serve;
 
 use std::cmp::Ordering;
 
+use bytes::Bytes;
 use uuid::Uuid;
 
-use lend::Lending;
 use own::{Growth, OnDisk, OwnSnapshot};
 use receive::{Received, Receiver};
 use send::Senders;
+use serve::Downloads;
 
-use super::file_tasks::{Purpose, SnapshotTask};
+use crate::agent::action::Action;
 use crate::agent::context::Context;
+use crate::agent::file_tasks::{Purpose, SnapshotTask};
+use crate::agent::raft_view::RaftView;
 use crate::api::{Error, snapshot};
 use crate::file::{FileOp, JobOutcome};
 use crate::id::{JobId, PeerId, WriteSeq};
 use crate::io::{Notice, SnapshotEvent};
-use crate::raft::{Piece, Position, Raft, SnapshotRequest};
+use crate::raft::{Piece, Position, SnapshotMeta};
 use crate::snapshot::{Encoder, RECEIVED, Snapshot, UNFINISHED, file_name};
 use crate::store::Store;
 use crate::time::{Duration, Instant};
@@ -40,12 +43,12 @@ const PIECES_AHEAD: usize = 2;
 
 /// All snapshots of this server.
 #[derive(Debug)]
-pub(super) struct Snapshots {
+pub(crate) struct Snapshots {
     growth: Growth,
     on_disk: OnDisk,
     own: Option<OwnSnapshot>,
     senders: Senders,
-    lending: Lending,
+    downloads: Downloads,
     receiver: Option<Receiver>,
     /// The disk had no room a moment ago: no snapshot is taken or received before then.
     pause_until: Instant,
@@ -55,17 +58,27 @@ pub(super) struct Snapshots {
     obsolete: Vec<Store>,
 }
 
-/// A leader's snapshot has taken the place of log and store. Up to here, nobody can tell what became of each proposal.
-pub(crate) struct Installed(pub(crate) Position);
+/// The origin and size of a snapshot that was received from a leader.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Receipt {
+    leader: PeerId,
+    position: Position,
+    bytes: u64,
+}
 
 /// Changes the file of a snapshot.
 pub(super) fn change(cx: &mut Context, task: SnapshotTask, ops: Vec<FileOp>) {
     cx.change_files(Purpose::Snapshot(task), ops);
 }
 
-/// Tells the leader how far its snapshot has come.
-fn acknowledge(raft: &mut Raft, receiver: &Receiver) {
-    raft.acknowledge_pieces(receiver.leader(), receiver.transfer(), receiver.acknowledged(), receiver.missing());
+/// Tells the leader how much of its snapshot is durable.
+fn acknowledge(cx: &mut Context, receiver: &Receiver) {
+    cx.act(Action::AcknowledgePieces {
+        leader: receiver.leader(),
+        transfer: receiver.transfer(),
+        next: receiver.acknowledged(),
+        missing: receiver.missing(),
+    });
 }
 
 fn notify(cx: &mut Context, event: SnapshotEvent) {
@@ -79,7 +92,7 @@ impl Snapshots {
             on_disk: OnDisk::new(on_disk),
             own: None,
             senders: Senders::default(),
-            lending: Lending::default(),
+            downloads: Downloads::default(),
             receiver: None,
             pause_until: Instant::ZERO,
             compacting: None,
@@ -88,45 +101,45 @@ impl Snapshots {
     }
 
     /// Records that an entry of this size was applied.
-    pub(super) fn applied(&mut self, bytes: usize) {
+    pub(crate) fn note_applied(&mut self, bytes: usize) {
         self.growth.entries += 1;
         self.growth.bytes += bytes as u64;
     }
 
     /// Returns the newest snapshot on the disk.
-    pub(super) fn newest(&self) -> Option<Position> {
+    pub(crate) fn newest(&self) -> Option<Position> {
         self.on_disk.newest().map(|(position, _)| position)
     }
 
     /// Returns how many snapshots are on their way to followers.
     #[cfg(test)]
-    pub(super) fn sending(&self) -> usize {
+    pub(crate) fn sending(&self) -> usize {
         self.senders.len()
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        self.lending.poll_timeout()
+        self.downloads.poll_timeout()
     }
 
     /// Returns a piece of a snapshot that another agent reads. The first one makes the snapshot, of all that is applied.
-    pub(super) fn lend_piece(
+    pub(crate) fn serve_piece(
         &mut self,
         cx: &Context,
-        raft: &Raft,
         store: &Store,
+        meta: impl FnOnce() -> SnapshotMeta,
         (id, number): (Uuid, u32),
     ) -> Result<snapshot::Piece, Error> {
-        if self.lending.begins(id, number) {
-            let meta = raft.snapshot_meta();
+        if self.downloads.begins(id, number) {
+            let meta = meta();
             let encoder = Encoder::new(&meta, store.clone(), cx.config.snapshots.piece_bytes);
-            let gone = self.lending.begin(cx.now, id, &meta, encoder)?;
+            let gone = self.downloads.begin(cx.now, id, &meta, encoder)?;
             self.obsolete.extend(gone);
         }
-        self.lending.piece(cx.now, id, number)
+        self.downloads.piece(cx.now, id, number)
     }
 
     /// Takes a state that the store has left.
-    pub(super) fn retire(&mut self, store: Option<Store>) {
+    pub(crate) fn retire(&mut self, store: Option<Store>) {
         self.obsolete.extend(store);
     }
 
@@ -135,53 +148,49 @@ impl Snapshots {
         std::mem::take(&mut self.obsolete)
     }
 
-    /// Goes on with all snapshots, once all that was committed is applied.
-    pub(super) fn poll(&mut self, cx: &mut Context, raft: &mut Raft, store: &Store, is_early: bool) {
-        for (leader, piece) in raft.take_pieces() {
-            self.receive_piece(cx, raft, leader, piece);
-        }
-        let (term, commit) = (raft.status().term, raft.log().commit());
-        // Of an earlier leader; or we have come as far by other ways, and nobody will send the rest.
-        self.receiver.take_if(|receiver| receiver.term() != term || receiver.position().index <= commit);
-        self.take_own(cx, raft, store, is_early);
+    /// Takes a snapshot if one is due or `is_early`, and drops transfers that are over. All that is committed must be applied.
+    pub(crate) fn poll(
+        &mut self,
+        cx: &mut Context,
+        raft: &RaftView<'_>,
+        store: &Store,
+        meta: impl FnOnce() -> SnapshotMeta,
+        is_early: bool,
+    ) {
+        // Nobody sends the rest if the leader has changed, or the log has passed the snapshot.
+        self.receiver.take_if(|receiver| receiver.term() != raft.term || receiver.position().index <= raft.commit);
+        self.take_own(cx, raft, store, meta, is_early);
         let timeout = cx.config.raft.election_timeout * FORGET_AFTER;
-        let gone = self.senders.retain_wanted(raft, timeout);
-        self.obsolete.extend(gone);
-        self.obsolete.extend(self.lending.forget_unread(cx.now));
-        while let Some(due) = raft.poll_snapshot(cx.config.snapshots.inflight_pieces) {
-            self.send(cx, raft, store, due);
-        }
-        self.compact_log(cx, raft);
+        self.obsolete.extend(self.senders.retain_wanted(raft, timeout));
+        self.obsolete.extend(self.downloads.forget_unread(cx.now));
     }
 
-    /// Forgets the log that the newest snapshot covers, a part in each batch: to free a million entries at once would take
-    /// longer than clients like to wait.
-    fn compact_log(&mut self, cx: &Context, raft: &mut Raft) {
-        let options = &cx.config.snapshots;
-        if let Some(position) = self.compacting
-            && !raft.compact(position.index, options.trailing_entries, options.kept_bytes)
-        {
-            self.compacting = None;
-        }
+    /// Returns the position up to which the log in memory is to be compacted.
+    pub(crate) const fn compacting(&self) -> Option<Position> {
+        self.compacting
+    }
+
+    /// Records that the log is compacted.
+    pub(crate) const fn handle_compacted(&mut self) {
+        self.compacting = None;
     }
 
     /// Handles the end of a change of a file, which may have found no room.
     pub(super) fn handle_task(
         &mut self,
         cx: &mut Context,
-        raft: &mut Raft,
-        store: &mut Store,
+
         writer: &mut Writer,
         (id, task, outcome): (JobId, SnapshotTask, JobOutcome),
-    ) -> Option<Installed> {
+    ) -> Option<(Snapshot, Receipt)> {
         match (task, outcome) {
             (SnapshotTask::OwnPiece, JobOutcome::Done) => self.maybe_name_own(cx),
             (SnapshotTask::OwnName(position), JobOutcome::Done) => self.own_is_durable(cx, writer, position),
             (SnapshotTask::ReceivedPiece { position, next }, JobOutcome::Done) => {
-                self.piece_is_durable(cx, raft, id, position, next);
+                self.piece_is_durable(cx, id, position, next);
             }
             (SnapshotTask::ReceivedName(position), JobOutcome::Done) => {
-                return self.install(cx, raft, store, writer, id, position);
+                return self.finish_receiving(cx, id, position);
             }
             (SnapshotTask::Cleanup, _) => {}
             (SnapshotTask::OwnPiece | SnapshotTask::OwnName(_), JobOutcome::NoRoom) => {
@@ -212,17 +221,24 @@ impl Snapshots {
     }
 
     /// Begins a snapshot if one is due, or `is_early`, and keeps the disk busy with the one that is under way.
-    fn take_own(&mut self, cx: &mut Context, raft: &Raft, store: &Store, is_early: bool) {
+    fn take_own(
+        &mut self,
+        cx: &mut Context,
+        raft: &RaftView<'_>,
+        store: &Store,
+        meta: impl FnOnce() -> SnapshotMeta,
+        is_early: bool,
+    ) {
         let options = &cx.config.snapshots;
         let last_bytes = self.on_disk.newest().map_or(0, |(_, bytes)| bytes);
         // A snapshot without any log beside it is none to recovery: this server's votes would be missing.
-        let has_log = raft.persisted_seq() > WriteSeq(0);
+        let has_log = raft.persisted_seq > WriteSeq(0);
         let is_writing = cx.file_tasks.own_snapshot_len() > 0;
         let is_free = has_log && self.own.is_none() && self.receiver.is_none() && !is_writing;
         let is_due = self.growth.is_due(options, last_bytes) || is_early && self.growth.entries > 0;
         if is_free && is_due && self.pause_until <= cx.now {
             let growth = std::mem::take(&mut self.growth);
-            self.own = Some(OwnSnapshot::new(&raft.snapshot_meta(), store.clone(), options.piece_bytes, growth));
+            self.own = Some(OwnSnapshot::new(&meta(), store.clone(), options.piece_bytes, growth));
         }
         while cx.file_tasks.own_snapshot_len() < PIECES_AHEAD {
             let Some(ops) = self.own.as_mut().and_then(OwnSnapshot::next_ops) else { return };
@@ -253,25 +269,22 @@ impl Snapshots {
         self.obsolete.push(own.into_store());
     }
 
-    fn send(&mut self, cx: &mut Context, raft: &mut Raft, store: &Store, due: SnapshotRequest) {
-        match due {
-            SnapshotRequest::Begin(peer) => {
-                let meta = raft.snapshot_meta();
-                raft.begin_transfer(peer, Some(meta.position));
-                self.senders.begin(peer, &meta, store.clone(), cx.config.snapshots.piece_bytes);
-                notify(cx, SnapshotEvent::Sending { to: peer, position: meta.position });
-            }
-            SnapshotRequest::Piece { peer, number, acked } => match self.senders.piece(peer, number, acked) {
-                Some((bytes, is_last)) => raft.send_piece(peer, number, bytes, is_last),
-                None => raft.begin_transfer(peer, None),
-            },
-        }
+    /// Begins a snapshot for a follower.
+    pub(crate) fn begin_sending(&mut self, cx: &mut Context, to: PeerId, meta: &SnapshotMeta, store: &Store) {
+        self.senders.begin(to, meta, store.clone(), cx.config.snapshots.piece_bytes);
+        notify(cx, SnapshotEvent::Sending { to, position: meta.position });
     }
 
-    fn receive_piece(&mut self, cx: &mut Context, raft: &mut Raft, leader: PeerId, piece: Piece) {
-        let term = raft.status().term;
-        let has_log = raft.persisted_seq() > WriteSeq(0);
-        if raft.leader() != Some(leader) || !has_log || self.pause_until > cx.now {
+    /// Returns a piece for a follower, and whether it is the last; `None` if the transfer must begin again.
+    pub(crate) fn piece_for(&mut self, to: PeerId, number: u32, acked: u32) -> Option<(Bytes, bool)> {
+        self.senders.piece(to, number, acked)
+    }
+
+    /// Writes a piece of a leader's snapshot.
+    pub(crate) fn receive_piece(&mut self, cx: &mut Context, raft: &RaftView<'_>, leader: PeerId, piece: Piece) {
+        let term = raft.term;
+        let has_log = raft.persisted_seq > WriteSeq(0);
+        if raft.leader != Some(leader) || !has_log || self.pause_until > cx.now {
             return;
         }
         match self.receiver.as_ref().and_then(|receiver| receiver.compare(leader, term, &piece)) {
@@ -289,7 +302,7 @@ impl Snapshots {
                 let (position, next) = (receiver.position(), receiver.next());
                 change(cx, SnapshotTask::ReceivedPiece { position, next }, ops);
             }
-            Ok(Received::NotNext) => acknowledge(raft, receiver),
+            Ok(Received::NotNext) => acknowledge(cx, receiver),
             Err(damaged) => self.refuse(cx, leader, damaged.to_string()),
         }
     }
@@ -302,53 +315,42 @@ impl Snapshots {
         notify(cx, SnapshotEvent::Refused { from: leader, reason });
     }
 
-    fn piece_is_durable(&mut self, cx: &mut Context, raft: &mut Raft, id: JobId, position: Position, next: u32) {
+    fn piece_is_durable(&mut self, cx: &mut Context, id: JobId, position: Position, next: u32) {
         // It may be of an attempt that was given up.
         let Some(receiver) = self.receiver.as_mut().filter(|receiver| receiver.has_begun(id)) else { return };
         let (leader, naming) = (receiver.leader(), receiver.written(next));
         match naming {
             Ok(naming) => {
-                acknowledge(raft, receiver);
+                acknowledge(cx, receiver);
                 change(cx, SnapshotTask::ReceivedName(position), naming.into_iter().collect());
             }
             Err(reason) => self.refuse(cx, leader, reason),
         }
     }
 
-    /// Puts a leader's snapshot, all of which is on our disk, in the place of log and store.
-    fn install(
-        &mut self,
-        cx: &mut Context,
-        raft: &mut Raft,
-        store: &mut Store,
-        writer: &mut Writer,
-        id: JobId,
-        position: Position,
-    ) -> Option<Installed> {
+    /// Returns the leader's snapshot whose file has got its name, unless the transfer was given up.
+    fn finish_receiving(&mut self, cx: &mut Context, id: JobId, position: Position) -> Option<(Snapshot, Receipt)> {
         let Some(receiver) = self.receiver.take_if(|receiver| receiver.has_begun(id)) else {
-            // Of an attempt that was given up: nobody knows of the file.
             self.remove_unless_needed(cx, position);
             return None;
         };
-        let (leader, bytes) = (receiver.leader(), receiver.bytes());
-        let Snapshot { meta, store: received, .. } = receiver.into_snapshot()?;
-        if !raft.install(&meta) {
-            // We have come further by other ways.
-            lictor_base::reached!("a snapshot is complete when the log has passed it");
-            self.remove_unless_needed(cx, position);
-            return None;
-        }
-        self.obsolete.push(std::mem::replace(store, received));
+        let receipt = Receipt { leader: receiver.leader(), position, bytes: receiver.bytes() };
+        Some((receiver.into_snapshot()?, receipt))
+    }
+
+    /// Records that a leader's snapshot has replaced log and store, and removes what preceded it.
+    pub(super) fn handle_installed(&mut self, cx: &mut Context, writer: &mut Writer, receipt: Receipt) {
+        let Receipt { leader, position, bytes } = receipt;
         self.compacting = None;
         self.growth = Growth::default();
         let mut ops = self.on_disk.add_received(position, bytes);
         ops.extend(writer.discard(self.on_disk.obsolete_log()));
         change(cx, SnapshotTask::Cleanup, ops);
         notify(cx, SnapshotEvent::Installed { from: leader, position, bytes });
-        Some(Installed(position))
     }
 
-    fn remove_unless_needed(&self, cx: &mut Context, position: Position) {
+    /// Removes the file of a snapshot, unless it is one of those that are kept.
+    pub(crate) fn remove_unless_needed(&self, cx: &mut Context, position: Position) {
         if !self.on_disk.holds(position) {
             change(cx, SnapshotTask::Cleanup, vec![FileOp::Remove { file: file_name(position) }]);
         }

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
+use crate::agent::raft_view::RaftView;
 use crate::id::PeerId;
-use crate::raft::{Position, Raft, Role, SnapshotMeta};
+use crate::raft::{Position, SnapshotMeta};
 use crate::snapshot::Encoder;
 use crate::store::Store;
 use crate::time::Duration;
@@ -49,16 +50,13 @@ impl Senders {
     /// Forgets the snapshots that are not wanted any more, and those for followers that were not heard for `patience`:
     /// each keeps alive what the store was when it began. A follower that comes back is sent another.
     /// Gives the clones of the store that are not needed any more.
-    pub(super) fn retain_wanted(&mut self, raft: &Raft, timeout: Duration) -> Vec<Store> {
+    pub(super) fn retain_wanted(&mut self, raft: &RaftView<'_>, timeout: Duration) -> Vec<Store> {
         if self.by_peer.is_empty() {
             return Vec::new();
         }
-        let heard = |peer: &PeerId| {
-            let Role::Leader(leader) = raft.role() else { return false };
-            leader.progress.get(peer).is_some_and(|progress| raft.now().since(progress.heard) < timeout)
-        };
         let wanted = |peer: &PeerId, sender: &mut Sender| {
-            heard(peer) && raft.snapshot_in_transfer(*peer) == Some(sender.position)
+            let transfer = raft.responsive_follower(*peer, timeout).and_then(|progress| progress.snapshot()?);
+            transfer.is_some_and(|transfer| transfer.position == sender.position)
         };
         let gone = self.by_peer.extract_if(.., |peer, sender| !wanted(peer, sender));
         gone.filter_map(|(_, mut sender)| Some(sender.places.pop_front()?.1.into_store())).collect()

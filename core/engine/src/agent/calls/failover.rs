@@ -13,7 +13,7 @@ use crate::time::Duration;
 pub(crate) const NEXT_DATACENTER_AFTER: Duration = Duration::from_secs(1);
 
 /// A prepared query that has found nothing in its own datacenter, on its way through others.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Failover {
     query: Box<Query>,
     limit: usize,

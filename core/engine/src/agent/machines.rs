@@ -1,0 +1,223 @@
+//! The hub between the machines: polls each, performs its actions, and brings it the results.
+
+use super::Agent;
+use super::action::{Action, InternalCall};
+use super::calls::Caller;
+use super::calls::tokens::KnownTokens;
+use super::file_tasks::{Purpose, WhenDurable};
+use super::leadership::Proposal;
+use super::raft_view::RaftView;
+use super::storage::Receipt;
+use crate::api::{Error, Response};
+use crate::file::JobOutcome;
+use crate::gossip::Status;
+use crate::id::{JobId, PeerId};
+use crate::io::{Notice, ServerEvent};
+use crate::raft::ChangeError;
+use crate::server_info::ServerInfo;
+use crate::snapshot::Snapshot;
+use crate::store::StoreChange;
+
+impl Agent {
+    /// Performs all queued actions, and those that follow from them.
+    pub(super) fn perform_actions(&mut self) {
+        while let Some(action) = self.cx.poll_action() {
+            match action {
+                Action::Reply(ticket, reply) => self.calls.reply(ticket, reply),
+                Action::Call(purpose, call) => {
+                    let id = self.calls.internal.begin(purpose);
+                    self.open_batch = true;
+                    self.admit(Caller::Internal(id), call, None);
+                }
+                Action::Cancel(purpose) => self.cancel_internal_calls(|call| *call == purpose),
+                Action::MemberChanged(member) => self.leadership.note_member(&self.cx, &member, false),
+                Action::MemberReaped(member) => self.leadership.note_member(&self.cx, &member, true),
+                Action::RemoteServersLost(gone) => self.reroute(|attempt| gone.contains(&attempt.to)),
+                Action::Deliver(event) => self.deliver_event(event),
+                Action::Bootstrap(configuration) => {
+                    let members = configuration.servers.len();
+                    if self.raft.bootstrap(self.cx.now, configuration) {
+                        self.cx.notify(Notice::Servers(ServerEvent::Bootstrapped { members }));
+                        self.raft.handle_timeout(self.cx.now);
+                    }
+                }
+                Action::TransferLeadership if self.raft.is_transferring() => {}
+                Action::TransferLeadership => {
+                    self.raft.transfer_leadership(None);
+                }
+                Action::AcknowledgePieces { leader, transfer, next, missing } => {
+                    self.raft.acknowledge_pieces(leader, transfer, next, missing);
+                }
+            }
+        }
+    }
+
+    /// Polls the gossip pools.
+    pub(super) fn poll_membership(&mut self) {
+        self.membership.poll(&mut self.cx, &RaftView::of(&self.raft));
+        self.perform_actions();
+    }
+
+    /// Follows the servers in the pool: a server bootstraps a cluster with them, a client agent routes calls to them.
+    pub(super) fn poll_servers(&mut self) {
+        let is_changed = self.membership.take_changed();
+        if self.cx.config.server {
+            let raft = RaftView::of(&self.raft);
+            self.membership.poll_datacenter_id(&mut self.cx, &raft);
+            return self.membership.poll_bootstrap(&mut self.cx, &raft, &mut self.rng, is_changed);
+        }
+        let (now, members) = (self.cx.now, self.membership.gossip.live());
+        if is_changed {
+            let servers = self.membership.servers(&self.cx.config);
+            let live: Vec<ServerInfo> = servers.filter(|server| server.status == Status::Alive).collect();
+            let was_alone = self.membership.router.is_empty();
+            let gone: Vec<PeerId> = self.membership.router.update(now, &live, members);
+            self.reroute(|attempt| gone.contains(&attempt.to));
+            self.advance_held();
+            if was_alone && !self.membership.router.is_empty() {
+                self.services.registrations.handle_new_leader(now);
+            }
+        }
+        self.membership.router.handle_timeout(now, members);
+    }
+
+    /// Polls checks, anti-entropy, remote execution and the renewal of tokens, all of which make internal calls.
+    pub(super) fn poll_services(&mut self) {
+        let (now, is_leaving) = (self.cx.now, self.membership.is_leaving());
+        self.services.registrations.note_cluster(self.membership.gossip.live());
+        // The leader removes the node of an agent that has left from the catalog: it must not come back.
+        self.services.registrations.set_silent(is_leaving);
+        self.services.registrations.close_batch(now);
+        self.services.poll_registrations(&mut self.cx);
+        while let Some(id) = self.calls.tokens.poll_question(now) {
+            self.resolve_token(id, false);
+        }
+        if let Some(call) = self.leadership.poll_token_list(now) {
+            // One of an earlier term may still be open.
+            self.cx.act(Action::Cancel(InternalCall::TokenList));
+            self.cx.act(Action::Call(InternalCall::TokenList, call));
+        }
+        if is_leaving {
+            self.services.runner.stop(now);
+        }
+        self.services.poll_exec(&mut self.cx);
+        self.perform_actions();
+    }
+
+    /// Proposes what the leader's tasks find due. A leader whose disk stays unhealthy transfers its leadership.
+    pub(super) fn poll_leadership(&mut self) {
+        if self.storage.stays_unhealthy(&self.cx)
+            && let Some(to) = self.raft.hand_over_if_hampered()
+        {
+            self.cx.notify(Notice::Servers(ServerEvent::HandsOver { to }));
+        }
+        while let Some(command) = self.leadership.poll_command(self.cx.now, self.raft.is_leader(), &self.store) {
+            self.propose_command(&command);
+        }
+        let raft = RaftView::of(&self.raft);
+        if let Some(change) = self.leadership.poll_change(&mut self.cx, &raft, &self.store, self.membership.view()) {
+            // A change that is refused stays due.
+            let _ = self.change_members(change);
+        }
+    }
+
+    /// Proposes what brings raft's members and the catalog in line with the pool.
+    pub(super) fn reconcile(&mut self) {
+        let raft = RaftView::of(&self.raft);
+        for proposal in self.leadership.reconcile(&mut self.cx, &raft, &self.membership.gossip, &self.store) {
+            let result = match &proposal {
+                Proposal::Command(command) => self.propose_command(command).ok_or(ChangeError::TooSoon),
+                Proposal::Change { change, .. } => self.change_members(*change),
+            };
+            self.leadership.handle_proposed(self.cx.now, proposal, result);
+        }
+    }
+
+    /// Shows the store to the leader's tasks, and advances the held calls once this leader is ready to serve.
+    pub(super) fn observe_store(&mut self) {
+        let was_ready = self.leadership.is_ready();
+        let said = |id| self.peers.knows(self.cx.now, self.cx.config.raft.election_timeout, id);
+        let raft = RaftView::of(&self.raft);
+        if let Some(upgrade) = self.leadership.observe(&self.cx, &raft, &self.store, &said, self.storage.is_full()) {
+            self.propose_command(&upgrade);
+        }
+        if self.leadership.is_ready() && !was_ready {
+            self.advance_held();
+        }
+    }
+
+    /// Gives the replies to internal calls to their machines, and opens another batch for what follows from them.
+    pub(super) fn handle_internal_replies(&mut self) {
+        for (id, reply) in self.calls.internal.take_answered() {
+            let Some(purpose) = self.calls.internal.finish(id) else { continue };
+            self.open_batch = true;
+            match purpose {
+                InternalCall::Coordinate if reply.is_err() => self.membership.handle_coordinate_refused(),
+                InternalCall::Coordinate => {}
+                InternalCall::Registrations(number) => {
+                    self.services.registrations.handle_answer(self.cx.now, number, reply);
+                }
+                InternalCall::Exec(asked) => self.services.runner.handle_answer(self.cx.now, asked, reply),
+                InternalCall::Token { id, of_leader: false } if KnownTokens::is_unknown(&reply) => {
+                    self.resolve_token(id, true);
+                }
+                InternalCall::Token { id, .. } => self.handle_token(&id, &reply),
+                InternalCall::TokenList => self.leadership.handle_token_list(self.cx.now, &self.store, &reply),
+                InternalCall::Keys { operation, datacenter } => {
+                    self.membership.handle_remote_keys(operation, &datacenter, reply);
+                    self.poll_membership();
+                }
+                InternalCall::Failover(ticket) => self.handle_failover(ticket, reply),
+            }
+            self.perform_actions();
+        }
+    }
+
+    /// Gives the outcome of a file task to the machine that began it.
+    pub(super) fn handle_file_task(&mut self, id: JobId, outcome: JobOutcome) {
+        let then = match self.cx.file_tasks.finish(id) {
+            None => return,
+            Some(Purpose::Snapshot(task)) => {
+                if let Some((snapshot, receipt)) = self.storage.handle_snapshot_task(&mut self.cx, id, task, outcome) {
+                    self.install_snapshot(snapshot, receipt);
+                }
+                return self.storage.require(self.store.protocol());
+            }
+            Some(Purpose::State(then)) => then,
+        };
+        match then {
+            WhenDurable::Nothing => {}
+            WhenDurable::Answer(ticket) => {
+                let reply = if outcome == JobOutcome::Done { Ok(Response::Done(true)) } else { Err(Error::DiskFull) };
+                self.calls.reply(ticket, reply);
+            }
+            WhenDurable::DeliverEvents => self.membership.handle_clocks_persisted(&mut self.cx, outcome),
+            // The agent leaves even if the disk has no room.
+            WhenDurable::Left => self.membership.handle_leaving_persisted(&mut self.cx),
+            WhenDurable::Promise(number) => self.membership.handle_promise_persisted(&mut self.cx, number, outcome),
+            WhenDurable::DatacenterId => self.membership.handle_datacenter_id_written(&self.cx, outcome),
+            WhenDurable::DatacenterNames => self.membership.handle_datacenter_names_written(outcome),
+            WhenDurable::CheckStates => self.services.registrations.handle_states_persisted(),
+            WhenDurable::LogMark => self.storage.handle_log_marked(&self.cx, outcome),
+            WhenDurable::Keyring { wan, revision } => {
+                self.membership.handle_keyring_written(self.cx.now, (wan, revision), outcome);
+            }
+        }
+    }
+
+    /// Replaces log and store with a leader's snapshot that is durable, unless the log has passed it.
+    fn install_snapshot(&mut self, Snapshot { meta, store, .. }: Snapshot, receipt: Receipt) {
+        if !self.raft.install(&meta) {
+            lictor_base::reached!("a snapshot is complete when the log has passed it");
+            return self.storage.snapshots.remove_unless_needed(&mut self.cx, meta.position);
+        }
+        self.storage.snapshots.retire(Some(std::mem::replace(&mut self.store, store)));
+        self.storage.handle_installed(&mut self.cx, receipt);
+        self.handle_change(&StoreChange::Everything);
+        for ticket in self.calls.proposed_up_to(meta.position.index) {
+            // The snapshot may include the proposal or not.
+            self.calls.reply(ticket, Err(Error::LeadershipLost));
+        }
+        self.advance_caught_up();
+    }
+}

@@ -1,0 +1,59 @@
+//! The state of consensus as plain data, for machines that depend on it and must not change it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::id::{Index, PeerId, Term, WriteSeq};
+use crate::raft::{Configuration, Progress, Raft, Role};
+use crate::time::{Duration, Instant};
+
+/// The state of raft at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RaftView<'a> {
+    pub(super) term: Term,
+    pub(super) leader: Option<PeerId>,
+    /// The latest configuration, committed or not.
+    pub(super) members: &'a Arc<Configuration>,
+    /// The replication progress of each follower; `None` unless this server leads.
+    pub(super) followers: Option<&'a BTreeMap<PeerId, Progress>>,
+    pub(super) last_index: Index,
+    pub(super) commit: Index,
+    pub(super) durable: Index,
+    pub(super) persisted_seq: WriteSeq,
+    /// Whether this server leads and has applied an entry of its own term, and so all that its predecessors committed.
+    pub(super) is_caught_up: bool,
+    /// Whether this server has never been part of a cluster.
+    pub(super) is_blank: bool,
+    pub(super) is_disk_unhealthy: bool,
+    /// The time of raft's last input.
+    pub(super) now: Instant,
+}
+
+impl<'a> RaftView<'a> {
+    pub(super) fn of(raft: &'a Raft) -> Self {
+        let status = raft.status();
+        Self {
+            term: status.term,
+            leader: raft.leader(),
+            members: raft.members(),
+            followers: if let Role::Leader(leader) = raft.role() { Some(&leader.progress) } else { None },
+            last_index: status.last.index,
+            commit: status.commit,
+            durable: status.durable,
+            persisted_seq: raft.persisted_seq(),
+            is_caught_up: raft.confirmed_round().is_some(),
+            is_blank: raft.is_blank(),
+            is_disk_unhealthy: raft.is_hampered(),
+            now: raft.now(),
+        }
+    }
+
+    pub(super) const fn is_leader(&self) -> bool {
+        self.followers.is_some()
+    }
+
+    /// Returns the progress of a follower that has answered this leader within `timeout`.
+    pub(super) fn responsive_follower(&self, id: PeerId, timeout: Duration) -> Option<&'a Progress> {
+        self.followers?.get(&id).filter(|progress| self.now.since(progress.heard) < timeout)
+    }
+}

@@ -1,0 +1,114 @@
+//! Raft and its surroundings: proposals that need room on the disk, snapshots, and messages to servers.
+
+use super::Agent;
+use super::raft_view::RaftView;
+use crate::id::PeerId;
+use crate::raft::{Change, ChangeError, Entry, Message, MessageKind, Position, SnapshotRequest, UnstableEntries};
+use crate::recovery::needed;
+use crate::rpc::{Body, LeaderInfo};
+use crate::store::Command;
+
+/// The approximate size of a change of raft's members in the log.
+const CHANGE_BYTES: usize = 1024;
+
+impl Agent {
+    /// Proposes a command for which no call waits. Returns `None` if the disk has no room, or this server does not lead.
+    pub(super) fn propose_command(&mut self, command: &Command) -> Option<Position> {
+        let (bytes, _) = command.encode();
+        if self.storage.take_room(Entry::size_of(&bytes)) { self.raft.propose(bytes) } else { None }
+    }
+
+    /// Proposes a change of raft's members.
+    pub(super) fn change_members(&mut self, change: Change) -> Result<Position, ChangeError> {
+        if self.storage.take_room(CHANGE_BYTES) { self.raft.change_members(change) } else { Err(ChangeError::TooSoon) }
+    }
+
+    /// Writes raft's unstable entries, and sends its messages. Those that must wait for the disk stay inside raft.
+    pub(super) fn flush_raft(&mut self, unstable: Option<UnstableEntries>) {
+        let entries =
+            unstable.as_ref().map_or_else(Vec::new, |unstable| self.raft.log().from(unstable.first).cloned().collect());
+        self.storage.write(&mut self.cx, self.raft.persisted_seq(), unstable, &entries);
+        while let Some((to, message)) = self.raft.poll_message() {
+            if self.can_read(to, &message) {
+                self.send(to, Body::Raft(message));
+            }
+        }
+        if self.cx.config.server {
+            // After the write, which uses up reserved space.
+            self.storage.reserve(&mut self.cx);
+            let raft = RaftView::of(&self.raft);
+            self.storage.mark_log(&mut self.cx, &raft);
+            let is_unhealthy = self.storage.assess_disk(&self.cx, &raft);
+            self.raft.set_hampered(is_unhealthy);
+        }
+    }
+
+    /// Receives, takes and sends pieces of snapshots, and compacts the log. All that is committed must be applied.
+    pub(super) fn poll_snapshots(&mut self) {
+        let (cx, raft, snapshots) = (&mut self.cx, &mut self.raft, &mut self.storage.snapshots);
+        for (leader, piece) in raft.take_pieces() {
+            snapshots.receive_piece(cx, &RaftView::of(raft), leader, piece);
+        }
+        let is_early = cx.chooses_rarely(&mut self.rng, 512);
+        snapshots.poll(cx, &RaftView::of(raft), &self.store, || raft.snapshot_meta(), is_early);
+        while let Some(request) = raft.poll_snapshot(cx.config.snapshots.inflight_pieces) {
+            match request {
+                SnapshotRequest::Begin(peer) => {
+                    let meta = raft.snapshot_meta();
+                    raft.begin_transfer(peer, Some(meta.position));
+                    snapshots.begin_sending(cx, peer, &meta, &self.store);
+                }
+                SnapshotRequest::Piece { peer, number, acked } => match snapshots.piece_for(peer, number, acked) {
+                    Some((bytes, is_last)) => raft.send_piece(peer, number, bytes, is_last),
+                    None => raft.begin_transfer(peer, None),
+                },
+            }
+        }
+        // A part in each batch: freeing a million entries at once would stall clients.
+        let options = &cx.config.snapshots;
+        if let Some(position) = snapshots.compacting()
+            && !raft.compact(position.index, options.trailing_entries, options.kept_bytes)
+        {
+            snapshots.handle_compacted();
+        }
+        let are_committed = raft.forced_members().is_none() && raft.membership().latest_index() <= raft.log().commit();
+        self.storage.maybe_delete_peers_file(cx, are_committed);
+    }
+
+    /// Sends a message to a server.
+    pub(super) fn send(&mut self, to: PeerId, body: Body) {
+        let listed = self.raft.address(to);
+        let heard = self.peers.address(to, listed);
+        if let (Some(heard), Some(listed)) = (heard, listed)
+            && heard != listed
+        {
+            // It may have been heard before it moved to where the members' list has it, and the message was late; or a copy of it was.
+            // Another agent at the listed address drops the message, as it names another receiver.
+            self.cx.send_to(to, listed, body.clone());
+        }
+        if let Some(address) = heard.or(listed).or_else(|| self.membership.router.address(to)) {
+            self.cx.send_to(to, address, body);
+        } else if let Some((datacenter, address)) = self.membership.find_remote_server(to) {
+            let datacenter = datacenter.to_owned();
+            self.cx.send_remote(to, address, datacenter, body);
+        }
+    }
+
+    /// Returns whether a server can read a message. One that has returned with an earlier build is not fed with what it would refuse.
+    fn can_read(&self, to: PeerId, message: &Message) -> bool {
+        let config = &self.cx.config;
+        let knows = self.peers.knows(self.cx.now, config.raft.election_timeout, to).unwrap_or(config.protocol);
+        knows >= config.protocol
+            || match &message.kind {
+                MessageKind::Append { entries, .. } => needed(entries) <= knows,
+                MessageKind::Piece(_) => self.store.protocol() <= knows,
+                _ => true,
+            }
+    }
+
+    /// Returns the leader that this server knows.
+    pub(super) fn known_leader(&self) -> Option<LeaderInfo> {
+        let (id, address) = self.raft.leader_address()?;
+        Some(LeaderInfo { id, address, term: self.raft.status().term })
+    }
+}

@@ -1,0 +1,251 @@
+//! The one way forward for a call. `next_step` decides and changes nothing; `advance` carries the step out.
+
+use crate::acl::Authority;
+use crate::agent::Agent;
+use crate::agent::calls::target::Target;
+use crate::agent::calls::{Caller, OpenCall, Stage, limits};
+use crate::api::{Call, Consistency, Error, Kind, Reply, Request, Source};
+use crate::authorize;
+use crate::error::Busy;
+use crate::id::{Index, PeerId, Term, Ticket};
+use crate::time::{Duration, Instant};
+use crate::view;
+
+/// The next step of a call.
+enum Step {
+    /// Goes to the leader of this term, or without a term to a server that need not lead.
+    Forward(PeerId, Option<Term>),
+    /// Goes to a server that passes it on to a leader which this client agent cannot reach.
+    Relay(PeerId),
+    /// Goes back to the agent that forwarded it, which looks for the leader itself.
+    Refuse,
+    /// Waits until this client agent knows a server to ask.
+    AwaitServer,
+    /// Waits for a leader that serves, and is retried after this pause at the latest.
+    AwaitLeader(Duration),
+    /// Waits until a quorum has confirmed that this server leads.
+    AwaitQuorum,
+    /// Waits until the store has applied this index, or fails at the deadline.
+    AwaitApplied(Index, Option<Instant>),
+    /// Waits until a server has resolved its token.
+    AwaitToken,
+    /// Is answered with an error.
+    Fail(Error),
+    /// Runs on this agent's machines.
+    Local(Authority),
+    /// Is answered without the log, or blocks.
+    Read(Authority),
+    /// Is proposed, or carried out by the leader.
+    Write(Authority),
+}
+
+impl Step {
+    /// Returns the step that follows from an authorization, which is `None` if the token is not resolved yet.
+    fn if_allowed(authorization: Option<Result<Authority, Error>>, step: fn(Authority) -> Self) -> Self {
+        authorization.map_or(Self::AwaitToken, |result| result.map_or_else(Self::Fail, step))
+    }
+}
+
+impl Agent {
+    /// Opens a call and advances it. `asked_in` is the term whose leader a forwarded call is meant for.
+    pub(in crate::agent) fn admit(&mut self, caller: Caller, mut call: Call, asked_in: Option<Term>) {
+        if let Some(datacenter) = &mut call.datacenter {
+            // As in every agent's configuration.
+            datacenter.make_ascii_lowercase();
+        }
+        if !matches!(caller, Caller::Peer { .. }) {
+            call.request.name_this_agent(&self.cx.config.name);
+            self.add_token(caller, &mut call);
+        }
+        if !caller.is_remote() {
+            authorize::name_authority(&self.cx.config, &mut call);
+        }
+        if let Some(reply) = self.answer_at_once(caller, &call) {
+            return self.calls.reply_to(caller, reply);
+        }
+        let limit = self.cx.config.limits.open_calls;
+        if self.calls.busy_len() >= limit {
+            let busy = Error::Busy { what: Busy::OpenCalls, limit: limit as u64 };
+            return self.calls.reply_to(caller, Err(busy));
+        }
+        let deadline = self.leader_deadline();
+        let ticket = self.calls.open(caller, call, deadline, asked_in);
+        self.advance(ticket);
+    }
+
+    /// Takes a call as far as it gets: when it is admitted, and after every wake-up, whatever the cause.
+    pub(super) fn advance(&mut self, ticket: Ticket) {
+        self.calls.unblock(ticket);
+        let Some(open) = self.calls.get(ticket) else { return };
+        match self.next_step(open) {
+            Step::Forward(to, term) => self.forward(ticket, to, term),
+            Step::Relay(to) => {
+                // The leader may be within reach again.
+                self.ask_for_leader();
+                self.forward(ticket, to, None);
+            }
+            Step::Refuse => self.refuse(ticket),
+            Step::AwaitServer => self.await_server(ticket),
+            Step::AwaitLeader(pause) => self.calls.hold(ticket, self.cx.now + pause),
+            Step::AwaitQuorum => self.confirm_leadership(ticket),
+            Step::AwaitApplied(index, deadline) => self.calls.enter(ticket, Stage::CatchingUp(index), deadline),
+            Step::AwaitToken => self.ask_for_caller(ticket),
+            Step::Fail(error) => self.calls.reply(ticket, Err(error)),
+            Step::Local(authority) => self.serve_local(ticket, authority),
+            Step::Read(authority) => self.serve_read(ticket, &authority),
+            Step::Write(authority) => self.serve_write(ticket, &authority),
+        }
+    }
+
+    /// Returns the next step of a call. A call passes the same gates in the same order, however often it has waited.
+    fn next_step(&self, open: &OpenCall) -> Step {
+        let (config, call) = (&self.cx.config, &open.call);
+
+        // 1. Does it run here?
+        let remote = self.remote_datacenter(call);
+        let target = if remote.is_some() { Target::AnyServer } else { Target::of(config, &call.request) };
+        if target == Target::Here {
+            return Step::if_allowed(self.authorize_local(call), Step::Local);
+        }
+        if !config.server {
+            return self.route_to_server(open, target);
+        }
+        if let Some(datacenter) = remote {
+            return self.route_to_datacenter(datacenter);
+        }
+
+        // 2. Does this server certainly lead, as far as the call needs that?
+        if target == Target::Leader && !self.is_certain(open) {
+            return self.route_to_leader(open);
+        }
+
+        // 3. Is the store recent enough?
+        let kind = call.request.kind();
+        let is_write = matches!(kind, Kind::Write | Kind::Operate);
+        let (needed, deadline) = match kind {
+            // Until the first entry of its term is applied, a leader may not know that a token was destroyed.
+            _ if is_write && config.acl.is_on() => (self.raft.term_start_index(), Some(open.leader_deadline)),
+            // Raft forgets the members as of the applied index once more is committed. The wait ends in this batch.
+            Kind::Read(Source::Cluster, _) => (Some(self.raft.log().commit()), None),
+            _ => (None, None),
+        };
+        if let Some(index) = needed.filter(|index| self.store.index() < *index) {
+            return Step::AwaitApplied(index, deadline);
+        }
+
+        // 4. Is it allowed? Then it is answered, blocked or proposed.
+        Step::if_allowed(self.authorize(call), if is_write { Step::Write } else { Step::Read })
+    }
+
+    /// Returns the step of a call on a client agent.
+    fn route_to_server(&self, open: &OpenCall, target: Target) -> Step {
+        let router = &self.membership.router;
+        match (target, router.leader()) {
+            // A client agent passes nothing on for other agents.
+            _ if open.caller.is_agent() => Step::Refuse,
+            (Target::Leader, Some(leader)) => Step::Forward(leader.id, Some(leader.term)),
+            (Target::Leader, None) => router.relay().map_or(Step::AwaitServer, Step::Relay),
+            _ => router.first().map_or(Step::AwaitServer, |to| Step::Forward(to, None)),
+        }
+    }
+
+    /// Returns the step of a call for another datacenter, on a server.
+    fn route_to_datacenter(&self, datacenter: &str) -> Step {
+        let Some(router) = self.membership.remote_router(datacenter) else {
+            return Step::Fail(Error::NoPathToDatacenter);
+        };
+        match router.first() {
+            Some(to) => Step::Forward(to, None),
+            None => Step::Fail(Error::DatacenterUnreachable(datacenter.to_owned())),
+        }
+    }
+
+    /// Returns the step of a call for the leader, on a server that is not certain to lead.
+    fn route_to_leader(&self, open: &OpenCall) -> Step {
+        let options = &self.cx.config.raft;
+        match self.raft.leader_address() {
+            _ if self.serves_as_leader() => Step::AwaitQuorum,
+            // The built-in tokens or the leader's own node are not in the store yet.
+            _ if self.raft.is_leader() => Step::AwaitLeader(options.heartbeat_interval),
+            _ if open.caller.is_neighbour() && open.asked_in.is_some() => Step::Refuse,
+            Some((leader, _)) => Step::Forward(leader, Some(self.raft.status().term)),
+            // A leader may be lost and found in one batch, which no event reports.
+            None => Step::AwaitLeader(options.election_timeout),
+        }
+    }
+
+    /// Returns whether a call passes the gate for all that the leader alone may answer. A leader that was deposed and
+    /// does not know it can write nothing, but would answer with what is outdated, and deny what the tokens of its
+    /// successor allow.
+    fn is_certain(&self, open: &OpenCall) -> bool {
+        let request = &open.call.request;
+        let has_passed = match open.stage {
+            Stage::Confirming(round) => self.raft.confirmed_round().is_some_and(|confirmed| round <= confirmed),
+            Stage::CatchingUp(_) | Stage::Queued(_) => request.read_options().is_some(),
+            _ => false,
+        };
+        let consistency = match request.kind() {
+            Kind::Read(_, read) => read.consistency,
+            // Without tokens a write needs no certainty: the log decides whether it takes place.
+            Kind::Write | Kind::Operate if !self.cx.config.acl.is_on() => Consistency::Stale,
+            // A renewal writes nothing, but a server that does not lead any more must not promise anything.
+            _ => Consistency::Default,
+        };
+        has_passed || self.serves_as_leader() && view::is_certain(consistency, self.cx.now, self.raft.lease_until())
+    }
+
+    /// Has a call wait until a quorum has confirmed that this server leads.
+    fn confirm_leadership(&mut self, ticket: Ticket) {
+        let deadline = self.leader_deadline();
+        match self.raft.request_read_index() {
+            // A quorum that hears us and yet writes nothing leaves us the leader, unsure of what is committed.
+            Some(round) => self.calls.enter(ticket, Stage::Confirming(round), Some(deadline)),
+            None => self.hold(ticket),
+        }
+    }
+
+    /// Advances a call as if it had just been admitted.
+    pub(in crate::agent) fn restart(&mut self, ticket: Ticket) {
+        let deadline = self.leader_deadline();
+        if let Some(open) = self.calls.get_mut(ticket) {
+            open.leader_deadline = deadline;
+            // The gates that it had passed count no more.
+            self.calls.enter(ticket, Stage::Held, None);
+        }
+        self.advance(ticket);
+    }
+
+    /// Advances the calls that wait for a leader, or for any server.
+    pub(in crate::agent) fn advance_held(&mut self) {
+        for ticket in self.calls.in_stage(|open| open.stage == Stage::Held) {
+            self.advance(ticket);
+        }
+    }
+
+    /// Returns the reply to a call that need not be opened: the view answers it, or it is invalid wherever it runs.
+    fn answer_at_once(&self, caller: Caller, call: &Call) -> Option<Reply> {
+        let config = &self.cx.config;
+        if let Some(datacenter) = self.remote_datacenter(call) {
+            // What is about an agent itself goes nowhere. Nor does a call that has come here from another datacenter: there is no way
+            // back.
+            let stays = caller.is_remote() || !call.request.may_be_forwarded();
+            let is_lost = stays || config.server && self.membership.remote_router(datacenter).is_none();
+            return is_lost.then_some(Err(Error::NoPathToDatacenter));
+        }
+        if let Request::Acl(request) = &call.request
+            && let Some(reply) = authorize::without_tokens(config, request)
+        {
+            return Some(reply);
+        }
+        let is_known_here = config.server && matches!(call.request, Request::Status(_));
+        if is_known_here || Target::of(&self.cx.config, &call.request) == Target::Here {
+            return self.view.answer(self.cx.now, call);
+        }
+        limits::check(&config.limits, &call.request).err().map(Err)
+    }
+
+    /// Returns until when a call waits for a leader.
+    pub(super) fn leader_deadline(&self) -> Instant {
+        self.cx.now + self.cx.config.limits.leader_wait
+    }
+}

@@ -1,0 +1,124 @@
+//! The permissions of a caller, from the store or from a server that has the tokens. [`crate::authorize`] has the rules.
+
+use crate::acl::Authority;
+use crate::agent::Agent;
+use crate::agent::action::{Action, InternalCall};
+use crate::agent::calls::{Caller, Stage, tokens};
+use crate::agent::services::events;
+use crate::api::{Call, Error, Reply, Request, Response, acl, event};
+use crate::authorize;
+use crate::config::Config;
+use crate::id::Ticket;
+
+impl Agent {
+    /// Gives a call without a token the default one, or the agent's own if it is internal. Only the first agent does that.
+    pub(super) fn add_token(&self, caller: Caller, call: &mut Call) {
+        if let Request::Agent(_) = call.request {
+            // It stays here, and what it registers without a token is told to the catalog with whatever token we have then.
+            return;
+        }
+        if call.token.as_ref().is_none_or(String::is_empty) {
+            let acl = &self.cx.config.acl;
+            let token = match caller {
+                Caller::Internal(_) => acl.agent_token.as_ref().or(acl.token.as_ref()),
+                Caller::Client(_) | Caller::Peer { .. } => acl.token.as_ref(),
+            };
+            call.token = token.cloned();
+        }
+    }
+
+    /// Returns what a call may do and see, by our store as it is now; `None` if a server that keeps tokens must be
+    /// asked first.
+    pub(super) fn authorize(&self, call: &Call) -> Option<Result<Authority, Error>> {
+        let config = &self.cx.config;
+        if authorize::keeps_tokens(config) || !authorize::needs_token(config, &call.request) {
+            return Some(authorize::authorize(config, &self.store, call.token.as_deref(), &call.request));
+        }
+        let authority = self.authority_of(caller_token(config, call))?;
+        Some(authority.and_then(|authority| authorize::check(config, &self.store, &call.request, authority)))
+    }
+
+    /// Authorizes a request about this agent; `None` if a server must resolve the token first.
+    pub(super) fn authorize_local(&self, call: &Call) -> Option<Result<Authority, Error>> {
+        if let Request::Event(event::Request::Fire(event)) = &call.request {
+            // An invalid event is reported before a missing permission.
+            return self.authorize(call).map(|authority| events::check(&self.cx, event).and(authority));
+        }
+        Some(self.authority_here(call)?.and_then(|authority| {
+            if authority.may_manage() {
+                return Ok(authority);
+            }
+            let authority = authorize::check(&self.cx.config, &self.store, &call.request, authority)?;
+            self.services.check_change(&self.cx.config.name, &call.request, &authority)?;
+            Ok(authority)
+        }))
+    }
+
+    /// Returns what a caller may do on this agent; `None` if a server must be asked first.
+    fn authority_here(&self, call: &Call) -> Option<Result<Authority, Error>> {
+        let config = &self.cx.config;
+        let is_owner = call.token.is_none() && matches!(call.request, Request::Agent(_));
+        if is_owner || !authorize::needs_token(config, &call.request) {
+            return Some(Ok(Authority::everything()));
+        }
+        let token = caller_token(config, call);
+        authorize::agent_master(config, token).map(Ok).or_else(|| self.authority_of(token))
+    }
+
+    /// Returns what a token allows; `None` if a server that keeps tokens must be asked first.
+    pub(super) fn authority_of(&self, token: &str) -> Option<Result<Authority, Error>> {
+        let config = &self.cx.config;
+        if !config.acl.is_on() || config.server && authorize::keeps_tokens(config) {
+            return Some(authorize::authority(config, &self.store, Some(token)));
+        }
+        self.calls.tokens.get(self.cx.now, token)
+    }
+
+    /// Asks a server what the token of a call allows.
+    pub(super) fn ask_for_caller(&mut self, ticket: Ticket) {
+        let Some(open) = self.calls.get(ticket) else { return };
+        let id = caller_token(&self.cx.config, &open.call).to_owned();
+        self.ask_for_token(ticket, id);
+    }
+
+    /// Asks a server what a token allows, so that a call can go on. All calls with one token share a question.
+    pub(super) fn ask_for_token(&mut self, ticket: Ticket, id: String) {
+        let stage = Stage::Authorizing(id.clone());
+        let is_asked = !self.calls.in_stage(|open| open.stage == stage).is_empty();
+        self.calls.enter(ticket, stage, Some(self.cx.now + tokens::WAIT));
+        if !is_asked {
+            self.resolve_token(id, false);
+        }
+    }
+
+    /// Asks any server, or the leader, to resolve a token.
+    pub(in crate::agent) fn resolve_token(&mut self, id: String, of_leader: bool) {
+        let question = self.calls.tokens.question(&id, of_leader);
+        self.cx.act(Action::Call(InternalCall::Token { id, of_leader }, question));
+    }
+
+    /// Returns the result of a write, without what its caller may not see: in a transaction, reads may stand beside
+    /// writes.
+    pub(in crate::agent) fn redact(&self, ticket: Ticket, mut reply: Reply) -> Reply {
+        if self.cx.config.acl.is_on()
+            && let Ok(Response::Txn(outcome)) = &mut reply
+            && let Some(open) = self.calls.get(ticket)
+        {
+            let token = caller_token(&self.cx.config, &open.call);
+            match self.authority_of(token).or_else(|| self.calls.tokens.latest(token)) {
+                Some(Ok(authority)) => authorize::redact_outcome(&authority, outcome),
+                // It was destroyed while the write was on its way.
+                Some(Err(_)) | None => outcome.results.clear(),
+            }
+        }
+        reply
+    }
+}
+
+/// Returns the ID of the token with which a call comes. The agent that took it in has added its own where that
+/// counts, but for requests to the agent itself: whoever a call is forwarded to adds nothing.
+pub(super) fn caller_token<'a>(config: &'a Config, call: &'a Call) -> &'a str {
+    let own = call.token.as_deref().filter(|token| !token.is_empty());
+    let default = config.acl.token.as_deref().filter(|_| matches!(call.request, Request::Agent(_)));
+    own.or(default).unwrap_or(acl::ANONYMOUS)
+}

@@ -1,0 +1,114 @@
+//! Requests about this agent, which its machines carry out.
+
+use std::sync::Arc;
+
+use crate::acl::Authority;
+use crate::agent::Agent;
+use crate::agent::action::{InternalCall, Served};
+use crate::agent::calls::{OpenCall, Stage};
+use crate::agent::services::events;
+use crate::agent::services::events::Listing;
+use crate::api::{Call, Error, Request, Response, agent, event};
+use crate::gossip::TimedEvent;
+use crate::id::Ticket;
+use crate::time::Duration;
+use crate::watch::Interest;
+
+/// The longest wait for the delivery of a fired event. There is none while the disk has no room for the event clock.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Agent {
+    /// Carries out an authorized request about this agent.
+    pub(super) fn serve_local(&mut self, ticket: Ticket, authority: Authority) {
+        let Some(open) = self.calls.get_mut(ticket) else { return };
+        open.authority = Some(authority);
+        let Call { request, token, .. } = open.call.clone();
+        if matches!(request, Request::Agent(agent::Request::Leave)) && !self.membership.is_leaving() {
+            // The leader removes this node from the catalog, and no registration may follow that.
+            self.cancel_internal_calls(|call| matches!(call, InternalCall::Registrations(_)));
+        }
+        if let Some(served) = self.membership.serve(&mut self.cx, ticket, &request) {
+            return self.calls.handle_served(ticket, served);
+        }
+        let served = match request {
+            Request::Event(event::Request::Fire(event)) => return self.fire_event(ticket, event),
+            Request::Event(event::Request::List { wait, .. }) => return self.list_events_or_block(ticket, wait),
+            Request::Exec(request) => {
+                self.services.serve_collecting(&self.cx, &mut self.rng, ticket, token.as_deref(), &request)
+            }
+            Request::Agent(agent::Request::StepDown) => return self.step_down(ticket),
+            Request::Agent(agent::Request::AgentInfo) => {
+                Served::Now(Ok(Response::AgentInfo(Box::new(self.view.agent_info(self.cx.now)))))
+            }
+            Request::Agent(agent::Request::SetLogLevel(level)) => {
+                Arc::make_mut(&mut self.cx.config).settings.log_level = level;
+                Served::Now(Ok(Response::Done(true)))
+            }
+            Request::Agent(request) => {
+                self.services.serve_registrations(&mut self.cx, ticket, &token.unwrap_or_default(), request)
+            }
+            // It asks for the permission that was just checked.
+            Request::Acl(_) => Served::Now(Ok(Response::Done(true))),
+            other => unreachable!("{other:?} is not about this agent"),
+        };
+        self.calls.handle_served(ticket, served);
+    }
+
+    /// Prepares for the agent's end: stops the commands that it runs, and transfers leadership if it has it.
+    fn step_down(&mut self, ticket: Ticket) {
+        self.services.runner.stop(self.cx.now);
+        if self.raft.is_leader() && self.raft.members().voters().any(|id| id != self.cx.config.id) {
+            self.transfer_leadership(ticket, None);
+        } else {
+            self.calls.reply(ticket, Ok(Response::Done(false)));
+        }
+    }
+
+    /// Fires a user event. The call is answered once the event is delivered here, so that its client finds it listed.
+    fn fire_event(&mut self, ticket: Ticket, event: event::Event) {
+        match events::fire(&self.cx, &mut self.membership.gossip, &mut self.rng, event) {
+            Ok(event) => self.calls.enter(ticket, Stage::Firing(Box::new(event)), Some(self.cx.now + DELIVERY_TIMEOUT)),
+            Err(error) => self.calls.reply(ticket, Err(error)),
+        }
+    }
+
+    /// Answers a listing of events, or blocks it while it has nothing new.
+    fn list_events_or_block(&mut self, ticket: Ticket, wait: Option<Duration>) {
+        let Some(listing) = self.calls.get(ticket).and_then(|open| Listing::of(&open.call.request)) else { return };
+        if self.services.has_new_events(listing) {
+            return self.answer_event_call(ticket);
+        }
+        if let Err(busy) = self.calls.check_blocked(self.cx.config.limits.blocked_queries) {
+            return self.calls.reply(ticket, Err(busy));
+        }
+        let until = self.cx.draw_block_deadline(&mut self.rng, wait);
+        self.calls.block(ticket, Some(Interest::Event), until, None);
+    }
+
+    /// Delivers a user event to this node, and answers the listings that it changes and the call that fired it.
+    pub(in crate::agent) fn deliver_event(&mut self, event: TimedEvent) {
+        let Some(delivery) = self.services.handle_event(&mut self.cx, event) else { return };
+        let is_woken = |open: &OpenCall| {
+            let has_changed =
+                |listing: Listing<'_>| listing.is_affected_by(&delivery) && self.services.has_new_events(listing);
+            open.authority.as_ref().is_none_or(|authority| authority.may_read_event(&delivery.event.name))
+                && Listing::of(&open.call.request).is_some_and(has_changed)
+        };
+        let woken = self.calls.blocked_on_events().filter(|ticket| self.calls.get(*ticket).is_some_and(is_woken));
+        let fired =
+            self.calls.in_stage(|open| matches!(&open.stage, Stage::Firing(event) if event.id == delivery.event.id));
+        for ticket in woken.chain(fired).collect::<Vec<_>>() {
+            self.answer_event_call(ticket);
+        }
+    }
+
+    /// Answers a call with the event that it has fired, or with those that it lists.
+    pub(super) fn answer_event_call(&mut self, ticket: Ticket) {
+        let Some(open) = self.calls.get(ticket) else { return };
+        let response = match &open.stage {
+            Stage::Firing(event) => Some(Response::Fired((**event).clone())),
+            _ => Listing::of(&open.call.request).map(|listing| self.services.list_events(listing)),
+        };
+        self.calls.reply(ticket, response.ok_or(Error::NoAnswer));
+    }
+}

@@ -1,0 +1,151 @@
+//! Requests that a server answers without the log: reads, prepared queries, renewals and operations on gossip keys.
+
+use super::authorization::caller_token;
+use crate::acl::Authority;
+use crate::agent::Agent;
+use crate::agent::action::{Action, InternalCall, Served};
+use crate::agent::calls::failover::{Failover, NEXT_DATACENTER_AFTER};
+use crate::agent::calls::{Caller, OpenCall, Stage};
+use crate::api::{Call, Error, Kind, Read, ReadMeta, Reply, Request, Response, Source, acl, session, snapshot};
+use crate::authorize;
+use crate::id::{Index, Ticket};
+use crate::store::StoreQuery;
+use crate::view::read::{Evaluation, IfUnchanged, evaluate};
+use crate::view::{AgentStatistics, View, queries};
+use crate::watch::Interest;
+
+impl Agent {
+    /// Answers an authorized request that writes nothing, or blocks it.
+    pub(super) fn serve_read(&mut self, ticket: Ticket, authority: &Authority) {
+        let Some(OpenCall { call, caller, .. }) = self.calls.get(ticket) else { return };
+        let served = match (&call.request, call.request.kind()) {
+            (_, Kind::Read(Source::Table, _)) => return self.answer_or_block(ticket, authority),
+            (_, Kind::Read(Source::PreparedQuery, _)) => return self.execute(ticket),
+            (_, Kind::Read(Source::Cluster, _)) => return self.answer_from_view(ticket),
+            (Request::Session(session::Request::Renew { id }), _) => {
+                Served::Now(self.leadership.renew(self.cx.now, &self.store, id))
+            }
+            (Request::Acl(acl::Request::Permit(permission)), _) => {
+                Served::Now(Ok(Response::Done(authorize::permits(authority, *permission))))
+            }
+            (Request::Keyring(request), _) => {
+                self.membership.serve_keyring(&mut self.cx, (ticket, call.token.clone(), request), caller.is_remote())
+            }
+            _ => Served::Now(self.view.answer(self.cx.now, call).unwrap_or(Err(Error::NoAnswer))),
+        };
+        self.calls.handle_served(ticket, served);
+    }
+
+    /// Answers a read of the store's tables, blocks it, or queues it if it takes long.
+    fn answer_or_block(&mut self, ticket: Ticket, authority: &Authority) {
+        let until = self.block_until(ticket).unwrap_or(self.cx.now);
+        let Some(open) = self.calls.get(ticket) else { return };
+        let (store, request) = (&self.store, &open.call.request);
+        let if_unchanged =
+            if until > self.cx.now { IfUnchanged::Block { seen: open.seen } } else { IfUnchanged::Answer };
+        let has_turn = matches!(open.stage, Stage::Queued(_));
+        let evaluation = evaluate(store, authority, request, self.read_meta(), if_unchanged, |query| match has_turn {
+            true => self.shared_result.read(store, request, self.calls.has_others_queued()),
+            false if store.takes_long(query) => None,
+            false => store.read(query),
+        });
+        // A queued read is counted already.
+        let room = if has_turn { Ok(()) } else { self.calls.check_blocked(self.cx.config.limits.blocked_queries) };
+        match (evaluation, room) {
+            (Evaluation::Answer(reply), _) => self.calls.reply(ticket, reply),
+            (_, Err(busy)) => self.calls.reply(ticket, Err(busy)),
+            (Evaluation::Block { seen }, _) => {
+                let interest = StoreQuery::of(request).and_then(Interest::of);
+                self.calls.block(ticket, interest, until, seen);
+            }
+            (Evaluation::Deferred, _) if has_turn => self.calls.reply(ticket, Err(Error::NoAnswer)),
+            (Evaluation::Deferred, _) => {
+                lictor_base::reached!("a long read waits for its turn");
+                self.calls.queue(ticket);
+            }
+        }
+    }
+
+    /// Answers a read of the cluster as a whole. All that is committed must be applied.
+    fn answer_from_view(&mut self, ticket: Ticket) {
+        let Some(open) = self.calls.get(ticket) else { return };
+        let reply = match (&open.call.request, &open.caller) {
+            (Request::Snapshot(snapshot::Request::Read { id, number, .. }), _) => {
+                let meta = ReadMeta { index: self.store.visible_index().max(Index(1)), ..self.read_meta() };
+                let piece = self.storage.snapshots.serve_piece(
+                    &self.cx,
+                    &self.store,
+                    || self.raft.snapshot_meta(),
+                    (*id, *number),
+                );
+                let reply = piece.map(|value| Response::SnapshotPiece(Read { meta, value }));
+                return self.calls.reply(ticket, reply);
+            }
+            // The other server takes the snapshot itself, once it has applied this index.
+            (Request::Snapshot(_), Caller::Peer { .. }) => Some(Response::CaughtUpAt(self.store.index())),
+            (request, _) => self.take_view().look(self.cx.now, request),
+        };
+        self.calls.reply(ticket, reply.ok_or(Error::NoLeader));
+    }
+
+    /// Executes a prepared query, or explains it. If nothing is found here, other datacenters may have their turn.
+    fn execute(&mut self, ticket: Ticket) {
+        let Some(open) = self.calls.get(ticket) else { return };
+        let call = &open.call;
+        let token = queries::own_token(&self.store, &call.request);
+        let token = token.unwrap_or_else(|| caller_token(&self.cx.config, call).to_owned());
+        let Some(authority) = self.authority_of(&token) else { return self.ask_for_token(ticket, token) };
+        let meta = ReadMeta { index: queries::index_of(&self.store), ..self.read_meta() };
+        let reply = queries::execute(&self.cx.config, &self.store, &mut self.rng, call, meta, authority);
+        let known = if open.caller.is_remote() { &[][..] } else { &self.membership.view().datacenters };
+        match Failover::of(&self.store, &call.request, &reply, known) {
+            Some(failover) => self.fail_over(ticket, Box::new(failover)),
+            None => self.calls.reply(ticket, reply),
+        }
+    }
+
+    /// Asks the next datacenter to execute a prepared query. Those that were asked before may still answer.
+    pub(super) fn fail_over(&mut self, ticket: Ticket, mut failover: Box<Failover>) {
+        let Some(open) = self.calls.get(ticket) else { return };
+        if let Some((datacenter, request)) = failover.next() {
+            let call = Call { datacenter: Some(datacenter), token: open.call.token.clone(), request };
+            self.cx.act(Action::Call(InternalCall::Failover(ticket), call));
+            self.calls.enter(ticket, Stage::FailingOver(failover), Some(self.cx.now + NEXT_DATACENTER_AFTER));
+        } else if failover.is_open() {
+            self.calls.enter(ticket, Stage::FailingOver(failover), None);
+        } else {
+            self.calls.reply(ticket, Ok(failover.nothing()));
+        }
+    }
+
+    /// Handles another datacenter's reply to a prepared query.
+    pub(in crate::agent) fn handle_failover(&mut self, ticket: Ticket, reply: Reply) {
+        let Some(Stage::FailingOver(mut failover)) = self.calls.get(ticket).map(|open| open.stage.clone()) else {
+            return;
+        };
+        match failover.handle_reply(reply) {
+            Some(found) => self.calls.reply(ticket, Ok(found)),
+            None => self.fail_over(ticket, failover),
+        }
+    }
+
+    /// Returns the metadata of a read, without its index.
+    fn read_meta(&self) -> ReadMeta {
+        let last_contact = self.raft.contact_age(self.cx.now);
+        let known_leader = self.serves_as_leader() || !self.raft.is_leader() && self.raft.leader().is_some();
+        ReadMeta { known_leader, last_contact, ..ReadMeta::default() }
+    }
+
+    /// Returns whether this server leads, and what clients rely on is there.
+    pub(super) fn serves_as_leader(&self) -> bool {
+        self.raft.is_leader() && self.leadership.is_ready()
+    }
+
+    /// Returns a view of the store as it is now.
+    pub(in crate::agent) fn take_view(&self) -> View {
+        let registered = self.services.counts(&self.cx);
+        let statistics =
+            AgentStatistics { dropped: self.dropped_messages, snapshot: self.storage.snapshots.newest(), registered };
+        View::new(&self.cx.config, &self.raft, self.serves_as_leader(), &self.store, self.membership.view(), statistics)
+    }
+}

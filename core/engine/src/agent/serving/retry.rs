@@ -1,0 +1,212 @@
+//! The outcome of a forwarded call: its server answers, refuses, stays silent or is gone.
+//!
+//! A call goes to a second server only if it is idempotent, or the first one is known to have done nothing.
+
+use super::forward::changes_keyring;
+use crate::agent::Agent;
+use crate::agent::calls::resend::{Attempt, LONGEST_RESEND, Remedy, Silence};
+use crate::agent::calls::target::Target;
+use crate::agent::calls::{ANY_SERVER, OpenCall, Stage};
+use crate::api::{Error, Request, Response, prepared};
+use crate::id::{CallId, PeerId, Ticket};
+use crate::rpc::{Body, ForwardOutcome, LeaderInfo};
+
+impl Agent {
+    /// Handles the answer to a forwarded call.
+    pub(in crate::agent) fn handle_answer(&mut self, from: PeerId, id: CallId, run_id: u64, outcome: ForwardOutcome) {
+        let ticket = Ticket(id.0);
+        let Some((open, attempt)) = self.calls.forwarded(ticket) else { return };
+        if run_id != self.calls.run_id || attempt.to != from {
+            return;
+        }
+        let has_state = self.cx.config.server && self.remote_datacenter(&open.call).is_none();
+        match outcome {
+            ForwardOutcome::Reply(Ok(Response::CaughtUpAt(index))) if has_state => {
+                self.calls.enter(ticket, Stage::CatchingUp(index), Some(self.leader_deadline()));
+                if index <= self.store.index() {
+                    self.advance(ticket);
+                }
+            }
+            ForwardOutcome::Reply(Ok(Response::CaughtUpAt(_))) => {
+                let server = self.membership.router.address(from);
+                let server = server.or_else(|| self.membership.find_remote_server(from).map(|(_, address)| address));
+                self.calls.reply(ticket, Err(server.map_or(Error::NoServers, |at| Error::NoStateHere(at.ip()))));
+            }
+            ForwardOutcome::Reply(reply) => {
+                if attempt.term.is_none() && matches!(reply, Err(Error::NoLeader | Error::LeaderUnreachable)) {
+                    // Another server may reach the leader.
+                    self.membership.router.deprioritize(from);
+                }
+                self.calls.reply(ticket, reply);
+            }
+            ForwardOutcome::OtherRun { named, run } => {
+                if let Some(router) = self.membership.router_for(&self.cx.config, open.call.datacenter.as_deref()) {
+                    router.learn_run(from, run);
+                }
+                if named != 0 {
+                    // The server has restarted, and its previous run may have carried the call out.
+                    self.calls.reply(ticket, Err(self.lost_contact(&open.call)));
+                } else if attempt.is_inquiry {
+                    // Otherwise this answers a late copy of the inquiry, and the call itself was sent.
+                    self.send_forward(ticket);
+                }
+            }
+            // The refusal of an earlier attempt says nothing about this one.
+            ForwardOutcome::NotLeader { term, .. } if term != attempt.term.unwrap_or(ANY_SERVER) => {}
+            ForwardOutcome::NotLeader { leader, .. } => self.handle_refusal(ticket, attempt, leader),
+        }
+    }
+
+    /// Looks for another server, as this one does not lead and has done nothing.
+    fn handle_refusal(&mut self, ticket: Ticket, Attempt { to, term, .. }: Attempt, leader: Option<LeaderInfo>) {
+        if self.cx.config.server {
+            self.renew_leader_deadline(ticket);
+            self.hold(ticket);
+            if self.raft.leader() != Some(to) {
+                self.advance(ticket);
+            }
+        } else if let Some(term) = term {
+            self.renew_leader_deadline(ticket);
+            self.membership.router.handle_not_leader(to, term);
+            self.learn_leader(to, leader);
+            self.advance(ticket);
+        } else {
+            self.membership.router.deprioritize(to);
+            self.await_server(ticket);
+        }
+    }
+
+    /// Handles the timeout of a forwarded call.
+    pub(super) fn handle_silence(&mut self, ticket: Ticket) {
+        let Some((open, attempt)) = self.calls.forwarded(ticket) else { return };
+        let (now, config, call) = (self.cx.now, &self.cx.config, &open.call);
+        let Attempt { to, give_up, .. } = attempt;
+        if give_up <= now {
+            return self.fail_forwarded(ticket, to, self.lost_contact(call));
+        }
+        let may_repeat = attempt.is_inquiry || call.request.is_idempotent();
+        let is_first = attempt.resend == self.first_resend(call);
+        let remote = self.remote_datacenter(call);
+        let Some(router) = self.membership.router_for(config, remote) else {
+            // Raft tells a server when its leader is gone.
+            return self.back_off(ticket, attempt, may_repeat);
+        };
+        let is_relayed = !config.server && (remote.is_some() || Target::of(config, &call.request) == Target::Leader);
+        let silent_after = open.leader_deadline.max(router.last_heard() + config.limits.leader_wait);
+        let silence = Silence {
+            is_for_leader: attempt.term.is_some(),
+            was_heard: router.heard(to).is_some_and(|heard| now.since(heard) < attempt.resend),
+            is_first,
+            is_slow: is_relayed || is_slow(&call.request),
+            may_repeat,
+            is_datacenter_silent: config.server && now >= silent_after,
+        };
+        match silence.remedy() {
+            Remedy::Wait => self.back_off(ticket, attempt, may_repeat),
+            Remedy::Probe => {
+                self.send(to, Body::LeaderQuery);
+                self.back_off(ticket, attempt, may_repeat);
+            }
+            Remedy::Deprioritize => {
+                router.deprioritize(to);
+                self.back_off(ticket, attempt, may_repeat);
+            }
+            Remedy::Switch => {
+                router.deprioritize(to);
+                let next = router.first();
+                self.abandon(to, ticket);
+                match next {
+                    Some(next) => self.forward_until(ticket, next, None, give_up),
+                    None => self.advance(ticket),
+                }
+            }
+            Remedy::SuspectLeader => self.suspect_leader(ticket, attempt, may_repeat),
+            Remedy::Fail => {
+                let datacenter = remote.unwrap_or_default().to_owned();
+                self.fail_forwarded(ticket, to, Error::DatacenterUnreachable(datacenter));
+            }
+        }
+    }
+
+    /// Doubles the timeout of an attempt, and sends the call again if it `may_repeat`.
+    fn back_off(&mut self, ticket: Ticket, attempt: Attempt, may_repeat: bool) {
+        let resend = (attempt.resend * 2).min(LONGEST_RESEND);
+        let due = attempt.give_up.min(self.cx.now + resend);
+        self.calls.enter(ticket, Stage::Forwarded(Attempt { resend, ..attempt }), Some(due));
+        if may_repeat {
+            self.send_forward(ticket);
+        }
+    }
+
+    /// Suspects the leader that has left a client agent's call unanswered, and looks for another way to it.
+    fn suspect_leader(&mut self, ticket: Ticket, attempt: Attempt, may_repeat: bool) {
+        let router = &mut self.membership.router;
+        if router.last_leader().is_none_or(|leader| leader.id != attempt.to) {
+            return self.back_off(ticket, attempt, may_repeat);
+        }
+        router.suspect_leader(self.cx.now);
+        if may_repeat && router.relay().is_some() {
+            lictor_base::reached!("another server passes a call on to a leader that this agent does not reach");
+            self.abandon(attempt.to, ticket);
+            return self.restart(ticket);
+        }
+        self.ask_for_leader();
+        let due = attempt.give_up.min(self.cx.now + self.cx.config.raft.heartbeat_interval);
+        self.calls.enter(ticket, Stage::Forwarded(attempt), Some(due));
+    }
+
+    fn fail_forwarded(&mut self, ticket: Ticket, to: PeerId, error: Error) {
+        self.abandon(to, ticket);
+        self.calls.reply(ticket, Err(error));
+    }
+
+    /// Gives a query that has blocked for long the full time to find another leader: there was one until a moment ago.
+    fn renew_leader_deadline(&mut self, ticket: Ticket) {
+        let (now, deadline) = (self.cx.now, self.leader_deadline());
+        let blocks = |open: &OpenCall| open.call.request.is_blocking();
+        if let Some(open) = self.calls.get_mut(ticket).filter(|open| open.leader_deadline <= now && blocks(open)) {
+            open.leader_deadline = deadline;
+        }
+    }
+
+    /// Learns from a server who leads, if any does.
+    pub(in crate::agent) fn learn_leader(&mut self, from: PeerId, leader: Option<LeaderInfo>) {
+        let raft = &self.cx.config.raft;
+        let timeout = raft.election_timeout + raft.election_spread;
+        if self.membership.router.handle_leader(self.cx.now, from, leader, timeout) {
+            self.handle_new_leader();
+        }
+    }
+
+    /// Sends the calls that wait for a leader, or for an earlier one, to the new leader.
+    pub(in crate::agent) fn handle_new_leader(&mut self) {
+        self.advance_held();
+        let leader = match self.cx.config.server {
+            true => self.raft.leader().map(|id| (id, self.raft.status().term)),
+            false => self.membership.router.last_leader().map(|leader| (leader.id, leader.term)),
+        };
+        self.reroute(|attempt| attempt.term.is_some_and(|term| leader != Some((attempt.to, term))));
+        self.services.registrations.handle_new_leader(self.cx.now);
+    }
+
+    /// Restarts the forwarded calls whose attempt `is_lost`, unless they may have taken effect.
+    pub(in crate::agent) fn reroute(&mut self, is_lost: impl Fn(&Attempt) -> bool) {
+        for ticket in self.calls.in_stage(|open| matches!(&open.stage, Stage::Forwarded(attempt) if is_lost(attempt))) {
+            let Some((open, attempt)) = self.calls.forwarded(ticket) else { continue };
+            if open.call.request.is_idempotent() {
+                self.abandon(attempt.to, ticket);
+                self.restart(ticket);
+            } else {
+                // The server, if it lives, has a moment to report the result of the write.
+                let give_up = attempt.give_up.min(self.cx.now + self.cx.config.raft.heartbeat_interval * 2);
+                self.calls.enter(ticket, Stage::Forwarded(Attempt { give_up, ..attempt }), Some(give_up));
+            }
+        }
+    }
+}
+
+/// Returns whether a healthy server may take long to answer: it waits for a change, for all agents, or for other datacenters.
+fn is_slow(request: &Request) -> bool {
+    let may_fail_over = matches!(request, Request::Prepared(prepared::Request::Execute { .. }));
+    request.is_blocking() || changes_keyring(request) || may_fail_over
+}

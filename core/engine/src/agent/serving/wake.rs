@@ -1,0 +1,150 @@
+//! The ends of waits. A call that can go on is advanced, and passes all gates again.
+
+use crate::agent::Agent;
+use crate::agent::calls::target::Target;
+use crate::agent::calls::{OpenCall, Stage};
+use crate::api::{Error, Reply, Request, Response, agent, operator};
+use crate::id::Ticket;
+use crate::store::{StoreChange, StoreQuery};
+
+/// The most woken calls that one batch evaluates.
+const WOKEN_AT_ONCE: usize = 1024;
+
+impl Agent {
+    /// Wakes the blocked queries and updates the session timers that a change of the store concerns.
+    pub(in crate::agent) fn handle_change(&mut self, change: &StoreChange) {
+        self.shared_result.note_change(change);
+        self.calls.wake(change);
+        self.leadership.observe_change(self.cx.now, &self.store, change);
+    }
+
+    /// Advances the blocked queries whose result may have changed, up to the limit of a batch.
+    pub(in crate::agent) fn advance_woken(&mut self) {
+        if self.cx.chooses_rarely(&mut self.rng, 8)
+            && let Some(ticket) = self.calls.any_blocked(&mut self.rng)
+        {
+            self.advance(ticket);
+        }
+        for _ in 0..WOKEN_AT_ONCE {
+            let Some(ticket) = self.calls.pop_woken() else { return };
+            if self.may_have_changed(ticket) {
+                self.advance(ticket);
+            }
+        }
+    }
+
+    /// Returns whether a blocked call's result may be newer than what it asked for.
+    fn may_have_changed(&self, ticket: Ticket) -> bool {
+        let Some(open) = self.calls.get(ticket) else { return false };
+        let Some(read) = open.call.request.read_options() else { return false };
+        open.stage == Stage::Blocked
+            && StoreQuery::of(&open.call.request)
+                .is_some_and(|question| self.store.may_have_changed(question, read.index))
+    }
+
+    /// Advances one long read. All other work has its turn before the next one.
+    pub(in crate::agent) fn advance_queued(&mut self) {
+        if let Some(ticket) = self.calls.next_queued() {
+            self.advance(ticket);
+        }
+        if self.calls.next_queued().is_none() {
+            self.shared_result.forget();
+        }
+    }
+
+    /// Advances the calls whose read-index round a quorum has confirmed.
+    pub(in crate::agent) fn advance_confirmed(&mut self) {
+        let Some(round) = self.raft.confirmed_round() else { return };
+        for ticket in self.calls.confirmed_by(round) {
+            self.advance(ticket);
+        }
+    }
+
+    /// Advances the calls that wait for an index which the store has applied.
+    pub(in crate::agent) fn advance_caught_up(&mut self) {
+        for ticket in self.calls.caught_up_by(self.store.index()) {
+            self.advance(ticket);
+        }
+    }
+
+    /// Records a server's answer about a token, or its absence, and advances the calls that wait for it.
+    pub(in crate::agent) fn handle_token(&mut self, id: &str, reply: &Reply) {
+        let copy = self.store.token(id);
+        self.calls.tokens.learn(self.cx.now, &self.cx.config.acl, id, reply, copy);
+        let waiting =
+            self.calls.in_stage(|open| matches!(&open.stage, Stage::Authorizing(waits_for) if waits_for == id));
+        for ticket in waiting {
+            self.advance(ticket);
+        }
+    }
+
+    /// Restarts the calls that relied on this server's leadership in an earlier term.
+    pub(in crate::agent) fn handle_leadership_lost(&mut self) {
+        let relied = |open: &OpenCall| match open.stage {
+            Stage::Confirming(_) | Stage::Blocked | Stage::Queued(_) => true,
+            // It waited until we know all tokens.
+            Stage::CatchingUp(_) => open.call.request.read_options().is_none(),
+            _ => false,
+        };
+        for ticket in self
+            .calls
+            .in_stage(|open| relied(open) && Target::of(&self.cx.config, &open.call.request) == Target::Leader)
+        {
+            self.restart(ticket);
+        }
+        self.answer_transfers();
+        // Proposals may yet be committed by our successor: we shall see them applied, or others in their place.
+        let deadline = self.cx.now + self.cx.config.limits.leader_wait;
+        let (leads, term) = (self.raft.is_leader(), self.raft.status().term);
+        let left = |open: &OpenCall| matches!(open.stage, Stage::Proposed(at) if !leads || at.term < term);
+        for ticket in self.calls.in_stage(left) {
+            self.calls.limit_deadline(ticket, deadline);
+        }
+    }
+
+    /// Answers the requests for a leadership transfer, once a leader is known.
+    fn answer_transfers(&mut self) {
+        let Some(leader) = self.raft.leader() else { return };
+        for ticket in self.calls.in_stage(|open| open.stage == Stage::Transferring) {
+            let is_wanted = self.calls.get(ticket).is_some_and(|open| match open.call.request {
+                Request::Operator(operator::Request::TransferLeader { to }) => to.unwrap_or(leader) == leader,
+                Request::Agent(agent::Request::StepDown) => true,
+                _ => false,
+            });
+            let is_done = leader != self.cx.config.id && is_wanted;
+            let ends = self.calls.get(ticket).is_some_and(|open| open.call.request == agent::Request::StepDown.into());
+            if is_done && ends {
+                // The owner ends us with the answer. Others must learn first who leads: what they send us meanwhile is refused, and
+                // not lost.
+                let later = self.cx.now + self.cx.config.raft.heartbeat_interval * 2;
+                self.calls.enter(ticket, Stage::SteppingDown, Some(later));
+                continue;
+            }
+            self.calls.reply(ticket, if is_done { Ok(Response::Done(true)) } else { Err(Error::NoSuccessor) });
+        }
+    }
+
+    /// Handles the deadline of a call, whose meaning depends on the stage.
+    pub(in crate::agent) fn handle_deadline(&mut self, ticket: Ticket) {
+        let Some(open) = self.calls.get(ticket) else { return };
+        let reply = match (&open.stage, &open.call.request) {
+            (Stage::Firing(_) | Stage::Blocked, Request::Event(_)) => return self.answer_event_call(ticket),
+            (Stage::Blocked, _) => return self.advance(ticket),
+            (Stage::Held, _) if self.cx.now < open.leader_deadline => return self.advance(ticket),
+            (Stage::Forwarded(_), _) => return self.handle_silence(ticket),
+            (Stage::FailingOver(failover), _) => return self.fail_over(ticket, failover.clone()),
+            // An answer may still come, and count for later calls.
+            (Stage::Authorizing(id), _) => return self.handle_token(&id.clone(), &Err(Error::NoAnswer)),
+            (Stage::SteppingDown, _) => Ok(Response::Done(true)),
+            (Stage::Pending, Request::Exec(request)) => Ok(self.services.end_collecting(ticket, request)),
+            // A leader holds a call only while its members or its leadership are changing.
+            (Stage::Held, _) if self.serves_as_leader() => Err(Error::ChangeUnderWay),
+            (Stage::Held, _) if !self.cx.config.server && self.membership.router.is_empty() => Err(Error::NoServers),
+            (Stage::Held | Stage::Confirming(_) | Stage::CatchingUp(_) | Stage::Queued(_), _) => Err(Error::NoLeader),
+            (Stage::Proposed(_), _) => Err(Error::LeadershipLost),
+            (Stage::Transferring, _) => Err(Error::NoSuccessor),
+            (Stage::Pending | Stage::Firing(_), _) => Err(Error::NoAnswer),
+        };
+        self.calls.reply(ticket, reply);
+    }
+}

@@ -1,0 +1,136 @@
+//! Requests that the leader proposes: commands, and changes of raft's members and of its leader.
+
+use std::net::SocketAddr;
+
+use crate::acl::Authority;
+use crate::agent::Agent;
+use crate::agent::calls::write::Validated;
+use crate::agent::calls::{Caller, Stage, write};
+use crate::agent::leadership::Leadership;
+use crate::agent::raft_view::RaftView;
+use crate::api::{Error, Request, Response, acl, coordinate, operator};
+use crate::error::Busy;
+use crate::id::{PeerId, Ticket};
+use crate::protocol::Protocol;
+use crate::raft::{Change, ChangeError, Entry, Position};
+
+impl Agent {
+    /// Carries out an authorized write on the leader.
+    pub(super) fn serve_write(&mut self, ticket: Ticket, authority: &Authority) {
+        let Some(open) = self.calls.get(ticket) else { return };
+        match &open.call.request {
+            Request::Operator(operator::Request::AddPeer { id, address }) => self.add_peer(ticket, *id, *address),
+            Request::Operator(operator::Request::RemovePeer(peer)) => self.remove_peer(ticket, peer.clone()),
+            Request::Operator(operator::Request::TransferLeader { to }) => self.transfer_leadership(ticket, *to),
+            Request::Operator(operator::Request::AutopilotHealth) => {
+                let (raft, term_at) = (RaftView::of(&self.raft), |index| self.raft.log().term(index));
+                let health = self.leadership.health(&self.cx, &raft, &self.store, self.membership.view(), term_at);
+                self.calls.reply(ticket, health.map(Response::Health).ok_or(Error::NoLeader));
+            }
+            Request::Acl(acl::Request::Replication) => {
+                let status = self.leadership.token_replication(self.cx.now);
+                self.calls.reply(ticket, status.map(Response::TokenReplication).ok_or(Error::NoLeader));
+            }
+            _ => self.propose(ticket, authority),
+        }
+    }
+
+    /// Validates a write, and appends its command to the log.
+    fn propose(&mut self, ticket: Ticket, authority: &Authority) {
+        let Some(open) = self.calls.get(ticket) else { return };
+        let request = &open.call.request;
+        if let Request::Coordinate(coordinate::Request::Update(place)) = request
+            && self.leadership.gather_coordinate(self.cx.now, place)
+        {
+            return self.calls.reply(ticket, Ok(Response::Done(true)));
+        }
+        let limits = &self.cx.config.limits;
+        let validator = write::WriteValidator {
+            now: self.cx.now,
+            limits,
+            store: &self.store,
+            lock_delays: &self.leadership.lock_delays,
+            authority,
+            fresh: if write::draws_id(request) { self.rng.uuid() } else { uuid::Uuid::nil() },
+        };
+        let mut command = match validator.validate(request) {
+            Ok(Validated::Propose(command)) => command,
+            Ok(Validated::Answer(response)) => return self.calls.reply(ticket, Ok(response)),
+            Err(error) => return self.calls.reply(ticket, Err(error)),
+        };
+        let caller = match open.caller {
+            Caller::Internal(_) => Some(self.cx.config.id),
+            Caller::Peer { peer, remote: false, .. } => Some(peer),
+            Caller::Peer { .. } | Caller::Client(_) => None,
+        };
+        Leadership::complete_command(&mut command, caller, &self.membership.gossip, &self.store);
+        let (bytes, needed) = command.encode();
+        if needed > self.store.protocol() {
+            return self.calls.reply(ticket, Err(self.not_yet(needed)));
+        }
+        let limit = limits.uncommitted_bytes;
+        if self.raft.uncommitted_bytes() + bytes.len() > limit {
+            let busy = Error::Busy { what: Busy::UncommittedBytes, limit: limit as u64 };
+            return self.calls.reply(ticket, Err(busy));
+        }
+        if !self.storage.take_room(Entry::size_of(&bytes)) {
+            return self.calls.reply(ticket, Err(Error::DiskFull));
+        }
+        match self.raft.propose(bytes) {
+            Some(position) => self.calls.enter(ticket, Stage::Proposed(position), None),
+            // A leadership transfer is under way.
+            None => self.hold(ticket),
+        }
+    }
+
+    /// Adds a member to raft, or changes its address.
+    fn add_peer(&mut self, ticket: Ticket, id: PeerId, address: SocketAddr) {
+        let result = match self.raft.members().address(id) {
+            None => self.change_members(Change::Add { id, address }),
+            Some(known) if known != address => self.change_members(Change::Move { id, address }),
+            Some(_) => Err(ChangeError::Unchanged),
+        };
+        if result.is_ok() {
+            self.peers.note(self.cx.now, id, (address, self.raft.address(id)), Protocol::default());
+        }
+        self.await_change(ticket, result, Error::AddressTaken(address.to_string()));
+    }
+
+    /// Removes a member from raft.
+    fn remove_peer(&mut self, ticket: Ticket, peer: operator::Peer) {
+        let mut servers = self.raft.members().servers.iter();
+        let (found, unknown) = match peer {
+            operator::Peer::Address(text) => {
+                (servers.find(|(_, server)| text.parse() == Ok(server.address)), Error::NoSuchPeerAddress(text))
+            }
+            operator::Peer::Id(text) => (servers.find(|(id, _)| id.0.to_string() == text), Error::NoSuchPeerId(text)),
+        };
+        let change = found.map(|(id, _)| Change::Remove(*id)).ok_or(ChangeError::Unknown);
+        let result = change.and_then(|change| self.change_members(change));
+        self.await_change(ticket, result, unknown);
+    }
+
+    /// Has a call wait for its change of raft's members, or answers it. `invalid` is the error for a wrong ID or address.
+    fn await_change(&mut self, ticket: Ticket, result: Result<Position, ChangeError>, invalid: Error) {
+        match result {
+            Ok(position) => self.calls.enter(ticket, Stage::Proposed(position), None),
+            Err(ChangeError::TooSoon | ChangeError::NotLeader) => self.hold(ticket),
+            Err(ChangeError::Unchanged) => self.calls.reply(ticket, Ok(Response::Done(true))),
+            Err(ChangeError::LastVoter) => self.calls.reply(ticket, Err(Error::LastVoter)),
+            Err(ChangeError::Unknown | ChangeError::AddressTaken) => self.calls.reply(ticket, Err(invalid)),
+        }
+    }
+
+    /// Transfers leadership to a server, or to whichever is best prepared.
+    pub(super) fn transfer_leadership(&mut self, ticket: Ticket, to: Option<PeerId>) {
+        if to == Some(self.cx.config.id) {
+            self.calls.reply(ticket, Ok(Response::Done(true)));
+        } else if self.raft.transfer_leadership(to).is_some() {
+            // The transfer itself succeeds or fails sooner.
+            let give_up = self.cx.now + self.cx.config.raft.election_timeout * 2;
+            self.calls.enter(ticket, Stage::Transferring, Some(give_up));
+        } else {
+            self.calls.reply(ticket, Err(Error::NoSuccessor));
+        }
+    }
+}
