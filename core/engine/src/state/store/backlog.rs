@@ -1,9 +1,12 @@
 //! Changes of very many keys, which are noted at once and written to the rows step by step.
 //!
-//! So the deletion of a large tree, or the end of sessions that held very many locks, takes no longer than a small write. From
-//! then on, everybody sees each row as its [`Fate`] says. The table [sweeps](super::kv::Table::sweep) the backlog: it *settles*
-//! one row after the other, which writes to it what everybody sees already. A row is also settled before anything else is
-//! written under its key.
+//! Every read pays for this in complexity. The reason is that no write should wait longer than 100 ms, and none is applied
+//! during another. Among a million keys, deleting 250,000 row by row takes 350 ms of processor time, and ending a session with
+//! 250,000 locks 440 ms. Noting them takes 22 ms and next to nothing (`benches/large_changes.rs`).
+//!
+//! Once a change is noted, everybody sees each row as its [`PendingChange`] says. The table
+//! [sweeps](super::kv::Table::sweep) the backlog: it *settles* one row after the other, which writes to it what
+//! everybody sees already. A row is also settled before anything else is written under its key.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,9 +20,9 @@ use crate::api::kv::{Entry, Key};
 use crate::api::session::{Behavior, Session};
 use crate::id::{Index, SessionId};
 
-/// What has become of a row since it was written.
+/// The changes of a row that are noted, and not written to it yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Fate {
+pub(super) struct PendingChange {
     /// When its lock was released.
     pub(super) released: Option<Index>,
     /// When it was deleted.
@@ -49,7 +52,7 @@ struct End {
     left: usize,
 }
 
-/// The changes with unsettled rows. Finding the fate of a row takes one lookup for its holder, and one more for each distinct
+/// The changes with unsettled rows. Finding the pending change of a row takes one lookup for its holder, and one more for each distinct
 /// length of the prefixes, however many changes there are.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Backlog {
@@ -126,14 +129,14 @@ impl Backlog {
     }
 
     /// Returns what has become of a row.
-    pub(super) fn fate(&self, row: &Entry) -> Fate {
+    pub(super) fn pending(&self, row: &Entry) -> PendingChange {
         if self.is_empty() {
-            return Fate::default();
+            return PendingChange::default();
         }
         let (end, tree) = self.history(row);
         let is_deleted_by_end = end.is_some_and(|end| end.session.behavior == Behavior::Delete);
         let ended = end.map(|end| end.index);
-        Fate {
+        PendingChange {
             released: ended.filter(|_| !is_deleted_by_end),
             deleted: if is_deleted_by_end { ended } else { tree.map(|(_, tree)| tree.index) },
             delay: end.and_then(|end| Delay::after(end.index, &end.session)),
@@ -158,8 +161,8 @@ impl Backlog {
     }
 
     /// Takes note that a row is settled, and returns what had become of it.
-    pub(super) fn settle(&mut self, row: &Entry) -> Fate {
-        let fate = self.fate(row);
+    pub(super) fn settle(&mut self, row: &Entry) -> PendingChange {
+        let pending = self.pending(row);
         let (end, tree) = self.history(row);
         let (end, tree) = (end.map(|end| end.index), tree.map(|(prefix, tree)| (prefix.clone(), tree.index)));
         if let Some(session) = row.session {
@@ -172,9 +175,9 @@ impl Backlog {
         if let Some((prefix, index)) = tree {
             self.settle_tree(&prefix, index);
         }
-        fate.deleted.iter().for_each(|index| discount(&mut self.deleted, index));
-        fate.delay.iter().for_each(|delay| discount(&mut self.delays, delay));
-        fate
+        pending.deleted.iter().for_each(|index| discount(&mut self.deleted, index));
+        pending.delay.iter().for_each(|delay| discount(&mut self.delays, delay));
+        pending
     }
 
     fn settle_end(&mut self, session: SessionId, index: Index) {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
-use super::backlog::{Backlog, Fate};
+use super::backlog::{Backlog, PendingChange};
 use super::lock::{Delay, Locks};
 use super::session::Sessions;
 use super::table::{after, merge, under};
@@ -194,9 +194,9 @@ impl Table {
 
     /// Returns a row as everybody sees it, or when it was deleted.
     fn seen<'a>(&self, row: &'a Arc<Entry>) -> Result<Cow<'a, Arc<Entry>>, Index> {
-        match self.backlog.fate(row) {
-            Fate { deleted: Some(index), .. } => Err(index),
-            Fate { released: Some(index), .. } => Ok(Cow::Owned(Arc::new(released(row, index)))),
+        match self.backlog.pending(row) {
+            PendingChange { deleted: Some(index), .. } => Err(index),
+            PendingChange { released: Some(index), .. } => Ok(Cow::Owned(Arc::new(released(row, index)))),
             _ => Ok(Cow::Borrowed(row)),
         }
     }
@@ -327,8 +327,8 @@ impl Table {
         }
         let mut changes = Vec::new();
         for key in sets.iter().flatten() {
-            let fate = self.settle(key);
-            if fate.released.max(fate.deleted) == Some(index) {
+            let pending = self.settle(key);
+            if pending.released.max(pending.deleted) == Some(index) {
                 changes.push(StoreChange::Key(key.clone()));
             }
         }
@@ -336,36 +336,36 @@ impl Table {
     }
 
     /// Writes to the row of a key what has become of it, and returns that. Nobody sees a difference.
-    fn settle(&mut self, key: &[u8]) -> Fate {
+    fn settle(&mut self, key: &[u8]) -> PendingChange {
         if self.backlog.is_empty() {
-            return Fate::default();
+            return PendingChange::default();
         }
-        let Some(row) = self.rows.get(key).cloned() else { return Fate::default() };
-        let fate = self.backlog.settle(&row);
-        if let Some(delay) = fate.delay {
+        let Some(row) = self.rows.get(key).cloned() else { return PendingChange::default() };
+        let pending = self.backlog.settle(&row);
+        if let Some(delay) = pending.delay {
             self.locks.delay(row.key.clone(), delay);
         }
-        if let Some(index) = fate.deleted {
+        if let Some(index) = pending.deleted {
             self.rows.remove(key);
             self.locks.set_holder(&row.key, row.session, None);
             self.tombstones.insert(row.key.clone(), index);
-        } else if let Some(index) = fate.released {
+        } else if let Some(index) = pending.released {
             self.rows.insert(row.key.clone(), Arc::new(released(&row, index)));
         }
-        fate
+        pending
     }
 
     /// Returns the lock delay of a key.
     pub(super) fn delay_of(&self, key: &[u8]) -> Option<Delay> {
-        let fate = self.rows.get(key).map(|row| self.backlog.fate(row)).unwrap_or_default();
-        fate.delay.or_else(|| self.locks.delay_of(key))
+        let pending = self.rows.get(key).map(|row| self.backlog.pending(row)).unwrap_or_default();
+        pending.delay.or_else(|| self.locks.delay_of(key))
     }
 
     /// Returns the keys with a lock delay that come after this one; without one, all of them.
     pub(super) fn delays_after(&self, key: Option<&Key>) -> impl Iterator<Item = (&Key, Delay)> {
         merge(
             self.locks.delays_after(key),
-            self.unsettled_after(key).filter_map(|(key, fate)| Some((key, fate.delay?))),
+            self.unsettled_after(key).filter_map(|(key, pending)| Some((key, pending.delay?))),
         )
     }
 
@@ -391,9 +391,9 @@ impl Table {
     }
 
     /// Returns the unsettled rows after this key, with what has become of them; without one, all of them.
-    fn unsettled_after(&self, key: Option<&Key>) -> impl Iterator<Item = (&Key, Fate)> {
+    fn unsettled_after(&self, key: Option<&Key>) -> impl Iterator<Item = (&Key, PendingChange)> {
         let rows = (!self.backlog.is_empty()).then(|| after(&self.rows, key));
-        rows.into_iter().flatten().map(|(key, row)| (key, self.backlog.fate(row)))
+        rows.into_iter().flatten().map(|(key, row)| (key, self.backlog.pending(row)))
     }
 
     /// Reaps the tombstones up to and including `up_to`.
@@ -426,7 +426,7 @@ impl Table {
     /// Returns the deleted keys after this one, by key, with their tombstones' indexes; without one, all of them.
     pub(super) fn tombstones_after(&self, key: Option<&Key>) -> impl Iterator<Item = (&Key, Index)> {
         let buried = self.tombstones.after(key).map(|(key, index)| (key, *index));
-        let unsettled = self.unsettled_after(key).filter_map(|(key, fate)| Some((key, fate.deleted?)));
+        let unsettled = self.unsettled_after(key).filter_map(|(key, pending)| Some((key, pending.deleted?)));
         merge(buried, unsettled.filter(|(_, index)| *index > self.floor()))
     }
 
@@ -510,8 +510,8 @@ impl Table {
             }
         };
         for (key, row) in under(&self.rows, prefix) {
-            let fate = self.backlog.fate(row);
-            if fate.deleted.is_some() {
+            let pending = self.backlog.pending(row);
+            if pending.deleted.is_some() {
                 continue;
             }
             if row.modify_index == index {
@@ -519,7 +519,7 @@ impl Table {
                 continue;
             }
             keys += 1;
-            let holder = row.session.filter(|_| fate.released.is_none());
+            let holder = row.session.filter(|_| pending.released.is_none());
             if holder != last.0 {
                 count_held(std::mem::replace(&mut last, (holder, 0)));
             }
