@@ -50,12 +50,13 @@ pub(crate) enum InternalCall {
     Registrations(u64),
     /// A call for a job of remote execution.
     Exec(PendingRequest),
-    /// The question what the token with this ID allows. Any server may answer that it exists, and the leader that it does not.
+    /// The question what the token with this ID allows. Any server may answer that it exists, and the leader that it
+    /// does not.
     Token { id: String, of_leader: bool },
     /// The tokens of the datacenter that keeps them, which the leader copies.
     TokenList,
     /// An operation on the keys that encrypt gossip, in another datacenter.
     Keys { operation: u64, datacenter: String },
-    /// The execution of a prepared query in another datacenter, as the own one has found nothing: for this call.
+    /// The failover of this call's prepared query to another datacenter.
     Failover(Ticket),
 }

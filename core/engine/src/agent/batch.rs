@@ -119,7 +119,7 @@ impl Agent {
             self.leadership.lock_delays.note_ended(self.cx.now);
         }
         if let Command::ReapTombstones { .. } = command {
-            // It may raise the index of any list, and touches none.
+            // Reaping may raise the index of any list without reporting a change.
             self.shared_result.forget();
         }
         if let Command::Upgrade { to } = command

@@ -34,18 +34,19 @@ pub(super) enum Origin {
     Remote,
 }
 
-/// The time, the configuration, and what the owner is to do.
+/// The surroundings of a machine.
 #[derive(Debug)]
 pub(super) struct Context {
     pub(super) now: Instant,
     pub(super) config: Arc<Config>,
-    /// Changes of files that the owner has not answered yet.
+    /// The file tasks that the owner has not completed.
     pub(super) file_tasks: FileTasks,
     /// The checksum of the datacenter's name, which every message carries.
     cluster: u32,
     outputs: VecDeque<Output>,
     actions: VecDeque<Action>,
-    /// The newest version of the protocol that each live member reads, in the pools of this datacenter and of all servers.
+    /// The newest version of the protocol that each live member reads, in the pools of this datacenter and of all
+    /// servers.
     pub(super) protocols: Arc<BTreeMap<PeerId, Protocol>>,
 }
 
@@ -63,7 +64,7 @@ impl Context {
         }
     }
 
-    /// Returns whether to do now, once in `n` times, what is allowed at any time and hardly ever happens.
+    /// Returns true once in `n` times if `rare_choices` is on, so that simulations take legal but rare paths.
     pub(super) fn chooses_rarely(&self, rng: &mut Rng, n: u64) -> bool {
         self.config.rare_choices && rng.one_in(n)
     }
@@ -100,12 +101,12 @@ impl Context {
         self.outputs.push_back(output);
     }
 
-    /// Tells the owner something that asks for nothing.
+    /// Queues a notice for the owner.
     pub(super) fn notify(&mut self, notice: Notice) {
         self.output(Output::Notice(notice));
     }
 
-    /// Takes out the next thing that the owner is to do.
+    /// Returns the next output for the owner.
     pub(super) fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
@@ -142,7 +143,7 @@ impl Context {
         self.output(Output::MessageAbroad { to: address, datacenter, envelope });
     }
 
-    /// Returns where a message comes from; `None` if it is not for us, or nothing that its sender may say to us.
+    /// Returns the origin of a message; `None` if it is misdirected, or may not cross datacenters.
     pub(super) fn origin_of(&self, envelope: &Envelope) -> Option<Origin> {
         if envelope.to != self.config.id || envelope.from == self.config.id {
             None
@@ -153,7 +154,7 @@ impl Context {
         }
     }
 
-    /// Has files changed, beside the log. The owner answers in the order in which it is asked.
+    /// Begins a file task. The owner completes them in order.
     pub(super) fn change_files(&mut self, purpose: Purpose, ops: Vec<FileOp>) {
         if !ops.is_empty() {
             let id = self.file_tasks.begin(purpose);
@@ -161,20 +162,20 @@ impl Context {
         }
     }
 
-    /// Writes a state file, in place of what it held. `name` is below [`FOLDER`], of letters, digits and `/`.
+    /// Replaces a state file. `name` is below [`FOLDER`], of letters, digits and `/`.
     pub(super) fn write_state<T: Serialize>(&mut self, name: &str, value: &T, then: WhenDurable) {
         self.change_files(Purpose::State(then), replace(&format!("{FOLDER}{name}"), seal(value).into()).to_vec());
     }
 
-    /// Writes the mark of the log. If it `fits` into the place of the former one, it overwrites that: both lie in one sector, so that
-    /// a crash leaves one of them.
+    /// Writes the mark of the log. If it `fits` into the place of the former one, it overwrites that: both lie in one
+    /// sector, so that a crash leaves one of them.
     pub(super) fn write_log_mark(&mut self, bytes: Bytes, fits: bool) {
         let file = format!("{FOLDER}{LOG_MARK}");
         let ops = if fits { vec![FileOp::Write { file, offset: 0, bytes }] } else { replace(&file, bytes).to_vec() };
         self.change_files(Purpose::State(WhenDurable::LogMark), ops);
     }
 
-    /// Gives several files the same content, in place of what they held. They become durable together.
+    /// Replaces several files with the same content. They become durable together.
     pub(super) fn replace_files(&mut self, files: &[&str], bytes: &Bytes, then: WhenDurable) {
         let ops = files.iter().flat_map(|file| replace(file, bytes.clone())).collect();
         self.change_files(Purpose::State(then), ops);

@@ -1,11 +1,11 @@
-//! Changes of files beside the log that the owner has not answered yet, and what each of them is for.
+//! File tasks: changes of files beside the log that the owner has not completed yet.
 
 use std::collections::BTreeMap;
 
 use crate::id::{JobId, Ticket};
 use crate::raft::Position;
 
-/// What a change of files is for.
+/// The purpose of a file task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// A snapshot.
@@ -14,7 +14,7 @@ pub(crate) enum Purpose {
     State(WhenDurable),
 }
 
-/// What a change of a snapshot's file is for.
+/// The purpose of a snapshot's file task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SnapshotTask {
     /// A piece of our own snapshot.
@@ -29,7 +29,7 @@ pub(crate) enum SnapshotTask {
     Cleanup,
 }
 
-/// What happens once a state file is durable.
+/// The consequence of a state file becoming durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum WhenDurable {
     /// Nothing: it is written again sooner or later.
@@ -50,11 +50,11 @@ pub(crate) enum WhenDurable {
     DatacenterId,
     /// The names of other datacenters stay bound over a restart.
     DatacenterNames,
-    /// Those are answered who wanted the gossip keyring changed, up to this revision.
+    /// Requests that changed the gossip keyring up to this revision are answered.
     Keyring { wan: bool, revision: u64 },
 }
 
-/// The changes that are not answered yet.
+/// The pending file tasks.
 #[derive(Debug, Default)]
 pub(crate) struct FileTasks {
     pending: BTreeMap<JobId, Purpose>,

@@ -136,9 +136,11 @@ impl Agent {
     /// Shows the store to the leader's tasks, and advances the held calls once this leader is ready to serve.
     pub(super) fn observe_store(&mut self) {
         let was_ready = self.leadership.is_ready();
-        let said = |id| self.peers.knows(self.cx.now, self.cx.config.raft.election_timeout, id);
+        let protocol_of = |id| self.peers.knows(self.cx.now, self.cx.config.raft.election_timeout, id);
         let raft = RaftView::of(&self.raft);
-        if let Some(upgrade) = self.leadership.observe(&self.cx, &raft, &self.store, &said, self.storage.is_full()) {
+        if let Some(upgrade) =
+            self.leadership.observe(&self.cx, &raft, &self.store, &protocol_of, self.storage.is_full())
+        {
             self.propose_command(&upgrade);
         }
         if self.leadership.is_ready() && !was_ready {

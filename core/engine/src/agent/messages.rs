@@ -35,14 +35,14 @@ impl Agent {
             self.advance_held();
         }
         match body {
-            // An agent that is no server neither votes nor keeps a log, and bootstraps nothing.
+            // A client agent takes no part in raft or its bootstrap.
             Body::Raft(_) | Body::Moved { .. } | Body::Bootstrap(_) | Body::LeaderQuery if !self.cx.config.server => {}
             Body::Raft(mut message) => {
                 if let MessageKind::Append { entries, .. } = &mut message.kind {
                     let size = entries.iter().map(Entry::size).sum();
                     if !self.storage.take_room(size) {
-                        // Our disk has no room for them: all the message still says is who leads. But for a new
-                        // leader's first entry there is always room, or it could not even answer reads.
+                        // Without room on the disk the append acts as a heartbeat. A new leader's no-op is always
+                        // accepted, or it could not serve reads.
                         let noops = entries.iter().take_while(|entry| matches!(entry.payload, Payload::Noop));
                         entries.truncate(noops.count());
                     }
@@ -58,7 +58,7 @@ impl Agent {
             Body::ForwardReply { id, origin, outcome } => self.handle_answer(from, id, origin, outcome),
             Body::Announce => {}
             Body::Moved { id, address } if self.conflicting_address(id, address).is_none() => {
-                // Of the server itself, nothing was heard.
+                // The report is second-hand, so the server's version is unknown.
                 self.note_address(id, address, Protocol::default());
             }
             Body::Moved { .. } => {}
@@ -144,11 +144,11 @@ impl Agent {
             return;
         }
         match self.raft.leader() {
-            // Followers hardly hear each other, but a copy of one says to all where it is. A new leader waits for the original to answer.
+            // The sender may be a copy. A new leader has not heard the original yet, and gives it time to answer.
             Some(leader)
                 if leader == self.cx.config.id
                     && self.cx.now < self.led_since + self.cx.config.raft.election_timeout => {}
-            // Refused now, it is made when the server is heard again.
+            // A refused change is proposed again with the server's next message.
             Some(leader) if leader == self.cx.config.id => {
                 let _ = self.change_members(Change::Move { id: from, address });
             }
@@ -157,7 +157,8 @@ impl Agent {
         }
     }
 
-    /// Returns whether this server must announce its address: it knows no leader, and as a non-voter starts no election.
+    /// Returns whether this server must announce its address: it knows no leader, and as a non-voter starts no
+    /// election.
     pub(super) fn announces(&self) -> bool {
         self.raft.leader().is_none() && {
             let members = self.raft.members();

@@ -7,8 +7,8 @@
 //! | `storage/` | the log's writer, and snapshots |
 //! | `services/` | services and checks, user events, remote execution |
 //!
-//! A machine knows neither the agent, nor its calls, nor raft, nor another machine. It gets a `Context` and plain data such as a
-//! `RaftView`. It returns values, and queues `Action`s for the agent and `Output`s for the owner.
+//! A machine knows neither the agent, nor its calls, nor raft, nor another machine. It gets a `Context` and plain data
+//! such as a `RaftView`. It returns values, and queues `Action`s for the agent and `Output`s for the owner.
 //!
 //! The methods of [`Agent`] lie in layers, and each file calls only into those below it:
 //!
@@ -73,8 +73,8 @@ pub use crate::view::View;
 
 /// An agent: see [`crate::io`] for the contract with its owner.
 ///
-/// Invariants, between batches: everything committed is applied; every open call is in exactly one stage; the published view is of the
-/// current store.
+/// Invariants, between batches: everything committed is applied; every open call is in exactly one stage; the published
+/// view is of the current store.
 #[derive(Debug)]
 pub struct Agent {
     cx: Context,
@@ -88,11 +88,11 @@ pub struct Agent {
     storage: Storage,
     services: Services,
     peers: Peers,
-    /// Since when we lead, if we do.
+    /// The time of the last change of leader.
     led_since: Instant,
-    /// When to tell the members where we are, if we know no leader that would find us.
+    /// The time of the next announcement of this server's address.
     next_announcement: Instant,
-    /// When to clear away more of what the store has deleted.
+    /// The time of the next sweep of the store's backlog.
     next_sweep: Option<Instant>,
     view: Arc<View>,
     /// The tokens that were reported as useless, each with the index of its last change.
@@ -103,8 +103,8 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Starts an agent at `now` with what was on its disk ([`Recovered::default`] if it is new).
-    /// Everything random in it follows from `seed`, and the nonces of encrypted gossip from the configuration's entropy, too.
+    /// Starts an agent at `now` with what was on its disk ([`Recovered::default`] if it is new). Everything random in
+    /// it follows from `seed`, and the nonces of encrypted gossip from the configuration's entropy, too.
     ///
     /// # Panics
     /// If others could not take it into their pool ([`Config::check`]), or its keyring was not read by
@@ -112,16 +112,16 @@ impl Agent {
     #[must_use]
     pub fn new(mut config: Config, seed: u64, mut recovered: Recovered, now: Instant) -> Self {
         if recovered.must_rejoin {
-            // It belongs to a cluster that has what it lost.
+            // It has lost its log, and must get it back from its cluster.
             config.bootstrap = None;
             config.gossip.bootstrap_expect = 0;
         }
         if !config.server {
-            // Whatever it may have been in a previous run, it takes part in raft no more.
+            // A client agent ignores the log of a previous run as a server.
             let (files, kept) = (recovered.files, recovered.kept);
             recovered = Recovered { files, kept, ..Recovered::default() };
         }
-        // Whoever reads it cannot hold it back any more.
+        // The configuration cannot hold the protocol below what the disk needs.
         config.protocol = config.protocol.max(recovered.protocol());
         let mut rng = Rng::seeded(seed);
         let storage = Storage::new(&config, &recovered);
@@ -204,7 +204,7 @@ impl Agent {
         self.handle_timeouts(now);
     }
 
-    /// Does what is due, whatever input it was that woke us.
+    /// Runs all timers that are due, whatever the input was.
     fn handle_timeouts(&mut self, now: Instant) {
         if self.raft.poll_timeout().is_some_and(|due| due <= now) {
             self.raft.handle_timeout(now);
@@ -222,14 +222,14 @@ impl Agent {
         self.poll_leadership();
         self.maybe_announce();
         if self.raft.is_leader() {
-            // Servers that moved say so to us; that we did ourselves, no other can tell.
+            // Followers report their new addresses to the leader, which must notice its own.
             self.note_address(self.cx.config.id, self.cx.config.address, self.cx.config.protocol);
         }
     }
 
-    /// Returns the next thing to be done. The first call after an input closes the batch. What comes of a batch may
-    /// lead to another, which is closed once all of the first is taken: so whoever looks on sees each batch's outputs
-    /// beside the state that they are of.
+    /// Returns the next output. The first call after an input closes the batch. A batch may open another, which closes
+    /// only once all outputs of the first are taken, so that an observer sees each batch's outputs with the state that
+    /// they belong to.
     pub fn poll_output(&mut self) -> Option<Output> {
         while !self.cx.has_outputs() && self.open_batch {
             self.open_batch = false;
@@ -294,7 +294,7 @@ impl Agent {
         self.storage.has_marked(write)
     }
 
-    /// Returns what a client is told whose call is still open when the agent stops.
+    /// Returns the error for a call that is still open when the agent stops.
     #[must_use]
     pub fn last_word(&self, id: CallId) -> Error {
         let ticket = self.calls.by_caller(&Caller::Client(id));
@@ -310,7 +310,7 @@ impl Agent {
         &self.membership.gossip
     }
 
-    /// Returns the pool of all datacenters' servers, for checkers and statistics; `None` if this agent is not in it.
+    /// Returns the WAN pool, for checkers and statistics; `None` if this agent is not in it.
     #[must_use]
     pub fn wan(&self) -> Option<&Gossip> {
         self.membership.wan()

@@ -1,4 +1,4 @@
-//! Where servers were last heard. They may have moved since the log named them.
+//! The observed addresses of servers, which may have moved since the log named them.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -7,9 +7,9 @@ use crate::id::PeerId;
 use crate::protocol::Protocol;
 use crate::time::{Duration, Instant};
 
-/// How a server was last heard.
+/// The last contact with a server.
 #[derive(Clone, Copy, Debug)]
-struct Heard {
+struct ObservedAddress {
     address: SocketAddr,
     /// Its address among raft's members at that time.
     listed: Option<SocketAddr>,
@@ -20,10 +20,11 @@ struct Heard {
 
 /// The servers that were heard.
 #[derive(Debug, Default)]
-pub(super) struct Peers(BTreeMap<PeerId, Heard>);
+pub(super) struct Peers(BTreeMap<PeerId, ObservedAddress>);
 
 impl Peers {
-    /// Records where a server is. `listed` is its address among raft's members. Returns whether it was elsewhere before.
+    /// Records where a server is. `listed` is its address among raft's members. Returns whether it was elsewhere
+    /// before.
     pub(super) fn note(
         &mut self,
         now: Instant,
@@ -31,7 +32,7 @@ impl Peers {
         (address, listed): (SocketAddr, Option<SocketAddr>),
         knows: Protocol,
     ) -> bool {
-        let before = self.0.insert(id, Heard { address, listed, at: now, knows });
+        let before = self.0.insert(id, ObservedAddress { address, listed, at: now, knows });
         before.is_some_and(|before| before.address != address)
     }
 
@@ -45,8 +46,8 @@ impl Peers {
         self.0.get(&id).filter(|heard| now.since(heard.at) < lately).map(|heard| heard.knows)
     }
 
-    /// Returns another address from which a server was heard for less than `lately`. One that has moved is silent there: so whoever is
-    /// at `address` runs on a copy of its disk.
+    /// Returns another address from which a server was heard within `lately`. A server that has moved is silent at its
+    /// old address, so the one at `address` runs on a copy of its disk.
     pub(super) fn conflicting_address(
         &self,
         now: Instant,

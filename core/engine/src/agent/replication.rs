@@ -12,7 +12,8 @@ use crate::store::Command;
 const CHANGE_BYTES: usize = 1024;
 
 impl Agent {
-    /// Proposes a command for which no call waits. Returns `None` if the disk has no room, or this server does not lead.
+    /// Proposes a command for which no call waits. Returns `None` if the disk has no room, or this server does not
+    /// lead.
     pub(super) fn propose_command(&mut self, command: &Command) -> Option<Position> {
         let (bytes, _) = command.encode();
         if self.storage.take_room(Entry::size_of(&bytes)) { self.raft.propose(bytes) } else { None }
@@ -82,8 +83,8 @@ impl Agent {
         if let (Some(heard), Some(listed)) = (heard, listed)
             && heard != listed
         {
-            // It may have been heard before it moved to where the members' list has it, and the message was late; or a copy of it was.
-            // Another agent at the listed address drops the message, as it names another receiver.
+            // The observed address may come from a late message or from a copy, so both get the message. Another agent
+            // at the listed address drops it, as it names another receiver.
             self.cx.send_to(to, listed, body.clone());
         }
         if let Some(address) = heard.or(listed).or_else(|| self.membership.router.address(to)) {
@@ -94,7 +95,7 @@ impl Agent {
         }
     }
 
-    /// Returns whether a server can read a message. One that has returned with an earlier build is not fed with what it would refuse.
+    /// Returns whether a server can decode a message. It may have returned with an earlier build.
     fn can_read(&self, to: PeerId, message: &Message) -> bool {
         let config = &self.cx.config;
         let knows = self.peers.knows(self.cx.now, config.raft.election_timeout, to).unwrap_or(config.protocol);

@@ -183,7 +183,7 @@ fn a_lone_server_elects_itself_at_once_and_serves() {
 
 /// What a comparison has read leads to writes, though nothing else has come of the batch in which it was read.
 #[test]
-fn what_the_agent_asks_itself_is_gone_on_with_at_once() {
+fn internal_calls_advance_without_another_input() {
     let mut lone = Lone::with(config::Local::default());
     let service = api::agent::ServiceDefinition { name: "web".into(), ..Default::default() };
     lone.call(api::agent::Request::RegisterService(Box::new(service)));
@@ -241,7 +241,7 @@ fn a_hang_up_leaves_nothing_behind() {
 }
 
 #[test]
-fn what_is_too_large_or_elsewhere_is_refused() {
+fn oversized_or_unroutable_calls_are_refused() {
     let mut lone = Lone::new();
     let limit = 512 << 10;
     let write = |size: usize| kv::Request::Put {
@@ -405,7 +405,7 @@ fn heartbeat() -> MessageKind {
 }
 
 #[test]
-fn a_call_outlives_an_office_that_is_won_and_lost_in_one_batch() {
+fn call_survives_leadership_won_and_lost_in_one_batch() {
     let mut server = OneOfThree::new();
     server.elapse_to_next();
     server.drain();

@@ -1,4 +1,4 @@
-//! The calls of other agents that were seen before: the network may bring one twice, or late.
+//! Deduplication of forwarded calls, which the network may deliver twice or late.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,14 +11,14 @@ use crate::rpc::Forward;
 #[derive(Debug, Default)]
 pub(crate) struct Deduplication {
     writes: SeenWrites,
-    /// Calls that clients' agents have sent to us as they might have to any server.
+    /// Calls that name no term.
     to_any_server: SeenCalls,
 }
 
 impl Deduplication {
-    /// Returns whether a write was surely not accepted before. If it is a copy, even "we do not lead, nothing was
-    /// done" would be wrong of a write whose reply is on its way. Of terms that we led in a previous run we know
-    /// nothing, and say nothing; whoever asked finds out that we lost our leadership, and what that means.
+    /// Returns whether a write was certainly not accepted before. A duplicate gets no reply: even "not the leader"
+    /// would be wrong if the original took effect. Nor does a write for a term that a previous run led; its sender
+    /// learns of the next leader instead.
     pub(crate) fn is_new(&mut self, from: PeerId, forward: &Forward, raft: &RaftView<'_>) -> bool {
         if forward.term == ANY_SERVER {
             return self.to_any_server.is_new(from, forward.origin, forward.id);
@@ -31,11 +31,11 @@ impl Deduplication {
     }
 }
 
-/// How many writes of one agent are remembered, …
-const MEMORY: usize = 1 << 16;
+/// The most writes that are remembered of one agent.
+const MAX_REMEMBERED: usize = 1 << 16;
 
-/// … and how many of all agents together.
-const MEMORY_OF_ALL: usize = 1 << 20;
+/// The most writes that are remembered in all.
+const MAX_REMEMBERED_IN_ALL: usize = 1 << 20;
 
 /// The writes of other agents that this server accepted in the last term that it led, so that none is carried out
 /// twice. A server leads a term in one run only: there is nothing to remember beyond it.
@@ -43,14 +43,14 @@ const MEMORY_OF_ALL: usize = 1 << 20;
 struct SeenWrites {
     term: Term,
     by_origin: BTreeMap<(PeerId, u64), SeenOfOne>,
-    /// How many writes they remember together.
+    /// The number of remembered writes.
     total: usize,
 }
 
 /// The writes of one run of one agent. They come with growing numbers, if not quite in order.
 #[derive(Debug, Default)]
 struct SeenOfOne {
-    /// All up to here count as seen.
+    /// The ID up to which all calls count as seen.
     floor: CallId,
     above: BTreeSet<CallId>,
 }
@@ -65,11 +65,11 @@ impl SeenWrites {
         if take {
             seen.above.insert(id);
             self.total += 1;
-            if seen.above.len() > MEMORY {
+            if seen.above.len() > MAX_REMEMBERED {
                 seen.floor = seen.above.pop_first().unwrap_or_default();
                 self.total -= 1;
             }
-            if self.total > MEMORY_OF_ALL {
+            if self.total > MAX_REMEMBERED_IN_ALL {
                 self.forget_half_of_one();
             }
         }
@@ -88,8 +88,7 @@ impl SeenWrites {
     }
 }
 
-/// The latest calls that were meant for any server and may be carried out once only: nobody's term bounds how long they are
-/// remembered.
+/// The latest non-idempotent calls without a term. No term bounds them, so their number does.
 #[derive(Debug, Default)]
 struct SeenCalls {
     known: BTreeSet<(PeerId, u64, CallId)>,
@@ -104,7 +103,7 @@ impl SeenCalls {
         if is_new {
             self.order.push_back(call);
         }
-        if self.order.len() > MEMORY
+        if self.order.len() > MAX_REMEMBERED
             && let Some(oldest) = self.order.pop_front()
         {
             self.known.remove(&oldest);
@@ -129,22 +128,22 @@ mod tests {
         }
         let remembered: usize = taken.by_origin.values().map(|seen| seen.above.len()).sum();
         assert_eq!(remembered, taken.total);
-        assert!(remembered <= MEMORY_OF_ALL, "{remembered}");
+        assert!(remembered <= MAX_REMEMBERED_IN_ALL, "{remembered}");
         for id in (1..=each).step_by(997).chain([each]) {
             assert!((0..agents).all(|agent| !taken.is_new(origin(agent), CallId(id), true)), "{id}");
         }
     }
 
     #[test]
-    fn what_any_server_may_do_it_does_once_and_the_latest_are_remembered() {
+    fn calls_without_a_term_are_deduplicated_within_a_limit() {
         let (mut recent, peer) = (SeenCalls::default(), PeerId::numbered(1));
         assert!(recent.is_new(peer, 7, CallId(1)) && !recent.is_new(peer, 7, CallId(1)));
         assert!(recent.is_new(peer, 8, CallId(1)), "another life of the same agent");
         assert!(recent.is_new(PeerId::numbered(2), 7, CallId(1)), "another agent");
-        for id in 2..=2 * MEMORY as u64 {
+        for id in 2..=2 * MAX_REMEMBERED as u64 {
             assert!(recent.is_new(peer, 7, CallId(id)));
             assert!(!recent.is_new(peer, 7, CallId(id)));
         }
-        assert_eq!((recent.known.len(), recent.order.len()), (MEMORY, MEMORY));
+        assert_eq!((recent.known.len(), recent.order.len()), (MAX_REMEMBERED, MAX_REMEMBERED));
     }
 }

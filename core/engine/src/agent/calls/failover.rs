@@ -1,4 +1,4 @@
-//! Prepared queries on their way through other datacenters.
+//! Failover of prepared queries to other datacenters.
 
 use std::collections::VecDeque;
 
@@ -8,8 +8,8 @@ use crate::prepared;
 use crate::store::Store;
 use crate::time::Duration;
 
-/// How long a datacenter has the question to itself before the next one is asked, too. The clients of DNS wait for 5 s, and the servers of a
-/// datacenter that is out of reach count as silent later than that.
+/// The time after which the next datacenter is asked as well. DNS clients give up after 5 s, before an unreachable
+/// datacenter times out.
 pub(crate) const NEXT_DATACENTER_AFTER: Duration = Duration::from_secs(1);
 
 /// A prepared query that has found nothing in its own datacenter, on its way through others.
@@ -28,8 +28,8 @@ pub(crate) struct Failover {
 }
 
 impl Failover {
-    /// Returns what is to be done if a query has found nothing and names other datacenters. `known` are all datacenters, ours first and
-    /// then the nearest.
+    /// Returns the failover of a query that has found nothing and names other datacenters. `known` are all datacenters,
+    /// this one first and then the nearest.
     pub(crate) fn of(store: &Store, request: &AnyRequest, reply: &Reply, known: &[String]) -> Option<Self> {
         let AnyRequest::Prepared(Request::Execute { name, limit, read, .. }) = request else { return None };
         let Ok(Response::Executed(nothing)) = reply else { return None };
@@ -51,7 +51,7 @@ impl Failover {
         })
     }
 
-    /// Returns the next datacenter, and what it is asked; `None` if all have been.
+    /// Returns the next datacenter with its request; `None` if all were asked.
     pub(crate) fn next(&mut self) -> Option<(String, AnyRequest)> {
         let datacenter = self.left.pop_front()?;
         self.asked += 1;
@@ -65,7 +65,7 @@ impl Failover {
         self.open > 0
     }
 
-    /// Takes the answer of a datacenter. Returns it if anything was found.
+    /// Handles the reply of a datacenter. Returns it if it has instances.
     pub(crate) fn handle_reply(&mut self, reply: Reply) -> Option<Response> {
         self.open = self.open.saturating_sub(1);
         let Ok(Response::Executed(mut read)) = reply else { return None };

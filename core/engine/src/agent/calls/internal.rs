@@ -28,7 +28,7 @@ impl InternalCalls {
         self.open.extract_if(.., |_, call| unwanted(call)).map(|(id, _)| id).collect()
     }
 
-    /// Takes note of a reply. It is looked at once all else of the batch is done.
+    /// Queues a reply until the end of the batch.
     pub(crate) fn handle_reply(&mut self, id: InternalCallId, reply: Reply) {
         self.answered.push((id, reply));
     }

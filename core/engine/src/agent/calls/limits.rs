@@ -1,4 +1,4 @@
-//! What is too large, wherever it would run.
+//! Limits on the size of requests, checked before a call is routed.
 
 use super::write::{check_query, check_session, check_token};
 use crate::api::snapshot::Step;
@@ -6,10 +6,10 @@ use crate::api::{Error, Request, catalog, kv, snapshot};
 use crate::config::Limits;
 use crate::wire;
 
-/// The most of an image that one step of a restoration may bring: it is one entry of the log.
+/// The largest step of a restoration, which is one entry of the log.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// The most bytes that a registration may be of: it is one entry of the log too.
+/// The largest registration, which is one entry of the log.
 const REGISTRATION_BYTES: usize = 512 << 10;
 
 /// Refuses a request that is too large, or names something in a way that nothing can be named.

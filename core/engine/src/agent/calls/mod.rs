@@ -1,4 +1,4 @@
-//! Every open call: who waits for its reply, the one stage that it is in, and its deadline.
+//! The table of open calls, each with its caller, stage and deadline.
 //!
 //! | file | subject |
 //! |---|---|
@@ -58,8 +58,8 @@ pub(super) enum Caller {
     Client(CallId),
     /// This agent itself.
     Internal(InternalCallId),
-    /// Another agent, for a client of its own. The reply goes to the address from which it asked: it need not be a member
-    /// of raft, nor of this datacenter. `knows` is the newest version of the protocol that it reads.
+    /// Another agent, for a client of its own. The reply goes to the address from which it asked: it need not be a
+    /// member of raft, nor of this datacenter. `knows` is the newest version of the protocol that it reads.
     Peer { peer: PeerId, address: SocketAddr, origin: u64, id: CallId, remote: bool, knows: Protocol },
 }
 
@@ -81,7 +81,7 @@ impl Caller {
     }
 }
 
-/// What a call waits for.
+/// The wait that a call is in.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Stage {
     /// For a leader to be known.
@@ -94,9 +94,9 @@ pub(super) enum Stage {
     Confirming(Round),
     /// For its result to change.
     Blocked,
-    /// For its turn, which has this number: one read that takes long is looked at in each batch.
+    /// For its turn, which has this number: each batch evaluates one long read.
     Queued(u64),
-    /// For our own store to get as far as the leader's was.
+    /// For the store to apply this index.
     CatchingUp(Index),
     /// For leadership to be transferred to another server.
     Transferring,
@@ -108,7 +108,7 @@ pub(super) enum Stage {
     FailingOver(Box<Failover>),
     /// For a machine of this agent to answer.
     Pending,
-    /// For a server to tell what the token with this ID allows.
+    /// For a server to resolve the token with this ID.
     Authorizing(String),
 }
 
@@ -118,13 +118,13 @@ pub(super) struct OpenCall {
     pub(super) caller: Caller,
     pub(super) call: Call,
     pub(super) stage: Stage,
-    /// Until when it waits for a leader.
+    /// The end of its wait for a leader.
     pub(super) leader_deadline: Instant,
-    /// When a blocked query is answered as it is; fixed when it first blocks.
+    /// The end of a blocking query's wait, drawn once.
     pub(super) block_until: Option<Instant>,
-    /// Hash of what its caller saw when it blocked, if that is not everything.
+    /// A hash of the filtered result on which it blocked; `None` if its caller may read everything.
     pub(super) seen: Option<u64>,
-    /// What the caller may do, if the call is about this very agent.
+    /// The caller's permissions, if the call is about this agent.
     pub(super) authority: Option<Authority>,
     /// The term whose leader a forwarded call is meant for; `None` if it is meant for any server, or was not forwarded.
     pub(super) asked_in: Option<Term>,
@@ -140,11 +140,11 @@ impl OpenCall {
 
 /// All open calls.
 ///
-/// Invariants: `by_caller` and `open` hold the same calls; `proposed`, `confirming`, `catching_up` and `queued` hold exactly
-/// those that are in these stages; a call is in `watches` if and only if its stage is `Blocked`.
+/// Invariants: `by_caller` and `open` hold the same calls; `proposed`, `confirming`, `catching_up` and `queued` hold
+/// exactly those that are in these stages; a call is in `watches` if and only if its stage is `Blocked`.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
-    /// Drawn at the start, so that replies to the forwarded calls of a previous run are recognised.
+    /// The random ID of this run, which tells its forwarded calls from those of a previous one. `origin` in messages.
     pub(super) run_id: u64,
     pub(super) internal: InternalCalls,
     pub(super) seen: Deduplication,
@@ -160,9 +160,9 @@ pub(super) struct Calls {
     last_turn: u64,
     deadlines: Deadlines<Ticket>,
     watches: Watches,
-    /// Blocked calls whose result may have changed since they were looked at.
+    /// Blocked calls whose result may have changed since their last evaluation.
     woken: BTreeSet<Ticket>,
-    /// The woken call that was last looked at. The next one after it follows, so that each has its turn.
+    /// The cursor into `woken`, which is served round robin.
     last_woken: Ticket,
     /// Replies of this batch, to leave after the view is published.
     replies: Vec<(Caller, Reply)>,
@@ -183,7 +183,7 @@ impl Calls {
         self.open.len() - self.blocked_len()
     }
 
-    /// Takes a call in; it waits for a leader until it is told otherwise.
+    /// Opens a call in the stage `Held`.
     pub(super) fn open(
         &mut self,
         caller: Caller,
@@ -233,7 +233,7 @@ impl Calls {
         }
     }
 
-    /// Lists a call under what it waits for, or removes it from there.
+    /// Adds a call to the index of its stage, or removes it.
     fn list(&mut self, ticket: Ticket, stage: &Stage, is_there: bool) {
         fn set<K: Ord, V>(list: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
             match value {
@@ -307,12 +307,12 @@ impl Calls {
         blocked.get(usize::try_from(chosen).unwrap_or(0)).copied()
     }
 
-    /// Has a blocked call wait for no change while it is looked at again.
+    /// Removes the watch of a call, if it has one.
     pub(super) fn unblock(&mut self, ticket: Ticket) {
         self.watches.remove(ticket);
     }
 
-    /// Wakes the blocked calls whose result this change may have changed: they are looked at when the batch is closed.
+    /// Wakes the blocked calls that a change may concern. They are evaluated when the batch closes.
     pub(super) fn wake(&mut self, change: &StoreChange) {
         self.watches.touched(change, &mut self.woken);
     }
@@ -326,7 +326,7 @@ impl Calls {
         Some(next)
     }
 
-    /// Has a read wait for its turn, as it takes long.
+    /// Queues a long read.
     pub(super) fn queue(&mut self, ticket: Ticket) {
         self.last_turn += 1;
         self.enter(ticket, Stage::Queued(self.last_turn), None);
@@ -342,7 +342,7 @@ impl Calls {
         self.queued.first_key_value().map(|((_, ticket), ())| *ticket)
     }
 
-    /// Returns whether calls are left that can be looked at without anything else happening.
+    /// Returns whether woken or queued calls are left for another batch.
     pub(super) fn has_more(&self) -> bool {
         !self.woken.is_empty() || !self.queued.is_empty()
     }
@@ -367,7 +367,7 @@ impl Calls {
         Some(open)
     }
 
-    /// Answers a call and closes it. What this agent says of itself is cut to what the caller may read.
+    /// Answers a call and closes it. A reply about this agent is filtered by the caller's permissions.
     pub(super) fn reply(&mut self, ticket: Ticket, mut reply: Reply) {
         if let Some(open) = self.close(ticket) {
             if let (Some(authority), Ok(response)) = (&open.authority, &mut reply) {

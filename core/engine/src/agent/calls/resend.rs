@@ -83,9 +83,10 @@ impl Silence {
     }
 }
 
-/// Returns the reply, or an error in its place if no message could hold it, or the agent that asked does not know it: it reads this version.
+/// Returns the reply, or an error in its place if no message could hold it, or the agent that asked does not know it:
+/// it reads this version.
 pub(crate) fn fit(reply: Reply, reads: Protocol) -> Reply {
-    /// What an entry takes beside its key and value, at most.
+    /// The largest size of an entry apart from its key and value.
     const OVERHEAD: usize = 96;
     let size: usize = match &reply {
         Ok(Response::KvEntries(read)) => {
@@ -107,7 +108,7 @@ pub(crate) fn fit(reply: Reply, reads: Protocol) -> Reply {
             | Response::Executed(_)
             | Response::Collected(_),
         ) => wire::size(&reply),
-        // Any agent knows this one, which consists of a text.
+        // Every version can decode this error, which is plain text.
         Err(error) if layout::needed(error) > reads => return Err(Error::BadQuery(error.to_string())),
         Ok(_) | Err(_) => 0,
     };

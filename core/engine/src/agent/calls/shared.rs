@@ -1,7 +1,7 @@
 //! The answer to a long read, for others that ask for the same.
 //!
-//! If many clients wait for news of one list, all of them wake together, and each has a turn. The first one goes through the list,
-//! and the others get its answer, as long as nothing changes it.
+//! Clients that block on one long list wake together. The first one reads the list, and the others share its result
+//! until the list changes.
 
 use crate::api::{ReadOptions, Request, kv};
 use crate::id::Index;
@@ -12,7 +12,8 @@ use crate::store::{QueryResult, Store, StoreChange, StoreQuery};
 pub(in crate::agent) struct SharedResult(Option<(Request, QueryResult)>);
 
 impl SharedResult {
-    /// Returns the kept result if it answers this request. Otherwise reads the store, and keeps the result if `others_wait`.
+    /// Returns the kept result if it answers this request. Otherwise reads the store, and keeps the result if
+    /// `others_wait`.
     pub(in crate::agent) fn read(
         &mut self,
         store: &Store,
@@ -22,7 +23,7 @@ impl SharedResult {
         self.of(store, request).or_else(|| {
             let result = store.read(StoreQuery::of(request)?)?;
             if others_wait {
-                self.0 = Some((apart_from_waiting(request), result.clone()));
+                self.0 = Some((without_read_options(request), result.clone()));
             }
             Some(result)
         })
@@ -31,7 +32,7 @@ impl SharedResult {
     /// Returns the answer to a request, if somebody has asked for the same.
     fn of(&self, store: &Store, request: &Request) -> Option<QueryResult> {
         let (list, answer) = self.0.as_ref()?;
-        if *list != apart_from_waiting(request) {
+        if *list != without_read_options(request) {
             return None;
         }
         let mut answer = answer.clone();
@@ -67,8 +68,8 @@ impl SharedResult {
     }
 }
 
-/// Returns a read without its consistency and what it waits for, which leave the answer as it is.
-fn apart_from_waiting(request: &Request) -> Request {
+/// Returns a request without its read options, which do not affect the result.
+fn without_read_options(request: &Request) -> Request {
     let mut request = request.clone();
     if let Some(read) = request.read_options_mut() {
         *read = ReadOptions::default();

@@ -1,8 +1,8 @@
-//! How the servers are, and what follows from that: votes for those that have caught up, farewell to the dead.
+//! Autopilot: tracks server health, promotes healthy servers to voters and removes dead ones.
 //!
-//! A server joins without a vote and gets one once it has been healthy for a while. A server that has been silent for long
-//! is dead; its seat is taken away once another server can fill it, so that a cluster never shrinks by itself below what its
-//! operator gave it. (Settings and names are those of Consul's autopilot.)
+//! A server joins as a non-voter, and is promoted once it has been healthy for a while. A dead voter is removed only
+//! when another server can replace it, so that a cluster never shrinks by itself. Settings and names are those of
+//! Consul's autopilot.
 
 use std::collections::BTreeMap;
 
@@ -14,19 +14,19 @@ use crate::pool_view::PoolView;
 use crate::raft::{Change, Configuration, Progress, quorum};
 use crate::time::{Duration, Instant};
 
-/// How often the servers are looked at, at most.
+/// The longest interval between two checks.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
-/// The servers, as a leader has seen them since it was elected.
+/// The health of the servers since this leader was elected.
 #[derive(Debug)]
 pub(super) struct Autopilot {
-    next_look: Instant,
-    /// We have looked in time since then. Who was not heard before may have spoken while we were not there to listen.
+    next_check: Instant,
+    /// The time since which checks have run on schedule. Earlier silence may have been this server's own pause.
     awake_since: Instant,
     seen: BTreeMap<PeerId, Seen>,
 }
 
-/// What the servers are judged by.
+/// The inputs of a check.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AutopilotContext<'a> {
     pub(super) now: Instant,
@@ -36,21 +36,21 @@ pub(super) struct AutopilotContext<'a> {
     pub(super) pool_view: &'a PoolView,
 }
 
-/// A server as it was last seen.
+/// The health of a server at the last check.
 #[derive(Clone, Copy, Debug)]
 struct Seen {
     healthy: bool,
-    /// It has been so since then.
+    /// The time of its last change.
     since: Instant,
 }
 
-/// A server as it is now.
+/// The current health of a server.
 #[derive(Clone, Copy, Debug)]
 struct Condition {
     contact: Duration,
     last: Index,
     healthy: bool,
-    /// It does not speak: it may turn out to be dead.
+    /// Whether it has exceeded the contact threshold.
     silent: bool,
     dead: bool,
 }
@@ -58,25 +58,25 @@ struct Condition {
 impl Autopilot {
     pub(super) fn new(now: Instant) -> Self {
         // A leader that was just elected has heard nobody yet.
-        Self { next_look: now + LONGEST_PAUSE, awake_since: now, seen: BTreeMap::new() }
+        Self { next_check: now + LONGEST_PAUSE, awake_since: now, seen: BTreeMap::new() }
     }
 
     /// Returns when to look again; a server that is alone need not.
     pub(super) fn poll_timeout(&self, raft: &RaftView<'_>) -> Option<Instant> {
-        (raft.members.servers.len() > 1).then_some(self.next_look)
+        (raft.members.servers.len() > 1).then_some(self.next_check)
     }
 
-    /// Looks at the servers if it is time to. Gives the change that is due, if any.
+    /// Checks the servers if that is due, and returns the resulting change of members.
     pub(super) fn poll_change(&mut self, cx: &AutopilotContext<'_>) -> Option<Change> {
         let AutopilotContext { now, config, raft, settings, .. } = *cx;
-        if self.next_look > now {
+        if self.next_check > now {
             return None;
         }
-        if now.since(self.next_look) >= config.raft.election_timeout {
+        if now.since(self.next_check) >= config.raft.election_timeout {
             self.awake_since = now;
         }
         let pause = (settings.server_stabilization_time / 4).min(LONGEST_PAUSE).max(config.raft.heartbeat_interval);
-        self.next_look = now + pause;
+        self.next_check = now + pause;
         let members = raft.members;
         self.seen.retain(|id, _| members.is_member(*id));
         for id in members.servers.keys() {
@@ -95,8 +95,8 @@ impl Autopilot {
         let members = raft.members;
         let mut conditions: BTreeMap<PeerId, Condition> =
             members.servers.keys().map(|id| (*id, condition(*id, cx))).collect();
-        // Whom we have just begun to listen to may only have had no time to speak. Where gossip says the same, that is known as
-        // soon as a newcomer can have proved itself: so it takes a seat that is free, and adds none.
+        // Silence counts only for as long as this leader has listened. If gossip agrees, the stabilization time
+        // suffices: so a dead voter is removed before its replacement is promoted.
         let awake = now.since(self.awake_since);
         for (id, condition) in &mut conditions {
             let known = if pool_view.failed.contains(id) {
@@ -164,19 +164,20 @@ fn condition(id: PeerId, cx: &AutopilotContext<'_>) -> Condition {
     let progress = followers.get(&id);
     let contact = progress.map_or(Duration::MAX, |progress| now.since(progress.heard));
     let last = progress.map_or(Index(0), Progress::matched);
-    // It is heard no more often than it is spoken to. And what is not committed yet is on its way to everybody.
+    // A follower answers once per heartbeat, so the threshold is at least three heartbeats. Uncommitted entries do not
+    // count as lag.
     let timeout = settings.last_contact_threshold.max(config.raft.heartbeat_interval * 3);
     let trailing = raft.commit.0.saturating_sub(last.0);
     Condition {
         contact,
         last,
-        // Who has said nothing at all yet may not even exist.
+        // A server that has never answered may not exist.
         healthy: last > Index(0)
             && contact <= timeout
             && trailing <= settings.max_trailing_logs
             && progress.is_some_and(|progress| progress.able),
         silent: last == Index(0) || contact > timeout,
-        // Gossip knows sooner. But one that it has lost sight of and we still hear lives.
+        // Gossip detects failures sooner, but a server that still answers raft is alive.
         dead: contact >= config.limits.dead_after || (pool_view.failed.contains(&id) && contact > timeout),
     }
 }
@@ -185,9 +186,9 @@ fn condition(id: PeerId, cx: &AutopilotContext<'_>) -> Condition {
 /// tolerates no more failures than one less. Seats beyond the `expected` ones, if that is known, are not kept for the
 /// dead.
 ///
-/// If it is not known, nothing tells two dead servers whose places were taken from two that are still waited for, once there is
-/// an odd number of seats. So a newcomer does not make them odd while a server is silent that may be dead: that is settled
-/// first, and from an even number the dead always go.
+/// If it is not known, nothing tells two dead servers whose places were taken from two that are still waited for, once
+/// there is an odd number of seats. So a newcomer does not make them odd while a server is silent that may be dead:
+/// that is settled first, and from an even number the dead always go.
 fn due(
     members: &Configuration,
     conditions: &BTreeMap<PeerId, Condition>,
@@ -217,8 +218,8 @@ mod tests {
     use super::*;
     use crate::raft::Server;
 
-    /// Servers by letters: `v` a healthy voter, `d` a dead one, `s` a slow one, `q` one that is quiet, `n` a healthy server without
-    /// a vote, `x` a dead one.
+    /// Servers by letters: `v` a healthy voter, `d` a dead one, `s` a slow one, `q` one that is quiet, `n` a healthy
+    /// server without a vote, `x` a dead one.
     fn decide(servers: &str, waiting: bool) -> Option<Change> {
         decide_for(servers, waiting, 0)
     }
@@ -241,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_caught_up_gets_a_vote_and_who_is_dead_goes_once_there_is_another() {
+    fn stable_server_is_promoted_and_replaces_a_dead_voter() {
         let promote = |n| Some(Change::Promote(PeerId::numbered(n)));
         let remove = |n| Some(Change::Remove(PeerId::numbered(n)));
         assert_eq!(decide("vvvn", false), None, "not stable yet");
@@ -265,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn newcomers_do_not_get_seats_beside_the_dead_whose_places_they_take() {
+    fn dead_voters_are_removed_before_replacements_are_promoted() {
         let promote = |n| Some(Change::Promote(PeerId::numbered(n)));
         let remove = |n| Some(Change::Remove(PeerId::numbered(n)));
         assert_eq!(decide("vvvddv", false), remove(4), "six seats with two dead are worth less than five with one");
@@ -282,10 +283,11 @@ mod tests {
     }
 
     proptest! {
-        /// Servers lose their disks and come back as others, one after the other, while it is noticed sooner or later who is gone and
-        /// who has caught up, and some are slow for a while. In the end there are as many seats as before, all of the living.
+        /// Servers lose their disks and come back as others, one after the other, while it is noticed sooner or later
+        /// who is gone and who has caught up, and some are slow for a while. In the end there are as many seats as
+        /// before, all of the living.
         #[test]
-        fn as_many_seats_are_left_as_there_were(
+        fn replacing_servers_keeps_the_number_of_voters(
             seats in 3_u64..8,
             gone in 1_u64..4,
             looks in proptest::collection::vec((any::<u8>(), any::<u8>(), any::<u8>()), 0..60),

@@ -1,4 +1,4 @@
-//! Where the agents are, gathered: each tells its leader every few seconds, and the log carries them together.
+//! Batches the network coordinates that agents send, so that one entry of the log carries many.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,29 +7,29 @@ use crate::coordinate::Coordinate;
 use crate::store::Command;
 use crate::time::{Duration, Instant};
 
-/// How long places are gathered.
+/// The interval between two batches.
 const PERIOD: Duration = Duration::from_secs(5);
 
-/// The most places in one command.
+/// The most coordinates in one command.
 const BATCH: usize = 512;
 
-/// The most places that wait; those of further nodes are dropped, as every agent tells its own again.
+/// The most pending coordinates. Further ones are dropped, as agents send theirs again.
 const WAITING: usize = 16 * BATCH;
 
-/// What agents have told since the last command. Invariant: `order` holds each node of `latest` once.
+/// The pending coordinates. Invariant: `order` holds each node of `latest` once.
 #[derive(Debug, Default)]
 pub(super) struct Coordinates {
     latest: BTreeMap<String, Coordinate>,
-    /// Whoever told first comes first.
+    /// The nodes in order of arrival.
     order: VecDeque<String>,
-    /// When the next command is due; nothing waits if there is none.
+    /// The time of the next command; `None` if nothing is pending.
     due: Option<Instant>,
 }
 
 impl Coordinates {
     /// Records an agent's coordinate. Ignores an invalid one.
-    pub(super) fn gather(&mut self, now: Instant, place: NodeCoordinate) {
-        let NodeCoordinate { node, coordinate } = place;
+    pub(super) fn gather(&mut self, now: Instant, update: NodeCoordinate) {
+        let NodeCoordinate { node, coordinate } = update;
         if !coordinate.is_valid() {
             return;
         }
@@ -52,11 +52,11 @@ impl Coordinates {
         }
         let count = self.order.len().min(BATCH);
         let nodes = self.order.drain(..count);
-        let place =
+        let update =
             |node| self.latest.remove_entry(&node).map(|(node, coordinate)| NodeCoordinate { node, coordinate });
-        let places: Vec<NodeCoordinate> = nodes.filter_map(place).collect();
+        let updates: Vec<NodeCoordinate> = nodes.filter_map(update).collect();
         self.due = (!self.order.is_empty()).then_some(now + PERIOD);
-        Some(Command::UpdateCoordinates(places))
+        Some(Command::UpdateCoordinates(updates))
     }
 }
 
@@ -64,39 +64,39 @@ impl Coordinates {
 mod tests {
     use super::*;
 
-    fn place(node: &str, height: f64) -> NodeCoordinate {
+    fn update(node: &str, height: f64) -> NodeCoordinate {
         NodeCoordinate { node: node.to_owned(), coordinate: Coordinate { height, ..Coordinate::default() } }
     }
 
     #[test]
-    fn what_was_told_last_goes_out_after_a_while_and_once() {
+    fn latest_coordinate_is_proposed_once_per_period() {
         let (start, mut coordinates) = (Instant::from_millis(1000), Coordinates::default());
         assert_eq!(coordinates.poll_timeout(), None);
-        coordinates.gather(start, place("b", 1.0));
-        coordinates.gather(start + PERIOD / 2, place("a", 2.0));
-        coordinates.gather(start + PERIOD / 2, place("b", 3.0));
-        coordinates.gather(start, place("nowhere", f64::NAN));
+        coordinates.gather(start, update("b", 1.0));
+        coordinates.gather(start + PERIOD / 2, update("a", 2.0));
+        coordinates.gather(start + PERIOD / 2, update("b", 3.0));
+        coordinates.gather(start, update("nowhere", f64::NAN));
         let due = start + PERIOD;
         assert_eq!(coordinates.poll_timeout(), Some(due));
         assert_eq!(coordinates.poll_command(due - Duration::from_nanos(1)), None);
-        let command = Command::UpdateCoordinates(vec![place("b", 3.0), place("a", 2.0)]);
+        let command = Command::UpdateCoordinates(vec![update("b", 3.0), update("a", 2.0)]);
         assert_eq!(coordinates.poll_command(due), Some(command));
         assert_eq!((coordinates.poll_command(due), coordinates.poll_timeout()), (None, None));
     }
 
     #[test]
-    fn a_crowd_goes_out_in_batches_and_has_a_limit() {
+    fn many_coordinates_are_batched_and_bounded() {
         let mut coordinates = Coordinates::default();
         for n in 0..WAITING + 10 {
-            coordinates.gather(Instant::ZERO, place(&format!("{n:05}"), 1.0));
+            coordinates.gather(Instant::ZERO, update(&format!("{n:05}"), 1.0));
         }
-        let mut told = Vec::new();
+        let mut proposed = Vec::new();
         while let Some(due) = coordinates.poll_timeout() {
-            let Some(Command::UpdateCoordinates(places)) = coordinates.poll_command(due) else { panic!("it is due") };
-            assert!(places.len() <= BATCH);
+            let Some(Command::UpdateCoordinates(updates)) = coordinates.poll_command(due) else { panic!("it is due") };
+            assert!(updates.len() <= BATCH);
             assert_eq!(coordinates.poll_command(due), None, "one at a time");
-            told.extend(places.into_iter().map(|place| place.node));
+            proposed.extend(updates.into_iter().map(|update| update.node));
         }
-        assert_eq!(told, (0..WAITING).map(|n| format!("{n:05}")).collect::<Vec<_>>());
+        assert_eq!(proposed, (0..WAITING).map(|n| format!("{n:05}")).collect::<Vec<_>>());
     }
 }

@@ -1,4 +1,5 @@
-//! The settings of autopilot that a new cluster begins with, if the configuration has any. What an operator has set later stays.
+//! The settings of autopilot that a new cluster begins with, if the configuration has any. What an operator has set
+//! later stays.
 
 use crate::api::operator::Autopilot;
 use crate::config::Config;
@@ -6,10 +7,10 @@ use crate::id::Index;
 use crate::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
-/// The settings are proposed again after so long: the log may have had no room.
+/// The retry interval, for when the log has no room.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Makes the settings of the configuration those of the cluster, if it has none of its own yet.
+/// The task that proposes the configured settings if the cluster has none.
 #[derive(Debug)]
 pub(super) struct FirstSettings {
     wanted: Option<Autopilot>,
@@ -22,7 +23,7 @@ impl FirstSettings {
         Self { wanted: config.autopilot.clone(), due: None }
     }
 
-    /// Looks at the store after a batch. `caught_up` says whether all is applied that was committed before our term.
+    /// Checks whether the store has settings. `caught_up` says whether all entries of earlier terms are applied.
     pub(super) fn observe(&mut self, now: Instant, caught_up: bool, store: &Store) {
         if self.wanted.is_none() || !caught_up {
             return;
@@ -34,7 +35,7 @@ impl FirstSettings {
         }
     }
 
-    /// Returns when [`poll_command`](Self::poll_command) has something to say.
+    /// Returns when the next command is due.
     pub(super) const fn poll_timeout(&self) -> Option<Instant> {
         self.due
     }

@@ -1,8 +1,8 @@
-//! For how long keys cannot be locked, by this server's clock.
+//! Timers of lock delays, by this server's clock.
 //!
-//! The store knows which keys are delayed and for how long ([`crate::store::Delay`]); every server measures that from when it
-//! learnt of it, be it from the log or from a snapshot. So whoever comes to lead makes a client wait at least as long as the
-//! delay is, however often leaders change.
+//! The store knows which keys are delayed and for how long ([`crate::store::Delay`]); every server measures that from
+//! when it learnt of it, be it from the log or from a snapshot. So whoever comes to lead makes a client wait at least
+//! as long as the delay is, however often leaders change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,8 +14,8 @@ use crate::time::{Duration, Instant};
 /// The most delays that one entry of the log removes.
 const MAX_KEYS_PER_COMMAND: usize = 256;
 
-/// The time after which a removal that did not take place is tried again: the log may have had no room, or the store may not have
-/// settled the keys.
+/// The time after which a removal that did not take place is tried again: the log may have had no room, or the store
+/// may not have settled the keys.
 const RETRY: Duration = Duration::from_secs(5);
 
 /// The lock delays, and the times at which their keys may be locked again. Invariant: `due` holds the pairs of `until`.
@@ -30,7 +30,7 @@ pub(crate) struct LockDelays {
 }
 
 impl LockDelays {
-    /// Looks at the store after a batch: delays that are new begin now.
+    /// Starts the timers of new delays, and drops those that have ended.
     pub(crate) fn observe(&mut self, now: Instant, store: &Store) {
         for delay in store.delays_since(self.observed) {
             let until = now + delay.length;
@@ -47,13 +47,13 @@ impl LockDelays {
         }
     }
 
-    /// Records that what [`poll_command`](Self::poll_command) returned has taken place.
+    /// Records that the last command was applied.
     pub(crate) fn note_ended(&mut self, now: Instant) {
         self.next_command = now;
     }
 
-    /// Returns whether nobody can lock a key now.
-    pub(crate) fn holds_back(&self, now: Instant, store: &Store, key: &Key) -> bool {
+    /// Returns whether a key is in its lock delay.
+    pub(crate) fn is_delayed(&self, now: Instant, store: &Store, key: &Key) -> bool {
         store.lock_delay(key).is_some_and(|delay| self.until.get(&delay).is_none_or(|until| now < *until))
     }
 
@@ -62,8 +62,8 @@ impl LockDelays {
         self.due.first().map(|(until, _)| (*until).max(self.next_command))
     }
 
-    /// Returns the next command of a leader, which removes delays that are over. One comes after the other, as a session may have held
-    /// very many keys.
+    /// Returns the next command of a leader, which removes delays that are over. One comes after the other, as a
+    /// session may have held very many keys.
     pub(crate) fn poll_command(&mut self, now: Instant, store: &Store) -> Option<Command> {
         if self.poll_timeout().is_none_or(|due| now < due) {
             return None;
@@ -117,12 +117,12 @@ mod tests {
     fn a_delay_lasts_from_when_it_was_learnt_of_and_is_then_removed() {
         let (mut store, key) = delayed(1);
         let mut delays = LockDelays::default();
-        assert!(delays.holds_back(Instant::from_millis(1 << 40), &store, &key), "not measured yet");
+        assert!(delays.is_delayed(Instant::from_millis(1 << 40), &store, &key), "not measured yet");
         let (learnt, over) = (Instant::from_millis(1000), Instant::from_millis(16_000));
         delays.observe(learnt, &store);
         delays.observe(Instant::from_millis(9000), &store);
-        assert!(delays.holds_back(Instant::from_nanos(over.as_nanos() - 1), &store, &key));
-        assert!(!delays.holds_back(over, &store, &key));
+        assert!(delays.is_delayed(Instant::from_nanos(over.as_nanos() - 1), &store, &key));
+        assert!(!delays.is_delayed(over, &store, &key));
         assert_eq!((delays.poll_timeout(), delays.poll_command(learnt, &store)), (Some(over), None));
         let end = delays.poll_command(over, &store);
         assert_eq!(end, Some(Command::EndLockDelays(vec![(key.clone(), Index(4))])));
@@ -131,7 +131,7 @@ mod tests {
         delays.note_ended(over);
         delays.observe(over, &store);
         assert_eq!(delays.poll_timeout(), None);
-        assert!(!delays.holds_back(learnt, &store, &key));
+        assert!(!delays.is_delayed(learnt, &store, &key));
     }
 
     #[test]
@@ -161,7 +161,7 @@ mod tests {
         delays.observe(Instant::ZERO, &store);
         delay_again(&mut store, 1);
         let later = Instant::from_millis(20_000);
-        assert!(delays.holds_back(later, &store, &key), "the one that is measured is another");
+        assert!(delays.is_delayed(later, &store, &key), "the one that is measured is another");
         delays.observe(later, &store);
         assert_eq!((delays.poll_timeout(), delays.due.len()), (Some(later + Duration::from_secs(15)), 1));
     }
@@ -174,7 +174,7 @@ mod tests {
         let mut delays = LockDelays::default();
         delays.observe(Instant::ZERO, &store);
         let over = Instant::from_millis(15_000);
-        assert!(delays.holds_back(Instant::ZERO, &store, &key) && !delays.holds_back(over, &store, &key));
+        assert!(delays.is_delayed(Instant::ZERO, &store, &key) && !delays.is_delayed(over, &store, &key));
         assert_eq!((delays.poll_command(over, &store), delays.poll_timeout()), (None, Some(over + RETRY)));
         while store.sweep(kv::Sweeping::default()) {}
         let Some(Command::EndLockDelays(keys)) = delays.poll_command(over + RETRY, &store) else {

@@ -1,7 +1,7 @@
-//! Leadership: who has it, what a leader does of its own accord, and for how long keys cannot be locked.
+//! The leader's background tasks, and the timers of lock delays.
 //!
-//! [`LeaderTasks`] exist only while this server leads. A task names commands, which then go through the log like any client's; a
-//! leader that loses its leadership midway leaves nothing undone that its successor would not do.
+//! [`LeaderTasks`] exist only while this server leads. A task names commands, which then go through the log like any
+//! client's; a leader that loses its leadership midway leaves nothing undone that its successor would not do.
 
 mod autopilot;
 mod bootstrap_tokens;
@@ -44,7 +44,7 @@ use crate::server_info::ServerInfo;
 use crate::store::{Command, SessionTopic, Store, StoreChange, Topic};
 use crate::time::Instant;
 
-/// Who led when the last batch was closed, and what this server does if it was this one.
+/// The known leader, and the leader's tasks if it is this server.
 #[derive(Debug, Default)]
 pub(super) struct Leadership {
     known: KnownLeader,
@@ -52,7 +52,7 @@ pub(super) struct Leadership {
     pub(super) lock_delays: LockDelays,
 }
 
-/// The term, its leader, and whether that is this server: what calls in flight rely on.
+/// The leader and term on which open calls rely.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct KnownLeader {
     pub(super) term: Term,
@@ -93,19 +93,20 @@ impl Leadership {
         self.tasks = None;
     }
 
-    /// Updates lock delays and tasks from the store. `said` returns the newest version of the protocol that a server knows, if it was
-    /// heard lately. Returns an upgrade that is due, which cannot wait for the next batch: the clients of a new cluster wait for it.
+    /// Updates lock delays and tasks from the store. `protocol_of` returns the newest version of the protocol that a
+    /// server knows, if it was heard lately. Returns an upgrade that is due, which cannot wait for the next batch: the
+    /// clients of a new cluster wait for it.
     pub(super) fn observe(
         &mut self,
         cx: &Context,
         raft: &RaftView<'_>,
         store: &Store,
-        said: &dyn Fn(PeerId) -> Option<Protocol>,
+        protocol_of: &dyn Fn(PeerId) -> Option<Protocol>,
         is_disk_full: bool,
     ) -> Option<Command> {
         self.lock_delays.observe(cx.now, store);
         let tasks = self.tasks.as_mut()?;
-        tasks.observe(cx, raft, store, said, is_disk_full);
+        tasks.observe(cx, raft, store, protocol_of, is_disk_full);
         tasks.upgrade.poll_command(cx.now)
     }
 
@@ -114,7 +115,8 @@ impl Leadership {
         self.tasks.as_ref().is_some_and(|tasks| tasks.is_ready)
     }
 
-    /// Returns the next command that is due. It need not reach the log: its task, or the next leader, finds it due again.
+    /// Returns the next command that is due. It need not reach the log: its task, or the next leader, finds it due
+    /// again.
     pub(super) fn poll_command(&mut self, now: Instant, is_leader: bool, store: &Store) -> Option<Command> {
         let ended_delays = if is_leader { self.lock_delays.poll_command(now, store) } else { None };
         ended_delays.or_else(|| self.tasks.as_mut()?.poll_command(now))
@@ -137,8 +139,8 @@ impl Leadership {
         tasks.autopilot.poll_change(&AutopilotContext { now, config, raft, settings, pool_view })
     }
 
-    /// Returns the proposals that bring raft's members and the catalog in line with the pool. All that is committed must be
-    /// applied. [`handle_proposed`](Self::handle_proposed) takes the result of each.
+    /// Returns the proposals that bring raft's members and the catalog in line with the pool. All that is committed
+    /// must be applied. [`handle_proposed`](Self::handle_proposed) takes the result of each.
     pub(super) fn reconcile(
         &mut self,
         cx: &mut Context,
@@ -169,7 +171,7 @@ impl Leadership {
         let Some(LeaderTasks { reconcile, .. }) = &mut self.tasks else { return };
         match (proposal, result) {
             (_, Ok(position)) => reconcile.note_proposed(position.index),
-            (Proposal::Command(_), Err(_)) => reconcile.note_undone(now),
+            (Proposal::Command(_), Err(_)) => reconcile.note_not_proposed(now),
             // The member stays due.
             (Proposal::Change { .. }, Err(ChangeError::TooSoon | ChangeError::NotLeader)) => {}
             (Proposal::Change { member, .. }, Err(_)) => reconcile.note_refused(member),
@@ -177,11 +179,11 @@ impl Leadership {
     }
 
     /// Records that a member of the pool has come, gone or changed, or is forgotten.
-    pub(super) fn note_member(&mut self, cx: &Context, member: &Member, is_forgotten: bool) {
+    pub(super) fn note_member(&mut self, cx: &Context, member: &Member, is_reaped: bool) {
         let Some(tasks) = &mut self.tasks else { return };
-        if is_forgotten {
+        if is_reaped {
             let server = ServerInfo::of(member, &cx.config.datacenter).map(|server| server.id);
-            tasks.reconcile.note_forgotten(member.name.as_str(), server);
+            tasks.reconcile.note_reaped(member.name.as_str(), server);
         } else {
             tasks.reconcile.note_member(member.name.as_str());
         }
@@ -194,8 +196,7 @@ impl Leadership {
         }
     }
 
-    /// Looks at a command that is about to be applied. What an agent has said of itself may come late, after it has
-    /// left and its node was removed.
+    /// Inspects a command before it is applied, to notice a late registration by an agent that has left.
     pub(super) fn note_command(&mut self, cx: &Context, gossip: &Gossip, command: &Command) {
         let (Command::Register(registration), Some(tasks)) = (command, &mut self.tasks) else { return };
         if gossip.member(&registration.node.name).is_some_and(|member| member.status() == Status::Left) {
@@ -213,7 +214,7 @@ impl Leadership {
         }
     }
 
-    /// Renews a session. We lead, and it is certain that nobody else does.
+    /// Renews a session. The caller has made certain that this server leads.
     pub(super) fn renew(&mut self, now: Instant, store: &Store, id: &str) -> Reply {
         let unknown = || Error::NoSuchSession(id.to_owned());
         let session = store.session(id.parse()?).ok_or_else(unknown)?;
@@ -222,11 +223,11 @@ impl Leadership {
         if is_alive { Ok(Response::Renewed(session.clone())) } else { Err(unknown()) }
     }
 
-    /// Gathers a coordinate, which goes into the log with all others of the next seconds. If we lose it, the agent soon sends it again.
-    /// Returns false if we have just been elected, and gather nothing yet.
-    pub(super) fn gather_coordinate(&mut self, now: Instant, place: &NodeCoordinate) -> bool {
+    /// Gathers a coordinate, which goes into the log with all others of the next seconds. If we lose it, the agent soon
+    /// sends it again. Returns false if we have just been elected, and gather nothing yet.
+    pub(super) fn gather_coordinate(&mut self, now: Instant, update: &NodeCoordinate) -> bool {
         let Some(tasks) = &mut self.tasks else { return false };
-        tasks.coordinates.gather(now, place.clone());
+        tasks.coordinates.gather(now, update.clone());
         true
     }
 
@@ -279,8 +280,8 @@ struct LeaderTasks {
     first_settings: FirstSettings,
     upgrade: Upgrade,
     token_copies: TokenCopies,
-    /// Whether what clients rely on is there: all that earlier leaders committed, this server's
-    /// node, the tokens, and the newest version of the protocol.
+    /// Whether the store has all entries of earlier terms, this server's node, the built-in tokens and the newest
+    /// possible protocol.
     is_ready: bool,
 }
 
@@ -302,13 +303,13 @@ impl LeaderTasks {
         }
     }
 
-    /// Looks at the store after a batch.
+    /// Updates all tasks from the store.
     fn observe(
         &mut self,
         cx: &Context,
         raft: &RaftView<'_>,
         store: &Store,
-        said: &dyn Fn(PeerId) -> Option<Protocol>,
+        protocol_of: &dyn Fn(PeerId) -> Option<Protocol>,
         is_full: bool,
     ) {
         let now = cx.now;
@@ -319,12 +320,12 @@ impl LeaderTasks {
         self.bootstrap_tokens.observe(now, caught_up, store);
         self.first_settings.observe(now, caught_up, store);
         if caught_up {
-            self.upgrade.observe(now, &cx.config, raft, store, said);
+            self.upgrade.observe(now, &cx.config, raft, store, protocol_of);
         }
-        self.upgrade.observe_members(&cx.config, raft, store, said);
+        self.upgrade.observe_members(&cx.config, raft, store, protocol_of);
         self.reaper.observe(now, store);
         self.restoration.observe(now, store);
-        // What a full disk keeps out of the log is not waited for.
+        // With a full disk these entries cannot be written, and reads are served without them.
         let is_there =
             || store.node(&cx.config.name).is_some() && self.bootstrap_tokens.are_there() && self.upgrade.is_settled();
         self.is_ready = self.is_ready || caught_up && (is_full || is_there());

@@ -1,4 +1,4 @@
-//! Tombstones that are due to go.
+//! Reaping of tombstones.
 //!
 //! A deletion is remembered so that a client that waits with an older index hears of it, and so that no index runs
 //! backwards. After a while (Consul's 15 minutes, longer than any query may block) nobody can still wait for it.
@@ -12,7 +12,7 @@ use crate::time::{Duration, Instant};
 /// Deletions are gathered into this many steps of their lifetime, so that one command reaps many.
 const STEPS: u32 = 30;
 
-/// Knows which deletions are due when.
+/// The schedule for reaping tombstones.
 ///
 /// Invariant: later deadlines belong to later deletions.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ impl Reaper {
         Self { ttl, seen: Index(0), due: BTreeMap::new() }
     }
 
-    /// Takes note of new deletions.
+    /// Schedules new tombstones.
     pub(super) fn observe(&mut self, now: Instant, store: &Store) {
         if let Some(newest) = store.newest_tombstone().filter(|newest| *newest > self.seen) {
             self.seen = newest;

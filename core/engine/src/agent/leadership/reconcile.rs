@@ -1,14 +1,12 @@
-//! What gossip knows of the members is brought into raft and into the catalog.
+//! Reconciliation of raft's members and the catalog with the gossip pool.
 //!
-//! A server of our datacenter that is live joins raft, without a vote at first; one that has left is removed. Whether a failed one
-//! is, autopilot decides. In the catalog, every live agent has its node with a check that passes, and servers have an
-//! instance of their service; the check of a failed agent is critical; the node of one that has left, or was forgotten, goes with
-//! all it has.
+//! A live server of this datacenter joins raft as a non-voter, and one that has left is removed. Autopilot decides
+//! about failed ones. In the catalog, a live agent has a node with a passing check, and a server has its service. The
+//! check of a failed agent is critical. The node of an agent that has left or was reaped is deregistered.
 //!
-//! Only what differs from the store is proposed, so a quiet cluster writes nothing. A member is looked at when there is news of
-//! it, and all are once a minute. After a look that led to something, the log must have got that far before the next
-//! one: what the look finds then is really still to be done. If it is the very same again, it is of no use, and left
-//! until all are looked at.
+//! Only differences are proposed, so a quiet cluster writes nothing. A member is checked when it changes, and all are
+//! in a full pass once a minute. A pass waits until the proposals of the last one are applied. A correction that had no
+//! effect is not repeated before the next full pass.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,33 +23,32 @@ use crate::server_info::{ROLE, ServerInfo};
 use crate::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
-/// How often all members are looked at.
+/// The interval between two full passes.
 const FULL_EVERY: Duration = Duration::from_secs(60);
 
-/// For how long a node's agent must be missing in our pool before its node goes, unless we saw ourselves how it was
-/// forgotten: a pool takes time to come together again.
+/// The time for which an agent must be absent from the pool before its node is deregistered, unless this leader saw it
+/// reaped. A pool takes time to reconnect.
 const MISSING_FOR: Duration = Duration::from_secs(120);
 
-/// After how long what could not be done is tried again.
+/// The delay of a full pass after a correction could not be proposed.
 const SOON: Duration = Duration::from_secs(5);
 
-/// When to try again to look at all, if what was proposed is not applied yet.
+/// The delay of a full pass while proposals are not applied.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// How many commands are proposed at a time.
+/// The most commands of one pass.
 const AT_ONCE: usize = 128;
 
-/// Something to be done.
+/// The consequence of a difference between the pool and the replicated state.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Correction {
     /// The catalog is to be changed.
     Command(Box<Command>),
     /// Raft's members are to be changed, on account of this member of the pool.
     Change(String, Change),
-    /// This server is not added, as it founds a cluster alone, and there is another one that does. To be told once.
+    /// This server is not added, as it and another one are both in bootstrap mode. Reported once.
     SecondBootstrap(String),
-    /// This server does not know the version of the protocol that is in force: it is not added, or gets nothing more if it is a member. To be
-    /// told once.
+    /// This server is not added, as it does not know the protocol in force. Reported once.
     TooOld {
         /// Its name.
         name: String,
@@ -60,28 +57,28 @@ pub(super) enum Correction {
     },
 }
 
-/// What is known of the way that members have gone into raft and the catalog.
+/// The progress of reconciliation.
 #[derive(Debug)]
 pub(super) struct Reconcile {
     next_full: Instant,
-    /// Members to be looked at, by name.
+    /// The members to check, by name.
     due: BTreeSet<String>,
-    /// What was proposed lies up to here in the log.
+    /// The index of the last proposal.
     proposed: Index,
-    /// What was last proposed for a member. If it is still wanted once it is applied, it is of no use.
+    /// The last command for each member. One that is wanted again has had no effect.
     tried: BTreeMap<String, Command>,
-    /// Changes of raft's members that were refused for good reason.
+    /// The members for which raft has refused a change for good.
     refused: BTreeSet<String>,
     /// Nodes whose agents are missing in the pool, and since when.
     missing: BTreeMap<String, Instant>,
-    /// Members that were forgotten while we led, and what servers they were.
-    forgotten: BTreeMap<String, Option<PeerId>>,
-    told: BTreeSet<String>,
+    /// Members that were reaped in this term, with their IDs if they were servers.
+    reaped: BTreeMap<String, Option<PeerId>>,
+    reported: BTreeSet<String>,
     /// The last restoration that we know of. It brings another catalog.
     restored_at: Option<Index>,
 }
 
-/// What a member is looked at with.
+/// The inputs of a pass.
 #[derive(Clone, Copy)]
 pub(super) struct ReconcileContext<'a> {
     pub(super) config: &'a Config,
@@ -101,24 +98,24 @@ impl Reconcile {
             tried: BTreeMap::new(),
             refused: BTreeSet::new(),
             missing: BTreeMap::new(),
-            forgotten: BTreeMap::new(),
-            told: BTreeSet::new(),
+            reaped: BTreeMap::new(),
+            reported: BTreeSet::new(),
             restored_at: None,
         }
     }
 
-    /// Records that there is news of a member.
+    /// Schedules a member that has changed.
     pub(super) fn note_member(&mut self, name: &str) {
         self.due.insert(name.to_owned());
-        self.forgotten.remove(name);
-        // It may have stood in another's way, such as by its address.
+        self.reaped.remove(name);
+        // It may have blocked a change for another member, such as by its address.
         self.due.append(&mut self.refused);
     }
 
     /// Records that a member that was gone is forgotten; it was this server, if it was one.
-    pub(super) fn note_forgotten(&mut self, name: &str, server: Option<PeerId>) {
+    pub(super) fn note_reaped(&mut self, name: &str, server: Option<PeerId>) {
         self.note_member(name);
-        self.forgotten.insert(name.to_owned(), server);
+        self.reaped.insert(name.to_owned(), server);
     }
 
     /// Records that something that was due is in the log, at this index.
@@ -126,13 +123,13 @@ impl Reconcile {
         self.proposed = self.proposed.max(index);
     }
 
-    /// Has all looked at again soon, as something that was due could not be done just now.
-    pub(super) fn note_undone(&mut self, now: Instant) {
+    /// Schedules a full pass soon, as a correction could not be proposed.
+    pub(super) fn note_not_proposed(&mut self, now: Instant) {
         self.next_full = self.next_full.min(now + SOON);
     }
 
-    /// Records that the node of an agent that has left was registered. Its agent's words may have come late, and the
-    /// node is to go again; or the agent is back, and the pool will say so before all are looked at.
+    /// Schedules a full pass soon, as the node of a member that has left was registered. Either the registration came
+    /// late, or the agent is back and gossip reports that first.
     pub(super) fn note_stale_registration(&mut self, now: Instant) {
         self.next_full = self.next_full.min(now + SOON);
     }
@@ -146,21 +143,21 @@ impl Reconcile {
         self.next_full
     }
 
-    /// Returns what is to be done now.
+    /// Returns the corrections that are due.
     pub(super) fn poll(&mut self, now: Instant, cx: ReconcileContext<'_>) -> Vec<Correction> {
         let ReconcileContext { raft, store, .. } = cx;
-        // Before that we do not know what earlier leaders have brought into the store.
+        // The store may still lack entries of earlier leaders, or of the last pass.
         if !raft.is_caught_up || store.index() < self.proposed {
             if self.next_full <= now {
                 self.next_full = now + PAUSE;
             }
             return Vec::new();
         }
-        // The first look of a leader is at all of them, too.
+        // A leader's first pass is a full one, too.
         let restored = self.restored_at.replace(store.restored_at()) != Some(store.restored_at());
         if self.next_full <= now || restored {
             self.next_full = now + FULL_EVERY;
-            self.look_at_all(now, cx);
+            self.begin_full_pass(now, cx);
         }
         let (mut corrections, mut changes) = (Vec::new(), false);
         for name in std::mem::take(&mut self.due) {
@@ -173,13 +170,13 @@ impl Reconcile {
             if !matches!(change, Some(Correction::SecondBootstrap(_) | Correction::TooOld { .. }))
                 && !self.refused.contains(&name)
             {
-                self.told.remove(&name);
+                self.reported.remove(&name);
             }
             if command.is_none() && change.is_none() {
-                self.forgotten.remove(&name);
+                self.reaped.remove(&name);
                 continue;
             }
-            // The next look shows whether that was done, and takes up what is too much for this one.
+            // The next pass verifies the result, and continues beyond this one's limit.
             self.due.insert(name.clone());
             if let Some(command) = command.filter(|_| corrections.len() < AT_ONCE) {
                 self.tried.insert(name.clone(), command.clone());
@@ -193,7 +190,7 @@ impl Reconcile {
                 }
                 Some(refusal @ (Correction::SecondBootstrap(_) | Correction::TooOld { .. })) => {
                     self.refused.insert(name.clone());
-                    if self.told.insert(name) {
+                    if self.reported.insert(name) {
                         corrections.push(refusal);
                     }
                 }
@@ -204,7 +201,7 @@ impl Reconcile {
     }
 
     /// Makes all members due, and the nodes in the catalog that seem to have been members.
-    fn look_at_all(&mut self, now: Instant, cx: ReconcileContext<'_>) {
+    fn begin_full_pass(&mut self, now: Instant, cx: ReconcileContext<'_>) {
         self.tried.clear();
         self.refused.clear();
         self.due.extend(cx.gossip.members().map(|member| member.name.to_string()));
@@ -221,11 +218,11 @@ impl Reconcile {
         }
     }
 
-    /// Returns what the catalog should say of a member and does not.
+    /// Returns the command that corrects a member's catalog entry, if it is wrong.
     fn command(&self, now: Instant, name: &str, cx: ReconcileContext<'_>) -> Option<Command> {
         let ReconcileContext { config, gossip, store, .. } = cx;
         let Some(member) = gossip.member(name) else {
-            let gone = self.forgotten.contains_key(name)
+            let gone = self.reaped.contains_key(name)
                 || self.missing.get(name).is_some_and(|since| now.since(*since) >= MISSING_FOR);
             return if gone { deregister(store, name, None).filter(|_| !has_namesake(name, gossip)) } else { None };
         };
@@ -236,13 +233,13 @@ impl Reconcile {
         match member.status() {
             Status::Alive | Status::Leaving => live(member, config, store),
             Status::Failed => failed(member, store).filter(|_| !has_namesake(name, gossip)),
-            // As long as we lead, we are here.
+            // A leader does not deregister itself.
             Status::Left if name == config.name => None,
             Status::Left => deregister(store, name, member.tags.get("id")).filter(|_| !has_namesake(name, gossip)),
         }
     }
 
-    /// Returns what should change in raft on account of a member.
+    /// Returns the change of raft's members that a member of the pool calls for.
     fn change(&self, name: &str, cx: ReconcileContext<'_>) -> Option<Correction> {
         let ReconcileContext { config, raft, gossip, .. } = cx;
         let members = raft.members;
@@ -252,7 +249,7 @@ impl Reconcile {
             goes.then(|| Correction::Change(name.to_owned(), Change::Remove(id)))
         };
         let Some(member) = gossip.member(name) else {
-            return self.forgotten.get(name).copied().flatten().and_then(remove);
+            return self.reaped.get(name).copied().flatten().and_then(remove);
         };
         let ServerInfo { id, address, status, bootstrap, protocol, .. } = ServerInfo::of(member, &config.datacenter)?;
         match status {
@@ -266,12 +263,12 @@ impl Reconcile {
                     Some(Correction::SecondBootstrap(name.to_owned()))
                 }
                 None => {
-                    // Whoever had the address before has lost it, and with it what it was.
+                    // The server that had this address is gone, and is removed first.
                     let former = members.servers.iter().find(|(_, server)| server.address == address);
                     let former = former.and_then(|(former, _)| remove(*former));
                     Some(former.unwrap_or_else(|| Correction::Change(name.to_owned(), Change::Add { id, address })))
                 }
-                // One that answers us is where we believe it to be, whatever gossip says.
+                // A follower that answers keeps its address, whatever gossip says.
                 Some(known) if known != address && !is_heard(id, cx) => {
                     Some(Correction::Change(name.to_owned(), Change::Move { id, address }))
                 }
@@ -291,8 +288,7 @@ fn is_heard(id: PeerId, cx: ReconcileContext<'_>) -> bool {
     cx.raft.responsive_follower(id, cx.config.raft.election_timeout).is_some()
 }
 
-/// Returns whether all the servers that we speak with are in our pool. If not, it tells nothing about who else is
-/// gone.
+/// Returns whether all responsive followers are in the pool. If not, absence from the pool proves nothing.
 fn is_pool_whole(cx: ReconcileContext<'_>) -> bool {
     let pool: BTreeSet<PeerId> = servers(cx).map(|server| server.id).collect();
     cx.raft.members.others(cx.config.id).all(|id| pool.contains(&id) || !is_heard(id, cx))
@@ -330,7 +326,7 @@ fn check(name: &str, is_live: bool) -> Check {
     }
 }
 
-/// Returns a member's node as gossip has it; what only its agent can tell of it stays as it is.
+/// Returns a member's node with the name, ID and address from gossip. Its other fields stay.
 fn node(member: &Member, known: Option<&Node>) -> Node {
     let known = known.cloned().unwrap_or_default();
     Node {
@@ -364,7 +360,7 @@ fn live(member: &Member, config: &Config, store: &Store) -> Option<Command> {
     Some(Command::Register(Box::new(Registration { node, service, checks })))
 }
 
-/// Returns a failed member's check, if it does not say so.
+/// Returns the command that sets a failed member's check to critical, unless it is.
 fn failed(member: &Member, store: &Store) -> Option<Command> {
     let name = member.name.as_str();
     let check = check(name, false);
@@ -375,15 +371,15 @@ fn failed(member: &Member, store: &Store) -> Option<Command> {
     Some(Command::Register(Box::new(Registration { node, service: None, checks: vec![check] })))
 }
 
-/// Adds an agent's check to the first registration of its node, which `caller` makes. Without it the node counts as one from
-/// outside, and would stay for ever if the agent were gone and forgotten before the pool has told a leader of it.
+/// Adds an agent's check to the first registration of its node, which `caller` makes. Without it the node counts as one
+/// from outside, and would stay for ever if the agent were gone and forgotten before the pool has told a leader of it.
 pub(super) fn mark_as_member(registration: &mut Registration, caller: Option<PeerId>, gossip: &Gossip, store: &Store) {
     let Registration { node, checks, .. } = registration;
     if serf_check(store, &node.name).is_some() || checks.iter().any(|check| check.id == SERF_CHECK_ID) {
         return;
     }
     let is_live = match gossip.member(&node.name).filter(|member| member.tags.get("id") == Some(&node.id)) {
-        // Its agent's words may come late, and the node is to go again.
+        // A late registration, whose node will be deregistered again.
         Some(member) if member.status() == Status::Left => return,
         Some(member) => member.status().is_live(),
         None if caller.is_some_and(|caller| caller.0.to_string() == node.id) => true,

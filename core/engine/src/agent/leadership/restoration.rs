@@ -1,7 +1,7 @@
-//! Restorations that nobody goes on with.
+//! Aborts restorations that have stalled.
 //!
-//! Who restores an image sends it in many steps, and may die between two of them. What was sent so far would lie in every
-//! server's memory for ever.
+//! A client sends an image in many steps, and may die between two of them. Its pieces would stay in every server's
+//! memory.
 
 use uuid::Uuid;
 
@@ -10,10 +10,10 @@ use crate::id::Index;
 use crate::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
-/// How long a restoration may stand still.
+/// The longest pause between two steps.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Watches the restoration that is under way, if any.
+/// The timer of the restoration in progress.
 #[derive(Debug, Default)]
 pub(super) struct Restoration {
     seen: Option<(Uuid, Index)>,
@@ -21,7 +21,7 @@ pub(super) struct Restoration {
 }
 
 impl Restoration {
-    /// Takes note of its progress.
+    /// Restarts the timer if the restoration has made progress.
     pub(super) fn observe(&mut self, now: Instant, store: &Store) {
         let under_way = store.restoring().map(|(id, _, touched)| (id, touched));
         if under_way != self.seen {

@@ -1,9 +1,8 @@
-//! For how long sessions live that must be renewed.
+//! Timers of sessions with a TTL.
 //!
-//! A session with a TTL ends if it was not renewed for twice as long: the client is to count on once, so that it knows first
-//! (http-api.txt, "Session"). Renewing moves a deadline here and writes nothing. So a new leader knows nothing of renewals:
-//! it gives every session its full time anew, once it has applied its own first entry and thereby all that its
-//! predecessors did.
+//! As in Consul, a session expires after twice its TTL without a renewal, so that its client gives up first. A renewal
+//! moves a deadline here and writes nothing. A new leader therefore gives every session its full time, once it has
+//! applied the first entry of its term.
 
 use std::collections::BTreeSet;
 
@@ -12,16 +11,16 @@ use crate::id::SessionId;
 use crate::store::{Command, Store};
 use crate::time::{Deadlines, Duration, Instant};
 
-/// A session that is to end and has not is ended again after so long: the log may have had no room.
+/// The retry interval for destroying an expired session, for when the log has no room.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The deadlines of sessions.
 #[derive(Debug, Default)]
 pub(super) struct SessionTimers {
-    /// Whether all that was before our term is applied, and all sessions have got their time.
+    /// Whether the timers of all sessions were started.
     armed: bool,
     deadlines: Deadlines<SessionId>,
-    /// Those that are about to end. They cannot be renewed any more.
+    /// Expired sessions that are not destroyed yet. They cannot be renewed.
     expired: BTreeSet<SessionId>,
 }
 
@@ -70,7 +69,7 @@ impl SessionTimers {
         }
     }
 
-    /// Returns when [`poll_command`](Self::poll_command) has something to say.
+    /// Returns when the next session expires.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         self.deadlines.next()
     }

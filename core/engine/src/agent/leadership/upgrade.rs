@@ -1,7 +1,8 @@
-//! Puts a newer version of the protocol in force once every server of raft's latest configuration, with or without a vote, is alive and knows
-//! it. One that is down may return with an earlier build, so it holds the others back until it is there again or removed.
+//! Puts a newer version of the protocol in force once every server of raft's latest configuration, with or without a
+//! vote, is alive and knows it. One that is down may return with an earlier build, so it holds the others back until it
+//! is there again or removed.
 //!
-//! What a server knows, it says with each of its messages: so what counts is its present run.
+//! Each message names the version that its sender knows, so a server's current run counts.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use crate::protocol::Protocol;
 use crate::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
-/// The version is proposed again after so long: the log may have had no room.
+/// The retry interval, for when the log has no room.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The leader's part in upgrades.
@@ -20,52 +21,54 @@ const RETRY: Duration = Duration::from_secs(1);
 pub(super) struct Upgrade {
     /// The version that all servers know and that is not in force yet.
     wanted: Option<Protocol>,
-    /// When to propose it.
+    /// The time at which to propose it.
     due: Option<Instant>,
     /// The newest version that was proposed, or that a command in the log needs.
     proposed: Protocol,
     /// The members that do not know it, with what they know, and whether the operator was told.
     too_old: BTreeMap<PeerId, (Protocol, bool)>,
-    /// Until when to wait for servers that were not heard yet.
-    patient_until: Instant,
-    /// When to look again though nothing else happens.
-    look_again: Option<Instant>,
-    /// Whether the version in force is, or was in this term, as new as the servers allow. Clients are served from then on: those of a new cluster
-    /// never see the base.
+    /// The end of the wait for servers that have not answered yet.
+    grace_until: Instant,
+    /// The time of the next check.
+    next_check: Option<Instant>,
+    /// Whether the version in force is, or was in this term, as new as the servers allow. Clients are served from then
+    /// on: those of a new cluster never see the base.
     is_settled: bool,
 }
 
 impl Upgrade {
-    /// Returns the task of a server that was just elected. What its log has of earlier terms may be committed with its first entry.
+    /// Returns the task of a server that was just elected. What its log has of earlier terms may be committed with its
+    /// first entry.
     pub(super) fn new(config: &Config, needed_by_log: Protocol, now: Instant) -> Self {
-        let patient_until = now + config.raft.heartbeat_interval * 3;
+        let grace_until = now + config.raft.heartbeat_interval * 3;
         Self {
             wanted: None,
             due: None,
             proposed: needed_by_log,
             too_old: BTreeMap::new(),
-            patient_until,
-            look_again: None,
+            grace_until,
+            next_check: None,
             is_settled: false,
         }
     }
 
-    /// Looks at the servers after a batch. `said` returns the newest version that a server knows, if it was heard lately.
+    /// Finds the newest version that all servers know. `protocol_of` returns that of one server, if it was heard
+    /// lately.
     pub(super) fn observe(
         &mut self,
         now: Instant,
         config: &Config,
         raft: &RaftView<'_>,
         store: &Store,
-        said: &dyn Fn(PeerId) -> Option<Protocol>,
+        protocol_of: &dyn Fn(PeerId) -> Option<Protocol>,
     ) {
         if store.protocol() >= config.protocol {
-            (self.wanted, self.due, self.look_again, self.is_settled) = (None, None, None, true);
+            (self.wanted, self.due, self.next_check, self.is_settled) = (None, None, None, true);
             return;
         }
         let (mut known_to_all, mut is_anybody_silent) = (config.protocol, false);
         for id in raft.members.others(config.id) {
-            match said(id) {
+            match protocol_of(id) {
                 Some(knows) => known_to_all = known_to_all.min(knows),
                 None => is_anybody_silent = true,
             }
@@ -74,27 +77,27 @@ impl Upgrade {
         self.wanted = (is_newer && !is_anybody_silent).then_some(known_to_all);
         if self.wanted.is_none() {
             self.due = None;
-            self.is_settled = self.is_settled || !is_newer || now >= self.patient_until;
+            self.is_settled = self.is_settled || !is_newer || now >= self.grace_until;
         } else if self.due.is_none() {
             self.due = Some(now);
         }
-        self.look_again = Some(self.patient_until).filter(|until| !self.is_settled && *until > now);
+        self.next_check = Some(self.grace_until).filter(|until| !self.is_settled && *until > now);
     }
 
-    /// Looks for members that have returned with a build that is too old. Without them, there may be no quorum.
+    /// Finds members that have returned with a build that is too old. Without them, there may be no quorum.
     pub(super) fn observe_members(
         &mut self,
         config: &Config,
         raft: &RaftView<'_>,
         store: &Store,
-        said: &dyn Fn(PeerId) -> Option<Protocol>,
+        protocol_of: &dyn Fn(PeerId) -> Option<Protocol>,
     ) {
         let needed = self.needed(store);
         if needed == Protocol::default() {
             return;
         }
         for id in raft.members.others(config.id) {
-            match said(id) {
+            match protocol_of(id) {
                 Some(knows) if knows < needed => drop(self.too_old.entry(id).or_insert((knows, false))),
                 Some(_) => drop(self.too_old.remove(&id)),
                 None => {}
@@ -102,10 +105,10 @@ impl Upgrade {
         }
     }
 
-    /// Returns a member that is too old, with what it knows, if the operator was not told.
+    /// Returns an unreported member that is too old, with its version.
     pub(super) fn poll_too_old(&mut self) -> Option<(PeerId, Protocol)> {
-        let (id, (knows, is_told)) = self.too_old.iter_mut().find(|(_, (_, is_told))| !is_told)?;
-        *is_told = true;
+        let (id, (knows, is_reported)) = self.too_old.iter_mut().find(|(_, (_, is_reported))| !is_reported)?;
+        *is_reported = true;
         Some((*id, *knows))
     }
 
@@ -121,7 +124,7 @@ impl Upgrade {
 
     /// Returns the time at which there is something to do.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        Instant::earlier(self.due, self.look_again)
+        Instant::earlier(self.due, self.next_check)
     }
 
     /// Returns the command that puts the version in force, once it is due.

@@ -1,8 +1,8 @@
 //! Servers that have found each other bootstrap a cluster, once there are as many as they were told to expect.
 //!
-//! Two clusters must never come of it, whoever sees whom, and whatever gets lost or crashes. So the server with the lowest
-//! ID, the proposer, proposes the very members to each of them, and begins only once all of them have promised to take part.
-//! Two proposals that share a server cannot both be carried out, as:
+//! This must never yield two clusters, despite partitions, losses and crashes. The server with the lowest ID proposes
+//! the exact members to each of them, and bootstraps only once all have promised to take part. Two proposals that share
+//! a server cannot both be carried out:
 //!
 //! - A server is bound by one promise at a time. It writes the promise to its disk before it sends it, and takes part in no
 //!   other bootstrap until the proposer withdraws; or has left the pool for good, or been replaced by another of its name.
@@ -12,7 +12,8 @@
 //!   added to that cluster, as long as that server is in its pool.
 //!
 //! As a pool takes a moment to come together, a server does not accept a proposal that leaves out a server which it
-//! sees. A server that sees a failed one waits for it to come back, or to be declared gone: it may hold a cluster's log.
+//! sees. A server that sees a failed one waits for it to come back, or to be declared gone: it may hold a cluster's
+//! log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -47,10 +48,10 @@ pub(super) struct Bootstrapper {
     promise: Option<Promise>,
     /// Servers that belong to a cluster, or once did.
     settled: BTreeSet<PeerId>,
-    /// When to send again what was not answered.
+    /// The time of the next resend.
     next: Option<Instant>,
-    /// What stands in the way, as the operator was told.
-    told: Option<ServerEvent>,
+    /// The obstacle that was last reported.
+    reported: Option<ServerEvent>,
 }
 
 #[derive(Debug)]
@@ -61,7 +62,7 @@ struct Proposal {
     promised: BTreeSet<PeerId>,
 }
 
-/// That we shall be in no other cluster.
+/// A promise to take part in no other bootstrap.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Promise {
     proposer: PeerId,
@@ -72,16 +73,16 @@ struct Promise {
     is_durable: bool,
 }
 
-/// Why nothing is proposed.
+/// The reason why nothing is proposed.
 #[derive(Debug, PartialEq, Eq)]
 enum Wait {
-    /// For something that comes by itself.
+    /// One that resolves itself.
     Quietly,
-    /// For an operator.
-    Tell(ServerEvent),
+    /// One that the operator should know.
+    Report(ServerEvent),
 }
 
-/// What a bootstrap works with.
+/// The surroundings of a bootstrap.
 pub(super) struct BootstrapContext<'a> {
     pub(super) agent: &'a mut Context,
     pub(super) raft: &'a RaftView<'a>,
@@ -112,7 +113,7 @@ impl Bootstrapper {
         let unreadable = Promise { proposer: PeerId::default(), name: String::new(), number: 0, is_durable: true };
         let promise = file.map(|promise| match promise {
             Ok(promise) => Promise { is_durable: true, ..promise },
-            // To some server. Better no cluster than two.
+            // A damaged promise still binds: better no cluster than two.
             Err(_) => unreadable,
         });
         Self { promise, ..Self::default() }
@@ -122,7 +123,7 @@ impl Bootstrapper {
         self.next
     }
 
-    /// Goes on with the bootstrap of a cluster that does not exist yet.
+    /// Advances the bootstrap, unless this server belongs to a cluster.
     pub(super) fn poll(&mut self, cx: &mut BootstrapContext<'_>, pool_has_changed: bool) {
         if self.promise.is_none() && self.proposal.is_none() && !cx.may_bootstrap() {
             // A proposal that was withdrawn may have left a timer.
@@ -151,7 +152,7 @@ impl Bootstrapper {
     fn stop(&mut self, cx: &mut BootstrapContext<'_>) {
         self.next = None;
         self.proposal = None;
-        // Until there is something in the log, a promise is all that tells where we belong.
+        // The promise must stay until the log has an entry.
         if self.promise.is_some() && cx.raft.last_index > Index(0) {
             self.promise = None;
             cx.agent.delete_state(FILE);
@@ -169,16 +170,16 @@ impl Bootstrapper {
         for server in cx.servers().filter(|server| server.status != Status::Left) {
             let name = server.name.to_string();
             if server.bootstrap {
-                return Err(Wait::Tell(ServerEvent::BootstrapsAlone { name }));
+                return Err(Wait::Report(ServerEvent::BootstrapsAlone { name }));
             }
             if server.expect != expect {
-                return Err(Wait::Tell(ServerEvent::ExpectMismatch { name, expects: server.expect, we: expect }));
+                return Err(Wait::Report(ServerEvent::ExpectMismatch { name, expects: server.expect, we: expect }));
             }
             if self.settled.contains(&server.id) {
-                return Err(Wait::Tell(ServerEvent::AlreadyInCluster { name }));
+                return Err(Wait::Report(ServerEvent::AlreadyInCluster { name }));
             }
             if server.status == Status::Failed {
-                return Err(Wait::Tell(ServerEvent::WaitingForFailed { name }));
+                return Err(Wait::Report(ServerEvent::WaitingForFailed { name }));
             }
             let address = if server.id == config.id { config.address } else { server.address };
             let same = members.insert(server.id, address);
@@ -191,19 +192,19 @@ impl Bootstrapper {
             let mut names: Vec<_> = cx.servers().map(|server| server.name.to_string()).collect();
             names.sort_unstable();
             let (found, names) = (members.len(), names.join(", "));
-            return Err(Wait::Tell(ServerEvent::WaitingForOthers { found, expects: expect, names }));
+            return Err(Wait::Report(ServerEvent::WaitingForOthers { found, expects: expect, names }));
         }
         let are_we_first = members.keys().next() == Some(&config.id);
         if are_we_first { Ok(Configuration::new(members)) } else { Err(Wait::Quietly) }
     }
 
-    /// Looks at the pool, and proposes what is to be proposed now.
+    /// Makes, replaces or withdraws this server's proposal, according to the pool.
     fn reconsider(&mut self, cx: &mut BootstrapContext<'_>) {
         let present: BTreeSet<PeerId> = cx.servers().map(|server| server.id).collect();
         self.settled.retain(|id| present.contains(id));
         match self.first_members(cx) {
             Ok(configuration) => {
-                self.told = None;
+                self.reported = None;
                 if self.proposal.as_ref().is_some_and(|proposal| proposal.configuration == configuration) {
                     return;
                 }
@@ -215,16 +216,16 @@ impl Bootstrapper {
             }
             Err(wait) => {
                 self.withdraw(cx);
-                let Wait::Tell(event) = wait else { return };
-                if self.told.as_ref() != Some(&event) {
-                    self.told = Some(event.clone());
+                let Wait::Report(event) = wait else { return };
+                if self.reported.as_ref() != Some(&event) {
+                    self.reported = Some(event.clone());
                     cx.agent.notify(Notice::Servers(event));
                 }
             }
         }
     }
 
-    /// Takes our proposal back: nothing will ever come of it.
+    /// Withdraws this server's proposal for good.
     fn withdraw(&mut self, cx: &mut BootstrapContext<'_>) {
         let Some(Proposal { number, configuration, .. }) = self.proposal.take() else { return };
         for (id, address) in others(&configuration, cx.agent.config.id) {
@@ -232,7 +233,7 @@ impl Bootstrapper {
         }
     }
 
-    /// Sends what was not answered yet: our proposal, or our promise.
+    /// Sends the proposal or the promise that is still unanswered.
     fn send_unanswered(&self, cx: &mut Context, gossip: &Gossip) {
         if let Some(Proposal { number, configuration, promised }) = &self.proposal {
             let proposed = BootstrapMessage::Proposed { number: *number, configuration: configuration.clone() };
@@ -278,7 +279,7 @@ impl Bootstrapper {
                     }
                     self.maybe_bootstrap(cx);
                 }
-                // We hold nothing of a cluster, so nothing came of that, and nothing will.
+                // Raft is blank, so that proposal was not carried out, and never will be.
                 _ if cx.raft.is_blank => cx.send_to(from, address, BootstrapMessage::Withdrawn { number }),
                 _ => {}
             },
@@ -310,8 +311,8 @@ impl Bootstrapper {
             return cx.send_to(from, address, BootstrapMessage::Declined { number, settled });
         };
         match &self.promise {
-            // Which of two proposals is the later, only the proposer knows: if it has withdrawn this one, it says so, and
-            // makes the other once more. Until then it may count on us.
+            // Which of two proposals is the later, only the proposer knows: if it has withdrawn this one, it says so,
+            // and makes the other once more. Until then it may count on us.
             Some(Promise { is_durable: true, number, .. }) => {
                 cx.send_to(from, address, BootstrapMessage::Promised { number: *number });
             }
@@ -356,8 +357,7 @@ impl Bootstrapper {
         }
     }
 
-    /// Takes back the promise to a proposer that has left for good, or has lost its disk: it will not come back to
-    /// its proposal.
+    /// Releases the promise if its proposer has left or lost its disk.
     fn release_if_proposer_is_gone(&mut self, cx: &mut BootstrapContext<'_>) {
         let Some(Promise { proposer, name, .. }) = &self.promise else { return };
         let is_gone = cx.gossip.member(name).is_some_and(|member| {
@@ -370,7 +370,7 @@ impl Bootstrapper {
         }
     }
 
-    /// Takes back our promise.
+    /// Deletes the promise, and considers a proposal of this server's own.
     fn release(&mut self, cx: &mut BootstrapContext<'_>) {
         cx.agent.delete_state(FILE);
         self.next = None;

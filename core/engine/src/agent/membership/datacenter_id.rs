@@ -5,9 +5,10 @@
 //! 3. Once all servers of Raft's configuration show the same one, the leader calls it *agreed*, and so do then the others. Only an
 //!    agreed ID is told to other datacenters.
 //!
-//! **Leaders that crash in between** may have made several, as each new leader knows only what it sees. Of two IDs that are not agreed, the
-//! smaller one wins on every server. So whoever has shown an ID only ever changes to a smaller one, and what all servers have shown is the
-//! smallest that there is: nobody comes with another one later, but for a server that was away meanwhile, and an agreed ID wins over its own.
+//! **Leaders that crash in between** may have made several, as each new leader knows only what it sees. Of two IDs that
+//! are not agreed, the smaller one wins on every server. So whoever has shown an ID only ever changes to a smaller one,
+//! and what all servers have shown is the smallest that there is: nobody comes with another one later, but for a server
+//! that was away meanwhile, and an agreed ID wins over its own.
 //!
 //! A server writes the ID down before it shows it. So what others have seen outlives a crash.
 
@@ -36,7 +37,7 @@ use crate::time::{Duration, Instant};
 
 /// The state file with our datacenter's ID.
 const FILE: &str = "datacenter";
-/// What found no room on the disk is written again after this.
+/// The retry interval after the disk had no room.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// The ID of a datacenter, as one of its servers has it. The content of `agent/datacenter`.
@@ -61,7 +62,7 @@ impl DatacenterId {
     }
 }
 
-/// What the other servers of Raft's configuration show.
+/// The IDs in the tags of raft's other members.
 struct Others {
     /// By server; `None` for one that shows none.
     shown: BTreeMap<PeerId, Option<DatacenterId>>,
@@ -99,11 +100,11 @@ impl Others {
 /// The ID of our datacenter, on its way to the disk and to others.
 #[derive(Debug, Default)]
 pub(super) struct OwnDatacenter {
-    /// What the disk has, and our tags show.
+    /// The ID on the disk and in this server's tags.
     durable: Option<DatacenterId>,
-    /// What is being written.
+    /// The ID that is being written.
     writing: Option<DatacenterId>,
-    /// When to write again what found no room.
+    /// The time of the next attempt after the disk had no room.
     retry_at: Option<Instant>,
     /// Something has changed that the ID may depend on.
     is_due: bool,
@@ -112,7 +113,7 @@ pub(super) struct OwnDatacenter {
 }
 
 impl OwnDatacenter {
-    /// Goes on with what the previous run had.
+    /// Restores the ID of the previous run.
     pub(super) fn restore(&mut self, cx: &mut Context, files: &BTreeMap<FileName, Bytes>) {
         self.is_due = true;
         let file = format!("{FOLDER}{FILE}");
@@ -132,7 +133,7 @@ impl OwnDatacenter {
         self.retry_at
     }
 
-    /// Handles a member of our datacenter's pool that has come, gone or changed.
+    /// Handles a member of the LAN pool that has come, gone or changed.
     pub(super) const fn handle_changed_member(&mut self) {
         self.is_due = true;
     }
@@ -168,11 +169,11 @@ impl OwnDatacenter {
                 (Some(own), Some(best)) if own.yields_to(best) => best,
                 (Some(own), _) => own,
                 (None, Some(best)) => best,
-                // One that we do not see may have one.
+                // An unreachable server may have an ID.
                 (None, None) if !others.are_live => return None,
                 (None, None) => DatacenterId { id: rng.uuid(), is_agreed: false },
             };
-            // Not before we show it ourselves.
+            // An ID is agreed only once it is durable here, too.
             own.is_agreed |= self.durable.is_some_and(|shown| shown.id == own.id) && others.all_show(own.id);
             return Some(own);
         }
@@ -200,8 +201,8 @@ impl OwnDatacenter {
 }
 
 impl Membership {
-    /// Shows the ID of our datacenter in our tags: to other datacenters only once it is agreed. Our neighbours are also told by which IDs we
-    /// know other datacenters whose names are taken, as one of them may have lost its disk.
+    /// Shows the ID of our datacenter in our tags: to other datacenters only once it is agreed. Our neighbours are also
+    /// told by which IDs we know other datacenters whose names are taken, as one of them may have lost its disk.
     pub(super) fn show_tags(&mut self, cx: &Context) {
         let mut identity = cx.config.identity();
         if let Some(own) = self.own_datacenter.durable {
@@ -223,7 +224,7 @@ impl Membership {
             identity.tags.insert(DATACENTER_ID_TAG.to_owned(), id.to_string());
             let _ = wan.gossip.set_tags(cx.now, identity.tags);
         }
-        // What is due has been done for this input, but for what follows from new tags.
+        // Gossip's timers have run for this input, but new tags may have set others.
         for gossip in self.wan.iter_mut().map(|wan| &mut wan.gossip).chain([&mut self.gossip]) {
             if gossip.poll_timeout().is_some_and(|due| due <= cx.now) {
                 gossip.handle_timeout(cx.now);

@@ -1,14 +1,15 @@
-//! To whom the names of datacenters belong: the one rule by which a server of the pool of all datacenters counts as one of the datacenter
-//! that it names, and gets calls.
+//! Binds the names of datacenters to their IDs. This decides which servers of the WAN pool get the calls for a
+//! datacenter.
 //!
 //! - A name is free at first, and all servers under it count.
 //! - Once all live servers under it show the same [ID](super::datacenter_id), the name is **bound** to that ID. From then on only servers with
 //!   that ID count, and those without one that were known under the name before: they run a release that has no IDs.
 //! - A server that has lost its disk binds names that are taken as its neighbours do.
 //! - It is free again once all its servers have left, or were without a disk and are gone.
-//! - Our own name is bound to our own ID, and the servers of our datacenter's pool count in any case.
+//! - Our own name is bound to our own ID, and the servers of the LAN pool count in any case.
 //!
-//! This is for accidents, such as a second datacenter with the default name. A server that lies about its ID is stopped by certificates alone.
+//! This is for accidents, such as a second datacenter with the default name. A server that lies about its ID is stopped
+//! by certificates alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,16 +31,16 @@ use crate::time::{Duration, Instant};
 
 /// The state file with the names that are bound.
 const FILE: &str = "datacenters";
-/// For how long a server without an ID may be unknown before we say so: it may be about to join its datacenter.
-const STRANGE_AFTER: Duration = Duration::from_secs(60);
-/// For how long servers without a disk may be missing after our start: we may not have met them again.
+/// The delay before an unknown server without an ID is reported: it may be about to join its datacenter.
+const REPORT_AFTER: Duration = Duration::from_secs(60);
+/// The time after the start before an absent server without a disk counts as gone.
 const MISSING_AFTER: Duration = Duration::from_secs(60);
 /// The most names that are bound.
 const MAX_NAMES: usize = 1024;
 /// The most servers that are known under one name.
 const MAX_SERVERS: usize = 256;
 
-/// What is known of a server under a name that is bound.
+/// The state of a server under a bound name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Presence {
     /// It is there, or may come back.
@@ -110,7 +111,7 @@ impl Binding {
         claimant.datacenter_id.map_or_else(|| self.servers.contains_key(&claimant.id), |id| id == self.id)
     }
 
-    /// Takes note of a server that belongs to the datacenter.
+    /// Records a server that belongs to the datacenter.
     fn note(&mut self, claimant: &Claimant<'_>) {
         if self.servers.len() >= MAX_SERVERS && !self.servers.contains_key(&claimant.id) {
             self.servers.retain(|_, presence| *presence != Presence::Left);
@@ -120,11 +121,11 @@ impl Binding {
         }
     }
 
-    /// Returns whether nobody is left who could come back.
+    /// Returns whether none of the datacenter's servers can come back.
     fn is_free(&self, name: &str, live: &LiveServers<'_>, counts_missing: bool) -> bool {
         self.servers.iter().all(|(id, presence)| match (presence, live.get(id)) {
             (Presence::Left, _) => true,
-            // It has begun anew.
+            // It has restarted as another datacenter.
             (Presence::InMemory, Some((_, Some(shown)))) if *shown != self.id => true,
             (_, Some((now, _))) => *now != name,
             (Presence::InMemory, None) => counts_missing,
@@ -137,7 +138,7 @@ impl Binding {
 #[derive(Debug, Default)]
 pub(super) struct DatacenterNames {
     bound: Bindings,
-    /// What was last given to the disk, and whether it is there.
+    /// The bindings that were last written.
     written: Bindings,
     is_durable: bool,
     /// Names from the previous run none of whose servers we have met again.
@@ -158,7 +159,7 @@ impl DatacenterNames {
         Self { started: now, is_durable: true, ..Self::default() }
     }
 
-    /// Goes on with what the previous run knew.
+    /// Restores the bindings of the previous run.
     pub(super) fn restore(&mut self, cx: &mut Context, files: &BTreeMap<FileName, Bytes>) {
         let file = format!("{FOLDER}{FILE}");
         match files.get(&file).map(|bytes| state_file::open::<Bindings>(bytes)) {
@@ -173,9 +174,10 @@ impl DatacenterNames {
         }
     }
 
-    /// Returns the datacenter to which a member of the pool belongs. Whoever chooses servers by their datacenter asks this.
+    /// Returns the datacenter to which a member of the pool belongs. Whoever chooses servers by their datacenter asks
+    /// this.
     pub(super) fn datacenter_of<'m>(&self, member: &'m Member) -> Option<&'m str> {
-        said_datacenter(member).filter(|_| !self.outsiders.contains(&member.name))
+        claimed_datacenter(member).filter(|_| !self.outsiders.contains(&member.name))
     }
 
     /// Returns whether a member was reported as one that is not of the datacenter that it names.
@@ -194,8 +196,8 @@ impl DatacenterNames {
         written.map(|(name, binding)| (name.as_str(), binding.id))
     }
 
-    /// Looks at all members of the pool. `own` is the agreed ID of our own datacenter, whose pool is `lan`. Returns whether that has
-    /// changed anything.
+    /// Updates the bindings from the WAN pool. `own` is the agreed ID of this datacenter, whose pool is `lan`. Returns
+    /// whether anything has changed.
     pub(super) fn update<'m>(
         &mut self,
         cx: &mut Context,
@@ -206,7 +208,7 @@ impl DatacenterNames {
         let mut live = LiveServers::new();
         for member in members {
             let Some((name, claimant)) =
-                said_datacenter(member).and_then(|name| Some((name, Claimant::of(member, name)?)))
+                claimed_datacenter(member).and_then(|name| Some((name, Claimant::of(member, name)?)))
             else {
                 continue;
             };
@@ -262,26 +264,26 @@ impl DatacenterNames {
         for (name, claimants) in by_name {
             if !self.bound.contains_key(*name)
                 && self.bound.len() < MAX_NAMES
-                && let Some(binding) = Binding::of(claimants, told_by_neighbours(lan, name))
+                && let Some(binding) = Binding::of(claimants, bound_by_neighbours(lan, name))
             {
                 self.bound.insert((*name).to_owned(), binding);
             }
         }
     }
 
-    /// Tells the owner of live servers that are not of the datacenter that they name, each with the ID that it should have. Those of our own
-    /// name have none. Returns whether other names are taken than before.
+    /// Tells the owner of live servers that are not of the datacenter that they name, each with the ID that it should
+    /// have. Those of our own name have none. Returns whether other names are taken than before.
     fn report(&mut self, cx: &mut Context, outsiders: &[(&Claimant<'_>, Option<Uuid>)], own: Option<Uuid>) -> bool {
         let (mut reported, mut taken) = (BTreeMap::new(), BTreeMap::new());
         for (Claimant { member, id, status, datacenter_id, .. }, bound) in outsiders {
             let is_known = self.reported.get(&member.name) == Some(id);
             // We may have no ID to compare with yet, and it may be about to get one.
             let is_other = datacenter_id.is_some() && (bound.is_some() || own.is_some());
-            let is_certain = status.is_live() && (is_other || member.age(cx.now) >= STRANGE_AFTER);
+            let is_certain = status.is_live() && (is_other || member.age(cx.now) >= REPORT_AFTER);
             if is_known || is_certain {
                 reported.insert(member.name.clone(), *id);
             }
-            let datacenter = said_datacenter(member).unwrap_or_default().to_owned();
+            let datacenter = claimed_datacenter(member).unwrap_or_default().to_owned();
             if let Some(bound) = bound.filter(|_| is_certain) {
                 taken.insert(datacenter.clone(), bound);
             }
@@ -300,14 +302,14 @@ impl DatacenterNames {
         std::mem::replace(&mut self.taken, taken) != self.taken
     }
 
-    /// Tells the owner who differs under a name that is not bound.
+    /// Reports servers whose IDs differ under an unbound name.
     fn report_undecided(&mut self, cx: &mut Context, by_name: &BTreeMap<&str, Vec<Claimant<'_>>>) {
         let mut undecided = BTreeMap::new();
         for (name, claimants) in by_name.iter().filter(|(name, _)| !self.bound.contains_key(**name)) {
             let live = || claimants.iter().filter(|claimant| claimant.status.is_live());
             let ids: BTreeSet<Uuid> = live().filter_map(|claimant| claimant.datacenter_id).collect();
             let is_late = |claimant: &Claimant<'_>| {
-                claimant.datacenter_id.is_none() && claimant.member.age(cx.now) >= STRANGE_AFTER
+                claimant.datacenter_id.is_none() && claimant.member.age(cx.now) >= REPORT_AFTER
             };
             if ids.len() > 1 || ids.len() == 1 && live().any(is_late) {
                 let described = live().map(|claimant| match claimant.datacenter_id {
@@ -350,7 +352,7 @@ pub(super) fn taken_name_tag(name: &str) -> String {
 }
 
 /// Returns the ID to which our neighbours have bound a name that is taken, if they say the same.
-fn told_by_neighbours(lan: &Gossip, name: &str) -> Option<Uuid> {
+fn bound_by_neighbours(lan: &Gossip, name: &str) -> Option<Uuid> {
     let tag = taken_name_tag(name);
     let others = lan.members().filter(|member| member.status().is_live() && member.name != *lan.name());
     let mut told = others.filter_map(|member| Uuid::try_parse(member.tags.get(&tag)?).ok());
@@ -359,7 +361,7 @@ fn told_by_neighbours(lan: &Gossip, name: &str) -> Option<Uuid> {
 }
 
 /// Returns the datacenter that a member says it belongs to.
-pub(super) fn said_datacenter(member: &Member) -> Option<&str> {
+pub(super) fn claimed_datacenter(member: &Member) -> Option<&str> {
     member.tags.get("dc").map(String::as_str).filter(|name| !name.is_empty())
 }
 

@@ -1,11 +1,11 @@
-//! What the owner is told of what happens in a gossip pool.
+//! Notices about the events of a gossip pool.
 
 use std::net::SocketAddr;
 
 use crate::gossip::{Event, Member};
 use crate::io::PoolEvent;
 
-/// Returns what the owner is told of an event, if it is any of its business. `us` is our own name in the pool.
+/// Returns the notice for an event, if it has one. `us` is this agent's name in the pool.
 pub(super) fn reported(event: &Event, us: &str) -> Option<PoolEvent> {
     let known = |member: &Member| -> (String, SocketAddr) { (member.name.to_string(), member.address) };
     Some(match event {

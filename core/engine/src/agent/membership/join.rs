@@ -1,4 +1,4 @@
-//! Joining others: because a client asks for it, or because the configuration says so. Each pool has a machine of its own for that.
+//! Joins, on request or by `retry_join`. Each pool has its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -20,9 +20,9 @@ const MAX_JOINS: usize = 64;
 const MAX_ADDRESSES: usize = 256;
 /// The most addresses of one host that are tried.
 const MAX_PER_HOST: usize = 32;
-/// How long to wait for the addresses of a host.
+/// The timeout of resolving a host name.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A join ends long before that.
+/// The deadline of a request, which a join never reaches.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A gossip pool that an agent is in.
@@ -43,8 +43,9 @@ impl Pool {
         }
     }
 
-    /// Returns whether a pool has whom we need: a client agent a live server, a server anybody else, and the pool of all datacenters'
-    /// servers somebody of each other datacenter that has not left.
+    /// Returns whether the pool has the members that this agent needs. In the LAN pool a client agent needs a live
+    /// server, and a server any live member. The WAN pool needs a live server of each other datacenter that has not
+    /// left.
     fn is_complete(self, config: &Config, gossip: &Gossip) -> bool {
         let mut others = gossip.members().filter(|member| member.name != *gossip.name());
         match self {
@@ -62,7 +63,7 @@ impl Pool {
         }
     }
 
-    /// Returns whom the configuration names to be joined.
+    /// Returns the `retry_join` settings of this pool.
     fn retry(self, config: &Config) -> Retry {
         match (self, &config.wan) {
             (Self::Wan, Some(wan)) => wan.retry.clone(),
@@ -70,7 +71,7 @@ impl Pool {
         }
     }
 
-    /// Tells the owner what has happened in this pool.
+    /// Reports an event of this pool.
     pub(super) fn notify(self, cx: &mut Context, event: PoolEvent) {
         cx.notify(match self {
             Self::Lan => Notice::Pool(event),
@@ -79,7 +80,7 @@ impl Pool {
     }
 }
 
-/// Something to be done about a join at a time.
+/// A timer of joins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Due {
     /// The configured agents are joined.
@@ -88,7 +89,7 @@ enum Due {
     Resolve(JoinId),
 }
 
-/// Who wants it.
+/// The initiator of a join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
     /// A client.
@@ -102,7 +103,7 @@ enum Purpose {
 struct Host {
     name: String,
     port: u16,
-    /// As it was written.
+    /// The address as the user wrote it.
     text: String,
 }
 
@@ -115,9 +116,9 @@ struct Join {
     purpose: Purpose,
     hosts: Vec<Host>,
     awaited: BTreeSet<SocketAddr>,
-    /// How many have answered, ourselves not among them.
+    /// The number of other agents that have answered.
     joined: usize,
-    /// How many of the addresses are our own.
+    /// The number of addresses that are this agent's own.
     own: usize,
     errors: Vec<String>,
 }
@@ -136,9 +137,9 @@ pub(super) struct Joins {
     open: BTreeMap<JoinId, Join>,
     /// Names that the owner was asked for.
     resolving: BTreeSet<String>,
-    /// Attempts to join what the configuration names that have failed since the last that succeeded.
+    /// The number of consecutive failures of `retry_join`.
     attempts: u32,
-    /// One has succeeded.
+    /// Whether `retry_join` has ever succeeded.
     was_joined: bool,
     timers: Deadlines<Due>,
 }
@@ -192,7 +193,7 @@ impl Joins {
         self.timers.next()
     }
 
-    /// Does what is due. An agent that leaves joins nobody. `is_served` tells whether the cluster has a leader, as far as we know.
+    /// Runs the timers that are due. `is_served` says whether a leader is known.
     pub(super) fn handle_timeout(&mut self, context: &mut JoinContext<'_>, is_leaving: bool, is_served: bool) {
         while let Some(due) = self.timers.pop_due(context.cx.now) {
             match due {
@@ -203,9 +204,8 @@ impl Joins {
         }
     }
 
-    /// Joins what the configuration names, unless an earlier attempt has led to those whom we need. Whoever has lost them tries again:
-    /// they may have been replaced at other addresses, and nobody else knows of it. So does whoever knows no leader: there may be another
-    /// company that has one, and neither knows of the other.
+    /// Joins the configured addresses, unless the pool is complete and has a leader. Lost servers may have been
+    /// replaced at other addresses, and a pool without a leader may be one half of a split.
     fn retry(&mut self, context: &mut JoinContext<'_>, is_served: bool) {
         let Retry { join, interval, .. } = self.pool.retry(&context.cx.config);
         if self.was_joined && is_served && self.pool.is_complete(&context.cx.config, context.gossip) {
@@ -336,7 +336,7 @@ impl Joins {
         }
     }
 
-    /// Ends an attempt to join what the configuration names.
+    /// Ends an attempt of `retry_join`, and schedules the next.
     fn end_retry(
         &mut self,
         JoinContext { cx, gossip }: &mut JoinContext<'_>,
@@ -344,16 +344,15 @@ impl Joins {
         own: usize,
         errors: Vec<String>,
     ) {
-        // That somebody has joined us is just as good. But that we are among those who are named is not: we should not be
-        // content with our own company while the others are still starting. Among the servers of all datacenters, there are
-        // our neighbours in any case.
-        let has_company = self.pool == Pool::Lan && gossip.live() > 1;
+        // Being joined by another agent counts as success, but reaching only our own address does not. Nor do other
+        // members of the WAN pool, which always has this datacenter's servers.
+        let has_other_members = self.pool == Pool::Lan && gossip.live() > 1;
         let Retry { interval: again_in, max: most, .. } = self.pool.retry(&cx.config);
         self.timers.set(Due::Retry, cx.now + again_in);
-        if joined > 0 || has_company || errors.is_empty() {
-            let is_news = !std::mem::replace(&mut self.was_joined, true) || self.attempts > 0;
+        if joined > 0 || has_other_members || errors.is_empty() {
+            let is_new = !std::mem::replace(&mut self.was_joined, true) || self.attempts > 0;
             self.attempts = 0;
-            if is_news {
+            if is_new {
                 self.pool.notify(cx, PoolEvent::RetrySucceeded { contacted: joined + own });
             }
             return;
@@ -361,7 +360,7 @@ impl Joins {
         self.attempts = self.attempts.saturating_add(1);
         let (attempt, reason) = (self.attempts, Error::JoinFailed(errors).to_string());
         if self.was_joined {
-            // It has done its work before, and goes on for as long as it takes. Once is enough to say so.
+            // After one success it retries for ever, and reports only the first failure.
             if attempt == 1 {
                 self.pool.notify(cx, PoolEvent::RetryFailed { attempt, reason, again_in });
             }

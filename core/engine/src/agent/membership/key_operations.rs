@@ -1,9 +1,10 @@
-//! Operations on the keys that encrypt gossip, in all pools at once: that of all datacenters' servers, and that of each datacenter.
-//! Whoever is asked for one carries it out in both of its own, and asks a server of each other datacenter to do so in its own.
+//! Keyring operations across the WAN pool and all LAN pools. The server that is asked carries one out in its own two
+//! pools, and asks a server of each other datacenter to do so in its LAN pool.
 //!
-//! **All pools, or none.** Agents of two datacenters prove to each other that they know a gossip key, so one datacenter must not go on
-//! without the others. A key is used or removed in this order: our own pools agree, the other datacenters do it, our own pools do it. If
-//! something goes wrong anywhere, whoever has done it takes it back. And if we end in between, all still have a key in common.
+//! **All pools, or none.** Agents of two datacenters prove to each other that they know a gossip key, so one datacenter
+//! must not go on without the others. A key is used or removed in this order: our own pools agree, the other
+//! datacenters do it, our own pools do it. If something goes wrong anywhere, whoever has done it takes it back. And if
+//! we end in between, all still have a key in common.
 //!
 //! A new key is installed wherever that is possible: it harms nobody.
 
@@ -22,7 +23,8 @@ use crate::id::Ticket;
 use crate::keyring;
 use crate::time::{Duration, Instant};
 
-/// The longest time for an operation: up to four steps in our own pools, the same in other datacenters, and once more to take it back there.
+/// The longest time for an operation: up to four steps in our own pools, the same in other datacenters, and once more
+/// to take it back there.
 pub(in crate::agent) const LONGEST: Duration = Duration::from_secs(60);
 /// The most operations at a time.
 const MAX_OPERATIONS: usize = 16;
@@ -30,30 +32,30 @@ const MAX_OPERATIONS: usize = 16;
 /// A pool whose keyring an operation concerns, in the order in which results are listed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Part {
-    /// That of all datacenters' servers.
+    /// The WAN pool.
     Wan,
-    /// That of our datacenter.
+    /// The LAN pool of this datacenter.
     Lan,
-    /// That of another datacenter.
+    /// The LAN pool of another datacenter.
     Elsewhere(String),
 }
 
-/// What the pools are asked for.
+/// The phase of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum KeyPhase {
     /// All pools list or install a key.
     Everywhere,
-    /// Our own agree to a change.
+    /// This server's pools agree to a change.
     Own,
-    /// Those of other datacenters make it.
+    /// Other datacenters make it.
     Elsewhere,
-    /// Our own make it.
+    /// This server's pools make it.
     Change,
-    /// Those that have made it take it back.
+    /// The pools that have made it roll it back.
     TakeBack,
 }
 
-/// Our own pools: that of our datacenter, and that of all datacenters' servers if we are in it and it is concerned.
+/// This server's LAN pool, and its WAN pool if that is concerned.
 pub(super) struct OwnPools<'a> {
     pub(super) lan: &'a mut Gossip,
     pub(super) wan: Option<&'a mut Gossip>,
@@ -79,7 +81,7 @@ struct Operation {
     /// The pools that have not answered in this phase.
     awaited: BTreeSet<Part>,
     rings: BTreeMap<Part, Ring>,
-    /// The numbers that the gossip of our own pools has given to it.
+    /// The IDs of its queries in this server's pools.
     queries: BTreeMap<Part, u64>,
     elsewhere: Vec<String>,
     /// The primary key of our datacenter before the operation.
@@ -111,8 +113,8 @@ pub(super) struct KeyOperations {
 }
 
 impl KeyOperations {
-    /// Begins an operation in our own pools. `unmet` are members that each should have, and does not, and `elsewhere` the datacenters whose servers are
-    /// asked, too.
+    /// Begins an operation in our own pools. `unmet` are members that each should have, and does not, and `elsewhere`
+    /// the datacenters whose servers are asked, too.
     pub(super) fn begin(
         &mut self,
         cx: &mut Context,
@@ -214,12 +216,12 @@ impl KeyOperations {
         } else if let (Some(error), Some(made)) = (ring.error(), operation.rings.get_mut(&part))
             && made.error().is_none()
         {
-            // Whoever has refused is named already.
+            // A datacenter that refused the change has its error already.
             made.refused = Some(format!("it has made the change, and not taken it back: {error}"));
         }
     }
 
-    /// Goes on with the operations that all have answered.
+    /// Advances the operations whose phase is complete, and answers those that have ended.
     pub(super) fn poll(&mut self, cx: &mut Context, pools: &mut OwnPools<'_>) {
         while let Some(number) =
             self.open.iter().find_map(|(number, operation)| operation.awaited.is_empty().then_some(*number))
@@ -283,7 +285,7 @@ fn ask_datacenters(
     }
 }
 
-/// Tells our own pools how a change goes on. In those that have refused it, it is over.
+/// Sends a decision to those of this server's pools that have not refused the change.
 fn decide(now: Instant, pools: &mut OwnPools<'_>, operation: &mut Operation, decision: KeyDecision) {
     for (part, query) in &operation.queries {
         let is_open = operation.rings.get(part).is_some_and(|ring| ring.error().is_none());
@@ -294,7 +296,7 @@ fn decide(now: Instant, pools: &mut OwnPools<'_>, operation: &mut Operation, dec
     }
 }
 
-/// Returns the result in the pool of all datacenters' servers if we know no other datacenter: we are its only member,
+/// Returns the result in the WAN pool if we know no other datacenter: we are its only member,
 /// with the keys of our own.
 fn own_ring(config: &Config, gossip: &Gossip, lan: &KeyOutcome) -> Ring {
     let own_error = lan.errors.iter().find(|(name, _)| name.as_str() == config.name.as_str());

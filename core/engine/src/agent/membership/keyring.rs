@@ -1,4 +1,5 @@
-//! The keys that encrypt gossip: from the configuration or the disk at the start, and written down whenever they change.
+//! The keys that encrypt gossip: from the configuration or the disk at the start, and written down whenever they
+//! change.
 
 use std::collections::BTreeMap;
 
@@ -17,15 +18,16 @@ use crate::time::{Duration, Instant};
 /// A keyring that found no room on the disk is written again after this.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// The way of one pool's keyring to the disk.
+/// The persistence of one pool's keyring.
 #[derive(Debug)]
 pub(super) struct StoredKeyring {
     pool: Pool,
     /// The revision of the keyring since its last change; 0 before any.
     revision: u64,
-    /// When the keyring is written again.
+    /// The time of the next attempt after the disk had no room.
     retry_at: Option<Instant>,
-    /// Whether the keyring is only written once we have met a member by it: the key in the configuration may be a mistake.
+    /// Whether the keyring is only written once we have met a member by it: the key in the configuration may be a
+    /// mistake.
     is_unproven: bool,
 }
 
@@ -43,8 +45,8 @@ impl StoredKeyring {
         }
     }
 
-    /// Has gossip encrypted, if the configuration or the disk has a key. A keyring on the disk counts, as keys may have
-    /// been replaced since the configuration was written. It gets there once a member was met by it.
+    /// Enables encryption if the disk or the configuration has a key. The disk wins, as keys may have been rotated. A
+    /// configured key is written once it has reached another member.
     ///
     /// # Panics
     /// If the keyring on the disk cannot be read, which [`recover`](crate::recovery::recover) tells beforehand.
@@ -69,7 +71,7 @@ impl StoredKeyring {
         let Some(keyring) = found.or_else(configured) else { return };
         let (verify_incoming, verify_outgoing) = (config.verify_incoming, config.verify_outgoing);
         let mut entropy = config.entropy;
-        // Of two agents of one program that gives no entropy, each has its own seed. So has each pool.
+        // The seed and the pool keep nonces distinct even if the owner gives no entropy.
         entropy.iter_mut().zip(seed.to_le_bytes()).for_each(|(byte, more)| *byte ^= more);
         entropy[31] ^= u8::from(self.pool == Pool::Wan);
         gossip.encrypt(Encryption { keyring, verify_incoming, verify_outgoing }, entropy);

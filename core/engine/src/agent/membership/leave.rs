@@ -1,4 +1,4 @@
-//! Leaving the pool for good, in an order that harms nobody:
+//! The graceful leave:
 //!
 //! 1. a leader transfers its leadership, so that nobody has to find out that there is no leader;
 //! 2. each pool is told, and tells the others: the leader removes a server that left from raft when that is safe;
@@ -6,7 +6,7 @@
 //! 4. that we have left is written down, so that a restart does not join again by itself;
 //! 5. whoever asked for it is answered, and the owner told to stop.
 //!
-//! Nothing of this can fail so that we stay: what does not succeed in time is left to those who remain.
+//! A step that times out is skipped: the agent always leaves.
 
 use super::{Due, Membership};
 use crate::agent::action::{Action, Served};
@@ -17,27 +17,27 @@ use crate::id::Ticket;
 use crate::io::Notice;
 use crate::time::{Duration, Instant};
 
-/// How long a leader tries to transfer its leadership.
+/// The timeout of the leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a server waits to be removed from raft (Consul's grace period).
+/// The longest wait for the removal from raft (Consul's grace period).
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// All steps together take less.
+/// The deadline of a request, longer than all steps together.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What leaving waits for.
+/// The wait that a leave is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LeaveStep {
     /// For another server to lead.
     TransferringLeadership { give_up: Instant },
-    /// For each pool that we are in to know.
+    /// For the leave intent to spread in each pool.
     Announcing { lan: bool, wan: bool },
     /// For the leader to remove us from raft.
     AwaitingRemoval,
-    /// For the disk to know.
+    /// For the leave to be durable.
     Persisting,
 }
 
-/// The step that leaving is in, and who has asked for it.
+/// A leave in progress, with the requests that wait for it.
 #[derive(Debug)]
 pub(super) struct Leaving {
     step: LeaveStep,
@@ -55,7 +55,7 @@ impl Membership {
         Served::Later(Some(now + CALL_TIMEOUT))
     }
 
-    /// Takes the next step of leaving, if what the last one waited for has come.
+    /// Takes the next step of the leave, if the state of raft allows it.
     pub(super) fn advance_leaving(&mut self, cx: &mut Context, raft: &RaftView<'_>) {
         match self.leaving.as_ref().map(|leaving| leaving.step) {
             Some(LeaveStep::TransferringLeadership { give_up }) => self.transfer_or_announce(cx, raft, give_up),
@@ -92,7 +92,7 @@ impl Membership {
         }
     }
 
-    /// Goes on with leaving, as the datacenter's pool knows that we have left.
+    /// Records that the leave intent has spread in the LAN pool.
     pub(super) fn handle_left_pool(&mut self, cx: &mut Context, raft: &RaftView<'_>) {
         if let Some(Leaving { step: LeaveStep::Announcing { lan, .. }, .. }) = &mut self.leaving {
             *lan = false;
@@ -100,7 +100,7 @@ impl Membership {
         self.maybe_end_announcing(cx, raft);
     }
 
-    /// Goes on with leaving, as the pool of all datacenters' servers knows that we have left.
+    /// Records that the leave intent has spread in the WAN pool.
     pub(super) fn handle_left_wan(&mut self, cx: &mut Context, raft: &RaftView<'_>) {
         if let Some(Leaving { step: LeaveStep::Announcing { wan, .. }, .. }) = &mut self.leaving {
             *wan = false;
@@ -126,7 +126,7 @@ impl Membership {
         self.persist_leaving(cx);
     }
 
-    /// Goes on with leaving, as it is on the disk that we have left, or cannot be.
+    /// Completes the leave, and answers its requests.
     pub(crate) fn handle_leaving_persisted(&mut self, cx: &mut Context) {
         let callers = self.leaving.as_mut().map(|leaving| std::mem::take(&mut leaving.callers));
         for ticket in callers.into_iter().flatten() {

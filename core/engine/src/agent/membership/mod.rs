@@ -1,19 +1,20 @@
-//! The agent's part in its gossip pool: joining it, leaving it, bootstrapping a cluster out of it, and the servers that it shows.
+//! The agent's part in its gossip pool: joining it, leaving it, bootstrapping a cluster out of it, and the servers that
+//! it shows.
 //!
 //! | file | subject |
 //! |---|---|
 //! | `join.rs` | joining others: for a client, or as the configuration says |
 //! | `rejoin.rs` | joining the members of the previous run |
 //! | `leave.rs` | leaving for good, step by step |
-//! | `persisted.rs` | what is remembered over a restart |
+//! | `persisted.rs` | the state that survives a restart |
 //! | `keyring.rs` | the keys that encrypt gossip |
 //! | `key_operations.rs` | their replacement in all pools at once |
 //! | `bootstrap.rs` | how servers without a cluster agree on one |
-//! | `router.rs` | on an agent that is no server: which server is asked, and who leads |
-//! | `wan.rs` | the pool of all datacenters' servers, and which of them is asked |
+//! | `router.rs` | server selection for client agents |
+//! | `wan.rs` | the WAN pool, and which of them is asked |
 //! | `datacenter_id.rs` | the ID of our datacenter, on which its servers agree |
-//! | `datacenter_names.rs` | to whom the names of datacenters belong |
-//! | `events.rs` | what the owner is told of a pool |
+//! | `datacenter_names.rs` | the binding of datacenter names to IDs |
+//! | `events.rs` | notices about a pool |
 //! | `view.rs` | what statistics and autopilot see of the pool |
 
 mod bootstrap;
@@ -65,29 +66,30 @@ use crate::rpc::BootstrapMessage;
 use crate::server_info::ServerInfo;
 use crate::time::{Deadlines, Duration, Instant};
 
-/// How often the view of the pool is refreshed, as long as something happens at all.
+/// The shortest interval between refreshes of the pool view while no member changes.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often the servers are sent our network coordinate, at most (Consul's 15 s) …
+/// The shortest interval between two coordinate updates, as in Consul.
 const COORDINATE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// … and how many coordinates all agents together send them, in a second (Consul's 64).
+/// The target rate of coordinate updates from all agents together, as in Consul.
 const COORDINATES_PER_SECOND: u32 = 64;
 
 /// A coordinate that has not changed is sent again after this many intervals, lest the servers have forgotten it.
 const UNCHANGED_INTERVALS: u32 = 40;
 
-/// A cluster's first event is its second: in Consul a leader has fired one of its own by then, and tools know the numbers.
+/// The Lamport time to skip: in Consul the leader has fired an event before any user does, and tools expect those
+/// numbers.
 const FIRST_EVENTS: LamportTime = LamportTime(1);
 
-/// Something to be done about the pool at a time, gossip apart.
+/// A timer of membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Due {
     /// The members of the previous run are joined.
     Rejoin,
     /// The members are written down.
     PersistMembers,
-    /// The clocks could not be written down, and are now.
+    /// The clocks are written again after the disk had no room.
     PersistClocks,
     /// The servers are sent our network coordinate.
     Coordinate,
@@ -95,17 +97,17 @@ enum Due {
     Leave,
 }
 
-/// The gossip pool, and what the agent does about it.
+/// The gossip pools, and the state that depends on them.
 #[derive(Debug)]
 pub(super) struct Membership {
     pub(super) gossip: Gossip,
-    /// Which server a client's agent asks. On a server, nothing.
+    /// The server selection of a client agent. Empty on a server.
     pub(super) router: ServerRouter,
     bootstrapper: Bootstrapper,
     rng: Rng,
-    /// The pool of all datacenters' servers, if we are in it.
+    /// The WAN pool, if we are in it.
     wan: Option<Wan>,
-    /// The ID of our datacenter. On an agent that is no server, nothing.
+    /// The ID of this datacenter. Unused on a client agent.
     own_datacenter: OwnDatacenter,
     timers: Deadlines<Due>,
     joins: Joins,
@@ -116,7 +118,7 @@ pub(super) struct Membership {
     leaving: Option<Leaving>,
     /// We have left: the owner is told in this batch.
     has_left: bool,
-    /// Members have come, gone or changed since the servers were last looked at.
+    /// Whether members have changed since [`take_changed`](Self::take_changed).
     is_changed: bool,
     view: Arc<PoolView>,
     /// Members have come, gone or changed since the view was taken.
@@ -149,7 +151,7 @@ impl Membership {
         if config.gossip.send_coordinates {
             timers.set(Due::Coordinate, now + rng.duration(COORDINATE_INTERVAL / 2, COORDINATE_INTERVAL));
         }
-        // Drawn only where it is needed, so that all else is as it would be without it.
+        // The seed is drawn only with a WAN pool, so that other agents' random numbers do not depend on it.
         let wan = config.wan.as_ref().and_then(|_| Wan::new(config, rng.u64(), now));
         Self {
             router: ServerRouter::new(router),
@@ -183,12 +185,12 @@ impl Membership {
         Instant::earlier(gossip, Instant::earlier(joins, servers))
     }
 
-    /// Returns the pool of all datacenters' servers, if we are in it.
+    /// Returns the WAN pool, if we are in it.
     pub(super) fn wan(&self) -> Option<&Gossip> {
         self.wan.as_ref().map(|wan| &wan.gossip)
     }
 
-    /// Returns what was last seen of the pool.
+    /// Returns the latest view of the pool.
     pub(super) const fn view(&self) -> &Arc<PoolView> {
         &self.view
     }
@@ -238,7 +240,8 @@ impl Membership {
         }
     }
 
-    /// Runs the timers that are due, handles the events of both pools, and sends their packets. To be called after every input.
+    /// Runs the timers that are due, handles the events of both pools, and sends their packets. To be called after
+    /// every input.
     pub(super) fn poll(&mut self, cx: &mut Context, raft: &RaftView<'_>) {
         self.handle_timeouts(cx, raft);
         self.advance_leaving(cx, raft);
@@ -254,7 +257,7 @@ impl Membership {
         self.wan.as_ref().map_or_else(|| vec![config.datacenter.clone()], |wan| wan.datacenters(config))
     }
 
-    /// Returns the pool of all datacenters' servers. A server that knows no other datacenter is alone in it.
+    /// Returns the WAN pool. A server that knows no other datacenter is alone in it.
     fn wan_members(&self, config: &Config) -> Vec<agent::Member> {
         if let Some(wan) = &self.wan {
             return wan.members();
@@ -278,8 +281,8 @@ impl Membership {
                 Due::PersistMembers => self.persist_members(cx),
                 Due::PersistClocks => self.persist_clocks(cx),
                 Due::Coordinate => {
-                    if let Some(place) = self.coordinate_to_send(cx) {
-                        let call = api::Call::new(api::coordinate::Request::Update(place));
+                    if let Some(update) = self.coordinate_to_send(cx) {
+                        let call = api::Call::new(api::coordinate::Request::Update(update));
                         cx.act(Action::Call(InternalCall::Coordinate, call));
                     }
                 }
@@ -325,7 +328,7 @@ impl Membership {
         self.persist_members_soon(now);
         self.own_datacenter.handle_changed_member();
         if let Some(wan) = &mut self.wan {
-            wan.look_soon(now);
+            wan.check_soon(now);
         }
     }
 
@@ -388,7 +391,8 @@ impl Membership {
         self.wan.as_ref()?.router(datacenter)
     }
 
-    /// Returns the router that chooses the server for a call to `datacenter`. A server has none for its own: it follows raft.
+    /// Returns the router that chooses the server for a call to `datacenter`. A server has none for its own: it follows
+    /// raft.
     pub(super) fn router_for(&mut self, config: &Config, datacenter: Option<&str>) -> Option<&mut ServerRouter> {
         if config.server { self.wan.as_mut()?.router_mut(datacenter?) } else { Some(&mut self.router) }
     }
@@ -433,7 +437,7 @@ impl Membership {
         }
     }
 
-    /// Sends what gossip wants sent.
+    /// Outputs the packets of both pools.
     fn send_packets(&mut self, cx: &mut Context) {
         while let Some(transmit) = self.gossip.poll_transmit() {
             cx.output(match transmit {
@@ -446,8 +450,8 @@ impl Membership {
         }
     }
 
-    /// Begins an operation on the keys that encrypt gossip. If a server of another datacenter asks, only the keys of our datacenter are
-    /// concerned.
+    /// Begins an operation on the keys that encrypt gossip. If a server of another datacenter asks, only the keys of
+    /// our datacenter are concerned.
     pub(super) fn serve_keyring(
         &mut self,
         cx: &mut Context,
@@ -499,7 +503,7 @@ impl Membership {
         if behind.is_empty() { vec!["the last one is being added, try again".to_owned()] } else { behind }
     }
 
-    /// Goes on with bootstrapping a cluster, if there is none yet.
+    /// Advances the bootstrap, if there is no cluster yet.
     pub(super) fn poll_bootstrap(&mut self, cx: &mut Context, raft: &RaftView<'_>, rng: &mut Rng, is_changed: bool) {
         self.bootstrapper.poll(&mut BootstrapContext { agent: cx, raft, gossip: &self.gossip, rng }, is_changed);
     }
@@ -522,7 +526,7 @@ impl Membership {
         self.bootstrapper.handle_persisted(cx, &self.gossip, number, outcome);
     }
 
-    /// Takes another view of the pool, if something has changed in it, or some time has passed.
+    /// Refreshes the view of the pool if members have changed, or the interval has passed.
     pub(super) fn refresh_view(&mut self, cx: &Context) {
         if !self.is_view_outdated && self.next_refresh > cx.now {
             return;
@@ -540,29 +544,29 @@ impl Membership {
         let live = u32::try_from(self.gossip.live()).unwrap_or(u32::MAX);
         let interval = COORDINATE_INTERVAL.max(Duration::from_secs(1) * live / COORDINATES_PER_SECOND);
         self.timers.set(Due::Coordinate, cx.now + interval + self.rng.duration(Duration::ZERO, interval / 8));
-        let place = NodeCoordinate { node: cx.config.name.clone(), coordinate: self.gossip.coordinate().clone() };
+        let update = NodeCoordinate { node: cx.config.name.clone(), coordinate: self.gossip.coordinate().clone() };
         if let Some((sent, intervals)) = &mut self.sent_coordinate
-            && *sent == place
+            && *sent == update
             && *intervals < UNCHANGED_INTERVALS
         {
             *intervals += 1;
             return None;
         }
-        self.sent_coordinate = Some((place.clone(), 0));
-        Some(place)
+        self.sent_coordinate = Some((update.clone(), 0));
+        Some(update)
     }
 
-    /// Has our coordinate sent again, as the servers did not take it.
+    /// Forgets the coordinate that the servers did not accept, so that it is sent again.
     pub(super) fn handle_coordinate_refused(&mut self) {
         self.sent_coordinate = None;
     }
 }
 
-fn notify(cx: &mut Context, news: PoolEvent) {
-    cx.notify(Notice::Pool(news));
+fn notify(cx: &mut Context, event: PoolEvent) {
+    cx.notify(Notice::Pool(event));
 }
 
-/// Returns what the pool of all datacenters' servers knows: of ourselves alone.
+/// Returns the WAN coordinates of a server without a WAN pool: only its own.
 fn own_datacenter(config: &Config) -> Datacenter {
     // The datacenter is named beside the node.
     let us = config

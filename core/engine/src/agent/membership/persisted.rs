@@ -1,4 +1,4 @@
-//! What the agent still knows of its pool after a restart.
+//! The persisted state of the gossip pools.
 //!
 //! | file | |
 //! |---|---|
@@ -31,21 +31,21 @@ use crate::time::{Duration, Instant};
 const MEMBERS: &str = "members";
 const CLOCKS: &str = "clocks";
 
-/// Members are written this long after a change, as an agent that crashes before that may know nobody, …
+/// The delay between a change of the members and its write.
 const WRITE_AFTER: Duration = Duration::from_millis(500);
-/// … and a second more for each so many of them.
+/// The number of members that add a second to that delay.
 const MEMBERS_PER_SECOND: usize = 500;
-/// What could not be written is tried again after this.
+/// The retry interval after the disk had no room.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
-/// The most events that wait for the disk. Beyond it, they are lost to us.
+/// The most events that wait for the disk. Further ones are dropped.
 const MAX_HELD: usize = 8192;
 
 /// The content of `agent/members`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct MembersFile {
-    /// We have left, and join nobody by ourselves.
+    /// Whether the agent has left, and so does not rejoin.
     left: bool,
-    /// All but us.
+    /// All other members.
     members: Vec<PersistedMember>,
 }
 
@@ -72,14 +72,14 @@ struct ClocksFile {
     events: LamportTime,
 }
 
-/// What is on the disk of the pool, and what waits for the disk.
+/// The persisted state of the LAN pool, and the events that wait for it.
 #[derive(Debug, Default)]
 pub(super) struct PersistedPool {
     /// Members of the previous run that we have not met again.
     pub(super) former: Vec<PersistedMember>,
-    /// Those among them that had failed, and are not joined again. They count all the same where all members do.
+    /// Unmet members of the previous run that had failed. They are not rejoined, but keyring operations count them.
     failed: Vec<PersistedMember>,
-    /// Until when they are looked for.
+    /// The time at which both lists are dropped.
     former_until: Instant,
     /// The clock of events, as far as the disk has it.
     durable: LamportTime,
@@ -107,7 +107,7 @@ impl PersistedPool {
 }
 
 impl Membership {
-    /// Goes on where the previous run ended.
+    /// Restores the state of the previous run.
     pub(crate) fn restore(&mut self, cx: &mut Context, files: &BTreeMap<FileName, Bytes>, seed: u64) {
         self.keyring.restore(cx, &mut self.gossip, files, seed);
         if let Some(wan) = &mut self.wan {
@@ -120,7 +120,7 @@ impl Membership {
         let members: Option<MembersFile> = read(cx, files, MEMBERS);
         let clocks: Option<ClocksFile> = read(cx, files, CLOCKS);
         if let Some(ClocksFile { intents, events }) = clocks {
-            // Even if we have left since: those who join us again still know of events that we have acted upon.
+            // Even after a leave: other members may still spread events that were delivered here.
             self.gossip.restore(intents, events);
             (self.persisted.durable, self.persisted.intents) = (events, intents);
         }
@@ -139,8 +139,8 @@ impl Membership {
         }
     }
 
-    /// Forgets those members of the previous run whom we have met again, whatever became of them, and those in whose place we have met
-    /// another: gossip looks after them. And the others, too, when gossip would forget them.
+    /// Forgets the members of the previous run whose name or address gossip knows again, and all after the reconnect
+    /// timeout.
     pub(super) fn forget_former(&mut self, now: Instant) {
         if self.persisted.former.is_empty() && self.persisted.failed.is_empty() {
             return;
@@ -157,7 +157,7 @@ impl Membership {
         self.persisted.failed.retain(|member| !is_met(member));
     }
 
-    /// Has the members written in a while, as they have changed.
+    /// Schedules a write of the members.
     pub(super) fn persist_members_soon(&mut self, now: Instant) {
         if self.leaving.is_none() && self.timers.get(&Due::PersistMembers).is_none() {
             let more = self.gossip.members().count() / MEMBERS_PER_SECOND;
@@ -181,7 +181,7 @@ impl Membership {
         if let Some(wan) = &mut self.wan {
             wan.persist(cx, true);
         }
-        // Last, as whoever asked for it is answered with that.
+        // Last, as this write completes the leave.
         let file = self.members_file(cx.now, true);
         cx.write_state(MEMBERS, &file, WhenDurable::Left);
     }
@@ -199,7 +199,7 @@ impl Membership {
                 Status::Left => PersistedStatus::Left,
             },
         });
-        // Whom we have not met again we may meet after the next restart.
+        // Unmet members stay in the file for the next restart.
         let unmet = self.persisted.former.iter().chain(&self.persisted.failed).cloned();
         MembersFile { left, members: members.chain(unmet).collect() }
     }

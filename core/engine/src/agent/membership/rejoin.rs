@@ -1,4 +1,4 @@
-//! Joining again, after a restart, those who were members with us before it.
+//! Rejoining the members of the previous run.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -8,25 +8,25 @@ use crate::agent::context::Context;
 use crate::io::PoolEvent;
 use crate::time::Instant;
 
-/// How many members of the previous run are tried at a time.
+/// The most members that are tried at a time.
 const REJOIN_AT_ONCE: usize = 3;
 
 /// The attempts to reach members of the previous run.
 #[derive(Debug, Default)]
 pub(super) struct Rejoining {
-    /// Those that are still to be tried, …
+    /// The addresses that are still to be tried.
     former: Vec<SocketAddr>,
-    /// … and those that are being tried.
+    /// The addresses that are being tried.
     trying: BTreeSet<SocketAddr>,
-    /// The owner was told that none of them answers, …
-    told_failure: bool,
-    /// … or that one does.
-    told_success: bool,
+    /// Whether a failure was reported.
+    reported_failure: bool,
+    /// Whether a success was reported.
+    reported_success: bool,
 }
 
 impl Membership {
-    /// Joins members of the previous run that we have not met again, a few at a time, until one answers. The others are tried again
-    /// later, if it did not bring them along: it may have been the only one of another company, and nobody else knows of both.
+    /// Joins unmet members of the previous run, a few at a time, until one answers. The rest is tried later, as the
+    /// pool may have split.
     pub(super) fn rejoin(&mut self, now: Instant) {
         self.forget_former(now);
         if self.leaving.is_some() || self.persisted.former.is_empty() {
@@ -56,7 +56,7 @@ impl Membership {
             self.rejoining.trying.clear();
             self.rejoining.former.clear();
             self.timers.set(Due::Rejoin, cx.now + again_in);
-            if !std::mem::replace(&mut self.rejoining.told_success, true) {
+            if !std::mem::replace(&mut self.rejoining.reported_success, true) {
                 notify(cx, PoolEvent::Rejoined { address });
             }
             return;
@@ -68,7 +68,7 @@ impl Membership {
             return self.try_former(cx.now);
         }
         self.timers.set(Due::Rejoin, cx.now + again_in);
-        if self.gossip.live() == 1 && !std::mem::replace(&mut self.rejoining.told_failure, true) {
+        if self.gossip.live() == 1 && !std::mem::replace(&mut self.rejoining.reported_failure, true) {
             notify(cx, PoolEvent::RejoinFailed { asked: self.persisted.former.len(), again_in });
         }
     }

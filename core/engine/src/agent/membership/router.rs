@@ -1,17 +1,16 @@
-//! Which server an agent asks that is none itself, and which of them leads. Servers use the same list for each other datacenter, where
-//! the leader does not matter to them.
+//! Server selection for client agents. A server has such a router for each other datacenter, and tracks no leader in
+//! it.
 //!
-//! Such an agent takes no part in raft. What any server may answer goes to the first of its list, which is in an
-//! order of its own and shuffled now and then, so that all agents together ask all servers alike. What is the leader's
-//! goes to the leader as long as that can be reached: a write names the term of the leader that it is meant for, and so takes
-//! place at most once, whatever gets lost (`forwarding.rs`). As long as the leader is not known, calls are held, and the servers are
-//! asked who leads.
+//! A call for any server goes to the first of a list, which each agent shuffles from time to time to spread the load. A
+//! call for the leader goes to the leader and names its term, so that a write takes effect at most once
+//! (`calls/dedup.rs`). While no leader is known, calls are held and the servers are asked.
 //!
-//! A leader that leaves a call unanswered for half a second is suspect: the servers, itself included, are asked again, and new calls
-//! wait for what they say. Gossip takes longer than that to notice a death; but what it says counts at once.
+//! A leader that leaves a call unanswered for half a second is suspect: the servers, itself included, are asked again,
+//! and new calls wait for what they say. Gossip takes longer than that to notice a death; but what it says counts at
+//! once.
 //!
-//! If they still say that it leads when they would have missed it themselves, it is only from here that it cannot be reached. One of
-//! them passes the calls on until it is heard again.
+//! If the servers still name that leader after their election timeout, only this agent cannot reach it. One of them
+//! relays the calls until the leader answers again.
 
 use std::net::SocketAddr;
 
@@ -21,16 +20,16 @@ use crate::rpc::LeaderInfo;
 use crate::server_info::ServerInfo;
 use crate::time::{Duration, Instant};
 
-/// The list is shuffled after at least so long, and half as much again at most.
+/// The shortest interval between two shuffles. The longest is half as much again.
 const SHUFFLE_AFTER: Duration = Duration::from_secs(120);
 
-/// How many agents a second may come to each server by shuffling their lists.
+/// The most agents per second that move to one server by shuffling.
 const SHUFFLES_PER_SERVER: usize = 64;
 
-/// How many servers are asked at a time who leads.
+/// The most servers that one leader query goes to.
 const ASK_AT_ONCE: usize = 8;
 
-/// For how long a silent server counts as the same run. After that it is asked, which takes a round trip.
+/// The time for which a silent server's run ID is trusted. Asking for it again takes a round trip.
 const RUN_TTL: Duration = Duration::from_secs(10);
 
 /// A server that can be asked.
@@ -38,27 +37,27 @@ const RUN_TTL: Duration = Duration::from_secs(10);
 struct KnownServer {
     id: PeerId,
     address: SocketAddr,
-    /// When it last sent anything.
+    /// The time of its last message.
     heard: Instant,
-    /// Its run, if it has told it; else 0.
+    /// Its run ID; 0 if unknown.
     run: u64,
 }
 
-/// The servers that a client's agent can ask, and the leader among them.
+/// The servers that a client agent can ask, and the leader among them.
 #[derive(Debug)]
 pub(crate) struct ServerRouter {
     rng: Rng,
-    /// The live ones; the first is asked.
+    /// The live servers, in order of preference.
     list: Vec<KnownServer>,
     next_shuffle: Option<Instant>,
     leader: Option<LeaderInfo>,
     /// A leader that has left a call unanswered, and since when. It stays suspect if gossip loses and finds it.
     suspect: Option<(LeaderInfo, Instant)>,
-    /// The server that passes on what is meant for the suspect leader.
+    /// The server that relays calls to the suspect leader.
     relay: Option<PeerId>,
     /// The last leader that said that it does not lead any more. Other servers may not have noticed.
     former: Option<LeaderInfo>,
-    /// When the servers were last asked who leads.
+    /// The time of the last leader query.
     asked: Option<Instant>,
 }
 
@@ -95,7 +94,7 @@ impl ServerRouter {
         self.leader
     }
 
-    /// Returns the server that is asked what any may answer.
+    /// Returns the preferred server.
     pub(crate) fn first(&self) -> Option<PeerId> {
         self.list.first().map(|server| server.id)
     }
@@ -115,7 +114,7 @@ impl ServerRouter {
         leader.or_else(|| self.list.iter().find(|server| server.id == id).map(|server| server.address))
     }
 
-    /// Returns when this server last said anything.
+    /// Returns the time of a server's last message.
     pub(crate) fn heard(&self, id: PeerId) -> Option<Instant> {
         self.list.iter().find(|server| server.id == id).map(|server| server.heard)
     }
@@ -133,7 +132,7 @@ impl ServerRouter {
         }
     }
 
-    /// Returns when any server last said anything.
+    /// Returns the time of the last message from any server.
     pub(crate) fn last_heard(&self) -> Instant {
         self.list.iter().map(|server| server.heard).max().unwrap_or(Instant::ZERO)
     }
@@ -151,7 +150,8 @@ impl ServerRouter {
         self.relay.take_if(|relay| *relay == id);
     }
 
-    /// Takes over the live servers. Those that stay keep their places, others get a random one. Returns those that are gone.
+    /// Replaces the list. Known servers keep their order, and new ones get a random position. Returns those that are
+    /// gone.
     fn replace(&mut self, live: &[ServerInfo]) -> Vec<PeerId> {
         let mut gone = Vec::new();
         self.list.retain_mut(|known| {
@@ -178,7 +178,7 @@ impl ServerRouter {
         }
     }
 
-    /// Returns when to shuffle next, in a pool of so many members.
+    /// Schedules the next shuffle, in a pool of so many members.
     fn plan_shuffle(&mut self, now: Instant, members: usize) {
         self.next_shuffle = (self.list.len() > 1).then(|| {
             let least = self.rng.duration(SHUFFLE_AFTER, SHUFFLE_AFTER * 3 / 2);
@@ -188,37 +188,37 @@ impl ServerRouter {
     }
 
     /// Learns from a server who leads. Returns whether that is new.
-    fn learn_leader(&mut self, from: PeerId, said: LeaderInfo) -> bool {
-        let is_news = match (self.leader, self.former) {
-            // Where we look for it, nobody answers: it may have moved, and who told us of it first did not know that yet.
-            (Some(known), _) if self.is_leader_suspect() && (said.id, said.term) == (known.id, known.term) => {
-                said.address != known.address
+    fn learn_leader(&mut self, from: PeerId, reported: LeaderInfo) -> bool {
+        let is_new = match (self.leader, self.former) {
+            // The suspect leader may have moved.
+            (Some(known), _) if self.is_leader_suspect() && (reported.id, reported.term) == (known.id, known.term) => {
+                reported.address != known.address
             }
-            (Some(known), _) => said.term > known.term,
-            // What it says of itself is no hearsay.
-            (None, Some(former)) if said.id == from => said.term >= former.term,
-            (None, Some(former)) => said.term > former.term,
+            (Some(known), _) => reported.term > known.term,
+            // A former leader is believed about itself. Others may not have noticed that it stepped down.
+            (None, Some(former)) if reported.id == from => reported.term >= former.term,
+            (None, Some(former)) => reported.term > former.term,
             (None, None) => true,
         };
-        if is_news {
-            self.leader = Some(said);
-            self.suspect.take_if(|(suspect, _)| *suspect != said);
+        if is_new {
+            self.leader = Some(reported);
+            self.suspect.take_if(|(suspect, _)| *suspect != reported);
         }
-        is_news && !self.is_leader_suspect()
+        is_new && !self.is_leader_suspect()
     }
 
-    /// Learns that a server names the leader at this time, and would have missed one that is gone after `timeout`.
-    /// Returns whether it is thereby the first to pass on what is meant for a suspect one.
-    fn find_relay(&mut self, now: Instant, from: PeerId, said: LeaderInfo, timeout: Duration) -> bool {
-        let misses_nobody = self.suspect.is_some_and(|(suspect, since)| suspect == said && now.since(since) >= timeout);
-        if !misses_nobody || from == said.id || self.relay.is_some() {
+    /// Makes a server the relay if it still names a leader that has been suspect for `timeout`. Returns whether it did.
+    fn find_relay(&mut self, now: Instant, from: PeerId, reported: LeaderInfo, timeout: Duration) -> bool {
+        let misses_nobody =
+            self.suspect.is_some_and(|(suspect, since)| suspect == reported && now.since(since) >= timeout);
+        if !misses_nobody || from == reported.id || self.relay.is_some() {
             return false;
         }
         self.relay = Some(from);
         true
     }
 
-    /// Takes over the live servers of a pool of so many members. Returns those that are gone.
+    /// Sets the live servers of a pool with this number of members. Returns those that are gone.
     pub(crate) fn update(&mut self, now: Instant, live: &[ServerInfo], members: usize) -> Vec<PeerId> {
         let gone = self.replace(live);
         if self.next_shuffle.is_none() || self.list.len() < 2 {
@@ -248,12 +248,12 @@ impl ServerRouter {
     }
 
     /// Returns the servers to be asked who leads; none if they were asked a moment ago, less than `interval`.
-    pub(crate) fn poll_leader_question(&mut self, now: Instant, interval: Duration) -> Vec<PeerId> {
+    pub(crate) fn poll_leader_query(&mut self, now: Instant, interval: Duration) -> Vec<PeerId> {
         if self.asked.is_some_and(|asked| now < asked + interval) {
             return Vec::new();
         }
         self.asked = Some(now);
-        // Those that are beyond the number have their turn the next time.
+        // The remaining servers are asked next time.
         let asked = self.list.iter().take(ASK_AT_ONCE).map(|known| known.id).collect();
         if self.list.len() > ASK_AT_ONCE {
             self.list.rotate_left(ASK_AT_ONCE);
@@ -268,25 +268,28 @@ impl ServerRouter {
         }
     }
 
-    /// Learns from a server who leads, if any does. After `timeout` servers miss a leader that is gone. Returns
-    /// whether there is a way to the leader that was not there before.
+    /// Handles a server's answer to a leader query. `timeout` is the longest election timeout. Returns whether there is
+    /// a new route to the leader.
     pub(crate) fn handle_leader(
         &mut self,
         now: Instant,
         from: PeerId,
-        said: Option<LeaderInfo>,
+        reported: Option<LeaderInfo>,
         timeout: Duration,
     ) -> bool {
         if let Some(known) = self.leader
             && known.id == from
-            && said.is_none_or(|said| said.id != from)
+            && reported.is_none_or(|reported| reported.id != from)
         {
             self.handle_not_leader(from, known.term);
         }
-        if self.relay == Some(from) && said.is_none_or(|said| self.suspect.is_none_or(|(suspect, _)| suspect != said)) {
+        if self.relay == Some(from)
+            && reported.is_none_or(|reported| self.suspect.is_none_or(|(suspect, _)| suspect != reported))
+        {
             self.relay = None;
         }
-        said.is_some_and(|said| self.learn_leader(from, said) || self.find_relay(now, from, said, timeout))
+        reported
+            .is_some_and(|reported| self.learn_leader(from, reported) || self.find_relay(now, from, reported, timeout))
     }
 
     /// Learns that a server does not lead this term, or does so no more.
@@ -324,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn those_that_stay_keep_their_places_and_the_silent_go_last() {
+    fn known_servers_keep_their_order_and_silent_ones_go_last() {
         let mut servers = ServerRouter::new(Rng::seeded(1));
         servers.replace(&[1, 2, 3, 4].map(server));
         let order = ids(&servers);
@@ -363,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_does_not_answer_is_looked_for_where_others_say_that_it_is() {
+    fn suspect_leader_is_tried_at_its_reported_address() {
         let mut servers = ServerRouter::new(Rng::seeded(1));
         servers.replace(&[1, 2, 3].map(server));
         let [one, two, three] = [1, 2, 3].map(PeerId::numbered);
@@ -377,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_others_would_have_missed_is_asked_through_them() {
+    fn leader_that_only_others_reach_is_asked_through_a_relay() {
         let mut servers = ServerRouter::new(Rng::seeded(1));
         servers.replace(&[1, 2, 3].map(server));
         let ([one, two, three], leader) = ([1, 2, 3].map(PeerId::numbered), leading(1, 4));
@@ -401,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn who_resigned_is_not_believed_to_lead_by_hearsay() {
+    fn former_leader_is_not_accepted_on_the_word_of_others() {
         let mut servers = ServerRouter::new(Rng::seeded(1));
         servers.replace(&[1, 2, 3].map(server));
         let [one, two, three] = [1, 2, 3].map(PeerId::numbered);

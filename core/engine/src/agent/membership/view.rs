@@ -1,4 +1,4 @@
-//! What statistics, autopilot and clients see of the gossip pool.
+//! The view of the gossip pools, for statistics, autopilot and clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ pub(super) fn member(member: &gossip::Member) -> agent::Member {
     }
 }
 
-/// Takes a view of the pool, which looks at every member.
+/// Returns a view of the pools, in time linear in their members.
 pub(super) fn take(config: &Config, gossip: &Gossip, wan: Option<&Wan>) -> PoolView {
     let us = gossip.member(gossip.name().as_str()).expect("we are a member of our own pool");
     let (mut names, mut failed, mut live_servers) = (BTreeMap::new(), BTreeSet::new(), 0);
@@ -54,7 +54,7 @@ pub(super) fn take(config: &Config, gossip: &Gossip, wan: Option<&Wan>) -> PoolV
         Some((PeerId(id), protocol_of(member)))
     });
     let statistics = Statistics::of(gossip);
-    // Without another datacenter, the other pool has only us, who have never said anything there.
+    // A server without a WAN pool reports one with itself as the only member.
     let alone = Statistics { members: 1, encrypted: statistics.encrypted, ..Statistics::default() };
     PoolView {
         member: member(us),
@@ -111,7 +111,7 @@ impl Statistics {
             ("failed", self.failed.to_string()),
             ("left", self.left.to_string()),
             ("health_score", self.health.to_string()),
-            // Clocks begin with 1 there, and tell the next time.
+            // Serf's clocks start at 1, and show the next time.
             ("event_time", (self.event_time + 1).to_string()),
             ("member_time", (self.member_time + 1).to_string()),
             ("query_time", "1".to_owned()),

@@ -1,10 +1,11 @@
-//! The pool of all datacenters' servers: who is in it, and which server of another datacenter is asked.
+//! The WAN pool, which has the servers of all datacenters, and the routes to them.
 //!
-//! **One join is enough.** Whoever joins any server of another datacenter brings both datacenters together: the servers of one datacenter,
-//! which know each other from its own pool, bring each other along into this one. A server that is back at another address is brought
-//! along anew.
+//! **One join is enough.** Whoever joins any server of another datacenter brings both datacenters together: the servers
+//! of one datacenter, which know each other from its own pool, bring each other along into this one. A server that is
+//! back at another address is brought along anew.
 //!
-//! **A restart needs no join.** A server remembers where those of other datacenters were, and joins them again as long as it sees none.
+//! **A restart needs no join.** A server remembers where those of other datacenters were, and joins them again as long
+//! as it sees none.
 //!
 //! **A name is no proof.** Which servers belong to a datacenter, `datacenter_names.rs` decides.
 
@@ -14,7 +15,7 @@ use std::net::{IpAddr, SocketAddr};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::datacenter_names::{DatacenterNames, said_datacenter};
+use super::datacenter_names::{DatacenterNames, claimed_datacenter};
 use super::join::{JoinContext, Joins, Pool};
 use super::keyring::StoredKeyring;
 use super::router::ServerRouter;
@@ -38,11 +39,11 @@ use uuid::Uuid;
 
 /// The state file with the servers of other datacenters.
 const FILE: &str = "wan";
-/// How often we look for servers that should be in the pool, and are not.
-const LOOK_INTERVAL: Duration = Duration::from_secs(5);
-/// How soon we look after a change in our datacenter's pool. Changes often come together.
-const LOOK_AFTER: Duration = Duration::from_millis(100);
-/// How many servers of the previous run are tried at a time.
+/// The interval between checks for servers that are missing in the pool.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The delay of that check after a change in the LAN pool. Changes often come together.
+const CHECK_AFTER: Duration = Duration::from_millis(100);
+/// The most servers of the previous run that are tried at a time.
 const REJOIN_AT_ONCE: usize = 8;
 /// The most servers that are remembered.
 const MAX_REMEMBERED: usize = 256;
@@ -50,32 +51,32 @@ const MAX_REMEMBERED: usize = 256;
 /// The content of `agent/wan`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct WanFile {
-    /// We have left, and join nobody by ourselves.
+    /// Whether the server has left, and so does not rejoin.
     left: bool,
-    /// Where the servers of other datacenters are.
+    /// The addresses of the servers of other datacenters.
     servers: BTreeSet<SocketAddr>,
 }
 
-/// The pool of all datacenters' servers.
+/// The WAN pool.
 #[derive(Debug)]
 pub(super) struct Wan {
     pub(super) gossip: Gossip,
     joins: Joins,
     pub(super) keyring: StoredKeyring,
-    /// To which datacenters the servers belong.
+    /// The assignment of servers to datacenters.
     pub(super) names: DatacenterNames,
     /// The live servers of each other datacenter.
     routes: BTreeMap<String, ServerRouter>,
     rng: Rng,
     /// Servers of other datacenters that the previous run knew.
     former: Vec<SocketAddr>,
-    /// What the disk has.
+    /// The content that was last written.
     written: WanFile,
-    next_look: Instant,
+    next_check: Instant,
     /// Servers have come, gone or changed since the routes were last drawn.
     is_changed: bool,
     has_left: bool,
-    /// The others have turned us out, as we have the ID or the name of one of them. What we know of them grows old.
+    /// Whether this server has lost a conflict over its name or ID. Its list of members is stale then.
     is_outside: bool,
 }
 
@@ -97,14 +98,14 @@ impl Wan {
             rng,
             former: Vec::new(),
             written: WanFile::default(),
-            next_look: now,
+            next_check: now,
             is_changed: true,
             has_left: false,
             is_outside: false,
         })
     }
 
-    /// Goes on where the previous run ended.
+    /// Restores the state of the previous run.
     pub(super) fn restore(&mut self, cx: &mut Context, files: &BTreeMap<FileName, Bytes>, seed: u64) {
         self.keyring.restore(cx, &mut self.gossip, files, seed);
         self.names.restore(cx, files);
@@ -123,40 +124,40 @@ impl Wan {
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let due = Instant::earlier(self.gossip.poll_timeout(), self.joins.poll_timeout());
-        Instant::earlier(Instant::earlier(due, self.keyring.poll_timeout()), Some(self.next_look))
+        Instant::earlier(Instant::earlier(due, self.keyring.poll_timeout()), Some(self.next_check))
     }
 
-    /// Handles what the network has brought.
+    /// Handles a packet, or the failure to deliver one.
     pub(super) fn handle_received(&mut self, now: Instant, received: &Received) {
         self.gossip.handle_received(now, received);
     }
 
-    /// Does what is due. `own` is the pool of our datacenter, and its ID if all its servers have the same one.
+    /// Runs the timers that are due. `own` is the LAN pool with this datacenter's agreed ID.
     pub(super) fn handle_timeout(&mut self, cx: &mut Context, own: (&Gossip, Option<Uuid>), is_leaving: bool) {
         if self.gossip.poll_timeout().is_some_and(|due| due <= cx.now) {
             self.gossip.handle_timeout(cx.now);
         }
         self.keyring.handle_timeout(cx, &self.gossip);
         self.joins.handle_timeout(&mut JoinContext { cx, gossip: &mut self.gossip }, is_leaving, true);
-        if self.next_look <= cx.now {
-            self.next_look = cx.now + LOOK_INTERVAL;
+        if self.next_check <= cx.now {
+            self.next_check = cx.now + CHECK_INTERVAL;
             if !is_leaving {
-                self.bring_neighbours(cx, own.0);
+                self.join_neighbours(cx, own.0);
                 self.rejoin(cx);
-                // Some of what it depends on is no event of the pool.
+                // Bindings depend on time and on the LAN pool, too.
                 self.is_changed |= self.update_names(cx, own);
                 self.persist(cx, false);
             }
         }
     }
 
-    /// Has the pool looked at soon, as servers of our own datacenter have come, gone or moved.
-    pub(super) fn look_soon(&mut self, now: Instant) {
-        self.next_look = self.next_look.min(now + LOOK_AFTER);
+    /// Schedules a check for missing servers, as the LAN pool has changed.
+    pub(super) fn check_soon(&mut self, now: Instant) {
+        self.next_check = self.next_check.min(now + CHECK_AFTER);
     }
 
     /// Joins the servers of our datacenter that are not in the pool, or are there at an address that they have left.
-    fn bring_neighbours(&mut self, cx: &Context, lan: &Gossip) {
+    fn join_neighbours(&mut self, cx: &Context, lan: &Gossip) {
         let mut missing = Vec::new();
         for member in lan.members().filter(|member| member.status() == Status::Alive && member.name != *lan.name()) {
             let Some(address) = wan_address(member, &cx.config) else { continue };
@@ -169,8 +170,8 @@ impl Wan {
         self.gossip.join(cx.now, missing);
     }
 
-    /// Returns the servers that should be in the pool, and that we have not met there since we started: those of our datacenter, and
-    /// those of others that the previous run knew, whose names it has not written down.
+    /// Returns the servers that should be in the pool, and that we have not met there since we started: those of our
+    /// datacenter, and those of others that the previous run knew, whose names it has not written down.
     pub(super) fn unmet(&self, config: &Config, lan: &Gossip) -> Vec<(Name, SocketAddr)> {
         let ours = lan.members().filter(|member| member.status() != Status::Left && member.name != *lan.name());
         let ours =
@@ -197,7 +198,7 @@ impl Wan {
         self.gossip.join(cx.now, chosen);
     }
 
-    /// Looks anew at whom the names of datacenters belong to. Returns whether that has changed.
+    /// Updates the bindings of datacenter names. Returns whether they have changed.
     fn update_names(&mut self, cx: &mut Context, own: (&Gossip, Option<Uuid>)) -> bool {
         let (us, is_outside) = (self.gossip.name(), self.is_outside);
         let members = self.gossip.members().filter(|member| !is_outside || member.name == *us);
@@ -207,7 +208,8 @@ impl Wan {
     /// Writes down where the servers of other datacenters are, if that has changed.
     pub(super) fn persist(&mut self, cx: &mut Context, left: bool) {
         let is_elsewhere = |member: &&Member| {
-            member.status() != Status::Left && said_datacenter(member).is_some_and(|name| name != cx.config.datacenter)
+            member.status() != Status::Left
+                && claimed_datacenter(member).is_some_and(|name| name != cx.config.datacenter)
         };
         let known = self.gossip.members().filter(is_elsewhere).map(|member| member.address);
         let servers = known.chain(self.former.iter().copied()).take(MAX_REMEMBERED).collect();
@@ -218,7 +220,7 @@ impl Wan {
         }
     }
 
-    /// Takes note of what has happened in the pool. Returns the results of operations on its keys.
+    /// Handles the events of the pool. Returns the results of keyring queries.
     pub(super) fn poll_events(&mut self, cx: &mut Context) -> Vec<(u64, KeyOutcome)> {
         let mut answers = Vec::new();
         while let Some(event) = self.gossip.poll_event() {
@@ -256,7 +258,8 @@ impl Wan {
         self.gossip.members().filter(move |member| !self.is_outside || member.name == *us)
     }
 
-    /// Draws the routes anew if servers have come, gone or changed. Returns those that are gone; `None` if nothing has changed.
+    /// Draws the routes anew if servers have come, gone or changed. Returns those that are gone; `None` if nothing has
+    /// changed.
     pub(super) fn update_routes(&mut self, cx: &mut Context, own: (&Gossip, Option<Uuid>)) -> Option<Vec<PeerId>> {
         if !std::mem::take(&mut self.is_changed) {
             return None;
@@ -282,7 +285,7 @@ impl Wan {
                 self.routes.insert(datacenter, router);
             }
         }
-        // Of a datacenter that nobody is left of, there is nothing to say.
+        // A datacenter without members is forgotten.
         let known: BTreeSet<String> =
             self.pool().filter_map(|member| self.names.datacenter_of(member)).map(str::to_owned).collect();
         self.routes.retain(|datacenter, _| known.contains(datacenter));
@@ -315,7 +318,8 @@ impl Wan {
         }
     }
 
-    /// Returns the names of all datacenters, ours first and then the nearest: by the median of the distances to their servers.
+    /// Returns the names of all datacenters, ours first and then the nearest: by the median of the distances to their
+    /// servers.
     pub(super) fn datacenters(&self, config: &Config) -> Vec<String> {
         let mut distances: BTreeMap<&str, Vec<Duration>> = BTreeMap::new();
         for member in self.pool().filter(|member| member.status() != Status::Left) {
@@ -375,7 +379,7 @@ impl Wan {
         self.has_left
     }
 
-    /// Sends what gossip wants sent.
+    /// Outputs the packets of the pool.
     pub(super) fn send_packets(&mut self, cx: &mut Context) {
         while let Some(transmit) = self.gossip.poll_transmit() {
             cx.output(Output::Wan(transmit));
@@ -383,7 +387,7 @@ impl Wan {
     }
 }
 
-/// Returns where a server of our datacenter is in the pool of all datacenters' servers; `None` if it is not in it.
+/// Returns where a server of our datacenter is in the WAN pool; `None` if it is not in it.
 fn wan_address(member: &Member, config: &Config) -> Option<SocketAddr> {
     ServerInfo::of(member, &config.datacenter)?;
     let port = member.tags.get(WAN_PORT_TAG)?.parse().ok()?;

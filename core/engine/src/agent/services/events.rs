@@ -1,8 +1,7 @@
 //! User events: fired here, received here, listed here.
 //!
-//! What is fired goes into the pool and comes back from there, as it does on every other agent. A call that waits for an event
-//! waits beside those that wait for a change of the store, within the same limits, but for this agent alone: nothing is
-//! asked of a leader.
+//! Gossip delivers a fired event to every agent, this one included. Each buffers the events that select its node, and
+//! lists them without asking a server.
 
 use super::Services;
 use crate::agent::context::Context;
@@ -18,14 +17,14 @@ use crate::rng::Rng;
 /// The ID of the service that every server has.
 const CONSUL: &str = "consul";
 
-/// Checks whether an event can be fired, whoever wants it.
+/// Validates an event.
 ///
 /// # Errors
 /// If it is too large, or one of its filters is none.
 pub(crate) fn check(cx: &Context, event: &Event) -> Result<(), Error> {
     let limit = cx.config.gossip.options.user_event_bytes;
     if event.node_filter.len() + event.service_filter.len() + event.tag_filter.len() > limit {
-        // It need not be read to know that.
+        // Oversized filters are not compiled.
         return Err(Error::EventTooLarge { limit });
     }
     Audience::of(event).map(drop)

@@ -107,7 +107,7 @@ fn named(name: &str) -> Event {
 }
 
 #[test]
-fn what_is_fired_is_heard_and_listed() {
+fn fired_event_is_delivered_and_listed() {
     let mut lone = Lone::new(9);
     let forged = Event { id: Uuid::from_u128(1), time: LamportTime(9), payload: "p".into(), ..named("a") };
     let fired = lone.fire(forged.clone()).unwrap();
@@ -140,7 +140,7 @@ fn firing_is_answered_once_the_event_is_listed() {
 }
 
 #[test]
-fn only_what_is_meant_for_us_is_kept_and_remote_execution_is_no_news() {
+fn events_for_other_nodes_and_exec_events_are_not_listed() {
     let mut lone = Lone::new(9);
     let with = |node: &str, service: &str, tag: &str| {
         let (node_filter, service_filter, tag_filter) = (node.to_owned(), service.to_owned(), tag.to_owned());
@@ -161,7 +161,7 @@ fn only_what_is_meant_for_us_is_kept_and_remote_execution_is_no_news() {
 }
 
 #[test]
-fn what_cannot_be_fired_is_refused_and_not_heard() {
+fn invalid_event_is_refused_and_not_delivered() {
     let mut lone = Lone::new(9);
     let limit = 512;
     for (event, expected) in [
@@ -181,7 +181,7 @@ fn what_cannot_be_fired_is_refused_and_not_heard() {
 }
 
 #[test]
-fn what_others_fire_wrongly_is_ignored() {
+fn invalid_events_of_other_agents_are_ignored() {
     let mut lone = Lone::new(9);
     let good = event::encode(&named("a"));
     let wrong = event::encode(&Event { node_filter: "(".to_owned(), ..named("a") });

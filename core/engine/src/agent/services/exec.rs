@@ -1,4 +1,4 @@
-//! Remote execution: the commands that others have this agent run, and what commands elsewhere write for our clients.
+//! Remote execution: connects the runner of commands and the collector of their output to the agent.
 
 use std::net::SocketAddr;
 
@@ -18,8 +18,8 @@ impl Services {
     /// Drains the outputs of the runner and the collector.
     pub(crate) fn poll_exec(&mut self, cx: &mut Context) {
         loop {
-            if let Some(step) = self.runner.poll_output() {
-                match step {
+            if let Some(output) = self.runner.poll_output() {
+                match output {
                     // With the agent's own token, as in Consul: whoever may write the job may have it run.
                     RunnerOutput::Request { id, request } => {
                         cx.act(Action::Call(InternalCall::Exec(id), Call::new(request)));
@@ -29,8 +29,8 @@ impl Services {
                     RunnerOutput::Child(action) => cx.output(Output::Child(action)),
                     RunnerOutput::Event(event) => cx.notify(Notice::Exec(event)),
                 }
-            } else if let Some(step) = self.collector.poll_output() {
-                match step {
+            } else if let Some(output) = self.collector.poll_output() {
+                match output {
                     collector::CollectorOutput::Send { peer, address, ack } => {
                         self.send_exec(cx, peer, address, ExecMessage::Ack(ack));
                     }
@@ -67,7 +67,7 @@ impl Services {
         }
     }
 
-    /// Carries out what is asked of the output of a job.
+    /// Opens, reads or closes the collected output of a job. `owner` is the caller's token.
     pub(crate) fn serve_collecting(
         &mut self,
         cx: &Context,
@@ -76,22 +76,22 @@ impl Services {
         owner: Option<&str>,
         request: &Collecting,
     ) -> Served {
-        let place = JobPath::new(request.prefix(), request.session());
+        let path = JobPath::new(request.prefix(), request.session());
         let reply = match request {
             Collecting::Open { .. } => {
                 let (peer, address) = (cx.config.id, cx.config.address);
-                let opened = self.collector.open(cx.now, place, owner, rng.uuid());
+                let opened = self.collector.open(cx.now, path, owner, rng.uuid());
                 opened.map(|id| Response::Inbox(Inbox { id, peer, address }))
             }
             Collecting::Collect { progress, wait, .. } => {
                 let until = cx.draw_block_deadline(rng, *wait);
-                match self.collector.collect(&place, owner, ticket, progress.clone(), until) {
+                match self.collector.collect(&path, owner, ticket, progress.clone(), until) {
                     Ok(Some(pieces)) => Ok(Response::Collected(pieces)),
                     Ok(None) => return Served::Later(Some(until)),
                     Err(error) => Err(error),
                 }
             }
-            Collecting::Close { .. } => self.collector.end(&place, owner).map(|()| Response::Done(true)),
+            Collecting::Close { .. } => self.collector.end(&path, owner).map(|()| Response::Done(true)),
         };
         Served::Now(reply)
     }

@@ -33,9 +33,10 @@ fn feed(agent: &mut Agent, input: Input) -> Vec<Job> {
         .collect()
 }
 
-/// An agent that crashes before the disk has the event's time may hear of it again: so it must not have done anything yet.
+/// An agent that crashes before the disk has the event's time may hear of it again: so it must not have done anything
+/// yet.
 #[test]
-fn nothing_is_begun_before_the_disk_knows_that_it_is() {
+fn job_begins_only_once_its_event_is_durable() {
     let mut files = BTreeMap::new();
     let mut before = agent(&files);
     feed(&mut before, Input::Timeout);

@@ -1,4 +1,5 @@
-//! What the agent does for the node that it runs on: services and checks, user events, commands that others have it run.
+//! What the agent does for the node that it runs on: services and checks, user events, commands that others have it
+//! run.
 //!
 //! | file | subject |
 //! |---|---|
@@ -29,9 +30,9 @@ pub(super) struct Services {
     pub(super) registrations: Registrations,
     /// The user events that were meant for this node.
     events: event::Buffer,
-    /// The commands that others have us run.
+    /// The runner of remote commands.
     pub(super) runner: Runner,
-    /// What commands elsewhere write, for our clients.
+    /// The collector of the output of commands on other nodes.
     pub(super) collector: Collector,
 }
 

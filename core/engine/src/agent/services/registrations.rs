@@ -19,7 +19,7 @@ impl Services {
     /// If it may not.
     pub(crate) fn check_change(&self, node: &str, request: &Request, authority: &Authority) -> Result<(), Error> {
         let Request::Agent(request) = request else { return Ok(()) };
-        // What is not there is reported by who would change it.
+        // A missing service or check is reported by the change itself.
         let of_service = |id: &str| {
             let known = self.registrations.services().find(|service| is_same_id(&service.id, id));
             known.is_none_or(|service| authority.may_write_service(&service.name))
@@ -52,7 +52,7 @@ impl Services {
         if is_allowed { Ok(()) } else { Err(Error::PermissionDenied) }
     }
 
-    /// Carries out what is asked of the services and checks of this agent. A change is answered once it is on the disk.
+    /// Carries out a request about this agent's services and checks. A change is answered once it is durable.
     pub(crate) fn serve_registrations(
         &mut self,
         cx: &mut Context,
@@ -102,7 +102,7 @@ impl Services {
         services
     }
 
-    /// Changes what is registered. Returns what is to be written of it.
+    /// Changes the registrations. Returns the changes of their state files.
     fn change(&mut self, now: Instant, request: agent::Request, token: &str) -> Result<Vec<StateFileChange>, Error> {
         let or_callers = |own: &mut String| {
             if own.is_empty() {

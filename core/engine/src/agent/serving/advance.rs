@@ -50,7 +50,7 @@ impl Agent {
     /// Opens a call and advances it. `asked_in` is the term whose leader a forwarded call is meant for.
     pub(in crate::agent) fn admit(&mut self, caller: Caller, mut call: Call, asked_in: Option<Term>) {
         if let Some(datacenter) = &mut call.datacenter {
-            // As in every agent's configuration.
+            // Names of datacenters are lower case in every configuration.
             datacenter.make_ascii_lowercase();
         }
         if !matches!(caller, Caller::Peer { .. }) {
@@ -174,9 +174,8 @@ impl Agent {
         }
     }
 
-    /// Returns whether a call passes the gate for all that the leader alone may answer. A leader that was deposed and
-    /// does not know it can write nothing, but would answer with what is outdated, and deny what the tokens of its
-    /// successor allow.
+    /// Returns whether leadership is as certain as a call needs. A deposed leader that does not know it can commit
+    /// nothing, but would serve stale reads, and deny what newer tokens allow.
     fn is_certain(&self, open: &OpenCall) -> bool {
         let request = &open.call.request;
         let has_passed = match open.stage {
@@ -194,11 +193,11 @@ impl Agent {
         has_passed || self.serves_as_leader() && view::is_certain(consistency, self.cx.now, self.raft.lease_until())
     }
 
-    /// Has a call wait until a quorum has confirmed that this server leads.
+    /// Requests a read-index round, for which the call waits.
     fn confirm_leadership(&mut self, ticket: Ticket) {
         let deadline = self.leader_deadline();
         match self.raft.request_read_index() {
-            // A quorum that hears us and yet writes nothing leaves us the leader, unsure of what is committed.
+            // The deadline is for a quorum that answers heartbeats and commits nothing.
             Some(round) => self.calls.enter(ticket, Stage::Confirming(round), Some(deadline)),
             None => self.hold(ticket),
         }
@@ -226,8 +225,7 @@ impl Agent {
     fn answer_at_once(&self, caller: Caller, call: &Call) -> Option<Reply> {
         let config = &self.cx.config;
         if let Some(datacenter) = self.remote_datacenter(call) {
-            // What is about an agent itself goes nowhere. Nor does a call that has come here from another datacenter: there is no way
-            // back.
+            // A call crosses at most one border between datacenters, and a request about an agent crosses none.
             let stays = caller.is_remote() || !call.request.may_be_forwarded();
             let is_lost = stays || config.server && self.membership.remote_router(datacenter).is_none();
             return is_lost.then_some(Err(Error::NoPathToDatacenter));

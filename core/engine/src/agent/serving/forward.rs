@@ -101,7 +101,7 @@ impl Agent {
     /// Asks the servers who leads, unless they were asked a moment ago.
     pub(super) fn ask_for_leader(&mut self) {
         let interval = self.cx.config.raft.heartbeat_interval;
-        for id in self.membership.router.poll_leader_question(self.cx.now, interval) {
+        for id in self.membership.router.poll_leader_query(self.cx.now, interval) {
             self.send(id, Body::LeaderQuery);
         }
     }

@@ -136,7 +136,7 @@ impl Agent {
         ReadMeta { known_leader, last_contact, ..ReadMeta::default() }
     }
 
-    /// Returns whether this server leads, and what clients rely on is there.
+    /// Returns whether this server leads and is ready to serve.
     pub(super) fn serves_as_leader(&self) -> bool {
         self.raft.is_leader() && self.leadership.is_ready()
     }

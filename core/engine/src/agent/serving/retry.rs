@@ -205,7 +205,8 @@ impl Agent {
     }
 }
 
-/// Returns whether a healthy server may take long to answer: it waits for a change, for all agents, or for other datacenters.
+/// Returns whether a healthy server may take long to answer: it waits for a change, for all agents, or for other
+/// datacenters.
 fn is_slow(request: &Request) -> bool {
     let may_fail_over = matches!(request, Request::Prepared(prepared::Request::Execute { .. }));
     request.is_blocking() || changes_keyring(request) || may_fail_over

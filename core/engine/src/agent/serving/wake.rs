@@ -82,7 +82,7 @@ impl Agent {
     pub(in crate::agent) fn handle_leadership_lost(&mut self) {
         let relied = |open: &OpenCall| match open.stage {
             Stage::Confirming(_) | Stage::Blocked | Stage::Queued(_) => true,
-            // It waited until we know all tokens.
+            // A write that waited for the first entry of the term.
             Stage::CatchingUp(_) => open.call.request.read_options().is_none(),
             _ => false,
         };
@@ -93,7 +93,7 @@ impl Agent {
             self.restart(ticket);
         }
         self.answer_transfers();
-        // Proposals may yet be committed by our successor: we shall see them applied, or others in their place.
+        // The next leader may still commit these proposals, or replace them.
         let deadline = self.cx.now + self.cx.config.limits.leader_wait;
         let (leads, term) = (self.raft.is_leader(), self.raft.status().term);
         let left = |open: &OpenCall| matches!(open.stage, Stage::Proposed(at) if !leads || at.term < term);
@@ -114,8 +114,8 @@ impl Agent {
             let is_done = leader != self.cx.config.id && is_wanted;
             let ends = self.calls.get(ticket).is_some_and(|open| open.call.request == agent::Request::StepDown.into());
             if is_done && ends {
-                // The owner ends us with the answer. Others must learn first who leads: what they send us meanwhile is refused, and
-                // not lost.
+                // The owner stops the agent at the reply. Until others know the new leader, their calls should be
+                // refused and not lost.
                 let later = self.cx.now + self.cx.config.raft.heartbeat_interval * 2;
                 self.calls.enter(ticket, Stage::SteppingDown, Some(later));
                 continue;

@@ -39,8 +39,8 @@ impl Agent {
     fn propose(&mut self, ticket: Ticket, authority: &Authority) {
         let Some(open) = self.calls.get(ticket) else { return };
         let request = &open.call.request;
-        if let Request::Coordinate(coordinate::Request::Update(place)) = request
-            && self.leadership.gather_coordinate(self.cx.now, place)
+        if let Request::Coordinate(coordinate::Request::Update(update)) = request
+            && self.leadership.gather_coordinate(self.cx.now, update)
         {
             return self.calls.reply(ticket, Ok(Response::Done(true)));
         }
@@ -110,7 +110,8 @@ impl Agent {
         self.await_change(ticket, result, unknown);
     }
 
-    /// Has a call wait for its change of raft's members, or answers it. `invalid` is the error for a wrong ID or address.
+    /// Has a call wait for its change of raft's members, or answers it. `invalid` is the error for a wrong ID or
+    /// address.
     fn await_change(&mut self, ticket: Ticket, result: Result<Position, ChangeError>, invalid: Error) {
         match result {
             Ok(position) => self.calls.enter(ticket, Stage::Proposed(position), None),

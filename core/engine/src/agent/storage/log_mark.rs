@@ -1,8 +1,9 @@
-//! Renews the [mark of the log](LogMark) in the background, soon after each write that became durable, the last one included. What the log
-//! lost since the last renewal looks like a crash, so the pause between two is short.
+//! Renews the [mark of the log](LogMark) in the background, soon after each write that became durable, the last one
+//! included. What the log lost since the last renewal looks like a crash, so the pause between two is short.
 //!
-//! The renewal has to cost the log's own syncs nothing. It is a file task, one at a time, and mostly overwrites the few bytes in place:
-//! then the file system has no journal to write, which the log would wait for. They lie in one sector, which disks write as a whole.
+//! The renewal has to cost the log's own syncs nothing. It is a file task, one at a time, and mostly overwrites the few
+//! bytes in place: then the file system has no journal to write, which the log would wait for. They lie in one sector,
+//! which disks write as a whole.
 
 use bytes::Bytes;
 
@@ -14,7 +15,8 @@ use crate::state_file::{self, FOLDER};
 use crate::time::{Duration, Instant};
 use crate::wal::Extent;
 
-/// The time between the beginnings of two renewals. A mark is at most 100 ms behind, and its own sync takes some of that.
+/// The time between the beginnings of two renewals. A mark is at most 100 ms behind, and its own sync takes some of
+/// that.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// The time until the next attempt after the disk had no room.
@@ -28,7 +30,7 @@ pub(super) struct LogMarker {
     on_disk: Option<(LogMark, usize)>,
     /// The mark that is being written.
     pending: Option<(LogMark, usize)>,
-    /// When the next renewal may begin.
+    /// The earliest time of the next renewal.
     next: Instant,
 }
 

@@ -1,4 +1,4 @@
-//! What the agent has on its disk: the log's writer, snapshots, and small files beside them.
+//! The agent's disk: the log's writer, its mark, and snapshots.
 
 mod log_mark;
 mod snapshots;
@@ -27,11 +27,12 @@ pub(super) struct Storage {
     pub(super) snapshots: Snapshots,
     /// Bytes that this batch has brought into the log: they need room on the disk, but are not written yet.
     batch_bytes: usize,
-    /// Since when the disk has no room for the log.
+    /// The time since which the disk has no room for the log.
     full_since: Option<Instant>,
-    /// A write by which the disk's delay is measured, and when it was made. Once it is durable, the latest one takes its place.
+    /// A write by which the disk's delay is measured, and when it was made. Once it is durable, the latest one takes
+    /// its place.
     measured: (WriteSeq, Instant),
-    /// Since when the disk refuses the log, or lags behind it.
+    /// The time since which the disk is full or lagging.
     unhealthy_since: Option<Instant>,
     /// The operator's `raft/peers.json` is still on the disk.
     peers_recovery_pending: bool,
@@ -68,7 +69,7 @@ impl Storage {
         self.writer.handle_reserved(now, file, size, granted);
     }
 
-    /// Counts entries of this size in with what this batch writes. Returns false if the disk has no room for them.
+    /// Claims room for entries of this size in this batch's write. Returns false if there is none.
     pub(super) fn take_room(&mut self, size: usize) -> bool {
         let has_room = self.writer.has_room(self.batch_bytes + size);
         if has_room {
@@ -113,8 +114,8 @@ impl Storage {
         }
     }
 
-    /// Returns whether the disk is full, hangs, or is too slow for what is written. Followers hide that from clients as long as
-    /// they are quicker, and meanwhile the leader's memory fills up with what is not durable.
+    /// Returns whether the disk is full, hangs, or is too slow for what is written. Followers hide that from clients as
+    /// long as they are quicker, and meanwhile the leader's memory fills up with what is not durable.
     pub(super) fn assess_disk(&mut self, cx: &Context, raft: &RaftView<'_>) -> bool {
         if raft.persisted_seq >= self.measured.0 {
             self.measured = (self.writer.last_seq(), cx.now);
@@ -174,8 +175,8 @@ impl Storage {
         self.writer.raise(protocol);
     }
 
-    /// Hands over the stores that nobody needs any more. To be called once the view of the current one is published, as
-    /// the one before may hold what is handed over.
+    /// Hands obsolete stores to the owner, which drops them in the background. Call it after publishing, as the last
+    /// view may hold them.
     pub(super) fn discard_obsolete_stores(&mut self, cx: &mut Context) {
         for store in self.snapshots.take_obsolete_stores() {
             cx.output(Output::Discard(Box::new(store)));

@@ -164,7 +164,7 @@ fn a_prepared_query_is_kept_asked_and_gone_with_its_session() {
 }
 
 #[test]
-fn what_is_wrong_with_a_query_is_said_in_the_words_of_consul() {
+fn invalid_query_gets_the_error_of_consul() {
     let mut lone = Lone::new();
     let mut says = |request: prepared::Request| ask(&mut lone, request).unwrap_err().to_string();
     let malformed = "failed prepared query lookup: index error: UUID must be 36 characters";

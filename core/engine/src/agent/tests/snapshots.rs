@@ -224,7 +224,7 @@ fn a_received_snapshot_gets_its_name_only_when_all_of_it_is_on_the_disk() {
 }
 
 #[test]
-fn what_is_not_the_announced_snapshot_never_gets_its_name() {
+fn snapshot_other_than_announced_stays_a_draft() {
     let (at, mut server) = (position(20), follower());
     let stranger: Vec<Bytes> = store::image::Encoder::new("no meta".into(), Store::default(), 100).collect();
     for pieces in [pieces(position(19)), stranger] {
@@ -319,7 +319,7 @@ fn is_small(op: &FileOp) -> bool {
 }
 
 #[test]
-fn what_is_sent_to_a_follower_that_falls_silent_is_forgotten() {
+fn transfer_to_a_silent_follower_is_dropped() {
     let mut server = Server::of(3);
     server.lead(11);
     for key in 1..40 {

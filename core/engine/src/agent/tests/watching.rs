@@ -56,7 +56,7 @@ fn a_query_for_a_service_sleeps_until_its_own_check_turns() {
 }
 
 #[test]
-fn places_go_into_the_log_together_and_order_what_is_near_this_agent() {
+fn coordinates_are_batched_and_sort_by_distance() {
     let mut lone = Lone::new();
     let own = lone.agent.cx.config.name.clone();
     for node in ["a", "b", "c", own.as_str()] {
@@ -93,7 +93,7 @@ fn a_registration_has_a_limit() {
 
 /// Many who wait for much must not keep the agent from all else.
 #[test]
-fn long_reads_are_looked_at_one_by_one() {
+fn long_reads_are_evaluated_one_per_batch() {
     let mut lone = Lone::new();
     for n in 0..300 {
         done(&mut lone, put(format!("a/{n}")));

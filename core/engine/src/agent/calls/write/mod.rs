@@ -1,4 +1,4 @@
-//! The last checks before the log, and the turn from a request into a command.
+//! Validation of writes, and their conversion into commands.
 //!
 //! Whatever is random or depends on the time is fixed here, so that every server applies the same.
 
@@ -44,17 +44,17 @@ pub(crate) struct WriteValidator<'a> {
     pub(crate) limits: &'a Limits,
     pub(crate) store: &'a Store,
     pub(crate) lock_delays: &'a LockDelays,
-    /// What the caller may do: of several operations, not all may be allowed.
+    /// The caller's permissions, for the operations of a transaction.
     pub(crate) authority: &'a Authority,
-    /// The ID of what is created, if anything is.
+    /// The ID for a new session, query or token.
     pub(crate) fresh: Uuid,
 }
 
 impl WriteValidator<'_> {
-    /// Returns how a key is put for a session that wants the lock on it; `None` if nobody can have it yet.
+    /// Returns the mode of a put that acquires a lock; `None` during the key's lock delay.
     pub(crate) fn lock(&self, key: &Key, session: SessionId) -> Option<Mode> {
-        let held_back = self.lock_delays.holds_back(self.now, self.store, key);
-        (!held_back).then_some(Mode::Lock { session, judged_at: self.store.visible_index() })
+        let is_delayed = self.lock_delays.is_delayed(self.now, self.store, key);
+        (!is_delayed).then_some(Mode::Lock { session, judged_at: self.store.visible_index() })
     }
 
     /// Validates a write.

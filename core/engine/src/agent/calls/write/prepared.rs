@@ -35,7 +35,7 @@ impl WriteValidator<'_> {
             }
             Request::Update { id, query: wanted } => {
                 let id = parse(id).unwrap_or_default();
-                // What does not exist is said first.
+                // A missing query is reported before an invalid one.
                 let exists = || self.store.prepared_query(id).is_some();
                 prepared::check(wanted).map_err(|wrong| if exists() { wrong } else { no_query(id) })?;
                 Change::Update(query(id, wanted))

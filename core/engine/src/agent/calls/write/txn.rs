@@ -7,7 +7,7 @@ use crate::authorize;
 use crate::store::{Command, txn};
 
 impl WriteValidator<'_> {
-    /// Returns the command for a transaction that writes, or what to answer without one.
+    /// Validates a transaction that writes. If operations are invalid or denied, the answer lists them.
     pub(super) fn txn(&self, request: &Request) -> Validated {
         let ops = txn::prepare(&request.ops, |key, session| self.lock(key, session));
         let denied = authorize::denied_ops(self.authority, self.store, request);

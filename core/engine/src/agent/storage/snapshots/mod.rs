@@ -1,4 +1,5 @@
-//! Snapshots: taken of our own store, sent to followers that lack what our log has forgotten, and received from a leader.
+//! Snapshots: taken of our own store, sent to followers that lack what our log has forgotten, and received from a
+//! leader.
 //!
 //! All three are read or written a piece at a time, beside everything else. Taking and sending each hold a clone of the
 //! store, which costs nothing; the store goes on changing under them.
@@ -32,13 +33,13 @@ use crate::store::Store;
 use crate::time::{Duration, Instant};
 use crate::wal::Writer;
 
-/// How long to wait after the disk had no room for a snapshot.
+/// The pause after the disk had no room for a snapshot.
 const NO_ROOM_PAUSE: Duration = Duration::from_secs(5);
 
 /// A snapshot on its way to a follower that was not heard for so many election timeouts is given up.
 const FORGET_AFTER: u32 = 10;
 
-/// How many pieces of our own snapshot are on their way to the disk: one is being written while the next one waits.
+/// The most pending pieces of this server's own snapshot: one is being written while the next waits.
 const PIECES_AHEAD: usize = 2;
 
 /// All snapshots of this server.
@@ -121,7 +122,8 @@ impl Snapshots {
         self.downloads.poll_timeout()
     }
 
-    /// Returns a piece of a snapshot that another agent reads. The first one makes the snapshot, of all that is applied.
+    /// Returns a piece of a snapshot that another agent reads. The first one makes the snapshot, of all that is
+    /// applied.
     pub(crate) fn serve_piece(
         &mut self,
         cx: &Context,
@@ -138,7 +140,7 @@ impl Snapshots {
         self.downloads.piece(cx.now, id, number)
     }
 
-    /// Takes a state that the store has left.
+    /// Keeps an obsolete store for the owner to drop.
     pub(crate) fn retire(&mut self, store: Option<Store>) {
         self.obsolete.extend(store);
     }
@@ -148,7 +150,8 @@ impl Snapshots {
         std::mem::take(&mut self.obsolete)
     }
 
-    /// Takes a snapshot if one is due or `is_early`, and drops transfers that are over. All that is committed must be applied.
+    /// Takes a snapshot if one is due or `is_early`, and drops transfers that are over. All that is committed must be
+    /// applied.
     pub(crate) fn poll(
         &mut self,
         cx: &mut Context,
@@ -231,7 +234,7 @@ impl Snapshots {
     ) {
         let options = &cx.config.snapshots;
         let last_bytes = self.on_disk.newest().map_or(0, |(_, bytes)| bytes);
-        // A snapshot without any log beside it is none to recovery: this server's votes would be missing.
+        // Recovery refuses a snapshot without a log, as this server's votes would be missing.
         let has_log = raft.persisted_seq > WriteSeq(0);
         let is_writing = cx.file_tasks.own_snapshot_len() > 0;
         let is_free = has_log && self.own.is_none() && self.receiver.is_none() && !is_writing;
@@ -291,7 +294,7 @@ impl Snapshots {
             Some(Ordering::Equal) => {}
             Some(Ordering::Less) => return,
             Some(Ordering::Greater) | None => {
-                // Whatever we took ourselves would be older, and the disk has better things to do.
+                // A snapshot of our own would be older, and compete for the disk.
                 self.give_up_own();
                 self.receiver = Some(Receiver::new(leader, term, &piece, cx.file_tasks.last(), cx.config.protocol));
             }
@@ -307,8 +310,7 @@ impl Snapshots {
         }
     }
 
-    /// Refuses what a leader sends, as it is no snapshot to us: another version, perhaps. The leader tries again, and
-    /// the operator is told.
+    /// Refuses a snapshot that cannot be decoded, and reports it. The leader tries again.
     fn refuse(&mut self, cx: &mut Context, leader: PeerId, reason: String) {
         self.receiver = None;
         self.pause_until = cx.now + NO_ROOM_PAUSE;

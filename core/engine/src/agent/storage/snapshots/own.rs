@@ -12,7 +12,7 @@ pub(super) struct OwnSnapshot {
     position: Position,
     encoder: Encoder,
     bytes: u64,
-    /// Why it was due.
+    /// The growth of the log that made it due.
     growth: Growth,
 }
 
@@ -26,7 +26,7 @@ impl OwnSnapshot {
         self.encoder.into_store()
     }
 
-    /// Returns what had been applied when it was begun.
+    /// Returns the growth of the log that the snapshot covers.
     pub(super) const fn growth(&self) -> Growth {
         self.growth
     }
@@ -36,18 +36,18 @@ impl OwnSnapshot {
         self.position
     }
 
-    /// Returns what it takes on the disk, as far as it was written.
+    /// Returns the number of bytes written so far.
     pub(super) const fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Returns what brings the next piece to the disk; `None` if the last one was asked for already.
+    /// Returns the file operations for the next piece; `None` after the last one.
     pub(super) fn next_ops(&mut self) -> Option<Vec<FileOp>> {
         let bytes = self.encoder.next_piece()?;
         let file = snapshot::UNFINISHED.to_owned();
         let mut ops = Vec::new();
         if self.bytes == 0 {
-            // Of an earlier attempt that was given up.
+            // An earlier attempt may have left a draft.
             ops.push(FileOp::Remove { file: file.clone() });
         }
         let offset = self.bytes;
@@ -68,7 +68,7 @@ impl OwnSnapshot {
     }
 }
 
-/// What was applied since the last snapshot was begun.
+/// The entries applied since the last snapshot began.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Growth {
     pub(super) entries: u64,
@@ -98,8 +98,7 @@ pub(super) struct OnDisk {
     log_from: Index,
 }
 
-/// How many snapshots stay on the disk: should the newest turn out to be damaged, the one before and the log behind it give
-/// the same state.
+/// The number of snapshots that are kept. If the newest is damaged, the one before and the log give the same state.
 const KEPT: usize = 2;
 
 impl OnDisk {
@@ -135,7 +134,7 @@ impl OnDisk {
         removal(gone.into_iter().filter(|(at, _)| *at != position).collect())
     }
 
-    /// Returns the part of the disk's log that nobody needs any more: everything up to here.
+    /// Returns the index up to which the log on the disk is obsolete.
     pub(super) const fn obsolete_log(&self) -> Index {
         self.log_from
     }

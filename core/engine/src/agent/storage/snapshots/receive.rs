@@ -15,14 +15,14 @@ const MAX_EARLY: usize = 64;
 /// … and the most bytes of them.
 const MAX_EARLY_BYTES: usize = 32 << 20;
 
-/// Takes a snapshot piece by piece: into a draft on the disk, and into a store that will take the place of ours.
+/// The receiver of a snapshot, which writes its pieces to a draft and decodes them into a new store.
 #[derive(Debug)]
 pub(super) struct Receiver {
     leader: PeerId,
     term: Term,
     transfer: u64,
     position: Position,
-    /// Changes of files up to this one are of an earlier attempt.
+    /// The last file task of earlier attempts.
     since: JobId,
     decoder: Decoder,
     /// The next piece.
@@ -34,15 +34,15 @@ pub(super) struct Receiver {
     bytes: u64,
     /// The last piece has come.
     complete: bool,
-    /// What was read, once it is whole.
+    /// The decoded snapshot, once it is complete.
     snapshot: Option<Snapshot>,
 }
 
-/// What became of a piece.
+/// The result of receiving a piece.
 pub(super) enum Received {
     /// It is the next one, and written by these changes.
     New(Vec<FileOp>),
-    /// It is there already, or one before it is missing: the leader is told where we stand.
+    /// It is a duplicate or out of order, and the progress is acknowledged again.
     NotNext,
 }
 
@@ -64,8 +64,8 @@ impl Receiver {
         }
     }
 
-    /// Returns how a transfer relates to this one, if both are of the same leader and term: a later one takes its place, of an earlier one
-    /// nothing counts any more.
+    /// Returns how a transfer relates to this one, if both are of the same leader and term: a later one takes its
+    /// place, of an earlier one nothing counts any more.
     pub(super) fn compare(&self, leader: PeerId, term: Term, piece: &Piece) -> Option<Ordering> {
         let is_same = (self.leader, self.term) == (leader, term);
         is_same.then(|| (piece.transfer, piece.snapshot).cmp(&(self.transfer, self.position)))
@@ -101,7 +101,7 @@ impl Receiver {
         self.term
     }
 
-    /// Returns who sends it.
+    /// Returns the sender.
     pub(super) const fn leader(&self) -> PeerId {
         self.leader
     }
@@ -112,7 +112,7 @@ impl Receiver {
         if self.complete && self.durable == self.next { self.durable.saturating_sub(1) } else { self.durable }
     }
 
-    /// Returns what it takes on the disk.
+    /// Returns the number of bytes received so far.
     pub(super) const fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -146,7 +146,7 @@ impl Receiver {
         let file = snapshot::RECEIVED.to_owned();
         let mut ops = Vec::new();
         if piece.number == 0 {
-            // Of an earlier attempt that was given up.
+            // An earlier attempt may have left a draft.
             ops.push(FileOp::Remove { file: file.clone() });
         }
         let offset = self.bytes;

@@ -15,8 +15,8 @@ use crate::time::Duration;
 #[derive(Debug)]
 struct Sender {
     position: Position,
-    /// Where each piece that may be wanted (again) begins: its number, and the encoder that will write it next.
-    places: VecDeque<(u32, Encoder)>,
+    /// The unacknowledged pieces by number, each with the encoder that writes it.
+    encoders: VecDeque<(u32, Encoder)>,
 }
 
 /// All snapshots on their way.
@@ -28,28 +28,27 @@ pub(super) struct Senders {
 impl Senders {
     /// Begins a snapshot for a follower.
     pub(super) fn begin(&mut self, peer: PeerId, meta: &SnapshotMeta, store: Store, piece_bytes: usize) {
-        let places = VecDeque::from([(0, Encoder::new(meta, store, piece_bytes))]);
-        self.by_peer.insert(peer, Sender { position: meta.position, places });
+        let encoders = VecDeque::from([(0, Encoder::new(meta, store, piece_bytes))]);
+        self.by_peer.insert(peer, Sender { position: meta.position, encoders });
     }
 
     /// Returns a piece, and whether it is the last; `None` if the follower must begin with another snapshot. Those
     /// before `acked` will not be asked for again.
     pub(super) fn piece(&mut self, peer: PeerId, number: u32, acked: u32) -> Option<(Bytes, bool)> {
         let sender = self.by_peer.get_mut(&peer)?;
-        while sender.places.pop_front_if(|(place, _)| *place < acked.min(number)).is_some() {}
-        let at = sender.places.iter().position(|(place, _)| *place == number)?;
-        let mut encoder = sender.places[at].1.clone();
+        while sender.encoders.pop_front_if(|(piece, _)| *piece < acked.min(number)).is_some() {}
+        let at = sender.encoders.iter().position(|(piece, _)| *piece == number)?;
+        let mut encoder = sender.encoders[at].1.clone();
         let bytes = encoder.next_piece()?;
         let is_last = encoder.is_finished();
-        if !is_last && at + 1 == sender.places.len() {
-            sender.places.push_back((number + 1, encoder));
+        if !is_last && at + 1 == sender.encoders.len() {
+            sender.encoders.push_back((number + 1, encoder));
         }
         Some((bytes, is_last))
     }
 
-    /// Forgets the snapshots that are not wanted any more, and those for followers that were not heard for `patience`:
-    /// each keeps alive what the store was when it began. A follower that comes back is sent another.
-    /// Gives the clones of the store that are not needed any more.
+    /// Drops the transfers that raft has ended, and those whose follower has been silent for `timeout`, as each pins an
+    /// old store. Returns these stores.
     pub(super) fn retain_wanted(&mut self, raft: &RaftView<'_>, timeout: Duration) -> Vec<Store> {
         if self.by_peer.is_empty() {
             return Vec::new();
@@ -59,7 +58,7 @@ impl Senders {
             transfer.is_some_and(|transfer| transfer.position == sender.position)
         };
         let gone = self.by_peer.extract_if(.., |peer, sender| !wanted(peer, sender));
-        gone.filter_map(|(_, mut sender)| Some(sender.places.pop_front()?.1.into_store())).collect()
+        gone.filter_map(|(_, mut sender)| Some(sender.encoders.pop_front()?.1.into_store())).collect()
     }
 
     /// Returns how many there are.

@@ -1,5 +1,5 @@
-//! Snapshots that other agents read for their clients, piece by piece: agents that have no state of their own, and those of
-//! other datacenters.
+//! Snapshots that other agents read for their clients, piece by piece: agents that have no state of their own, and
+//! those of other datacenters.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +14,10 @@ use crate::snapshot::Encoder;
 use crate::store::Store;
 use crate::time::{Duration, Instant};
 
-/// How many are read at a time.
+/// The most downloads at a time.
 const AT_ONCE: usize = 8;
 
-/// A snapshot of which nobody has asked for a piece for so long is given up: it keeps alive what the store was when it began.
+/// The idle time after which a download is dropped, as it pins an old store.
 const FORGET_AFTER: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -85,7 +85,7 @@ impl Downloads {
         self.by_id.values().map(|download| download.asked + FORGET_AFTER).min()
     }
 
-    /// Forgets those that nobody reads any more. Returns their stores.
+    /// Drops idle downloads, and returns their stores.
     pub(super) fn forget_unread(&mut self, now: Instant) -> Vec<Store> {
         let unread = self.by_id.extract_if(.., |_, download| download.asked + FORGET_AFTER <= now);
         unread.map(|(_, download)| download.encoder.into_store()).collect()
