@@ -9,6 +9,7 @@ mod protection;
 mod roles;
 #[cfg(test)]
 mod tests;
+mod window;
 
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ pub(crate) use protection::Protection;
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// Longest time that sent bytes may stay unacknowledged before the connection is closed. TCP's own timeout would keep a
-/// healed partition silent for up to as long as it lasted.
+/// healed partition silent for up to as long as it lasted. A peer that only pauses reading has longer: see [`window`].
 const UNACKNOWLEDGED: Duration = Duration::from_secs(3);
 
 /// Sets the socket options of connections between peers. A socket that refuses them works too, but notices failures

@@ -21,6 +21,7 @@ use tokio::time::{Instant, timeout};
 
 use super::protection::Protection;
 use super::roles::is_for_servers;
+use super::window::WatchedStream;
 use crate::tls::{ALERT, PeerTls, Proof, explain};
 
 /// Most queued bytes for one peer, for messages and for snapshot pieces each. Beyond it, new messages are dropped: raft
@@ -367,14 +368,14 @@ async fn keep_connected(to: Destination, queue: Arc<Queue>, protection: Protecti
 }
 
 /// Opens a connection.
-async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+async fn connect(address: SocketAddr) -> io::Result<WatchedStream> {
     let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
     let stream = connected.unwrap_or_else(|_| Err(late("no answer to the attempt to connect")))?;
     super::prepare(&stream);
     if let Err(error) = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES) {
         tracing::debug!("TCP_NOTSENT_LOWAT could not be set on a connection between peers: {error}");
     }
-    Ok(stream)
+    Ok(WatchedStream::new(stream))
 }
 
 fn late(what: &'static str) -> io::Error {
@@ -383,7 +384,7 @@ fn late(what: &'static str) -> io::Error {
 
 /// Opens a connection and sends queued frames until it ends.
 async fn connect_and_send(to: &Destination, queue: &Queue, protection: &Protection) -> Result<(), Failure> {
-    let mut stream = connect(to.address).await?;
+    let stream = connect(to.address).await?;
     let tls = protection.tls.as_ref();
     let Some((connector, name)) = tls.and_then(|tls| tls.connector(to.address.ip(), &to.proof)) else {
         let keys = protection.keys.outbound_keys();
@@ -391,9 +392,8 @@ async fn connect_and_send(to: &Destination, queue: &Queue, protection: &Protecti
             return send_with_keys(to, queue, protection, stream, &keys).await;
         }
         tracing::debug!("connected to peer {}", to.address);
-        let (reader, writer) = stream.split();
         let refusal = || "it requires the gossip key (encrypt), or TLS (verify_outgoing)".to_owned();
-        return send_frames(reader, writer, queue, || true, refusal).await;
+        return send_frames(stream, queue, || true, refusal).await;
     };
     let secured = timeout(HANDSHAKE_TIMEOUT, connector.connect(name, stream)).await;
     let secured = secured.unwrap_or_else(|_| Err(late("no answer to the TLS handshake")));
@@ -402,12 +402,11 @@ async fn connect_and_send(to: &Destination, queue: &Queue, protection: &Protecti
         _ => error.into(),
     })?;
     tracing::debug!("connected to peer {}, over TLS", to.address);
-    let (reader, writer) = tokio::io::split(stream);
     let refusal = || {
         let name = tls.map_or("", PeerTls::server_name);
         format!("it accepts such messages from servers alone, and our certificate is not for {name}")
     };
-    send_frames(reader, writer, queue, || true, refusal).await
+    send_frames(stream, queue, || true, refusal).await
 }
 
 /// Proves to a peer that we know a gossip key, and sends queued frames until the connection ends or another key becomes the
@@ -416,7 +415,7 @@ async fn send_with_keys(
     to: &Destination,
     queue: &Queue,
     protection: &Protection,
-    stream: TcpStream,
+    stream: WatchedStream,
     keys: &[Key],
 ) -> Result<(), Failure> {
     let (mut first, mut refusal) = (Some(stream), None);
@@ -429,10 +428,9 @@ async fn send_with_keys(
         match secured.unwrap_or_else(|_| Err(late("no answer to our proof"))) {
             Ok(stream) => {
                 tracing::debug!("connected to peer {}, by a gossip key", to.address);
-                let (reader, writer) = tokio::io::split(stream);
                 let is_current = || protection.keys.outbound_key().as_ref() == keys.first() && protection.keys.has(key);
                 let refusal = || "it requires TLS: set verify_outgoing".to_owned();
-                return send_frames(reader, writer, queue, is_current, refusal).await;
+                return send_frames(stream, queue, is_current, refusal).await;
             }
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => refusal = Some(error.to_string()),
             Err(error) => return Err(error.into()),
@@ -445,8 +443,7 @@ async fn send_with_keys(
 /// nothing on a connection that they accepted but an alert if they refuse a message, so a read returns only at its end.
 /// `refusal` words the alert. Once the connection is not current any more, nothing else is sent over it.
 async fn send_frames(
-    mut reader: impl AsyncRead + Unpin,
-    mut writer: impl AsyncWrite + Unpin,
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
     queue: &Queue,
     is_current: impl Fn() -> bool,
     refusal: impl Fn() -> String,
@@ -454,21 +451,21 @@ async fn send_frames(
     let mut unexpected = [0; 1];
     loop {
         if !is_current() {
-            return Ok(writer.shutdown().await?);
+            return Ok(stream.shutdown().await?);
         }
         let mut frames = queue.take();
         if frames.has_remaining() {
-            writer.write_all_buf(&mut frames).await?;
+            stream.write_all_buf(&mut frames).await?;
             // TLS may still hold the end of the last frame.
-            writer.flush().await?;
+            stream.flush().await?;
             continue;
         }
         tokio::select! {
             biased;
             something = queue.wait() => if !something {
-                return Ok(writer.shutdown().await?);
+                return Ok(stream.shutdown().await?);
             },
-            end = reader.read(&mut unexpected) => return match end {
+            end = stream.read(&mut unexpected) => return match end {
                 Ok(1) if unexpected[0] == ALERT => Err(Failure::Refused(refusal())),
                 // The end of a TLS connection without a farewell.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
