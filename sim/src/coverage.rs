@@ -7,7 +7,7 @@ use crate::scenario::ScenarioName;
 use crate::stats::{Counts, Stats};
 
 /// Damage that is rare, or that scenarios without a pool do not have.
-const RARE_DAMAGE: [&str; 4] = ["left", "died leaving", "harmless", "unnoticeable"];
+const RARE_DAMAGE: [&str; 5] = ["all servers replaced", "left", "died leaving", "harmless", "unnoticeable"];
 
 /// Types whose variants the runs must send, log or ask for. Others have a mark, too, such as errors.
 const KINDS_OF_MESSAGES: [&str; 7] =
@@ -67,6 +67,8 @@ pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
             counts.push(("members", stats.members.named()));
             counts.push(("copies", stats.group("copies")));
         }
+        "outages" => counts.push(("damage", vec![("all servers replaced", stats.damage.all_replaced)])),
+        "dns" => counts.push(("resolvers", stats.group("resolvers"))),
         "locks" => counts.push(("locks", stats.group("locks"))),
         "exec" => counts.push(("exec", stats.group("exec"))),
         "keyring" => counts.push(("keyring", stats.group("keyring"))),

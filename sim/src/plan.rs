@@ -354,7 +354,7 @@ mod tests {
         let expected = KINDS.iter().filter(needs_no_others).map(|kind| kind.name);
         assert_eq!(of_machines, expected.collect());
         let all: BTreeSet<&str> =
-            ["kv", "members", "cluster", "wan"].into_iter().flat_map(drawn).flat_map(faults).collect();
+            ["kv", "members", "cluster", "outages", "wan"].into_iter().flat_map(drawn).flat_map(faults).collect();
         assert_eq!(all, KINDS.iter().map(|kind| kind.name).collect());
     }
 

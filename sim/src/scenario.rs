@@ -13,7 +13,7 @@ use crate::plan::{
     ClientPlan, DatacenterPlan, HostPlan, KEYS, LimitsPlan, Mix, NetworkPlan, Plan, PoolPlan, SnapshotPlan,
 };
 use crate::wan::WanPlan;
-use crate::workload::{Cluster, KINDS};
+use crate::workload::{Cluster, KINDS, resolvers};
 
 /// What the plans of a scenario have in common.
 #[derive(Debug)]
@@ -62,7 +62,7 @@ pub const DEFAULT: &str = "kv";
 const QUICK: &[u32] = &[1, 1, 1, 2, 3, 5];
 
 /// All scenarios.
-pub const SCENARIOS: [Scenario; 13] = [
+pub const SCENARIOS: [Scenario; 14] = [
     Scenario {
         name: "kv",
         about: "clients of the key-value store, and all faults of machines that stay members",
@@ -184,6 +184,21 @@ pub const SCENARIOS: [Scenario; 13] = [
         small_in: Some(3),
         piece_bytes: 0,
         workloads: &["copies"],
+    },
+    Scenario {
+        name: "dns",
+        about: "resolvers in several datacenters that follow aliases and prepared queries, while one datacenter stands still",
+        servers: &[1, 1, 2, 3],
+        datacenters: &[3],
+        client_agents: ClientAgents::Few,
+        multipliers: &[5],
+        clients: (0, 0),
+        deletes_trees: false,
+        fault_ms: (10_000, 40_000),
+        long_ms: None,
+        small_in: Some(3),
+        piece_bytes: 2_000,
+        workloads: &["resolvers"],
     },
     Scenario {
         name: "keyring",
@@ -353,6 +368,9 @@ impl Plan {
         }
         fault::add_taken_name(&mut rng, plan.fault_ms, &mut plan.faults);
         plan.wan = Some(Box::new(WanPlan::draw(&mut rng, plan.fault_ms, others)));
+        if plan.has(resolvers::KIND.key) && rng.one_in(2) {
+            resolvers::pause_a_datacenter(&mut rng, &mut plan);
+        }
         plan
     }
 
@@ -425,6 +443,9 @@ impl Plan {
         }
         // They cost time, which counts where little goes wrong, and where speed is measured.
         plan.rare_choices = Severity::of(&plan.faults) == Severity::Full && scenario.name != "bench" && rng.one_in(2);
+        if is_pooled && client_agents > 0 {
+            fault::add_replacement(&mut rng, frame, &mut plan.faults);
+        }
         plan
     }
 }

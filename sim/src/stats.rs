@@ -211,6 +211,8 @@ counts! {
         left: "left",
         /// Agents that died while they left, for good.
         died: "died leaving",
+        /// Times that all servers were replaced while the client agents were cut off.
+        all_replaced: "all servers replaced",
         /// Damage that was skipped because it could have taken a quorum.
         skipped: "skipped",
     }

@@ -25,7 +25,7 @@ use crate::newcomer::Newcomer;
 use crate::plan::Plan;
 
 /// Time after which the servers of all datacenters must see each other, once all faults have ended.
-const TIME_TO_MEET: Duration = Duration::from_secs(400);
+pub(crate) const TIME_TO_MEET: Duration = Duration::from_secs(400);
 
 /// Interval at which that is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -65,6 +65,10 @@ impl Checker for Dns {
         let ttl = answer.answers.first().map(|record| record.ttl);
         let known = TTL_OF.iter().find(|(known, _)| *known == name).map_or(OTHER_TTL, |(_, ttl)| *ttl);
         ensure!(ttl.is_none_or(|ttl| ttl == known), "answers for {name} count for {ttl:?} s, and not for {known} s");
+        // Where an alias in the catalog leads, those know who have registered it.
+        if answer.answers.iter().any(|record| record.target().is_some()) {
+            return Ok(());
+        }
 
         let nodes: Vec<_> = store.nodes().collect();
         let Some(node) = nodes.get((self.steps / INTERVAL) as usize % nodes.len().max(1)) else { return Ok(()) };

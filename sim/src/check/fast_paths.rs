@@ -144,7 +144,8 @@ impl Checker for FastPaths {
         let Answer::Reply(Err(error)) = answer else { return Ok(()) };
         let may_repeat = call.call.request.read_options().is_some();
         let is_lost = *error == Error::NoLeader || *error == Error::LeaderUnreachable && may_repeat;
-        let has_led = self.led.filter(|(_, since)| *since <= call.invoked);
+        // Another datacenter has a leader and faults of its own.
+        let has_led = self.led.filter(|(_, since)| *since <= call.invoked && call.call.datacenter.is_none());
         ensure!(
             self.severity > Severity::Mild || !is_lost || has_led.is_none() || world.hosts[call.host].config.server,
             "host {} answers {error:?} to a call of {:?}, and host {:?} has led all the time",

@@ -7,6 +7,7 @@ use super::machines::{Crash, Pause};
 use super::members::{Leave, Renumber, Return};
 use super::network::Partition;
 use super::newcomers::TakenName;
+use super::replacement::Replacement;
 use super::strangers::Stranger;
 use super::{Common, KINDS, Needs, ScheduledFault, Severity, Target};
 use crate::kernel::rng::RngExt as _;
@@ -44,7 +45,7 @@ pub(crate) fn draw(rng: &mut Rng, frame: Frame) -> Vec<ScheduledFault> {
     let mut weights = [0; KINDS.len()];
     // What takes several steps of one kind would hardly ever come about among all of them.
     let share = *rng.pick(&[2, 4, 8, 1]);
-    for (weight, kind) in weights.iter_mut().zip(KINDS).filter(|(_, kind)| !kind.needs.is_apart()) {
+    for (weight, kind) in weights.iter_mut().zip(KINDS).filter(|(_, kind)| !kind.is_apart()) {
         *weight = if rng.one_in(share) { *rng.pick(&[1, 1, 4]) } else { 0 };
         // Faults that only this scenario has are more frequent.
         *weight += u64::from(kind.needs != Needs::Nothing && rng.one_in(2));
@@ -90,6 +91,17 @@ pub(crate) fn add_recovery(rng: &mut Rng, frame: Frame, faults: &mut Vec<Schedul
         } else {
             ScheduledFault::new(at_ms, LostEnds::draw(rng, frame, common))
         });
+        faults.sort_by_key(|fault| fault.at_ms);
+    }
+}
+
+/// Has all servers replaced in some of the schedules that last for minutes. As the operator waits for a sound cluster, few of the other
+/// faults stay.
+pub(crate) fn add_replacement(rng: &mut Rng, frame: Frame, faults: &mut Vec<ScheduledFault>) {
+    if frame.long_ms.is_some() && Severity::of(faults) == Severity::Full && rng.one_in(3) {
+        faults.retain(|_| rng.one_in(8));
+        let common = draw_common(rng, frame);
+        faults.push(ScheduledFault::new(rng.below(frame.fault_ms / 5), Replacement::draw(rng, frame, common)));
         faults.sort_by_key(|fault| fault.at_ms);
     }
 }

@@ -12,6 +12,7 @@ pub mod machines;
 pub mod members;
 pub mod network;
 pub mod newcomers;
+pub mod replacement;
 pub mod strangers;
 
 use std::fmt;
@@ -27,7 +28,7 @@ use crate::kernel::World;
 use machines::Crash;
 use members::Leave;
 
-pub(crate) use draw::{Frame, add_early_crashes, add_recovery, add_strangers, add_taken_name, draw};
+pub(crate) use draw::{Frame, add_early_crashes, add_recovery, add_replacement, add_strangers, add_taken_name, draw};
 
 /// A fault.
 pub trait Fault: fmt::Debug + Send + Sync {
@@ -183,7 +184,7 @@ macro_rules! of_kind {
 pub(crate) use of_kind;
 
 /// All kinds of faults that can be drawn and read.
-pub const KINDS: [&Kind; 31] = [
+pub const KINDS: [&Kind; 32] = [
     &machines::Crash::KIND,
     &machines::PowerCut::KIND,
     &machines::PowerLoss::KIND,
@@ -215,6 +216,7 @@ pub const KINDS: [&Kind; 31] = [
     &disks::LostEnds::KIND,
     &newcomers::TakenName::KIND,
     &aimed::Aimed::KIND,
+    &replacement::Replacement::KIND,
 ];
 
 fn read<F: Fault + DeserializeOwned + 'static>(settings: Value) -> Result<Arc<dyn Fault>, serde_json::Error> {
@@ -261,12 +263,15 @@ impl PartialEq for ScheduledFault {
     }
 }
 
-impl Needs {
-    /// Whether such faults are drawn apart from the others.
-    const fn is_apart(self) -> bool {
-        matches!(self, Self::Encryption | Self::Recovery | Self::Datacenters)
+impl Kind {
+    /// Returns whether such faults are drawn apart from the others.
+    fn is_apart(&self) -> bool {
+        matches!(self.needs, Needs::Encryption | Needs::Recovery | Needs::Datacenters)
+            || self.key == replacement::Replacement::KIND.key
     }
+}
 
+impl Needs {
     fn are_met(self, available: &[Self]) -> bool {
         match self {
             Self::Nothing => true,

@@ -33,7 +33,11 @@ impl Ask {
     /// Returns a call without a timeout. If there is access control, it has the management token.
     #[must_use]
     pub fn new(request: impl Into<Request>) -> Self {
-        let call = Call::new(request.into());
+        Self::of(Call::new(request.into()))
+    }
+
+    /// Returns the same for a call that may name another datacenter.
+    pub(crate) fn of(call: Call) -> Self {
         Self { call, client: 0, timeout: None, hangs_up: true, is_operation: false, has_token: false }
     }
 

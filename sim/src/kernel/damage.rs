@@ -50,6 +50,23 @@ impl World {
         if !self.may_damage(host) {
             return Ok(());
         }
+        self.replace_machine(host, down, moves)
+    }
+
+    /// Returns whether any one server may go: there are three or more, they alone are the members, and all vote, run and reach each other.
+    pub(crate) fn has_spare_server(&self) -> bool {
+        let count = self.plan.servers();
+        let Some(members) = self.undisputed_members().filter(|members| members.voter_count() == count) else {
+            return false;
+        };
+        let is_sound = |(number, host): (usize, &Host)| {
+            self.is_fine(host) && !self.is_gone(host.server, &members) && (0..count).all(|to| self.net.is_open(number, to))
+        };
+        count >= 3 && self.servers().all(is_sound)
+    }
+
+    /// Puts an empty machine in the place of one that the cluster can do without.
+    pub(crate) fn replace_machine(&mut self, host: usize, down: Duration, moves: bool) -> CheckOutcome {
         self.stats.damage.wiped += 1;
         self.stop_for_good(host)?;
         self.replace(host, moves)?;

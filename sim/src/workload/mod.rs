@@ -12,6 +12,7 @@ pub mod keys;
 pub mod locks;
 pub mod operator;
 pub mod registrations;
+pub mod resolvers;
 mod timers;
 pub mod tokens;
 pub mod upgrade;
@@ -150,7 +151,7 @@ pub struct Kind {
 }
 
 /// All kinds of workloads that can be drawn and read. Clients of the key-value store are part of every plan.
-pub const KINDS: [&Kind; 10] = [
+pub const KINDS: [&Kind; 11] = [
     &operator::KIND,
     &registrations::KIND,
     &locks::KIND,
@@ -161,6 +162,7 @@ pub const KINDS: [&Kind; 10] = [
     &upgrade::KIND,
     &users::KIND,
     &archives::KIND,
+    &resolvers::KIND,
 ];
 
 /// Builds the workloads of a plan.

@@ -1,0 +1,72 @@
+//! Servers that are replaced, all of them, while no client agent hears of it.
+
+use lictor_core::gossip::Status;
+use lictor_core::rng::Rng;
+use lictor_core::time::{Duration, Instant};
+
+use super::{Common, Fault, Frame, fault, of_kind};
+use crate::check::CheckOutcome;
+use crate::kernel::{Phase, World};
+
+/// Time between two looks of the operator at the cluster.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+fault! {
+    /// The client agents are cut off from the servers. An operator replaces these one after the other, each by an empty machine at a new
+    /// address, whenever the others can do without it. So neither side knows anybody of the other one in the end, and only the names in the
+    /// clients' configuration lead to the servers.
+    Replacement("replacement", "replacement of all servers", Pool) {
+        /// Time after which the partition ends, even if some servers are still the same.
+        ms: u64,
+    }
+}
+
+impl Replacement {
+    pub(super) fn draw(_: &mut Rng, frame: Frame, _: Common) -> Self {
+        Self { ms: frame.fault_ms }
+    }
+}
+
+impl Fault for Replacement {
+    of_kind!();
+
+    fn begin(&self, world: &mut World) -> CheckOutcome {
+        world.net.block(&links(world));
+        replace_from(world, 0, world.now() + Duration::from_millis(self.ms))
+    }
+}
+
+/// Returns the links between servers and client agents.
+fn links(world: &World) -> Vec<(usize, usize)> {
+    let (servers, hosts) = (world.plan.servers(), world.host_count());
+    let of_server = |server| (servers..hosts).flat_map(move |client| [(server, client), (client, server)]);
+    (0..servers).flat_map(of_server).collect()
+}
+
+/// Replaces the servers from this host on, and then ends the partition.
+fn replace_from(world: &mut World, mut host: usize, until: Instant) -> CheckOutcome {
+    if world.phase() != Phase::Faults {
+        return Ok(());
+    }
+    let is_done = host == world.plan.servers();
+    if is_done || world.now() >= until {
+        world.stats.damage.all_replaced += u64::from(is_done);
+        world.net.unblock(&links(world));
+        return Ok(());
+    }
+    if world.has_spare_server() && sees_servers_alone(world) {
+        world.replace_machine(host, INTERVAL, true)?;
+        host += 1;
+    }
+    world.schedule(INTERVAL, "the operator looks at the servers", move |world| replace_from(world, host, until));
+    Ok(())
+}
+
+/// Returns whether the servers see each other alive, and nobody else of whom they would tell a new one.
+fn sees_servers_alone(world: &World) -> bool {
+    world.servers().filter_map(|(host, _)| world.agent(host)).all(|agent| {
+        let pool = agent.gossip();
+        let is_alive = |name: &str| pool.member(name).is_some_and(|member| member.status() == Status::Alive);
+        pool.live() == world.plan.servers() && world.servers().all(|(_, other)| is_alive(&other.config.name))
+    })
+}

@@ -1,0 +1,83 @@
+//! What each datacenter has in its catalog for resolvers, and where its names lead.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use lictor_core::api::catalog::{self, Node, Registration, Service};
+use lictor_core::api::{Request, prepared};
+
+use crate::kernel::abroad::datacenter_name;
+
+/// A name, and what is behind it.
+#[derive(Clone, Debug)]
+pub(super) struct Name {
+    pub(super) name: String,
+    /// The datacenters that have addresses for it, any of which will do. None if it leads nowhere.
+    pub(super) homes: Vec<usize>,
+}
+
+/// The names of one datacenter.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Zone {
+    pub(super) here: usize,
+    pub(super) datacenters: usize,
+}
+
+/// Returns the addresses of a datacenter's instances.
+pub(super) fn addresses_in(datacenter: usize) -> BTreeSet<Ipv4Addr> {
+    [1, 2].map(|instance| Ipv4Addr::new(198, 18, datacenter as u8, instance)).into()
+}
+
+impl Zone {
+    /// Returns the other datacenters, in the order in which the prepared query asks them.
+    fn others(self) -> impl Iterator<Item = usize> {
+        (1..self.datacenters).map(move |ahead| (self.here + ahead) % self.datacenters)
+    }
+
+    /// Returns the requests that fill the catalog.
+    pub(super) fn requests(self) -> Vec<Request> {
+        let missing_in = |datacenter| format!("not-in-{}", datacenter_name(datacenter));
+        let mut requests = vec![
+            register("alias", "web.service.consul"),
+            register("chain", "ALIAS.service.consul"),
+            register("ping", "pong.service.consul"),
+            register("pong", "ping.service.consul"),
+            register("anywhere", "failover.query.consul"),
+        ];
+        for other in self.others().map(datacenter_name) {
+            requests.push(register(&format!("to-{other}"), &format!("web.service.{other}.consul")));
+        }
+        for service in self.others().map(missing_in).chain(["web".to_owned()]) {
+            requests.extend(addresses_in(self.here).iter().map(|address| register(&service, &address.to_string())));
+        }
+        // One name among addresses hides none of them.
+        requests.push(register("web", "www.example.org"));
+        let datacenters = Some(self.others().map(datacenter_name).collect());
+        let failover = prepared::Failover { nearest_n: 0, datacenters };
+        let service = prepared::Service { service: missing_in(self.here), failover, ..prepared::Service::default() };
+        let query = prepared::Query { name: "failover".to_owned(), service, ..prepared::Query::default() };
+        requests.push(prepared::Request::Create(Box::new(query)).into());
+        requests
+    }
+
+    /// Returns the names that resolvers ask for.
+    pub(super) fn names(self) -> Vec<Name> {
+        let name = |name: &str, homes| Name { name: format!("{name}.consul"), homes };
+        let mut names = vec![name("ping.service", Vec::new())];
+        names.extend(["web.service", "alias.service", "chain.service"].map(|own| name(own, vec![self.here])));
+        names.extend(["failover.query", "anywhere.service"].map(|any| name(any, self.others().collect())));
+        for other in self.others() {
+            let there = datacenter_name(other);
+            names.extend([format!("web.service.{there}"), format!("to-{there}.service")].map(|far| name(&far, vec![other])));
+        }
+        names
+    }
+}
+
+/// Returns the registration of an instance on a node without an agent.
+fn register(service: &str, address: &str) -> Request {
+    let node = Node { name: "outside".to_owned(), address: "192.0.2.1".to_owned(), ..Node::default() };
+    let (id, name, address) = (format!("{service}-{address}"), service.to_owned(), address.to_owned());
+    let service = Some(Service { id, name, address, port: 80, ..Service::default() });
+    catalog::Request::Register(Box::new(Registration { node, service, ..Registration::default() })).into()
+}
