@@ -34,6 +34,9 @@ use crate::workload::HostChange;
 /// Most attempts to damage a disk until there is an effect.
 const ATTEMPTS: usize = 12;
 
+/// Size of the header of a segment of the log.
+const SEGMENT_HEADER_BYTES: u64 = 32;
+
 /// What a damaged disk leads to.
 enum Verdict {
     /// The server has the same state as before.
@@ -418,8 +421,10 @@ fn judge(host: &mut Host, intact: &Disk, before: &Recovered, file: &str, offset:
         wal::segment_number(file) == Some(mark.extent.segment)
             && (host.disk.contents(file).unwrap_or_default().len() as u64) < mark.extent.bytes
     });
+    // Without its header, nothing tells that a segment is empty. The first one's is written at the start, by no write of the log.
+    let is_header = is_log && offset < SEGMENT_HEADER_BYTES && host.disk.contents(file).is_some();
     // A write that cannot be read may have held a vote.
-    let is_needed = is_shorter || host.has_written(file, offset) || without != Some(before);
+    let is_needed = is_shorter || is_header || host.has_written(file, offset) || without != Some(before);
     let mut damaged = host.disk.clone();
     match recover(&mut host.disk) {
         Ok(after) if State::of(&after) == before => Ok(Verdict::Harmless),
