@@ -56,7 +56,7 @@ fn members_are_the_servers(world: &World) -> CheckOutcome {
 /// Indexes that were last returned for each query, with the index of the store.
 #[derive(Debug, Default)]
 pub(crate) struct Indexes {
-    seen: BTreeMap<String, Seen>,
+    seen: Vec<(Request, Seen)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -101,7 +101,10 @@ impl Indexes {
             return Err(format!("the store does not answer {question:?}"));
         };
         let now = Seen { applied: store.index(), index, changed };
-        let seen = self.seen.entry(format!("{question:?}")).or_insert(now);
+        let Some((_, seen)) = self.seen.iter_mut().find(|(known, _)| known == question) else {
+            self.seen.push((question.clone(), now));
+            return Ok(());
+        };
         if now.applied < seen.applied {
             return Ok(());
         }

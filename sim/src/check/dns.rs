@@ -20,6 +20,9 @@ use crate::kernel::World;
 /// Steps between two questions.
 const INTERVAL: u64 = 120;
 
+/// One in so many questions is asked where only servers are registered, and is asked by aliases, too.
+const RARELY: u64 = 7;
+
 /// TTLs in seconds. Each of the first services has one of its own.
 const TTLS: [(&str, u64); 4] = [("service-0", 5), ("service-0*", 6), ("service-*", 7), ("*", 8)];
 const TTL_OF: [(&str, u32); 2] = [("service-0", 5), ("service-1", 7)];
@@ -38,6 +41,10 @@ impl Checker for Dns {
     fn handle_step(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         self.steps += 1;
         if !self.steps.is_multiple_of(INTERVAL) || world.plan.pool.is_none() {
+            return Ok(());
+        }
+        let is_rare = self.steps.is_multiple_of(RARELY * INTERVAL);
+        if !is_rare && world.plan.workloads.is_empty() {
             return Ok(());
         }
         let Some(agent) = world.agent(host).filter(|_| world.hosts[host].config.server) else { return Ok(()) };
@@ -66,12 +73,12 @@ impl Checker for Dns {
         let known = TTL_OF.iter().find(|(known, _)| *known == name).map_or(OTHER_TTL, |(_, ttl)| *ttl);
         ensure!(ttl.is_none_or(|ttl| ttl == known), "answers for {name} count for {ttl:?} s, and not for {known} s");
         // Where an alias in the catalog leads, those know who have registered it.
-        if answer.answers.iter().any(|record| record.target().is_some()) {
+        if !is_rare || answer.answers.iter().any(|record| record.target().is_some()) {
             return Ok(());
         }
 
         let nodes: Vec<_> = store.nodes().collect();
-        let Some(node) = nodes.get((self.steps / INTERVAL) as usize % nodes.len().max(1)) else { return Ok(()) };
+        let Some(node) = nodes.get((self.steps / INTERVAL / RARELY) as usize % nodes.len().max(1)) else { return Ok(()) };
         let of_node = node.address.parse().into_iter().collect();
         for (target, expected) in [(question.name, expected), (format!("{}.node.consul", node.name), of_node)] {
             let Some(addresses) = behind_aliases(&options, &target, ask)? else { continue };

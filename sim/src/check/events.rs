@@ -10,25 +10,26 @@ use super::ensure;
 /// Events that an agent received.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReceivedEvents {
-    /// The run in which each event arrived, and the event's name.
-    events: BTreeMap<u128, (u64, String)>,
+    /// The run in which each event arrived, and the number of the last list that had it.
+    events: BTreeMap<u128, (u64, u64)>,
+    lists: u64,
+    /// Number of events of each name.
+    names: BTreeMap<String, usize>,
 }
 
 impl ReceivedEvents {
     /// Checks the list of events of one run of the agent. Returns how many of them are new.
     pub(crate) fn listed(&mut self, generation: u64, listed: &EventList) -> Result<u64, String> {
         let mut fresh = 0;
-        for (place, event) in listed.events.iter().enumerate() {
-            ensure!(
-                listed.events[..place].iter().all(|other| other.id != event.id),
-                "has received event {} ({}) twice",
-                event.id,
-                event.name
-            );
-            let (came, _) = self.events.entry(event.id.as_u128()).or_insert_with(|| {
+        self.lists += 1;
+        for event in &listed.events {
+            let (came, list) = self.events.entry(event.id.as_u128()).or_insert_with(|| {
                 fresh += 1;
-                (generation, event.name.clone())
+                *self.names.entry(event.name.clone()).or_default() += 1;
+                (generation, 0)
             });
+            ensure!(*list < self.lists, "has received event {} ({}) twice", event.id, event.name);
+            *list = self.lists;
             ensure!(
                 *came == generation,
                 "receives event {} ({}) in run {generation}, and had already received it in run {came}",
@@ -41,7 +42,7 @@ impl ReceivedEvents {
 
     /// Returns the number of events of this name that have arrived.
     pub(crate) fn count(&self, name: &str) -> usize {
-        self.events.values().filter(|(_, known)| known == name).count()
+        self.names.get(name).copied().unwrap_or_default()
     }
 }
 

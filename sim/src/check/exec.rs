@@ -162,10 +162,11 @@ impl Jobs {
         let limit = self.limit;
         let received = self.received(run)?;
         ensure!(received.code.is_none(), "{} writes after its end", run.node);
+        let known = (received.output.len() as u64).min(limit);
         received.output.extend_from_slice(output);
         let length = received.output.len() as u64;
-        let expected = text(run, 0, length.min(limit));
-        let (own, rest) = received.output.split_at(expected.len());
+        let expected = text(run, known, length.min(limit) - known);
+        let (own, rest) = received.output[known as usize..].split_at(expected.len());
         ensure!(own == expected, "what {} writes is not what its command wrote, within {length} bytes", run.node);
         // Beyond the limit there is only the sentence that says so, which may be split like any other output.
         let notice_length = rest.len().min(CUT.len());

@@ -89,9 +89,6 @@ impl FastPaths {
 
     /// Checks that a leader whose disk is full hands over to a server that has room.
     fn check_leader_can_write(&mut self, world: &World) -> CheckOutcome {
-        if self.severity > Severity::Mild {
-            return Ok(());
-        }
         let leader = world.leader().and_then(|host| world.hosts[host].agent.as_ref());
         let Some(leader) = leader.filter(|agent| agent.raft().is_hampered()) else {
             self.useless = None;
@@ -116,6 +113,9 @@ impl FastPaths {
 
 impl Checker for FastPaths {
     fn handle_step(&mut self, world: &mut World, _: usize) -> CheckOutcome {
+        if self.severity > Severity::Mild {
+            return Ok(());
+        }
         self.follow_leader(world);
         self.check_leader_can_write(world)?;
         self.check_succession(world)

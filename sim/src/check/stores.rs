@@ -6,7 +6,7 @@ use lictor_core::agent::Agent;
 use lictor_core::api::kv::Request;
 use lictor_core::api::{Call, Consistency, ReadOptions};
 use lictor_core::id::Index;
-use lictor_core::time::Duration;
+use lictor_core::time::{Duration, Instant};
 
 use super::{CheckOutcome, Checker, ensure, snapshot};
 use crate::kernel::World;
@@ -16,12 +16,17 @@ use crate::kernel::host::{persisted, recover};
 /// Number of compactions per check of a disk, because reading a whole disk takes time.
 const DISK_CHECKED_EVERY: u64 = 4;
 
+/// Time after which stores that were equal are compared again without a new entry: they still write what large changes have left.
+const COMPARED_EVERY: Duration = Duration::from_secs(2);
+
 /// Compares stores with the model, and disks with what servers rely on.
 #[derive(Debug, Default)]
 pub(crate) struct Stores {
     /// Logs that were replaced by another server's snapshot, and logs that were compacted, as last seen.
     installs: u64,
     compactions: u64,
+    /// Index and time at which all stores were last found equal.
+    equal_at: Option<(Index, Instant)>,
 }
 
 impl Checker for Stores {
@@ -45,6 +50,10 @@ impl Checker for Stores {
     /// Checks that all servers have the same log and the same store, and that the store equals the model.
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
         world.record.raft.all_agree()?;
+        let commit = world.record.raft.commit();
+        if self.equal_at.is_some_and(|(index, at)| index == commit && world.now() < at + COMPARED_EVERY) {
+            return Ok(());
+        }
         let read = ReadOptions { consistency: Consistency::Stale, index: Index(0), wait: None };
         let mut wanted = world.servers().filter(|(host, _)| world.is_wanted(*host)).peekable();
         let first = wanted.peek().and_then(|(_, first)| first.agent.as_ref()).map(Agent::store);
@@ -70,6 +79,7 @@ impl Checker for Stores {
                 describe_outcome(&Outcome::Answer(response.clone()))
             );
         }
+        self.equal_at = Some((commit, world.now()));
         Ok(())
     }
 

@@ -118,7 +118,11 @@ impl World {
             agent.handle_input(local, Input::Timeout);
         }
         // With any input, an agent also does what is due.
-        inputs.into_iter().for_each(|input| agent.handle_input(local, input));
+        inputs.drain(..).for_each(|input| agent.handle_input(local, input));
+        if !rest {
+            // Its memory serves the next step.
+            target.inbox = inputs;
+        }
         // The first output closes the batch. The checkers run before any output takes effect.
         let mut output = agent.poll_output();
         self.observe(host)?;

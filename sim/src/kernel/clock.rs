@@ -24,7 +24,7 @@ impl Clock {
     /// Returns the local time at a time of the world.
     pub(crate) fn local(&self, world: Instant) -> Instant {
         let passed = u128::from(world.as_nanos() - self.world_start.as_nanos());
-        let shown = u128::from(self.local_start.as_nanos()) + passed * self.rate / MILLION;
+        let shown = u128::from(self.local_start.as_nanos()) + divide(passed * self.rate, MILLION);
         Instant::from_nanos(u64::try_from(shown).unwrap_or(u64::MAX))
     }
 
@@ -34,7 +34,7 @@ impl Clock {
             return Instant::NEVER;
         }
         let ahead = u128::from(local.as_nanos().saturating_sub(self.local_start.as_nanos()));
-        let passed = (ahead * MILLION).div_ceil(self.rate);
+        let passed = divide(ahead * MILLION + self.rate - 1, self.rate);
         let world = u128::from(self.world_start.as_nanos()) + passed;
         Instant::from_nanos(u64::try_from(world).unwrap_or(u64::MAX))
     }
@@ -42,6 +42,14 @@ impl Clock {
     /// Changes the rate of the clock from now on. The clock does not jump.
     pub(crate) fn set_drift(&mut self, world: Instant, drift_ppm: i32) {
         *self = Self { world_start: world, local_start: self.local(world), rate: rate(drift_ppm) };
+    }
+}
+
+/// Divides in 64 bits where they are enough, as in the first five hours: that is several times as fast.
+fn divide(dividend: u128, divisor: u128) -> u128 {
+    match (u64::try_from(dividend), u64::try_from(divisor)) {
+        (Ok(dividend), Ok(divisor)) => (dividend / divisor).into(),
+        _ => dividend / divisor,
     }
 }
 
