@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use lictor_core::agent::Agent;
 use lictor_core::api::catalog::{Check, Service};
 use lictor_core::api::health::{CRITICAL, PASSING, SERF_CHECK_ID, SERVER_SERVICE};
-use lictor_core::api::{Consistency, ReadOptions, Request, catalog, health};
+use lictor_core::api::{Consistency, Read, ReadOptions, Request, Response, catalog, health};
 use lictor_core::config::Config;
 use lictor_core::gossip::Status;
 use lictor_core::id::Index;
 use lictor_core::registrations::Registrations;
-use lictor_core::store::{Answer, Body, Store, StoreQuery};
+use lictor_core::store::{QueryResult, Store, StoreQuery};
 use lictor_core::time::Duration;
 
 use super::{CheckOutcome, Checker, ensure};
@@ -96,8 +96,8 @@ impl Indexes {
     }
 
     fn goes_on(&mut self, store: &Store, question: &Request) -> CheckOutcome {
-        let answer = StoreQuery::of(question).and_then(|question| store.query(question));
-        let Some(Answer { index, changed, .. }) = answer else {
+        let answer = StoreQuery::of(question).and_then(|question| store.read(question));
+        let Some(QueryResult { index, changed, .. }) = answer else {
             return Err(format!("the store does not answer {question:?}"));
         };
         let now = Seen { applied: store.index(), index, changed };
@@ -218,7 +218,9 @@ fn passing_services_match(store: &Store, expected: &BTreeSet<(String, String)>) 
         let read = ReadOptions { consistency: Consistency::Stale, index: Index(0), wait: None };
         let request =
             health::Request::Service { name, tag: None, passing: true, filter: catalog::Filter::default(), read };
-        let Some(Body::HealthOf(instances)) = store.query(&request).map(|answer| answer.body) else {
+        let Some(Ok(Response::HealthOf(Read { value: instances, .. }))) =
+            store.read(&request).map(|answer| answer.reply)
+        else {
             return Err("the store does not say which services are healthy".to_owned());
         };
         found.extend(instances.iter().map(|instance| (instance.node.name.clone(), instance.service.id.clone())));

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lictor_core::api::kv::{Entry, Request};
-use lictor_core::api::{Consistency, ReadOptions};
+use lictor_core::api::{Consistency, Read, ReadOptions, Response};
 use lictor_core::id::Index;
-use lictor_core::store::{Body, Store};
+use lictor_core::store::Store;
 
 use super::model::Model;
 use super::{CheckOutcome, ensure};
@@ -28,8 +28,10 @@ pub(crate) fn equals_model(store: &Store, model: &Model) -> CheckOutcome {
             true => Request::Get { key: name, read: read() },
             false => Request::List { prefix: name, read: read() },
         };
-        let Some(answer) = store.query(&request) else { return Err(format!("it does not answer {request:?}")) };
-        let Body::Entries(entries) = &answer.body else { return Err(format!("it answers {request:?} with keys")) };
+        let Some(answer) = store.read(&request) else { return Err(format!("it does not answer {request:?}")) };
+        let Ok(Response::KvEntries(Read { value: entries, .. })) = &answer.reply else {
+            return Err(format!("it answers {request:?} with keys"));
+        };
         let concerns = |key: &[u8]| if is_key { key == about.as_bytes() } else { key.starts_with(about.as_bytes()) };
         ensure!(
             model.find(concerns, entries, at, at).is_some(),

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use lictor_core::api::catalog::Node;
-use lictor_core::api::{Consistency, Request};
+use lictor_core::api::{Consistency, Read, Reply, Request, Response};
 use lictor_core::id::{CallId, Index};
-use lictor_core::store::{Body, Store, StoreQuery};
+use lictor_core::store::{Store, StoreQuery};
 
 use super::{CheckOutcome, Checker, ensure};
 use crate::kernel::{OpenCall, World};
@@ -23,23 +23,27 @@ struct Blocked {
     host: usize,
     request: Request,
     /// What it would have shown when it blocked.
-    shown: Body,
+    shown: Reply,
     /// Index up to which that has not changed.
     up_to: Index,
 }
 
 /// Returns what the answer to a request is, and when that has changed.
-fn shown(store: &Store, request: &Request) -> Option<(Index, Body)> {
-    let mut answer = StoreQuery::of(request).and_then(|query| store.query(query))?;
+fn shown(store: &Store, request: &Request) -> Option<(Index, Reply)> {
+    let mut answer = StoreQuery::of(request).and_then(|query| store.read(query))?;
     // A node's modify index moves with its checks, which wakes only those who read the checks.
     let forget = |node: &mut Arc<Node>| Arc::make_mut(node).modify_index = Index(0);
-    match &mut answer.body {
-        Body::NodeServices(Some(found)) => forget(&mut found.node),
-        Body::Instances(found) => found.iter_mut().for_each(|instance| forget(&mut instance.node)),
-        Body::HealthOf(found) => found.iter_mut().for_each(|instance| forget(&mut instance.node)),
+    match &mut answer.reply {
+        Ok(Response::NodeServices(Read { value: Some(found), .. })) => forget(&mut found.node),
+        Ok(Response::Instances(Read { value: found, .. })) => {
+            found.iter_mut().for_each(|instance| forget(&mut instance.node));
+        }
+        Ok(Response::HealthOf(Read { value: found, .. })) => {
+            found.iter_mut().for_each(|instance| forget(&mut instance.node));
+        }
         _ => {}
     }
-    Some((answer.changed, answer.body))
+    Some((answer.changed, answer.reply))
 }
 
 impl Checker for Wakes {

@@ -10,7 +10,7 @@ use lictor_core::api::snapshot::{Piece, Request as Snapshot, Step};
 use lictor_core::api::{Error, Read, ReadOptions, Request, Response, catalog};
 use lictor_core::id::{CallId, Index};
 use lictor_core::rng::Rng;
-use lictor_core::store::{Body, Store};
+use lictor_core::store::Store;
 use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -288,8 +288,10 @@ fn text(key: &[u8]) -> String {
 fn state_of(store: &Store) -> State {
     let read = ReadOptions::default();
     let list = Kv::List { prefix: Bytes::from_static(OWN.as_bytes()), read };
-    let keys = match store.query(&list).map(|answer| answer.body) {
-        Some(Body::Entries(entries)) => entries.iter().map(|entry| (text(&entry.key), entry.value.clone())).collect(),
+    let keys = match store.read(&list).map(|answer| answer.reply) {
+        Some(Ok(Response::KvEntries(Read { value: entries, .. }))) => {
+            entries.iter().map(|entry| (text(&entry.key), entry.value.clone())).collect()
+        }
         _ => BTreeMap::new(),
     };
     let nodes = store.nodes().map(|node| node.name.clone()).filter(|name| name.starts_with(OWN));
