@@ -154,8 +154,10 @@ impl World {
             Phase::Probing { since, .. } => {
                 // A host that returned as another server must be found and added before it receives anything.
                 let meet = if self.has_client_agents() { self.time_to_see_all() } else { Duration::ZERO };
+                // An operator adds one after the other, at its own pace.
+                let add = if self.is_operated { self.time_to_finish() } else { Duration::ZERO };
                 ensure!(
-                    self.now.since(since) <= self.settling_time() + meet,
+                    self.now.since(since) <= self.settling_time() + meet + add,
                     "liveness: {:?} after all faults ended, not every server accepts a write (leader: {:?})",
                     self.now.since(since) + Duration::from_millis(self.plan.liveness_ms),
                     self.leader()

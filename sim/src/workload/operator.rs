@@ -240,6 +240,7 @@ impl Workload for Operator {
     /// Ends the operator's own faults. The autopilot settings are sent again.
     fn handle_heal(&mut self, _: &mut World) -> CheckOutcome {
         self.has_configured = false;
+        self.plan.wrong_target_percent = 0;
         self.plan.transfers_percent = 0;
         self.plan.invalid_percent = 0;
         Ok(())
