@@ -228,7 +228,7 @@ pub const SCENARIOS: [Scenario; 14] = [
         long_ms: None,
         small_in: Some(2),
         piece_bytes: 0,
-        workloads: &["registrar", "upgrade"],
+        workloads: &["registrar", "upgrade", "administrator"],
     },
     Scenario {
         name: "api",

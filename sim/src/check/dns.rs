@@ -78,7 +78,9 @@ impl Checker for Dns {
         }
 
         let nodes: Vec<_> = store.nodes().collect();
-        let Some(node) = nodes.get((self.steps / INTERVAL / RARELY) as usize % nodes.len().max(1)) else { return Ok(()) };
+        let Some(node) = nodes.get((self.steps / INTERVAL / RARELY) as usize % nodes.len().max(1)) else {
+            return Ok(());
+        };
         let of_node = node.address.parse().into_iter().collect();
         for (target, expected) in [(question.name, expected), (format!("{}.node.consul", node.name), of_node)] {
             let Some(addresses) = behind_aliases(&options, &target, ask)? else { continue };

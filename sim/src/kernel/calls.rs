@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use lictor_core::api::kv::Request as Kv;
-use lictor_core::api::{Call, Consistency, Reply, Request};
+use lictor_core::api::{Call, Consistency, Reply, Request, Response};
 use lictor_core::id::{CallId, Index};
 use lictor_core::io::Input;
 use lictor_core::protocol::Protocol;
@@ -247,8 +247,11 @@ impl World {
     /// Ends a call for its client, if it is open.
     pub(super) fn end_call(&mut self, id: CallId, answer: Answer) {
         self.note(Mark::Answer, id.0);
-        if let Answer::Reply(reply) = &answer {
-            self.trace.bytes(&wire::encode(reply));
+        match &answer {
+            // It never leaves its agent, and has no encoding.
+            Answer::Reply(Ok(Response::Snapshot(image))) => self.trace.word(image.value.index.0),
+            Answer::Reply(reply) => self.trace.bytes(&wire::encode(reply)),
+            Answer::TimedOut | Answer::Disconnected => {}
         }
         if let Some(open) = self.calls.open.remove(&id) {
             self.calls.ended.push_back((id, open, answer));

@@ -63,7 +63,9 @@ impl World {
             return false;
         };
         let is_sound = |(number, host): (usize, &Host)| {
-            self.is_fine(host) && !self.is_gone(host.server, &members) && (0..count).all(|to| self.net.is_open(number, to))
+            self.is_fine(host)
+                && !self.is_gone(host.server, &members)
+                && (0..count).all(|to| self.net.is_open(number, to))
         };
         count >= 3 && self.servers().all(is_sound)
     }

@@ -4,6 +4,7 @@
 //! Those of [`KINDS`] can be drawn from a seed and stand in a plan under their keys. A program may add others with
 //! [`Simulation::workload`](crate::run::Simulation::workload).
 
+pub mod administrator;
 pub mod archives;
 pub mod copies;
 pub mod exec;
@@ -151,7 +152,7 @@ pub struct Kind {
 }
 
 /// All kinds of workloads that can be drawn and read. Clients of the key-value store are part of every plan.
-pub const KINDS: [&Kind; 11] = [
+pub const KINDS: [&Kind; 12] = [
     &operator::KIND,
     &registrations::KIND,
     &locks::KIND,
@@ -163,6 +164,7 @@ pub const KINDS: [&Kind; 11] = [
     &users::KIND,
     &archives::KIND,
     &resolvers::KIND,
+    &administrator::KIND,
 ];
 
 /// Builds the workloads of a plan.

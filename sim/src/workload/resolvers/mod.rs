@@ -29,7 +29,7 @@ use zone::{Name, Zone, addresses_in};
 /// Kind of this workload.
 pub(crate) const KIND: Kind = Kind {
     key: "resolvers",
-    draw: |_, _| json(&ResolversPlan::default()),
+    draw: |rng, _| json(&ResolversPlan::draw(rng, None)),
     build: |plan, settings| Ok(Box::new(Resolvers::new(read(settings)?, plan)?)),
 };
 
@@ -51,9 +51,11 @@ pub struct ResolversPlan {
     pub paused: Option<usize>,
 }
 
-impl Default for ResolversPlan {
-    fn default() -> Self {
-        Self { pause_ms: (50, 500), paused: None }
+impl ResolversPlan {
+    fn draw(rng: &mut Rng, paused: Option<usize>) -> Self {
+        // Where questions are rare, no other answer tells a client agent that its server is there.
+        let pause = *rng.pick(&[500, 3_000]);
+        Self { pause_ms: (pause / 10, pause), paused }
     }
 }
 
@@ -68,8 +70,7 @@ pub(crate) fn pause_a_datacenter(rng: &mut Rng, plan: &mut Plan) {
         plan.faults = hosts.map(|host| ScheduledFault::new(at_ms, Pause { target: Target::Host(host), ms })).collect();
         (plan.fault_ms, plan.rare_choices) = (at_ms + ms, false);
         (plan.network.loss_ppm, plan.network.damage_ppm) = (0, 0);
-        let resolvers = ResolversPlan { paused: Some(paused), ..ResolversPlan::default() };
-        plan.workloads.insert(KIND.key.to_owned(), json(&resolvers));
+        plan.workloads.insert(KIND.key.to_owned(), json(&ResolversPlan::draw(rng, Some(paused))));
     }
     plan.wan = Some(wan);
 }

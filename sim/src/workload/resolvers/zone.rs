@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use lictor_core::api::catalog::{self, Node, Registration, Service};
-use lictor_core::api::{Request, prepared};
+use lictor_core::api::{ReadOptions, Request, prepared};
 
 use crate::kernel::abroad::datacenter_name;
 
@@ -34,7 +34,7 @@ impl Zone {
         (1..self.datacenters).map(move |ahead| (self.here + ahead) % self.datacenters)
     }
 
-    /// Returns the requests that fill the catalog.
+    /// Returns the requests that fill the catalog, and the one that looks for the query afterwards.
     pub(super) fn requests(self) -> Vec<Request> {
         let missing_in = |datacenter| format!("not-in-{}", datacenter_name(datacenter));
         let mut requests = vec![
@@ -57,6 +57,8 @@ impl Zone {
         let service = prepared::Service { service: missing_in(self.here), failover, ..prepared::Service::default() };
         let query = prepared::Query { name: "failover".to_owned(), service, ..prepared::Query::default() };
         requests.push(prepared::Request::Create(Box::new(query)).into());
+        let (name, agent) = ("failover".to_owned(), String::new());
+        requests.push(prepared::Request::Explain { name, agent, read: ReadOptions::default() }.into());
         requests
     }
 
@@ -68,7 +70,9 @@ impl Zone {
         names.extend(["failover.query", "anywhere.service"].map(|any| name(any, self.others().collect())));
         for other in self.others() {
             let there = datacenter_name(other);
-            names.extend([format!("web.service.{there}"), format!("to-{there}.service")].map(|far| name(&far, vec![other])));
+            names.extend(
+                [format!("web.service.{there}"), format!("to-{there}.service")].map(|far| name(&far, vec![other])),
+            );
         }
         names
     }

@@ -1,0 +1,206 @@
+//! An administrator who tends the agents: registers checks of nodes, reloads files, joins agents, restarts them gracefully, and looks at
+//! the cluster. An agent lists what it has confirmed, and the catalog's checkers see that it gets there.
+
+use std::net::SocketAddr;
+
+use lictor_core::api::agent::{self, CheckDefinition, Definitions, ServiceDefinition};
+use lictor_core::api::catalog::{self, Filter, Meta};
+use lictor_core::api::{ReadOptions, Request, Response, coordinate, health, snapshot, status};
+use lictor_core::id::CallId;
+use lictor_core::rng::Rng;
+use lictor_core::snapshot::Decoder;
+use lictor_core::time::Duration;
+use serde::{Deserialize, Serialize};
+
+use super::{Kind, Workload, json, read};
+use crate::check::snapshot::equals_model;
+use crate::check::{CheckOutcome, ensure};
+use crate::fault::Severity;
+use crate::kernel::host::{FROM_FILE, host_at};
+use crate::kernel::rng::RngExt as _;
+use crate::kernel::{Answer, Ask, OpenCall, Phase, World};
+use crate::stats::{Counts, counts};
+
+/// Kind of this workload.
+pub(super) const KIND: Kind = Kind {
+    key: "administrator",
+    draw: |_, _| json(&AdministratorPlan { pause_ms: (100, 1_500) }),
+    build: |_, settings| {
+        Ok(Box::new(Administrator { plan: read(settings)?, rng: Rng::seeded(0), done: None, counts: Tasks::default() }))
+    },
+};
+
+/// Timeout of a call.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// ID of the check that comes and goes.
+const CHECK: &str = "disk";
+
+/// An administrator who tends the agents.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct AdministratorPlan {
+    /// Range of the pause between two tasks.
+    pub pause_ms: (u64, u64),
+}
+
+counts! {
+    /// What the administrator has done.
+    Tasks {
+        /// Changes that an agent listed afterwards.
+        changes: "changes read back",
+        /// Copies of the state that came in one answer.
+        saved: "states saved",
+        /// Agents that were told to step down, and restarted.
+        restarts: "graceful restarts",
+    }
+}
+
+/// The administrator, who does one thing at a time.
+#[derive(Debug)]
+pub struct Administrator {
+    plan: AdministratorPlan,
+    rng: Rng,
+    /// The change that is being read back.
+    done: Option<agent::Request>,
+    counts: Tasks,
+}
+
+impl Administrator {
+    fn draw(&mut self, world: &World) -> Request {
+        let read = ReadOptions::default();
+        let may_restart = world.phase() == Phase::Faults && Severity::of(&world.plan.faults) == Severity::Full;
+        match self.rng.below(16) {
+            0 | 1 => {
+                let (name, ttl) = (CHECK.to_owned(), Duration::from_secs(3_600));
+                agent::Request::RegisterCheck(Box::new(CheckDefinition { name, ttl, ..CheckDefinition::default() }))
+                    .into()
+            }
+            2 | 3 => agent::Request::DeregisterCheck { id: CHECK.to_owned() }.into(),
+            4 | 5 => {
+                let service = |number| ServiceDefinition {
+                    id: format!("{FROM_FILE}{number}"),
+                    name: "reloaded".to_owned(),
+                    ..ServiceDefinition::default()
+                };
+                let services = (0..3).filter(|_| self.rng.one_in(2)).map(service).collect();
+                agent::Request::Redefine(Box::new(Definitions { services, checks: Vec::new() })).into()
+            }
+            6 => {
+                let addresses = vec![self.rng.pick(&world.hosts).gossip_address().to_string()];
+                agent::Request::Join { addresses, wan: false }.into()
+            }
+            7 if may_restart => agent::Request::StepDown.into(),
+            8 => status::Request::Leader.into(),
+            9 => status::Request::Peers.into(),
+            10 => catalog::Request::Datacenters.into(),
+            11 => catalog::Request::Services { node_meta: Meta::default(), read }.into(),
+            12 => health::Request::State { state: health::CRITICAL.to_owned(), filter: Filter::default(), read }.into(),
+            13 => coordinate::Request::Datacenters.into(),
+            14 => coordinate::Request::Nodes { read }.into(),
+            _ => snapshot::Request::Save { read }.into(),
+        }
+    }
+
+    fn ask(&mut self, world: &mut World, host: usize, request: Request) {
+        if world.ask(host, Ask::new(request).within(TIMEOUT)).is_none() {
+            self.pause(world);
+        }
+    }
+
+    fn pause(&mut self, world: &mut World) {
+        self.done = None;
+        world.set_timer(Duration::from_millis(self.rng.between(self.plan.pause_ms.0, self.plan.pause_ms.1)), 0);
+    }
+
+    fn judge(&mut self, world: &World, call: &OpenCall, response: &Response) -> CheckOutcome {
+        let is_server = |address: &SocketAddr| host_at(*address).is_some_and(|host| host < world.plan.servers());
+        let own = &world.hosts[call.host].config.datacenter;
+        self.counts.changes += u64::from(self.done.is_some());
+        let is_right = match (response, &self.done) {
+            (Response::LocalChecks(checks), Some(done)) => {
+                checks.iter().any(|check| check.id == CHECK) == matches!(done, agent::Request::RegisterCheck(_))
+            }
+            (Response::LocalServices(services), Some(agent::Request::Redefine(files))) => {
+                let from_files = services.iter().map(|service| &service.id).filter(|id| id.starts_with(FROM_FILE));
+                from_files.eq(files.services.iter().map(|service| &service.id))
+            }
+            (Response::Leader(leader), _) => leader.iter().all(is_server),
+            (Response::Datacenters(names), _) => names.first() == Some(own),
+            (Response::Checks(read), _) => read.value.iter().all(|check| check.status == health::CRITICAL),
+            (Response::Snapshot(read), _) => {
+                let mut decoder = Decoder::new();
+                let fed = read.value.pieces().try_for_each(|piece| decoder.feed(&piece));
+                let saved = fed.and_then(|()| decoder.finish()).map_err(|why| format!("a saved state: {why}"))?;
+                equals_model(&saved.store, &world.record.model).map_err(|why| format!("a saved state: {why}"))?;
+                self.counts.saved += 1;
+                read.value.index >= call.low()
+            }
+            _ => true,
+        };
+        ensure!(
+            is_right,
+            "host {} answers {:?} with {response:?}, after {:?}",
+            call.host,
+            call.call.request,
+            self.done
+        );
+        Ok(())
+    }
+
+    /// Restarts an agent, unless something else has stopped it.
+    fn restart(&mut self, world: &mut World, &OpenCall { host, generation, .. }: &OpenCall) {
+        self.counts.restarts += 1;
+        world.schedule(Duration::ZERO, format!("{host} has stepped down"), move |world| {
+            if world.hosts[host].generation != generation || world.agent(host).is_none() {
+                return Ok(());
+            }
+            world.stop_host(host, false)?;
+            world.start_host(host)
+        });
+    }
+}
+
+impl Workload for Administrator {
+    fn name(&self) -> &'static str {
+        "administrator"
+    }
+
+    fn begin(&mut self, world: &mut World) -> CheckOutcome {
+        self.rng = world.rng("administrator", 0);
+        self.pause(world);
+        Ok(())
+    }
+
+    fn handle_timer(&mut self, world: &mut World, _: u64) -> CheckOutcome {
+        if world.has_clients() {
+            let (host, request) = (self.rng.below(world.host_count() as u64) as usize, self.draw(world));
+            self.ask(world, host, request);
+        }
+        Ok(())
+    }
+
+    fn handle_answer(&mut self, world: &mut World, _: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
+        use agent::Request::{Checks, DeregisterCheck, Redefine, RegisterCheck, Services, StepDown};
+
+        match (&call.call.request, &answer) {
+            (Request::Agent(StepDown), _) => self.restart(world, &call),
+            (
+                Request::Agent(done @ (RegisterCheck(_) | DeregisterCheck { .. } | Redefine(_))),
+                Answer::Reply(Ok(_)),
+            ) => {
+                self.done = Some(done.clone());
+                let list = if let Redefine(_) = done { Services } else { Checks };
+                self.ask(world, call.host, list.into());
+                return Ok(());
+            }
+            (_, Answer::Reply(Ok(response))) => self.judge(world, &call, response)?,
+            _ => {}
+        }
+        self.pause(world);
+        Ok(())
+    }
+
+    fn counts(&self) -> Vec<(&'static str, Counts)> {
+        vec![("administrator", self.counts.named())]
+    }
+}
