@@ -19,7 +19,7 @@ mod join;
 mod keygen;
 mod keyring;
 mod kv;
-mod leave;
+mod lifecycle;
 mod lock;
 mod maint;
 mod man;
@@ -27,7 +27,6 @@ mod members;
 mod monitor;
 mod operator;
 mod regexp;
-mod reload;
 mod rtt;
 mod signals;
 mod snapshot;
@@ -71,14 +70,14 @@ enum Commands {
     Keygen(keygen::Args),
     Keyring(keyring::Args),
     Kv(kv::Args),
-    Leave(leave::Args),
+    Leave(lifecycle::LeaveArgs),
     Lock(lock::Args),
     Maint(maint::Args),
     Man(man::Args),
     Members(members::Args),
     Monitor(monitor::Args),
     Operator(operator::Args),
-    Reload(reload::Args),
+    Reload(lifecycle::ReloadArgs),
     Rtt(rtt::Args),
     Snapshot(snapshot::Args),
     Tls(tls::Args),
@@ -140,14 +139,14 @@ fn run(args: Vec<OsString>) -> ExitCode {
         Commands::Keygen(_) => keygen::run(),
         Commands::Keyring(args) => keyring::run(args),
         Commands::Kv(args) => kv::run(args),
-        Commands::Leave(args) => leave::run(args),
+        Commands::Leave(args) => lifecycle::leave(args),
         Commands::Lock(args) => lock::run(args),
         Commands::Maint(args) => maint::run(args),
         Commands::Man(args) => man::run(args),
         Commands::Members(args) => members::run(args),
         Commands::Monitor(args) => monitor::run(args),
         Commands::Operator(args) => operator::run(args),
-        Commands::Reload(args) => reload::run(args),
+        Commands::Reload(args) => lifecycle::reload(args),
         Commands::Rtt(args) => rtt::run(args),
         Commands::Snapshot(args) => snapshot::run(args),
         Commands::Tls(args) => tls::run(args),

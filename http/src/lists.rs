@@ -106,7 +106,7 @@ impl Question {
         let Self { shape, layout, datacenter, filter, own, .. } = self;
         let view = View { shape: *shape, layout: *layout, datacenter, tls: Some(&own.tls), room };
         let asked = self.call.datacenter.as_deref();
-        let is_foreign = |response: &Response| response.is_of_another(asked, &own.datacenter);
+        let is_foreign = |response: &Response| response.is_from_other_datacenter(asked, &own.datacenter);
         let is_translated = own.translates_addresses && reply.as_ref().is_ok_and(is_foreign);
         if filter.is_none() && !is_translated {
             return respond(reply, view);
@@ -114,7 +114,7 @@ impl Question {
         let mut reply = reply.clone();
         if let Ok(response) = &mut reply {
             if is_translated {
-                response.use_outer_addresses();
+                response.use_wan_addresses();
             }
             if let Some(filter) = filter {
                 filter.apply(response, datacenter);

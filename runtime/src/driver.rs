@@ -91,7 +91,7 @@ impl Driver {
             self.drain_outputs();
         }
         for (id, caller) in self.callers.drain() {
-            let _ = caller.send(Err(self.agent.last_word(id)));
+            let _ = caller.send(Err(self.agent.shutdown_error(id)));
         }
     }
 

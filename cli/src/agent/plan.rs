@@ -220,18 +220,18 @@ impl Plan {
     /// Makes the core's configuration, once the node ID and the sockets are known.
     pub(crate) fn config(&self, id: PeerId, ports: Ports) -> Config {
         let mut config = self.core.clone();
-        let told = &self.peer_addresses.told;
+        let advertised = &self.peer_addresses.advertised;
         // A client accepts no RPC, so its address is that of its gossip.
         let own = SocketAddr::new(self.peer_addresses.advertise, ports.server.unwrap_or(ports.gossip));
         config.id = id;
-        config.address = told.rpc.filter(|_| ports.server.is_some()).unwrap_or(own);
+        config.address = advertised.rpc.filter(|_| ports.server.is_some()).unwrap_or(own);
         config.bootstrap = self.bootstraps.then(|| Configuration::new([(id, config.address)]));
         config.gossip.address.set_port(ports.gossip);
-        config.gossip.address = told.lan.unwrap_or(config.gossip.address);
+        config.gossip.address = advertised.lan.unwrap_or(config.gossip.address);
         config.wan = self.wan.as_ref().zip(ports.wan).map(|(plan, port)| {
             let mut pool = plan.pool.clone();
             pool.address.set_port(port);
-            pool.address = told.wan.unwrap_or(pool.address);
+            pool.address = advertised.wan.unwrap_or(pool.address);
             pool
         });
         config.local.time_of_day = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).ok();
@@ -470,8 +470,8 @@ mod tests {
             ..server()
         };
         let config = Plan::of(config).unwrap().config(PeerId::numbered(1), PORTS);
-        let told = [config.address, config.gossip.address, config.wan.unwrap().address];
-        assert_eq!(told.map(|address| address.to_string()), ["192.0.2.1:1", "192.0.2.1:2", "192.0.2.1:3"]);
+        let advertised = [config.address, config.gossip.address, config.wan.unwrap().address];
+        assert_eq!(advertised.map(|address| address.to_string()), ["192.0.2.1:1", "192.0.2.1:2", "192.0.2.1:3"]);
         let wrong = PartialConfig { advertise_rpc: text("192.0.2.1"), ..server() };
         assert!(Plan::of(wrong).unwrap_err().contains("advertise_addrs.rpc must be an IP address with a port"));
     }

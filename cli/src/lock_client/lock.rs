@@ -54,19 +54,19 @@ impl<'c> Lock<'c> {
         }))
     }
 
-    /// Makes one attempt to acquire the lock. `look.refused` is set if the previous one failed although nobody held the
+    /// Makes one attempt to acquire the lock. `state.refused` is set if the previous one failed although nobody held the
     /// lock.
-    async fn attempt(&self, session: &str, state: &mut AttemptState) -> Result<Option<Sequencer>, Failure> {
+    async fn attempt(&self, session: &str, state: &mut AttemptState) -> Result<Option<Sequencer>, Error> {
         let mode = ReadMode::Blocking(state.index);
-        let (entry, index) = entry::read_one(self.client, &self.key, mode).await.map_err(Failure::Read)?;
+        let (entry, index) = entry::read_one(self.client, &self.key, mode).await.map_err(Self::read_error)?;
         if entry.as_ref().is_some_and(|entry| entry.flags != LOCK_FLAGS) {
-            return Err(Failure::Final(Error::Conflict(LockKind::Lock)));
+            return Err(Error::Conflict(LockKind::Lock));
         }
         let holder = entry.map(|entry| entry.session).unwrap_or_default();
         if holder == session {
             // An earlier attempt succeeded although its response was lost.
             state.index = 0;
-            return self.confirm(session).await.map_err(Failure::Read);
+            return self.confirm(session).await.map_err(Self::read_error);
         }
         if !holder.is_empty() {
             *state = AttemptState { index, ..AttemptState::default() };
@@ -78,10 +78,11 @@ impl<'c> Lock<'c> {
         }
         *state = AttemptState::default();
         state.acquiring = true;
-        let acquired = self.put("acquire", session).await.map_err(Failure::Acquire)?;
+        let acquired =
+            self.put("acquire", session).await.map_err(|error| Error::Write { doing: "acquire lock", error })?;
         state.acquiring = false;
         if acquired {
-            return self.confirm(session).await.map_err(Failure::Read);
+            return self.confirm(session).await.map_err(Self::read_error);
         }
         state.refused = true;
         Ok(None)
@@ -97,13 +98,6 @@ struct AttemptState {
     refused: bool,
     /// Whether a request to acquire the lock is in progress.
     acquiring: bool,
-}
-
-/// Reason of a failed attempt.
-enum Failure {
-    Read(client::Error),
-    Acquire(client::Error),
-    Final(Error),
 }
 
 impl LockClient for Lock<'_> {
@@ -124,17 +118,8 @@ impl LockClient for Lock<'_> {
         let mut state = AttemptState::default();
         loop {
             let attempt = async {
-                match self.attempt(session, &mut state).await {
-                    Ok(held) => {
-                        retries.reset();
-                        return Ok(held);
-                    }
-                    Err(Failure::Read(error)) => retries.retry_after(error).await.map_err(Self::read_error)?,
-                    Err(Failure::Acquire(error)) => {
-                        let failed = |error| Error::Write { doing: "acquire lock", error };
-                        retries.retry_after(error).await.map_err(failed)?;
-                    }
-                    Err(Failure::Final(error)) => return Err(error),
+                if let Some(held) = retries.check(self.attempt(session, &mut state).await).await? {
+                    return Ok::<_, Error>(held);
                 }
                 state = AttemptState::default();
                 Ok(None)

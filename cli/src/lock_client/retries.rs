@@ -1,6 +1,6 @@
 //! Retries after consecutive failures.
 
-use super::PAUSE;
+use super::{Error, PAUSE};
 use crate::client;
 
 /// Limit of retries, which starts anew after each success.
@@ -18,6 +18,24 @@ impl Retries {
     /// Resets the limit after a success.
     pub(super) fn reset(&mut self) {
         self.left = self.retries;
+    }
+
+    /// Counts the result of an attempt. Returns `None`, after a pause, if a request has failed and may be retried.
+    pub(super) async fn check<T>(&mut self, result: Result<T, Error>) -> Result<Option<T>, Error> {
+        match result {
+            Ok(value) => {
+                self.reset();
+                return Ok(Some(value));
+            }
+            Err(Error::Read { what, error }) => {
+                self.retry_after(error).await.map_err(|error| Error::Read { what, error })?;
+            }
+            Err(Error::Write { doing, error }) => {
+                self.retry_after(error).await.map_err(|error| Error::Write { doing, error })?;
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(None)
     }
 
     /// Pauses before the next attempt. Returns the error if a retry makes no sense or the limit is reached.

@@ -120,12 +120,12 @@ impl<'c> Semaphore<'c> {
     }
 
     /// Makes one attempt to become a holder.
-    async fn attempt(&self, session: &str, index: &mut u64) -> Result<bool, Failure> {
-        let (entries, at) = self.read(ReadMode::Blocking(*index)).await.map_err(Failure::Read)?;
-        let mut live_record = self.live_record(&entries).map_err(Failure::Final)?;
+    async fn attempt(&self, session: &str, index: &mut u64) -> Result<bool, Error> {
+        let (entries, at) = self.read(ReadMode::Blocking(*index)).await.map_err(Self::read_error)?;
+        let mut live_record = self.live_record(&entries)?;
         if live_record.limit != self.limit {
             let limits = Error::Limit { theirs: live_record.limit, ours: self.limit };
-            return Err(Failure::Final(limits));
+            return Err(limits);
         }
         *index = 0;
         if live_record.holders.contains(session) {
@@ -138,7 +138,7 @@ impl<'c> Semaphore<'c> {
         }
         live_record.holders.insert(session.to_owned());
         // If the record has changed meanwhile, the next attempt reads it again.
-        self.write(&live_record).await.map_err(Failure::Update)
+        self.write(&live_record).await.map_err(Self::update_error)
     }
 
     /// Removes a session from the record. The last holder removes the record as well, so that nothing remains even
@@ -170,13 +170,6 @@ impl<'c> Semaphore<'c> {
     }
 }
 
-/// Reason of a failed attempt.
-enum Failure {
-    Read(client::Error),
-    Update(client::Error),
-    Final(Error),
-}
-
 impl LockClient for Semaphore<'_> {
     fn client(&self) -> &Client {
         self.client
@@ -199,14 +192,8 @@ impl LockClient for Semaphore<'_> {
         let mut index = 0;
         loop {
             let attempt = async {
-                match self.attempt(session, &mut index).await {
-                    Ok(held) => {
-                        retries.reset();
-                        return Ok(held);
-                    }
-                    Err(Failure::Read(error)) => retries.retry_after(error).await.map_err(Self::read_error)?,
-                    Err(Failure::Update(error)) => retries.retry_after(error).await.map_err(Self::update_error)?,
-                    Err(Failure::Final(error)) => return Err(error),
+                if let Some(held) = retries.check(self.attempt(session, &mut index).await).await? {
+                    return Ok::<_, Error>(held);
                 }
                 index = 0;
                 Ok(false)

@@ -69,7 +69,8 @@ pub enum Input {
         /// The reason in a few words for an operator ("connect: connection refused").
         reason: String,
     },
-    /// Gossip among the servers of all datacenters has arrived, or could not be delivered.
+    /// Gossip among the servers of all datacenters has arrived, or could not be delivered. It is to the WAN pool what
+    /// `Datagram`, `Stream` and `Unreachable` are to the LAN pool.
     Wan(Received),
     /// The answer to [`Output::Resolve`].
     Resolved {

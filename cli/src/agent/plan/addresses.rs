@@ -18,12 +18,12 @@ pub(crate) struct PeerAddresses {
     pub(super) gossip: SocketAddr,
     /// Address that other datacenters are told, if it is another.
     pub(crate) advertise_wan: Option<IpAddr>,
-    pub(super) told: Told,
+    pub(super) advertised: AdvertisedAddresses,
 }
 
 /// Addresses that others are told for one purpose, with ports that may differ from those here.
 #[derive(Clone, Debug)]
-pub(super) struct Told {
+pub(super) struct AdvertisedAddresses {
     pub(super) rpc: Option<SocketAddr>,
     pub(super) lan: Option<SocketAddr>,
     pub(super) wan: Option<SocketAddr>,
@@ -45,7 +45,7 @@ impl PeerAddresses {
             advertise,
             gossip: SocketAddr::new(gossip, gossip_port),
             advertise_wan: ip("advertise address for other datacenters", config.advertise_addr_wan.as_deref())?,
-            told: Told {
+            advertised: AdvertisedAddresses {
                 rpc: socket_address("rpc", config.advertise_rpc.as_deref())?,
                 lan: socket_address("serf_lan", config.advertise_serf_lan.as_deref())?,
                 wan: socket_address("serf_wan", config.advertise_serf_wan.as_deref())?,

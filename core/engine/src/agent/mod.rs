@@ -296,12 +296,19 @@ impl Agent {
 
     /// Returns the error for a call that is still open when the agent stops.
     #[must_use]
-    pub fn last_word(&self, id: CallId) -> Error {
+    pub fn shutdown_error(&self, id: CallId) -> Error {
         let ticket = self.calls.by_caller(&Caller::Client(id));
         match ticket.and_then(|ticket| self.calls.get(ticket)) {
             Some(open) if open.may_have_written() => self.lost_contact(&open.call),
             _ => Error::ShuttingDown,
         }
+    }
+
+    /// Calls [`shutdown_error`](Self::shutdown_error), under its released name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_word(&self, id: CallId) -> Error {
+        self.shutdown_error(id)
     }
 
     /// Returns the gossip pool, for checkers and statistics.

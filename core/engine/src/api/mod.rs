@@ -330,11 +330,18 @@ const LONG_BYTES: usize = 1 << 20;
 impl Response {
     /// Returns whether this is about another datacenter than `own`. `asked` is the one that was named, if any.
     #[must_use]
-    pub fn is_of_another(&self, asked: Option<&str>, own: &str) -> bool {
+    pub fn is_from_other_datacenter(&self, asked: Option<&str>, own: &str) -> bool {
         match self {
             Self::Executed(read) => read.value.datacenter != own,
             _ => asked.is_some_and(|asked| asked != own),
         }
+    }
+
+    /// Calls [`is_from_other_datacenter`](Self::is_from_other_datacenter), under its released name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_of_another(&self, asked: Option<&str>, own: &str) -> bool {
+        self.is_from_other_datacenter(asked, own)
     }
 
     /// Returns the metadata of a read, so that results can be compared without it.
@@ -374,7 +381,7 @@ impl Response {
     }
 
     /// Gives nodes and services the addresses at which other datacenters reach them (`translate_wan_addrs`).
-    pub fn use_outer_addresses(&mut self) {
+    pub fn use_wan_addresses(&mut self) {
         let translate = |node: &mut Arc<catalog::Node>| {
             let outer = node.tagged_addresses.as_ref().and_then(|addresses| addresses.get("wan")).cloned();
             if let Some(outer) = outer.filter(|outer| !outer.is_empty() && *outer != node.address) {
@@ -410,6 +417,12 @@ impl Response {
             }
             _ => {}
         }
+    }
+
+    /// Calls [`use_wan_addresses`](Self::use_wan_addresses), under its released name.
+    #[doc(hidden)]
+    pub fn use_outer_addresses(&mut self) {
+        self.use_wan_addresses();
     }
 
     /// Returns whether this is so much that a thread which serves others, too, should not convert it.
@@ -470,7 +483,7 @@ mod tests {
             Response::HealthOf(Read::new(vec![healthy()])),
             Response::Executed(Read::new(executed)),
         ] {
-            response.use_outer_addresses();
+            response.use_wan_addresses();
             let (node, service) = match &response {
                 Response::NodeServices(Read { value: Some(found), .. }) => (&found.node, &found.services[0]),
                 Response::Instances(read) => (&read.value[0].node, &read.value[0].service),

@@ -234,7 +234,10 @@ fn stopping_agent_tells_what_may_have_happened() {
     world.run(SECOND / 50);
     let agent = world.agent(follower);
     assert!(agent.has_unfinished());
-    assert_eq!((agent.last_word(write), agent.last_word(read)), (Error::LeaderUnreachable, Error::ShuttingDown));
+    assert_eq!(
+        (agent.shutdown_error(write), agent.shutdown_error(read)),
+        (Error::LeaderUnreachable, Error::ShuttingDown)
+    );
     assert_eq!(world.wait_for_reply(write), Err(Error::LeaderUnreachable));
     assert!(!world.agent(follower).has_unfinished());
 }
