@@ -2,8 +2,8 @@
 //! file tasks. An agent that keeps everything in memory has no threads, and its writes are acknowledged at once.
 
 mod background_files;
+mod file_tasks;
 mod files;
-mod jobs;
 mod system;
 #[cfg(test)]
 mod tests;
@@ -99,16 +99,16 @@ impl DiskLink {
     }
 
     /// Submits a file task.
-    pub(crate) fn submit_job(&mut self, job: Job) {
+    pub(crate) fn submit_file_task(&mut self, file_task: Job) {
         match self {
-            Self::Memory(answers) => answers.push(Input::JobDone { id: job.id, outcome: JobOutcome::Done }),
-            Self::Threads(tasks, jobs) => {
-                for op in &job.ops {
+            Self::Memory(answers) => answers.push(Input::JobDone { id: file_task.id, outcome: JobOutcome::Done }),
+            Self::Threads(tasks, file_tasks) => {
+                for op in &file_task.ops {
                     if let FileOp::Remove { file } = op {
                         drop(tasks.send(Task::Close(file.clone())));
                     }
                 }
-                drop(jobs.send(job));
+                drop(file_tasks.send(file_task));
             }
         }
     }
@@ -135,13 +135,13 @@ impl DiskThreads {
     pub(crate) fn start(files: Files, events: Sender<Event>) -> std::io::Result<(DiskLink, Self)> {
         let (link, tasks) = channel();
         let abort = Arc::new(AtomicBool::new(false));
-        let (jobs, background) = jobs::start(files.background(), events.clone(), abort.clone())?;
+        let (file_tasks, background) = file_tasks::start(files.background(), events.clone(), abort.clone())?;
         let worker = Worker { files, tasks, pending: VecDeque::new(), events, abort: abort.clone() };
         let log = Builder::new().name("lictor-disk".to_owned()).spawn(move || {
             let _guard = panic_abort::AbortOnPanic("the disk's thread");
             worker.run();
         })?;
-        Ok((DiskLink::Threads(link, jobs), Self { abort, threads: [log, background] }))
+        Ok((DiskLink::Threads(link, file_tasks), Self { abort, threads: [log, background] }))
     }
 
     /// Makes the threads discard what is still queued.

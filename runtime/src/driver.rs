@@ -191,7 +191,7 @@ impl Driver {
                 self.written = write.seq;
                 self.disk.submit(Task::Write(write));
             }
-            Output::Job(job) => self.disk.submit_job(job),
+            Output::Job(job) => self.disk.submit_file_task(job),
             Output::Discard(store) => drop_in_background(store),
             Output::Reserve { file, size } => self.disk.submit(Task::Reserve { file, size }),
             Output::MessageAbroad { to, datacenter, envelope } => self.io.peers.send_abroad(to, &datacenter, envelope),

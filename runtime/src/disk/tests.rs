@@ -274,7 +274,7 @@ fn file_task_on_full_disk_fails_alone() {
         ],
     ];
     for (n, ops) in jobs.into_iter().enumerate() {
-        link.submit_job(Job { id: JobId(n as u64), ops });
+        link.submit_file_task(Job { id: JobId(n as u64), ops });
     }
     let answers: Vec<_> = (0..4).map(|_| job_done(&inbox)).collect();
     let outcomes = [JobOutcome::Done, JobOutcome::NoRoom, JobOutcome::Done, JobOutcome::Done];
@@ -294,7 +294,7 @@ fn removed_segment_is_closed() {
         seq: WriteSeq(1),
         ops: vec![write("raft/old", 0, "x"), write("raft/new", 0, "x")],
     }));
-    link.submit_job(Job { id: JobId(1), ops: vec![FileOp::Remove { file: "raft/old".to_owned() }] });
+    link.submit_file_task(Job { id: JobId(1), ops: vec![FileOp::Remove { file: "raft/old".to_owned() }] });
     link.submit(Task::Write(Write { seq: WriteSeq(2), ops: vec![write("raft/new", 1, "x")] }));
     // The answers to the log's writes and to the file task come in any order.
     let mut waiting = 2;

@@ -15,7 +15,7 @@ use crate::api::agent::AgentInfo;
 use crate::api::{
     Call, Consistency, Error, LONG, Read, ReadMeta, Reply, Request, Response, agent, kv, operator, snapshot, status,
 };
-use crate::authorize::{self};
+use crate::authorize;
 use crate::config::Config;
 use crate::id::Index;
 use crate::pool_view::{PoolView, Section};

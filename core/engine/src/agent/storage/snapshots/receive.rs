@@ -82,8 +82,8 @@ impl Receiver {
     }
 
     /// Returns whether this change of a file was for a piece of this very attempt.
-    pub(super) fn has_begun(&self, job: JobId) -> bool {
-        job > self.since
+    pub(super) fn has_begun(&self, task: JobId) -> bool {
+        task > self.since
     }
 
     /// Returns the number of the next piece: all before it are decoded.

@@ -19,16 +19,16 @@ pub(super) fn start(
     events: Sender<Event>,
     abort: Arc<AtomicBool>,
 ) -> io::Result<(Sender<Job>, JoinHandle<()>)> {
-    let (link, jobs) = channel();
+    let (link, file_tasks) = channel();
     let thread = Builder::new().name("lictor-jobs".to_owned()).spawn(move || {
-        let _guard = panic_abort::AbortOnPanic("the thread for jobs beside the log");
-        run(files, &jobs, &events, &abort);
+        let _guard = panic_abort::AbortOnPanic("the thread for file tasks beside the log");
+        run(files, &file_tasks, &events, &abort);
     })?;
     Ok((link, thread))
 }
 
-fn run(mut files: BackgroundFiles, jobs: &Receiver<Job>, events: &Sender<Event>, abort: &AtomicBool) {
-    while let Ok(Job { id, ops }) = jobs.recv() {
+fn run(mut files: BackgroundFiles, file_tasks: &Receiver<Job>, events: &Sender<Event>, abort: &AtomicBool) {
+    while let Ok(Job { id, ops }) = file_tasks.recv() {
         if abort.load(Ordering::Acquire) {
             return;
         }
