@@ -53,10 +53,10 @@ pub(crate) fn filter(
         }
         Response::Nodes(Read { value: nodes, .. }) => nodes.retain(|node| authority.may_read_node(&node.name)),
         Response::NodeCoordinates(Read { value: coordinates, .. }) => {
-            coordinates.retain(|coordinate| authority.may_read_node(&coordinate.node))
+            coordinates.retain(|coordinate| authority.may_read_node(&coordinate.node));
         }
         Response::Sessions(Read { value: sessions, .. }) => {
-            sessions.retain(|session| authority.may_read_sessions(&session.node))
+            sessions.retain(|session| authority.may_read_sessions(&session.node));
         }
         Response::Txn(outcome) => filter_txn(authority, store, request, outcome),
         Response::Queries(Read { value: queries, .. }) => filter_queries(authority, request, queries)?,
@@ -152,7 +152,7 @@ pub(crate) fn fingerprint(authority: &Authority, store: &Store, request: &Reques
         Ok(Response::KvKeys(Read { value: keys, .. })) => keys.hash(&mut hasher),
         Ok(Response::Nodes(Read { value: nodes, .. })) => nodes.iter().for_each(|node| hash_node(node, &mut hasher)),
         Ok(Response::Checks(Read { value: checks, .. })) => {
-            checks.iter().for_each(|check| hash_check(check, &mut hasher))
+            checks.iter().for_each(|check| hash_check(check, &mut hasher));
         }
         Ok(Response::Instances(Read { value: instances, .. })) => instances.iter().for_each(|instance| {
             hash_node(&instance.node, &mut hasher);
