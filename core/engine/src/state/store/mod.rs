@@ -37,7 +37,6 @@
 
 pub mod acl;
 mod backlog;
-mod body;
 pub mod catalog;
 pub mod command;
 mod contents;
@@ -67,7 +66,6 @@ use crate::coordinate::Coordinate;
 use crate::id::{Index, SessionId};
 use crate::protocol::Protocol;
 
-pub use body::{Answer, Body};
 pub use command::Command;
 pub use contents::{Contents, Inconsistent};
 pub use lock::Delay;
