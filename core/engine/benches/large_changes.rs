@@ -43,7 +43,6 @@ fn store() -> Store {
     store
 }
 
-#[expect(clippy::disallowed_methods, reason = "a bench measures the machine")]
 fn processor_time() -> Duration {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").expect("the statistics of Linux");
     Duration::from_nanos(text.split(' ').next().and_then(|nanos| nanos.parse().ok()).expect("a number"))
