@@ -74,6 +74,12 @@ fn agree<'a>(views: impl Iterator<Item = &'a Gossip>, world: &BTreeMap<String, S
         for member in view.members() {
             let is_there = world.contains_key(member.name.as_str());
             ensure!(is_there || !member.status().is_live(), "{me} sees {} as alive, and it is gone", member.name);
+            let intent = member.intent().filter(|intent| intent.incarnation >= member.incarnation);
+            ensure!(
+                member.status() != Status::Failed || intent.is_none_or(|intent| !intent.kind.is_leave()),
+                "{me} sees {} as failed, and has heard that it leaves",
+                member.name
+            );
         }
     }
     Ok(())

@@ -23,6 +23,7 @@ pub(crate) mod model;
 pub(crate) mod news;
 pub(crate) mod nodes;
 pub(crate) mod raft;
+pub(crate) mod relay;
 pub(crate) mod session;
 pub(crate) mod session_log;
 pub(crate) mod session_queries;
@@ -129,6 +130,7 @@ pub(crate) fn standard(plan: &Plan) -> Vec<Box<dyn Checker>> {
         Box::new(catalog::Catalog),
         Box::new(dns::Dns::default()),
         Box::new(news::News::new(plan)),
+        Box::new(relay::Relay::new(plan)),
         Box::new(budget::Budget::new(plan)),
     ]
 }

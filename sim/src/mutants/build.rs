@@ -7,7 +7,7 @@ use super::merge::{Files, Merged};
 use super::tree::Tree;
 
 /// Arguments of every build.
-const ARGUMENTS: [&str; 5] = ["--locked", "--profile", "quick", "--message-format", "short"];
+const ARGUMENTS: [&str; 3] = ["--locked", "--message-format", "short"];
 
 #[derive(Debug)]
 pub(super) struct Builds<'a> {
@@ -46,7 +46,7 @@ impl<'a> Builds<'a> {
 
     /// Builds the simulator from the copy as it is.
     pub(super) fn simulator(&self) -> Result<PathBuf, String> {
-        let build = || succeed(self.cargo(&["build", "-p", "lictor-sim"]));
+        let build = || succeed(self.cargo(&["build", "-p", "lictor-sim", "--profile", "quick"]));
         build().or_else(|why| {
             if !why.contains("linking with") {
                 return Err(why);
@@ -61,7 +61,7 @@ impl<'a> Builds<'a> {
         Ok(self.target.join("quick/lictor-sim"))
     }
 
-    /// Builds a test, and returns the command that runs it.
+    /// Builds a test, and returns the command that runs it. It runs too briefly to gain by optimisation.
     pub(super) fn test(&self, arguments: &[String]) -> Result<Command, String> {
         let mut build = self.cargo(&["test", "--no-run"]);
         build.args(arguments);

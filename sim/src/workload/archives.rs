@@ -120,6 +120,8 @@ pub struct Archives {
     /// The task in progress. Without a call, its next request is sent after a pause.
     task: Option<Task>,
     call: Option<CallId>,
+    /// Steps of restorations that were never begun.
+    strays: BTreeSet<CallId>,
     /// Archive whose restoration may have taken place after the operator had stopped.
     left_open: Option<usize>,
     /// Highest indexes of keys and nodes that it saw.
@@ -137,6 +139,7 @@ impl Archives {
             archives: Vec::new(),
             task: None,
             call: None,
+            strays: BTreeSet::new(),
             left_open: None,
             seen: [Index(0); 2],
             counts: Done::default(),
@@ -322,6 +325,13 @@ impl Workload for Archives {
             let stray = Task::Restore { archive: *archive, id: self.rng.uuid(), next: 0 };
             world.ask(host, Ask::new(self.request(&stray)).within(TIMEOUT));
         }
+        if let Task::Restore { archive, next: next @ 1.., .. } = task
+            && self.rng.one_in(30)
+        {
+            // Somebody else goes on with a restoration that is not in progress.
+            let stray = Task::Restore { archive, id: self.rng.uuid(), next };
+            self.strays.extend(world.ask(host, Ask::new(self.request(&stray)).within(TIMEOUT)));
+        }
         self.call = world.ask(host, Ask::new(self.request(&task)).within(TIMEOUT));
         if self.call.is_none() {
             self.pause(world);
@@ -331,6 +341,9 @@ impl Workload for Archives {
     }
 
     fn handle_answer(&mut self, world: &mut World, id: CallId, _: OpenCall, answer: Answer) -> CheckOutcome {
+        if self.strays.remove(&id) {
+            ensure!(!matches!(answer, Answer::Reply(Ok(_))), "a step is taken of a restoration that was never begun");
+        }
         if self.call.take_if(|call| *call == id).is_none() {
             return Ok(());
         }

@@ -18,7 +18,7 @@ use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Kind, Workload, json, read};
+use super::{HostChange, Kind, Workload, json, read};
 use crate::check::{CheckOutcome, ensure};
 use crate::fault::Severity;
 use crate::kernel::rng::RngExt as _;
@@ -87,13 +87,22 @@ struct Upgrade {
     rng: Rng,
     /// Queries that were created, and those that are read again.
     open: BTreeMap<CallId, (Meta, Option<Uuid>)>,
+    /// Servers that were set up with the earlier build when the new version was in force, by their hosts.
+    outdated: BTreeMap<usize, usize>,
     asked: u64,
     steps: Steps,
 }
 
 impl Upgrade {
     fn new(plan: UpgradePlan) -> Self {
-        Self { plan, rng: Rng::seeded(0), open: BTreeMap::new(), asked: 0, steps: Steps::default() }
+        Self {
+            plan,
+            rng: Rng::seeded(0),
+            open: BTreeMap::new(),
+            outdated: BTreeMap::new(),
+            asked: 0,
+            steps: Steps::default(),
+        }
     }
 
     fn set_timer(&mut self, world: &mut World, timer: u64) {
@@ -135,6 +144,19 @@ impl Upgrade {
             (true, true) => self.replace(world, host, Protocol::V7),
             _ => {}
         }
+    }
+
+    /// Checks that no server becomes a member before it knows the version in force.
+    fn check_outdated(&self, world: &World) -> CheckOutcome {
+        let Some(members) = world.record.raft.members() else { return Ok(()) };
+        for (host, server) in &self.outdated {
+            let target = &world.hosts[*host];
+            ensure!(
+                target.server != *server || target.has_known > Protocol::V7 || !members.is_member(target.config.id),
+                "server {server} was added, and does not know the version in force"
+            );
+        }
+        Ok(())
     }
 
     /// Asks an agent of the new build for something that needs the new version.
@@ -194,6 +216,7 @@ impl Workload for Upgrade {
             return Ok(());
         }
         self.set_timer(world, timer);
+        self.check_outdated(world)?;
         if timer == USER {
             self.ask(world);
         } else if Severity::of(&world.plan.faults) == Severity::Full {
@@ -218,6 +241,29 @@ impl Workload for Upgrade {
             }
             Answer::Reply(Err(Error::NotYet { .. })) => self.steps.not_yet += 1,
             _ => {}
+        }
+        Ok(())
+    }
+
+    /// Sets some empty machines up from an old image.
+    fn handle_host(&mut self, world: &mut World, host: usize, change: HostChange) -> CheckOutcome {
+        let is_new_server = change == HostChange::Wiped && world.hosts[host].config.server;
+        let in_force = world.record.model.needed_at(world.record.raft.commit());
+        if is_new_server && world.phase() == Phase::Faults && in_force > Protocol::V7 && !self.rng.one_in(4) {
+            world.hosts[host].config.protocol = Protocol::V7;
+            self.outdated.insert(host, world.hosts[host].server);
+        }
+        Ok(())
+    }
+
+    /// Upgrades the machines with an old image that are left.
+    fn handle_heal(&mut self, world: &mut World) -> CheckOutcome {
+        for host in std::mem::take(&mut self.outdated).into_keys() {
+            if world.agent(host).is_none() {
+                world.hosts[host].config.protocol = Protocol::NEWEST;
+            } else if world.hosts[host].config.protocol == Protocol::V7 {
+                self.replace(world, host, Protocol::NEWEST);
+            }
         }
         Ok(())
     }

@@ -230,6 +230,9 @@ impl Workload for Resolvers {
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
         self.rng = world.rng("resolvers", 0);
         self.options.allow_stale = !self.rng.one_in(3);
+        if self.rng.one_in(64) {
+            self.unregistered.extend(self.zone.crowd());
+        }
         world.set_timer(Duration::ZERO, 0);
         Ok(())
     }

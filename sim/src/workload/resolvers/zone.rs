@@ -62,6 +62,14 @@ impl Zone {
         requests
     }
 
+    /// Returns requests for so many more instances at a known address that reads of the service take turns.
+    pub(super) fn crowd(self) -> impl Iterator<Item = Request> {
+        let addresses = addresses_in(self.here).into_iter().flat_map(|address| std::iter::repeat_n(address, 130));
+        addresses
+            .enumerate()
+            .map(|(number, address)| register_as(format!("crowd-{number}"), "web", &address.to_string()))
+    }
+
     /// Returns the names that resolvers ask for.
     pub(super) fn names(self) -> Vec<Name> {
         let name = |name: &str, homes| Name { name: format!("{name}.consul"), homes };
@@ -80,8 +88,12 @@ impl Zone {
 
 /// Returns the registration of an instance on a node without an agent.
 fn register(service: &str, address: &str) -> Request {
+    register_as(format!("{service}-{address}"), service, address)
+}
+
+fn register_as(id: String, service: &str, address: &str) -> Request {
     let node = Node { name: "outside".to_owned(), address: "192.0.2.1".to_owned(), ..Node::default() };
-    let (id, name, address) = (format!("{service}-{address}"), service.to_owned(), address.to_owned());
+    let (name, address) = (service.to_owned(), address.to_owned());
     let service = Some(Service { id, name, address, port: 80, ..Service::default() });
     catalog::Request::Register(Box::new(Registration { node, service, ..Registration::default() })).into()
 }

@@ -24,6 +24,9 @@ use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::stats::{Counts, counts};
 use user::User;
 
+/// Most blocked queries of one user.
+const MOST_WATCHES: usize = 6;
+
 /// Kind of this workload.
 pub(super) const KIND: Kind = Kind {
     key: "users",
@@ -92,10 +95,10 @@ impl Users {
         }
     }
 
-    /// Now and then has a user ask again for what it has just read, once that has changed.
+    /// Has a user ask again for what it has just read, once that has changed.
     fn watch(&mut self, world: &mut World, user: usize, request: &Request, response: &mut Response) {
-        let is_watching = self.watches.values().any(|(watcher, ..)| *watcher == user);
-        let (Some(meta), false) = (response.meta_mut(), is_watching || !self.rng.one_in(3)) else { return };
+        let watches = self.watches.values().filter(|(watcher, ..)| *watcher == user).count();
+        let Some(meta) = response.meta_mut().filter(|_| watches < MOST_WATCHES) else { return };
         let mut request = request.clone();
         let never_blocks = matches!(request, Request::Catalog(catalog::Request::At { .. }));
         let Some(read) = request.read_options_mut().filter(|_| !never_blocks) else { return };
