@@ -98,7 +98,7 @@ pub(crate) fn add_recovery(rng: &mut Rng, frame: Frame, faults: &mut Vec<Schedul
 /// Has all servers replaced in some of the schedules that last for minutes. As the operator waits for a sound cluster, few of the other
 /// faults stay.
 pub(crate) fn add_replacement(rng: &mut Rng, frame: Frame, faults: &mut Vec<ScheduledFault>) {
-    if frame.long_ms.is_some() && Severity::of(faults) == Severity::Full && rng.one_in(3) {
+    if frame.long_ms.is_some() && Severity::of(faults) == Severity::Full && rng.one_in(2) {
         faults.retain(|_| rng.one_in(8));
         let common = draw_common(rng, frame);
         faults.push(ScheduledFault::new(rng.below(frame.fault_ms / 5), Replacement::draw(rng, frame, common)));

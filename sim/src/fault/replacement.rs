@@ -1,20 +1,21 @@
 //! Servers that are replaced, all of them, while no client agent hears of it.
 
+use lictor_core::api::agent::Request;
 use lictor_core::gossip::Status;
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 
 use super::{Common, Fault, Frame, fault, of_kind};
 use crate::check::CheckOutcome;
-use crate::kernel::{Phase, World};
+use crate::kernel::{Ask, Phase, World};
 
 /// Time between two looks of the operator at the cluster.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 fault! {
     /// The client agents are cut off from the servers. An operator replaces these one after the other, each by an empty machine at a new
-    /// address, whenever the others can do without it. So neither side knows anybody of the other one in the end, and only the names in the
-    /// clients' configuration lead to the servers.
+    /// address, whenever the others can do without it, and prunes the failed clients. So neither side knows anybody of the other one in the
+    /// end, and only the names in the clients' configuration lead to the servers.
     Replacement("replacement", "replacement of all servers", Pool) {
         /// Time after which the partition ends, even if some servers are still the same.
         ms: u64,
@@ -48,18 +49,33 @@ fn replace_from(world: &mut World, mut host: usize, until: Instant) -> CheckOutc
     if world.phase() != Phase::Faults {
         return Ok(());
     }
-    let is_done = host == world.plan.servers();
+    let is_ready = prune_clients(world) == 0 && world.has_spare_server() && sees_servers_alone(world);
+    let is_done = is_ready && host == world.plan.servers();
     if is_done || world.now() >= until {
         world.stats.damage.all_replaced += u64::from(is_done);
         world.net.unblock(&links(world));
         return Ok(());
     }
-    if world.has_spare_server() && sees_servers_alone(world) {
+    if is_ready {
         world.replace_machine(host, INTERVAL, true)?;
         host += 1;
     }
     world.schedule(INTERVAL, "the operator looks at the servers", move |world| replace_from(world, host, until));
     Ok(())
+}
+
+/// Has the servers forget failed client agents, as they would after three days: until then they try to reach them. Returns their number.
+fn prune_clients(world: &mut World) -> usize {
+    let mut count = 0;
+    for (host, client) in links(world).into_iter().filter(|(from, to)| from < to) {
+        let node = world.hosts[client].config.name.clone();
+        let member = world.agent(host).and_then(|agent| agent.gossip().member(&node));
+        if member.is_some_and(|member| member.status() == Status::Failed) {
+            world.ask(host, Ask::new(Request::ForceLeave { node, prune: true }));
+            count += 1;
+        }
+    }
+    count
 }
 
 /// Returns whether the servers see each other alive, and nobody else of whom they would tell a new one.
