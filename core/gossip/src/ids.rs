@@ -36,7 +36,13 @@ impl Gossip {
     /// Returns whether a claim gives a live member's ID to another name at another address. Then the claim is reported,
     /// and if the ID is ours, the others are asked whose it is.
     pub(super) fn refuses_id(&mut self, name: &Name, claim: &Claim) -> bool {
-        let Some(profile) = claim.profile.as_ref().filter(|_| claim.state.is_live()) else { return false };
+        if !claim.state.is_live() {
+            return false;
+        }
+        // A suspicion has no profile. In a newer incarnation it brings a member back, with the ID that it had.
+        let is_brought_back = |member: &&Member| !member.state.is_live() && claim.incarnation > member.incarnation;
+        let former = || self.members.get(name).filter(is_brought_back).map(Member::profile);
+        let Some(profile) = claim.profile.clone().or_else(former) else { return false };
         let Some(id) = id_of(&profile.tags) else { return false };
         let holder = self.ids.0.get(id).filter(|holder| *holder != name).and_then(|holder| self.members.get(holder));
         let is_held = |holder: &&Member| {
