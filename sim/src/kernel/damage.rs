@@ -369,7 +369,11 @@ impl World {
             let leaving = removing.iter().filter(|server| members.is_voter(self.plan.peer(**server))).count();
             let slack = leaving + usize::from(!all_fine);
             let gone = voters(members).filter(|number| *number != server && self.is_gone(*number, members)).count();
-            gone < count.saturating_sub(slack).saturating_sub(1) / 2
+            // So may one that is gone, as long as the leader has not missed it.
+            let others = members.servers.keys().filter(|id| !members.is_voter(**id)).map(|id| server_of(*id));
+            let is_gone = |number: &usize| *number < self.host_of.len() && self.is_gone(*number, members);
+            let promoted = others.filter(|number| *number != server).filter(is_gone).count();
+            gone + promoted < (count + promoted).saturating_sub(slack).saturating_sub(1) / 2
         })
     }
 
