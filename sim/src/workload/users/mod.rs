@@ -25,7 +25,7 @@ use crate::stats::{Counts, counts};
 use user::User;
 
 /// Most blocked queries of one user.
-const MOST_WATCHES: usize = 6;
+const MOST_WATCHES: usize = 4;
 
 /// Kind of this workload.
 pub(super) const KIND: Kind = Kind {

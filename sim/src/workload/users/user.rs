@@ -17,8 +17,11 @@ use crate::check::{CheckOutcome, ensure};
 /// Most writes of which a user does not know whether they took place. With more, it begins anew under other names.
 const MOST_LATE: usize = 2;
 
-/// Most earlier states that a stale read may show: no server is behind for longer.
-const MOST_PAST: usize = 2_000;
+/// Most earlier states that a user remembers, any of which a stale read may show. With more, it begins anew, too.
+const MOST_PAST: usize = 1_000;
+
+/// Most states in which a user's belongings may be. A late write may fall between any two others, and each reply is judged by all.
+const MOST_POSSIBLE: usize = 16;
 
 /// Number of the latest states among which none is remembered twice.
 const LATEST: usize = 32;
@@ -69,6 +72,9 @@ impl User {
 
     /// Draws the next request, and returns it as it is to be sent. `None` if the user does not know an index for it.
     pub(super) fn next_request(&mut self, rng: &mut Rng) -> Option<Request> {
+        if self.past.len() > MOST_PAST || self.possible.len() > MOST_POSSIBLE {
+            self.begin_anew();
+        }
         self.asked = self.asked.next();
         let request = draw(rng, &self.names, &self.possible[0].belongings);
         let addressed = self.addressed(&request)?;
@@ -137,9 +143,6 @@ impl User {
         // While it is not known whether a write took place, the same few states take turns.
         if !self.past.iter().rev().take(LATEST).any(|past| past == belongings) {
             self.past.push_back(belongings.clone());
-        }
-        if self.past.len() > MOST_PAST {
-            self.past.pop_front();
         }
     }
 
