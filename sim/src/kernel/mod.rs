@@ -157,6 +157,8 @@ pub struct World {
     running: Option<usize>,
     /// Checkers, each absent while it runs.
     checkers: Vec<Option<Box<dyn Checker>>>,
+    /// Time after the last write at which each checker was last content.
+    content_after: Vec<Duration>,
     /// Strikes that wait for their moment.
     pub(crate) aims: Vec<Aimed>,
     /// Whether an operator manages the members, in place of the agents.
@@ -215,6 +217,7 @@ impl World {
             names: workloads.iter().map(|workload| workload.name()).collect(),
             workloads: workloads.into_iter().map(Some).collect(),
             running: None,
+            content_after: vec![Duration::ZERO; checkers.len()],
             checkers: checkers.into_iter().map(Some).collect(),
             aims: Vec::new(),
             is_operated: false,

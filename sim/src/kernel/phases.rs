@@ -176,10 +176,12 @@ impl World {
             let (name, bound) = (checker.name(), checker.time_to_converge(self));
             self.checkers[number] = Some(checker);
             if let Err(why) = found {
-                let outcome = within(after, bound, &why);
+                // While others take longer, agents go on writing, such as their coordinates.
+                let outcome = within(after, self.content_after[number] + bound, &why);
                 self.note_finder(&outcome, || name);
                 return outcome;
             }
+            self.content_after[number] = after;
         }
         for number in 0..self.workloads.len() {
             let (mut found, mut bound) = (Ok(()), Duration::ZERO);
