@@ -22,6 +22,9 @@ use crate::fault::impostors::IMPOSTOR;
 /// Duration of the faults from which on agents may be cut off for minutes, in milliseconds.
 const LONG_MS: u64 = 300_000;
 
+/// Most steps without an input that an agent takes while no time passes.
+const MOST_IDLE_STEPS: u32 = 100_000;
+
 impl World {
     /// Adds an input to an agent's inbox. The agent processes it after a short delay, or when its host resumes.
     pub(crate) fn feed(&mut self, host: usize, input: Input) {
@@ -115,6 +118,9 @@ impl World {
         let local = target.clock.local(self.now);
         let agent = target.agent.as_mut().expect("only agents that are alive run");
         if inputs.is_empty() {
+            let (at, count) = target.idle_steps;
+            target.idle_steps = (self.now, if at == self.now { count + 1 } else { 1 });
+            ensure!(count < MOST_IDLE_STEPS, "agent {host} asks to be woken at once, again and again");
             agent.handle_input(local, Input::Timeout);
         }
         // With any input, an agent also does what is due.

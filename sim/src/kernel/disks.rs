@@ -6,7 +6,7 @@ use lictor_core::time::Duration;
 use super::disk::WriteError;
 use super::rng::RngExt as _;
 use super::trace::Mark;
-use super::{Event, World, log_event};
+use super::{Event, Phase, World, log_event};
 use crate::check::CheckOutcome;
 
 /// Longest duration of a sync, well below the length of the liveness phase.
@@ -122,7 +122,11 @@ impl World {
             return;
         }
         self.note(Mark::FileTaskDone, host as u64);
-        if let Some((id, outcome)) = self.hosts[host].disk.complete_job() {
+        // A disk that stays full refuses all that follows, too, which hides a piece that is missing.
+        let may_refuse = self.plan.rare_choices && self.phase == Phase::Faults;
+        let target = &mut self.hosts[host];
+        let refused = target.disk.refuse_job_if(|job| may_refuse && is_piece(job) && target.disk_rng.one_in(128));
+        if let Some((id, outcome)) = refused.or_else(|| target.disk.complete_job()) {
             self.stats.jobs += 1;
             self.stats.jobs_without_room += u64::from(outcome == JobOutcome::NoRoom);
             log_event!(self, "{host} has completed file task {id}: {outcome:?}");

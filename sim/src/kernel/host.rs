@@ -59,6 +59,8 @@ pub(crate) struct Host {
     pub(crate) is_scheduled: bool,
     /// Earliest scheduled wake-up.
     pub(crate) armed: Instant,
+    /// Time of the last step without an input, and how many there were at that time.
+    pub(super) idle_steps: (Instant, u32),
     /// End of the pause, in which nothing runs.
     pub(crate) paused_until: Instant,
     /// End of the stall, in which the agent's thread does not run.
@@ -178,6 +180,7 @@ impl Host {
             waiting: Vec::new(),
             is_scheduled: false,
             armed: Instant::NEVER,
+            idle_steps: (Instant::ZERO, 0),
             paused_until: Instant::ZERO,
             stalled_until: Instant::ZERO,
             disk_factor: 1,

@@ -163,6 +163,17 @@ impl Operators {
                 let is_over = world.phase() != Phase::Faults || world.agent(host).is_none();
                 if is_over { Ok(()) } else { Crash { target: Target::Host(host), down_ms }.begin(world) }
             });
+        } else if world.phase() == Phase::Faults && is_rough && self.rng.one_in(16) {
+            // It may have agreed to one step, and miss the next.
+            let other = self.rng.below(world.host_count() as u64) as usize;
+            let after = world.net.round_trip() * self.rng.between(1, 12) as u32 / 2;
+            let pause = Duration::from_millis(self.rng.between(1_000, 10_000));
+            world.schedule(after, format!("host {other} pauses during a command"), move |world| {
+                if world.phase() == Phase::Faults {
+                    world.pause_host(other, pause);
+                }
+                Ok(())
+            });
         }
     }
 }

@@ -38,6 +38,13 @@ impl Disk {
         Some((job.id, JobOutcome::Done))
     }
 
+    /// Ends the file task without an effect if it is such a one, as on a disk that is full for a moment.
+    pub(crate) fn refuse_job_if(&mut self, is_such: impl FnOnce(&Job) -> bool) -> Option<(JobId, JobOutcome)> {
+        let job = self.jobs.pop_front_if(|job| is_such(job))?;
+        self.is_at_job = false;
+        Some((job.id, JobOutcome::NoRoom))
+    }
+
     /// Simulates the death of the process. Of the task in progress, some changes had been made, the last of them in
     /// part.
     pub(super) fn break_off_jobs(&mut self, rng: &mut Rng) {
