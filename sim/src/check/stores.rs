@@ -6,6 +6,8 @@ use lictor_core::agent::Agent;
 use lictor_core::api::kv::Request;
 use lictor_core::api::{Call, Consistency, ReadOptions};
 use lictor_core::id::Index;
+use lictor_core::raft::{Message, MessageKind};
+use lictor_core::rpc::{Body, Envelope};
 use lictor_core::time::{Duration, Instant};
 
 use super::{CheckOutcome, Checker, ensure, snapshot};
@@ -45,6 +47,16 @@ impl Checker for Stores {
             check_disk(world, host)?;
         }
         Ok(())
+    }
+
+    /// Checks that a vote is on the disk when it leaves: the next write would bring it there, before most crashes.
+    fn handle_message(&mut self, world: &mut World, server: usize, envelope: &Envelope) -> CheckOutcome {
+        match envelope.body {
+            Body::Raft(Message { kind: MessageKind::VoteReply { granted: true }, .. }) => {
+                check_disk(world, world.host_of[server])
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Checks that all servers have the same log and the same store, and that the store equals the model.
