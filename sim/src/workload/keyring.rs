@@ -21,6 +21,9 @@ use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, Phase, World};
 use crate::stats::{Counts, counts};
 
+/// Most looks at the keyrings for the moment at which a command changes the first one.
+const LOOKS: u32 = 100;
+
 /// Kind of this workload.
 pub(super) const KIND: Kind = Kind {
     key: "keyring",
@@ -163,19 +166,29 @@ impl Operators {
                 let is_over = world.phase() != Phase::Faults || world.agent(host).is_none();
                 if is_over { Ok(()) } else { Crash { target: Target::Host(host), down_ms }.begin(world) }
             });
-        } else if world.phase() == Phase::Faults && is_rough && self.rng.one_in(16) {
-            // It may have agreed to one step, and miss the next.
+        } else if world.phase() == Phase::Faults && is_rough && self.rng.one_in(8) {
             let other = self.rng.below(world.host_count() as u64) as usize;
-            let after = world.net.round_trip() * self.rng.between(1, 12) as u32 / 2;
-            let pause = Duration::from_millis(self.rng.between(1_000, 10_000));
-            world.schedule(after, format!("host {other} pauses during a command"), move |world| {
-                if world.phase() == Phase::Faults {
-                    world.pause_host(other, pause);
-                }
-                Ok(())
-            });
+            let pause = Duration::from_millis(self.rng.between(2_000, 8_000));
+            pause_at_change(world, (other, pause), all_keys(world), LOOKS);
         }
     }
+}
+
+fn all_keys(world: &World) -> Vec<Vec<Key>> {
+    world.agents().map(|(_, agent)| keys_of(agent)).collect()
+}
+
+/// Pauses a host as soon as the first keyring changes: it has agreed to the change by then, and does not confirm it.
+fn pause_at_change(world: &mut World, (host, pause): (usize, Duration), before: Vec<Vec<Key>>, looks: u32) {
+    let after = world.net.round_trip() / 4;
+    world.schedule(after, format!("host {host} pauses if a key has changed"), move |world| {
+        match world.phase() {
+            Phase::Faults if all_keys(world) != before => world.pause_host(host, pause),
+            Phase::Faults if looks > 0 => pause_at_change(world, (host, pause), before, looks - 1),
+            _ => {}
+        }
+        Ok(())
+    });
 }
 
 /// Returns whether all agents know each other, and have written that down: whoever is new to a pool may have another key.
