@@ -170,7 +170,12 @@ impl Gossip {
     /// Sends queued broadcasts to a few members, and sets the timer again while there are more.
     pub(super) fn gossip(&mut self) {
         let (to_dead, now) = (self.options.gossip_to_dead, self.now);
-        let targets = self.pick(self.options.gossip_nodes, |member| member.state.is_live());
+        let mut targets = self.pick(self.options.gossip_nodes, |member| member.state.is_live());
+        if targets.is_empty() {
+            // Where most members are gone, all draws may miss the few that are left.
+            let live = self.probe_list.iter().filter(|name| self.members[*name].state.is_live());
+            targets.extend(live.take(self.options.gossip_nodes).cloned());
+        }
         for target in &targets {
             if self.broadcasts.is_empty() {
                 break;

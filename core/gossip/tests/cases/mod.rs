@@ -1,3 +1,4 @@
 mod bounds;
 mod encryption;
 mod names;
+mod survivors;
