@@ -13,6 +13,7 @@ use lictor_core::time::{Duration, Instant};
 
 use super::{CheckOutcome, Checker, ensure};
 use crate::fault::Severity;
+use crate::fault::network::{LONGEST_MILD_MS, Partition};
 use crate::kernel::{Answer, OpenCall, World};
 use crate::plan::Plan;
 
@@ -160,10 +161,16 @@ impl Checker for FastPaths {
     /// again, and chance decides whether others bring its answers in time.
     fn handle_notice(&mut self, world: &mut World, host: usize, notice: &Notice) -> CheckOutcome {
         let Notice::Pool(PoolEvent::Failed { name, .. }) = notice else { return Ok(()) };
-        let named = world.hosts.iter().position(|host| host.config.name == *name && host.agent.is_some());
-        let is_heard = |named: usize| (0..world.hosts.len()).all(|other| world.net.is_open(named, other));
+        let runs = world.hosts.iter().any(|host| host.config.name == *name && host.agent.is_some());
+        // A suspicion outlasts the partition in which it began.
+        let (_, suspicion) = world.hosts[host].config.gossip.options.suspicion_bounds(world.hosts.len());
+        let mut cuts = world.plan.faults.iter().filter(|fault| fault.fault.name() == Partition::KIND.name);
+        let was_cut = cuts.any(|cut| {
+            (Instant::from_millis(cut.at_ms)..Instant::from_millis(cut.at_ms + LONGEST_MILD_MS) + suspicion)
+                .contains(&world.now())
+        });
         ensure!(
-            self.severity > Severity::Mild || !named.is_some_and(is_heard),
+            self.severity > Severity::Mild || was_cut || !runs,
             "host {host} takes {name} for failed, which never paused for long"
         );
         Ok(())

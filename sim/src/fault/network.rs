@@ -14,7 +14,7 @@ use crate::kernel::net::{LossyNetwork, Narrow};
 use crate::kernel::rng::RngExt as _;
 
 /// Longest partition that is no trouble, if it leaves a way between any two hosts, in milliseconds.
-const LONGEST_MILD_MS: u64 = 10_000;
+pub(crate) const LONGEST_MILD_MS: u64 = 10_000;
 
 /// Kind of a network partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
