@@ -357,7 +357,9 @@ impl World {
             // The servers that bootstrap the cluster must be there.
             return false;
         }
-        let removing = self.may_yet_remove();
+        let mut removing = self.may_yet_remove();
+        let leavers = self.servers().filter(|(other, target)| *other != host && target.leaving.is_some());
+        removing.extend(leavers.map(|(_, target)| target.server));
         // The leader may remove one of the servers that it cannot reach.
         let all_fine = !self.net.is_cut() && self.hosts.iter().all(|host| self.is_fine(host));
         self.record.raft.all_in_force().all(|members| {
