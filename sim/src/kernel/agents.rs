@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use lictor_core::id::CallId;
-use lictor_core::io::{Input, Notice, Output, PoolEvent, SnapshotEvent};
+use lictor_core::io::{Input, Notice, Output, PoolEvent, ServerEvent, SnapshotEvent};
 use lictor_core::protocol::Protocol;
 use lictor_core::raft::{self, MessageKind};
 use lictor_core::rpc::{Body, Envelope};
@@ -311,6 +311,12 @@ impl World {
             // All servers have the same version, and none lets such rules into the log.
             Notice::UselessToken { name, reason, .. } => {
                 return Err(format!("agent {host} cannot read the rules of the token {name:?}: {reason}"));
+            }
+            Notice::Servers(ServerEvent::TooOld { name, .. })
+                if !self.plan.has("upgrade")
+                    && self.hosts.iter().all(|host| host.config.protocol == Protocol::NEWEST) =>
+            {
+                return Err(format!("agent {host} calls {name} too old, and all have the same build"));
             }
             Notice::DiskFull => self.stats.disks_full += 1,
             Notice::Dropped { .. } => self.stats.messages_dropped += 1,

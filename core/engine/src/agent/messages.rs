@@ -30,7 +30,7 @@ impl Agent {
         if origin == Origin::Remote {
             self.membership.note_remote_contact(self.cx.now, from);
         } else if self.cx.config.server {
-            self.note_address(from, address, knows);
+            self.note_address(from, address, Some(knows));
         } else if self.membership.router.handle_sign_of_life(self.cx.now, from) {
             self.advance_held();
         }
@@ -59,7 +59,7 @@ impl Agent {
             Body::Announce => {}
             Body::Moved { id, address } if self.conflicting_address(id, address).is_none() => {
                 // The report is second-hand, so the server's version is unknown.
-                self.note_address(id, address, Protocol::default());
+                self.note_address(id, address, None);
             }
             Body::Moved { .. } => {}
             Body::CancelForward { id, origin: run } => {
@@ -130,7 +130,7 @@ impl Agent {
     }
 
     /// Records from where a server was heard. If the members' list has another address, a leader changes the list.
-    pub(super) fn note_address(&mut self, from: PeerId, address: SocketAddr, knows: Protocol) {
+    pub(super) fn note_address(&mut self, from: PeerId, address: SocketAddr, knows: Option<Protocol>) {
         let members = self.raft.members();
         let listed = members.address(from);
         if listed.is_none() && !members.servers.is_empty() && self.raft.leader() != Some(from) {

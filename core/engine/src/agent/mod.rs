@@ -223,7 +223,7 @@ impl Agent {
         self.maybe_announce();
         if self.raft.is_leader() {
             // Followers report their new addresses to the leader, which must notice its own.
-            self.note_address(self.cx.config.id, self.cx.config.address, self.cx.config.protocol);
+            self.note_address(self.cx.config.id, self.cx.config.address, Some(self.cx.config.protocol));
         }
     }
 

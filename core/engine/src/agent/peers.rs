@@ -14,8 +14,8 @@ struct ObservedAddress {
     /// Its address among raft's members at that time.
     listed: Option<SocketAddr>,
     at: Instant,
-    /// The newest version of the protocol that it knew.
-    knows: Protocol,
+    /// The newest version of the protocol that it knew; `None` if others have told where it is.
+    knows: Option<Protocol>,
 }
 
 /// The servers that were heard.
@@ -30,7 +30,7 @@ impl Peers {
         now: Instant,
         id: PeerId,
         (address, listed): (SocketAddr, Option<SocketAddr>),
-        knows: Protocol,
+        knows: Option<Protocol>,
     ) -> bool {
         let before = self.0.insert(id, ObservedAddress { address, listed, at: now, knows });
         before.is_some_and(|before| before.address != address)
@@ -43,7 +43,7 @@ impl Peers {
 
     /// Returns the newest version of the protocol that a server knows, if it was heard for less than `lately`.
     pub(super) fn knows(&self, now: Instant, lately: Duration, id: PeerId) -> Option<Protocol> {
-        self.0.get(&id).filter(|heard| now.since(heard.at) < lately).map(|heard| heard.knows)
+        self.0.get(&id).filter(|heard| now.since(heard.at) < lately).and_then(|heard| heard.knows)
     }
 
     /// Returns another address from which a server was heard within `lately`. A server that has moved is silent at its
@@ -70,10 +70,10 @@ mod tests {
         let (id, lately) = (PeerId::numbered(1), Duration::from_secs(1));
         let at = |seconds| Instant::ZERO + Duration::from_secs(seconds);
         let mut peers = Peers::default();
-        assert!(!peers.note(at(0), id, (old, Some(old)), Protocol::V8));
+        assert!(!peers.note(at(0), id, (old, Some(old)), Some(Protocol::V8)));
         assert_eq!(peers.conflicting_address(at(0), lately, id, new), Some(old));
         assert_eq!(peers.conflicting_address(at(1), lately, id, new), None);
-        assert!(peers.note(at(1), id, (new, Some(old)), Protocol::V8));
+        assert!(peers.note(at(1), id, (new, Some(old)), Some(Protocol::V8)));
         assert_eq!(peers.address(id, Some(old)), Some(new));
         assert_eq!(peers.address(id, Some(new)), None, "what was heard before the members changed counts no more");
         assert_eq!([at(1), at(2)].map(|now| peers.knows(now, lately, id)), [Some(Protocol::V8), None]);

@@ -11,7 +11,6 @@ use crate::agent::raft_view::RaftView;
 use crate::api::{Error, Request, Response, acl, coordinate, operator};
 use crate::error::Busy;
 use crate::id::{PeerId, Ticket};
-use crate::protocol::Protocol;
 use crate::raft::{Change, ChangeError, Entry, Position};
 
 impl Agent {
@@ -91,7 +90,7 @@ impl Agent {
             Some(_) => Err(ChangeError::Unchanged),
         };
         if result.is_ok() {
-            self.peers.note(self.cx.now, id, (address, self.raft.address(id)), Protocol::default());
+            self.peers.note(self.cx.now, id, (address, self.raft.address(id)), None);
         }
         self.await_change(ticket, result, Error::AddressTaken(address.to_string()));
     }
