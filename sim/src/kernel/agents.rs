@@ -312,8 +312,10 @@ impl World {
             Notice::UselessToken { name, reason, .. } => {
                 return Err(format!("agent {host} cannot read the rules of the token {name:?}: {reason}"));
             }
+            // The checksum of a frame does not cover the version in its header.
             Notice::Servers(ServerEvent::TooOld { name, .. })
                 if !self.plan.has("upgrade")
+                    && self.stats.messages_damaged == 0
                     && self.hosts.iter().all(|host| host.config.protocol == Protocol::NEWEST) =>
             {
                 return Err(format!("agent {host} calls {name} too old, and all have the same build"));
