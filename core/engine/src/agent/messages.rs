@@ -47,6 +47,9 @@ impl Agent {
                         entries.truncate(noops.count());
                     }
                 }
+                if let MessageKind::PreVote { .. } | MessageKind::Vote { .. } = message.kind {
+                    self.peers.note_candidate(from, address);
+                }
                 self.raft.handle_message(self.cx.now, from, message);
             }
             Body::Forward(forward) => {

@@ -1,11 +1,14 @@
 //! The observed addresses of servers, which may have moved since the log named them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 
 use crate::id::PeerId;
 use crate::protocol::Protocol;
 use crate::time::{Duration, Instant};
+
+/// The most candidates whose addresses are kept.
+const MAX_CANDIDATES: usize = 16;
 
 /// The last contact with a server.
 #[derive(Clone, Copy, Debug)]
@@ -20,7 +23,11 @@ struct ObservedAddress {
 
 /// The servers that were heard.
 #[derive(Debug, Default)]
-pub(super) struct Peers(BTreeMap<PeerId, ObservedAddress>);
+pub(super) struct Peers {
+    heard: BTreeMap<PeerId, ObservedAddress>,
+    /// The servers that have asked for a vote, the latest first.
+    candidates: VecDeque<(PeerId, SocketAddr)>,
+}
 
 impl Peers {
     /// Records where a server is. `listed` is its address among raft's members. Returns whether it was elsewhere
@@ -32,18 +39,30 @@ impl Peers {
         (address, listed): (SocketAddr, Option<SocketAddr>),
         knows: Option<Protocol>,
     ) -> bool {
-        let before = self.0.insert(id, ObservedAddress { address, listed, at: now, knows });
+        let before = self.heard.insert(id, ObservedAddress { address, listed, at: now, knows });
         before.is_some_and(|before| before.address != address)
+    }
+
+    /// Records where a candidate is. It may be a member by entries that this server lacks, and need its vote (thesis 4.1).
+    pub(super) fn note_candidate(&mut self, id: PeerId, address: SocketAddr) {
+        self.candidates.retain(|(other, _)| *other != id);
+        self.candidates.push_front((id, address));
+        self.candidates.truncate(MAX_CANDIDATES);
+    }
+
+    /// Returns the address from which a server has asked for a vote.
+    pub(super) fn candidate_address(&self, id: PeerId) -> Option<SocketAddr> {
+        self.candidates.iter().find(|(other, _)| *other == id).map(|(_, address)| *address)
     }
 
     /// Returns the address from which a server was heard since it got the one that raft's members have.
     pub(super) fn address(&self, id: PeerId, listed: Option<SocketAddr>) -> Option<SocketAddr> {
-        self.0.get(&id).filter(|heard| heard.listed == listed).map(|heard| heard.address)
+        self.heard.get(&id).filter(|heard| heard.listed == listed).map(|heard| heard.address)
     }
 
     /// Returns the newest version of the protocol that a server knows, if it was heard for less than `lately`.
     pub(super) fn knows(&self, now: Instant, lately: Duration, id: PeerId) -> Option<Protocol> {
-        self.0.get(&id).filter(|heard| now.since(heard.at) < lately).and_then(|heard| heard.knows)
+        self.heard.get(&id).filter(|heard| now.since(heard.at) < lately).and_then(|heard| heard.knows)
     }
 
     /// Returns another address from which a server was heard within `lately`. A server that has moved is silent at its
@@ -55,7 +74,7 @@ impl Peers {
         id: PeerId,
         address: SocketAddr,
     ) -> Option<SocketAddr> {
-        let heard = self.0.get(&id).filter(|heard| heard.address != address)?;
+        let heard = self.heard.get(&id).filter(|heard| heard.address != address)?;
         (now < heard.at + lately).then_some(heard.address)
     }
 }

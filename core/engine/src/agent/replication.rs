@@ -92,6 +92,8 @@ impl Agent {
         } else if let Some((datacenter, address)) = self.membership.find_remote_server(to) {
             let datacenter = datacenter.to_owned();
             self.cx.send_remote(to, address, datacenter, body);
+        } else if let Some(address) = self.peers.candidate_address(to) {
+            self.cx.send_to(to, address, body);
         }
     }
 

@@ -5,7 +5,7 @@ use lictor_core::io::{Input, ServerEvent};
 use lictor_core::raft::Configuration;
 use lictor_core::rpc::{Body, BootstrapMessage, Envelope};
 
-use crate::world::{DONE, SECOND, World, address, expecting_server, peer_id};
+use crate::world::{DONE, SECOND, World, address, expecting_server, peer_id, put};
 
 /// The file that holds a server's promise to be an initial member of a cluster.
 const PLEDGE: &str = "agent/founding";
@@ -36,6 +36,29 @@ fn copy_of_a_server_does_not_take_its_place() {
         world.run(SECOND * 5);
         assert_eq!(world.put(follower, "a", "1"), DONE, "seed {seed}");
     }
+}
+
+#[test]
+fn candidate_gets_the_vote_of_a_server_that_does_not_know_it() {
+    let mut world = World::three_servers(1);
+    let (leader, behind) = (world.leader().unwrap(), world.follower());
+    let third = (1..=3).find(|n| ![leader, behind].contains(n)).unwrap();
+    // It stays a member, and learns nothing of the new one.
+    world.network.cut(leader, behind);
+    world.start(expecting_server(4, 3));
+    world.join(4, leader);
+    world.wait_for("the new server votes", SECOND * 60, |world| world.members().0.len() == 4);
+    world.run(SECOND);
+    world.crash(behind);
+    // Only the new server gets this entry, so it votes for none of the others.
+    world.crash(third);
+    world.call(leader, put("a", "1"));
+    world.run(SECOND / 10);
+    world.crash(leader);
+    world.restart(behind);
+    world.restart(third);
+    assert!(!world.agent(behind).raft().members().is_member(peer_id(4)));
+    world.wait_for("the new server leads", SECOND * 30, |world| world.leader() == Some(4));
 }
 
 #[test]
