@@ -3,6 +3,7 @@
 #[macro_use]
 mod out;
 
+mod acl;
 mod agent;
 mod catalog;
 mod child;
@@ -58,6 +59,7 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 #[command(disable_help_flag = true, disable_help_subcommand = true)]
 enum Commands {
+    Acl(Box<acl::Args>),
     Agent(Box<agent::Args>),
     Catalog(catalog::Args),
     Completion(completion::Args),
@@ -127,6 +129,7 @@ fn run(args: Vec<OsString>) -> ExitCode {
         Err(error) => return refuse(&flags::sentence(&error)),
     };
     match cli.command {
+        Commands::Acl(args) => acl::run(*args),
         Commands::Agent(args) => agent::run(*args, &agent::ignored_options(&matches)),
         Commands::Catalog(args) => catalog::run(args),
         Commands::Completion(args) => completion::run(&args),

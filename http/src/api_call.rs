@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use lictor_core::api::acl::Permission;
 use lictor_core::api::{self, Call, Reply};
-use warp::http::Method;
+use warp::http::{HeaderMap, Method};
 
 use crate::handler::Exchange;
 use crate::params::Params;
@@ -40,6 +40,7 @@ pub(crate) struct Form<'f> {
     /// Name at the end of the path. It may have slashes, or be empty.
     pub(crate) name: &'f [u8],
     pub(crate) params: &'f Params<'f>,
+    pub(crate) headers: &'f HeaderMap,
     /// ACL token, from the parameter or the header.
     pub(crate) token: Option<&'f str>,
     /// Datacenter whose servers store the ACL tokens; `None` without access control.

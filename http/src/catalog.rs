@@ -7,19 +7,29 @@ use lictor_core::api::catalog::{
     Check, Deregistration, Filter, HealthCheckDefinition, Instance, Node, NodeServices, Registration, Request, Service,
     ServiceAddress, ServiceDetails, Weights,
 };
+use lictor_core::api::{Error, Response};
 use serde::{Serialize, Serializer};
+use serde_json::json;
+use uuid::Uuid;
 
 use crate::api_call::{ApiCall, Form, Parsed, Parsing, Shape, decoded, required, text};
 use crate::catalog_json::{AddressJson, NodeJson, ServiceJson, WeightsJson, tagged_addresses};
 use crate::decode::Fields;
 use crate::definition::positive;
 use crate::params::Params;
+use crate::reply::{self, Refusal};
 
 /// Parses a registration of a node, and of a service and checks on it.
 pub(crate) fn register(form: Form<'_>) -> Parsing {
-    let (datacenter, registration) =
-        decoded(&form.body()?, |fields| (fields.text("Datacenter"), registration(fields)))?;
-    write(Request::Register(Box::new(registration)), &datacenter, form)
+    let (datacenter, keeps_node, registration) = decoded(&form.body()?, |fields| {
+        (fields.text("Datacenter"), fields.flag("SkipNodeUpdate"), Box::new(registration(fields)))
+    })?;
+    let id = &registration.node.id;
+    if !id.is_empty() && Uuid::try_parse(id).is_err() {
+        return Err(Refusal::of(&Error::Invalid(format!("Bad node ID: {id:?} is no UUID"))).into());
+    }
+    let request = if keeps_node { Request::RegisterKeepingNode(registration) } else { Request::Register(registration) };
+    write(request, &datacenter, form)
 }
 
 pub(crate) fn deregister(form: Form<'_>) -> Parsing {
@@ -65,6 +75,24 @@ pub(crate) fn instances_of(form: Form<'_>) -> Parsing {
 pub(crate) fn node(form: Form<'_>) -> Parsing {
     let read = form.params.read_options()?;
     form.call(Request::Node { name: required(form.name, "Missing node name")?, read }, Shape::Read)
+}
+
+/// Parses a request for a node with its services in a list.
+pub(crate) fn node_services(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    let shape = Shape::Own(|reply, target| {
+        let Ok(Response::NodeServices(read)) = reply else { return reply.as_ref().err().map(reply::failed_read) };
+        let node = read.value.as_ref().map(|found| NodeJson::new(&found.node, target.datacenter));
+        let services = read
+            .value
+            .as_ref()
+            .map(|found| found.services.iter().map(|it| ServiceJson::from(&**it)).collect::<Vec<_>>());
+        Some(reply::read(&read.meta, &json!({ "Node": node, "Services": services }), target))
+    });
+    form.call(
+        Request::Node { read: form.params.read_options()?, name: required(form.name, "Missing node name")? },
+        shape,
+    )
 }
 
 /// Reads `?near` and `?node-meta`.
@@ -131,6 +159,7 @@ pub(crate) fn check(fields: &Fields<'_>) -> Check {
         id: fields.check_id("CheckID"),
         name: fields.text("Name"),
         status: fields.text("Status"),
+        kind: fields.text("Type"),
         notes: fields.text("Notes"),
         output: fields.text("Output"),
         service_id: fields.text("ServiceID"),

@@ -123,9 +123,9 @@ pub(crate) struct CheckJson<'c> {
     #[serde(rename = "ServiceID")]
     service_id: &'c str,
     service_name: &'c str,
-    /// The kind of probe that the definition has.
-    #[serde(rename = "Type", skip_serializing_if = "str::is_empty")]
-    kind: &'static str,
+    service_tags: &'c [String],
+    #[serde(rename = "Type")]
+    pub(crate) kind: &'c str,
     #[serde(skip_serializing_if = "Option::is_none")]
     definition: Option<Box<DefinitionJson<'c>>>,
     create_index: u64,
@@ -143,7 +143,8 @@ impl<'c> From<&'c Check> for CheckJson<'c> {
             output: &check.output,
             service_id: &check.service_id,
             service_name: &check.service_name,
-            kind: check.definition.as_deref().map_or("", kind),
+            service_tags: &check.service_tags,
+            kind: kind(check),
             definition: check.definition.as_deref().map(|definition| Box::new(definition.into())),
             create_index: check.create_index.0,
             modify_index: check.modify_index.0,
@@ -151,13 +152,21 @@ impl<'c> From<&'c Check> for CheckJson<'c> {
     }
 }
 
-/// Returns Consul's name for the kind of probe.
-fn kind(definition: &HealthCheckDefinition) -> &'static str {
-    match (definition.http.is_empty(), definition.tcp.is_empty()) {
-        (false, _) => "http",
-        (true, false) => "tcp",
-        (true, true) => "",
+/// Returns Consul's name for the kind of a check. Of one that others run, its definition tells.
+pub(crate) fn kind(check: &Check) -> &str {
+    match check.definition.as_deref().filter(|_| check.kind.is_empty()) {
+        Some(definition) if !definition.http.is_empty() => "http",
+        Some(definition) if !definition.tcp.is_empty() => "tcp",
+        _ => &check.kind,
     }
+}
+
+/// Returns the tags of a check's service. A check that comes with its service does not repeat them.
+pub(crate) fn service_tags<'c>(check: &'c Check, service: Option<&'c Service>) -> &'c [String] {
+    service
+        .filter(|_| !check.service_id.is_empty())
+        .and_then(|service| service.tags.as_deref())
+        .unwrap_or(&check.service_tags)
 }
 
 /// Definition of a check that others run. What is unset is left out.
@@ -204,11 +213,15 @@ impl<'d> From<&'d HealthCheckDefinition> for DefinitionJson<'d> {
     }
 }
 
-/// List of checks.
-pub(crate) struct ChecksJson<'c>(pub(crate) &'c [Arc<Check>]);
+/// List of checks, and the service that they come with.
+pub(crate) struct ChecksJson<'c>(pub(crate) &'c [Arc<Check>], pub(crate) Option<&'c Service>);
 
 impl Serialize for ChecksJson<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(self.0.iter().map(|check| CheckJson::from(&**check)))
+        serializer.collect_seq(
+            self.0
+                .iter()
+                .map(|check| CheckJson { service_tags: service_tags(check, self.1), ..CheckJson::from(&**check) }),
+        )
     }
 }

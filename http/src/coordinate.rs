@@ -1,10 +1,12 @@
 //! `/v1/coordinate/*`: network coordinates.
 
 use lictor_core::api::coordinate::{Datacenter, NodeCoordinate, Request};
+use lictor_core::api::{Error, Response};
 use lictor_core::coordinate::{Coordinate, DIMENSIONS};
 use serde::{Serialize, Serializer};
 
-use crate::api_call::{Form, Parsing, Shape};
+use crate::api_call::{Form, Parsing, Shape, decoded};
+use crate::reply::{self, Refusal};
 
 /// Parses a question for the coordinates of all datacenters' servers.
 pub(crate) fn of_datacenters(form: Form<'_>) -> Parsing {
@@ -14,6 +16,36 @@ pub(crate) fn of_datacenters(form: Form<'_>) -> Parsing {
 /// Parses a question for the coordinates of all nodes.
 pub(crate) fn of_nodes(form: Form<'_>) -> Parsing {
     form.call(Request::Nodes { read: form.params.read_options()? }, Shape::Read)
+}
+
+/// Parses a request for the coordinate of one node, which [`Filter`](crate::filter::Filter) picks from all.
+pub(crate) fn of_node(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    let shape = Shape::Own(|reply, _| match reply {
+        Ok(Response::NodeCoordinates(read)) if read.value.is_empty() => Some(reply::nothing(&read.meta)),
+        _ => None,
+    });
+    form.call(Request::Nodes { read: form.params.read_options()? }, shape)
+}
+
+/// Parses the coordinate of a node that has no agent.
+pub(crate) fn update(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    let (node, segment, coordinate) = decoded(&form.body()?, |fields| {
+        let coordinate = fields.object("Coord", |fields| {
+            let vector = fields.any::<Vec<f64>>("Vec").try_into().ok()?;
+            Some(Coordinate {
+                vector,
+                error: fields.any("Error"),
+                adjustment: fields.any("Adjustment"),
+                height: fields.any("Height"),
+            })
+        });
+        (fields.text("Node"), fields.text("Segment"), coordinate.flatten())
+    })?;
+    let coordinate = coordinate.filter(|it| it.is_valid() && segment.is_empty());
+    let coordinate = coordinate.ok_or_else(|| Refusal::of(&Error::Invalid("incompatible coordinate".to_owned())))?;
+    form.call(Request::Update(NodeCoordinate { node, coordinate }), Shape::Empty)
 }
 
 /// Network coordinate, as JSON.

@@ -119,6 +119,14 @@ impl Fields<'_> {
         self.faults.add(reason);
     }
 
+    /// Refuses the whole body if the object has another field than these, in any case.
+    pub(crate) fn only(&self, known: &[&[&str]]) {
+        let is_known = |key: &str| known.iter().copied().flatten().any(|name| name.eq_ignore_ascii_case(key));
+        if let Some(key) = self.map.keys().find(|key| !is_known(key)) {
+            self.faults.first.borrow_mut().get_or_insert_with(|| format!("json: unknown field {key:?}").into());
+        }
+    }
+
     /// Returns whether a field is present and not `null`.
     pub(crate) fn has(&self, name: &str) -> bool {
         self.value(name).is_some()
@@ -174,6 +182,12 @@ impl Fields<'_> {
                 0
             }
         }
+    }
+
+    /// Reads a value as serde does; the default if it is absent.
+    pub(crate) fn any<T: serde::de::DeserializeOwned + Default>(&self, name: &str) -> T {
+        let read = self.value(name).map(T::deserialize).transpose();
+        read.map_err(|why| self.refuse(format!("'{}': {why}", self.path_of(name)))).ok().flatten().unwrap_or_default()
     }
 
     /// Reads a boolean; false if absent.

@@ -113,7 +113,7 @@ fn tags(fields: &Fields<'_>) -> Option<Vec<String>> {
 }
 
 /// Kinds of checks of later releases that Lictor does not run.
-const OTHER_KINDS: [&str; 3] = ["H2PING", "UDP", "OSService"];
+const OTHER_KINDS: [&str; 1] = ["OSService"];
 
 /// Reads everything of a check but its names.
 fn unnamed_check(fields: &Fields<'_>) -> CheckDefinition {
@@ -171,6 +171,9 @@ fn options(fields: &Fields<'_>, is_run: bool) -> CheckOptions {
     };
     let mut options = CheckOptions::default();
     options.tls_server_name = fields.text("TLSServerName");
+    (options.udp, options.h2ping) = (fields.text("UDP"), fields.text("H2PING"));
+    options.h2ping_without_tls =
+        !options.h2ping.is_empty() && fields.has("H2PingUseTLS") && !fields.flag("H2PingUseTLS");
     options.tcp_use_tls = fields.flag("TCPUseTLS");
     options.disable_redirects = fields.flag("DisableRedirects");
     options.output_max_size = number("OutputMaxSize");

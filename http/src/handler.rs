@@ -21,8 +21,11 @@ use warp::http::header::{AUTHORIZATION, CONTENT_LENGTH, EXPECT};
 use warp::http::request::Parts;
 use warp::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri};
 
-use crate::api_call::{ApiCall, Backend, Form, Parsed, Parsing, Shape, Unparsed};
+use crate::acl::strangers::Strangers;
+use crate::agent::metrics::Timings;
+use crate::api_call::{ApiCall, Backend, Form, Parsed, Parsing, Unparsed};
 use crate::body::{self, Announced, Body};
+use crate::cache::Cache;
 use crate::client::Client;
 use crate::exec;
 use crate::filter;
@@ -34,9 +37,10 @@ use crate::pages::{self, Sender};
 use crate::params::Params;
 use crate::path;
 use crate::remarks::Remarks;
-use crate::reply::{self, HttpResponse};
+use crate::reply::{self, HttpResponse, Refusal};
 use crate::routes::{self, Found, Route};
 use crate::snapshot;
+use crate::{absent, reads};
 
 /// Header that carries a token.
 const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
@@ -56,6 +60,7 @@ const ONLY_READS: &str = "A browser that does not say whose page it shows can on
 struct Head {
     method: Method,
     uri: Uri,
+    headers: HeaderMap,
     token: Option<String>,
     announced: Announced,
     sender: Sender,
@@ -73,7 +78,16 @@ impl Head {
             expects_continue: text(&EXPECT).is_some_and(|expect| expect.eq_ignore_ascii_case("100-continue")),
         };
         let sender = pages::sender(&parts.headers, allowed_hosts);
-        Self { method: parts.method, uri: parts.uri, token, announced, sender, client, memory: memory.share() }
+        Self {
+            method: parts.method,
+            uri: parts.uri,
+            headers: parts.headers,
+            token,
+            announced,
+            sender,
+            client,
+            memory: memory.share(),
+        }
     }
 
     fn query(&self) -> &str {
@@ -88,7 +102,10 @@ fn token(headers: &HeaderMap) -> Option<String> {
     let bearer = || {
         let value = headers.get(AUTHORIZATION)?.as_bytes();
         let (scheme, token) = value.split_at_checked(BEARER.len())?;
-        scheme.eq_ignore_ascii_case(BEARER).then(|| token.trim_ascii()).filter(|token| !token.is_empty())
+        token
+            .split(u8::is_ascii_whitespace)
+            .find(|word| !word.is_empty())
+            .filter(|_| scheme.eq_ignore_ascii_case(BEARER))
     };
     let token = own.map(HeaderValue::as_bytes).or_else(bearer)?;
     Some(String::from_utf8_lossy(token).into_owned())
@@ -110,7 +127,9 @@ fn runs_programs(request: &api::Request) -> bool {
     let runs = |check: &CheckDefinition| !check.script.is_empty() || !check.args.is_empty();
     match request {
         api::Request::Agent(api::agent::Request::RegisterCheck(check)) => runs(check),
-        api::Request::Agent(api::agent::Request::RegisterService(service)) => service.checks.iter().any(runs),
+        api::Request::Agent(
+            api::agent::Request::RegisterService(service) | api::agent::Request::ReplaceService(service),
+        ) => service.checks.iter().any(runs),
         _ => false,
     }
 }
@@ -122,21 +141,24 @@ fn forbidden(why: &'static str) -> HttpResponse {
 /// Handler of all requests.
 pub(crate) struct Handler {
     pub(crate) call: Backend,
-    lists: Lists,
+    pub(crate) lists: Lists,
+    pub(crate) cache: Cache,
+    pub(crate) timings: Timings,
     pub(crate) hooks: Hooks,
     own: Arc<Own>,
     acl_datacenter: Option<String>,
     /// Number of requests that were refused.
-    refused: Arc<AtomicU64>,
+    pub(crate) refused: Arc<AtomicU64>,
     limits: body::Limits,
     /// Limits of transactions.
     txn_limits: body::Limits,
     pub(crate) snapshots: snapshot::Limits,
     pub(crate) jobs: exec::Jobs,
-    memory: Memory,
+    pub(crate) memory: Memory,
     headers: Vec<(HeaderName, HeaderValue)>,
     remote_scripts: bool,
     remarks: Remarks,
+    strangers: Strangers,
 }
 
 /// Request that its endpoint answers by itself, and what that takes.
@@ -179,6 +201,7 @@ pub(crate) fn service(
     let acl_datacenter = options.acl_datacenter.clone();
     let own = Arc::new(Own {
         datacenter: options.datacenter.clone(),
+        connections_per_client: options.max_connections_per_client,
         tls: options.tls.clone(),
         translates_addresses: options.translates_addresses,
     });
@@ -195,6 +218,8 @@ pub(crate) fn service(
     let handler = Arc::new(Handler {
         call,
         lists,
+        cache: Cache::default(),
+        timings: Timings::default(),
         hooks,
         own,
         acl_datacenter,
@@ -207,6 +232,7 @@ pub(crate) fn service(
         headers: headers.collect(),
         remote_scripts: options.remote_scripts,
         remarks: Remarks::default(),
+        strangers: Strangers::default(),
     });
     let filter = warp::ext::get::<Arc<Head>>().and(warp::body::stream()).then(move |head: Arc<Head>, body| {
         let handler = Arc::clone(&handler);
@@ -247,17 +273,21 @@ impl Handler {
     async fn handle_logged(&self, head: &Head, body: Body<'_>) -> HttpResponse {
         let start = Instant::now();
         let response = self.handle(head, body).await.unwrap_or_else(|refused| refused);
-        let status = response.status();
+        let (status, elapsed) = (response.status(), start.elapsed());
+        self.timings.add(elapsed);
+        let has_failed = status.is_server_error() && !response.headers().contains_key(reply::HEALTH_REASON);
         let is_refused = status == StatusCode::FORBIDDEN;
         if is_refused {
             self.refused.fetch_add(1, Ordering::Relaxed);
         }
-        if !enabled!(Level::DEBUG) && !status.is_server_error() && !is_refused {
+        if !enabled!(Level::DEBUG) && !has_failed && !is_refused {
             return response;
         }
-        let (method, path, elapsed) = (&head.method, logged_path(head.uri.path()), start.elapsed());
-        if status.is_server_error() || is_refused {
-            let reason = response.extensions().get::<reply::Reason>().map_or("see the answer", |reason| &*reason.0);
+        let (method, path) = (&head.method, logged_path(head.uri.path()));
+        let reason = response.extensions().get::<reply::Reason>().map(|reason| &reason.0);
+        let is_repeated = reason == Some(&api::Error::UnknownToken) && !self.strangers.count(head.client.ip);
+        if (has_failed || is_refused) && !is_repeated {
+            let reason = reason.map_or_else(|| "see the answer".to_owned(), ToString::to_string);
             error!("http: Request {method} {path}, error: {reason} from={}", head.client);
         }
         debug!("http: {method} {path} {} ({elapsed:?})", status.as_u16());
@@ -288,6 +318,7 @@ impl Handler {
             Found::Nothing => return Err(reply::plain(StatusCode::NOT_FOUND, "there is no such endpoint\n")),
         };
         let params = Params::parse(head.query());
+        absent::check_scope(&params, &head.headers).map_err(Refusal::into_response)?;
         let mut read = None;
         let parsed = loop {
             let limits = match self.parse(route, name, head, &params, read.take()) {
@@ -299,7 +330,7 @@ impl Handler {
             read = Some(body::read(body.as_mut(), head.announced, limits, &head.memory).await?);
         };
         match parsed {
-            Parsed::Call(call) => self.ask(call, head, &params).await,
+            Parsed::Call(call) => self.ask(call, head, &params, (!route.name.is_empty()).then_some(name)).await,
             Parsed::Own(permission, answer) => {
                 if let Some(permission) = permission {
                     self.authorize(permission, head, &params).await.map_err(|error| reply::failed(&error))?;
@@ -310,9 +341,15 @@ impl Handler {
     }
 
     /// Makes a call to the agent, unless this client may not, and converts the reply.
-    async fn ask(&self, call: ApiCall, head: &Head, params: &Params<'_>) -> Result<HttpResponse, HttpResponse> {
+    async fn ask(
+        &self,
+        call: ApiCall,
+        head: &Head,
+        params: &Params<'_>,
+        name: Option<&[u8]>,
+    ) -> Result<HttpResponse, HttpResponse> {
         let ApiCall { mut request, datacenter, shape } = call;
-        let filter = filter::Filter::of(&request, params, &self.memory).await?;
+        let filter = filter::Filter::of(&request, params, name, &self.memory).await?;
         if let Some(address) = head.client.ip {
             request.name_client(address);
         }
@@ -322,8 +359,8 @@ impl Handler {
         if !self.remote_scripts && !head.client.is_local && runs_programs(&request) {
             return Err(forbidden(REMOTE_SCRIPT));
         }
-        // Others show none, and are spared the copy.
-        let shows_datacenter = shape == Shape::Read || matches!(request, api::Request::Txn(_));
+        // Keys show none, and are spared the copy.
+        let shows_datacenter = !matches!(request, api::Request::Kv(_));
         let shown_datacenter =
             if shows_datacenter { datacenter.as_ref().unwrap_or(&self.own.datacenter).clone() } else { String::new() };
         let mut token = params.token(head.token.as_deref()).map(Cow::into_owned);
@@ -339,6 +376,11 @@ impl Handler {
             filter: filter.map(Arc::new),
             own: Arc::clone(&self.own),
         };
+        if reads::applies_to(&question, params) {
+            return Box::pin(reads::answer(self, question, params, &head.headers, &head.client))
+                .await
+                .map_err(Refusal::into_response);
+        }
         Ok(self.lists.answer(question, &head.client).await)
     }
 
@@ -357,6 +399,7 @@ impl Handler {
             method: &head.method,
             name,
             params,
+            headers: &head.headers,
             token: token.as_deref(),
             acl_datacenter: self.acl_datacenter.as_deref(),
             body: &Cell::new(body),

@@ -57,7 +57,7 @@ impl<'i> InstanceJson<'i> {
         Self {
             node: NodeJson::new(&instance.node, datacenter),
             service: ServiceJson::from(&*instance.service),
-            checks: ChecksJson(&instance.checks),
+            checks: ChecksJson(&instance.checks, Some(&instance.service)),
         }
     }
 }

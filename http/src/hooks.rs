@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt as _};
 use tracing::Level;
 
 /// Running reload.
@@ -15,6 +15,7 @@ pub(crate) type Reloading = Pin<Box<dyn Future<Output = Result<(), String>> + Se
 pub(crate) type Lines = Pin<Box<dyn Stream<Item = Bytes> + Send>>;
 
 type Reload = dyn Fn() -> Reloading + Send + Sync;
+type Counts = dyn Fn() -> Vec<(String, u64)> + Send + Sync;
 type Monitor = dyn Fn(Level) -> Lines + Send + Sync;
 
 /// Functions of the process that clients may call. Requests for a missing one are refused.
@@ -22,6 +23,8 @@ type Monitor = dyn Fn(Level) -> Lines + Send + Sync;
 pub struct Hooks {
     reload: Option<Arc<Reload>>,
     monitor: Option<Arc<Monitor>>,
+    json_line: Option<fn(&[u8]) -> Bytes>,
+    counts: Option<Arc<Counts>>,
 }
 
 impl Hooks {
@@ -50,12 +53,29 @@ impl Hooks {
         self
     }
 
+    /// Sets the function that turns a piece of that stream into JSON, for `?logjson`.
+    #[must_use]
+    pub fn on_json_line(self, convert: fn(&[u8]) -> Bytes) -> Self {
+        Self { json_line: Some(convert), ..self }
+    }
+
+    /// Sets the function that tells `/v1/agent/metrics` what the process has counted, by name.
+    #[must_use]
+    pub fn on_counts(self, counts: impl Fn() -> Vec<(String, u64)> + Send + Sync + 'static) -> Self {
+        Self { counts: Some(Arc::new(counts)), ..self }
+    }
+
+    pub(crate) fn counts(&self) -> Vec<(String, u64)> {
+        self.counts.as_ref().map(|counts| counts()).unwrap_or_default()
+    }
+
     pub(crate) fn reload(&self) -> Option<Reloading> {
         self.reload.as_ref().map(|reload| reload())
     }
 
-    pub(crate) fn monitor(&self, level: Level) -> Option<Lines> {
-        self.monitor.as_ref().map(|monitor| monitor(level))
+    pub(crate) fn monitor(&self, level: Level, as_json: bool) -> Option<Lines> {
+        let lines = self.monitor.as_ref()?(level);
+        if as_json { self.json_line.map(|convert| lines.map(move |line| convert(&line)).boxed()) } else { Some(lines) }
     }
 }
 

@@ -37,11 +37,13 @@
 //! | [`server`] | connections |
 //! | `room` | limits of connections, and those that are refused |
 
+mod absent;
 mod acl;
 mod agent;
 mod api_call;
 pub mod archive;
 mod body;
+mod cache;
 mod catalog;
 mod catalog_json;
 mod client;
@@ -68,6 +70,7 @@ mod params;
 pub mod parse;
 pub mod path;
 mod query;
+mod reads;
 mod reference;
 mod remarks;
 mod reply;

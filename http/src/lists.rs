@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
-use lictor_core::api::{Call, ReadMeta, ReadOptions, Reply, Request, Response, agent, exec, status};
+use lictor_core::api::{Call, ReadMeta, ReadOptions, Reply, Request, Response, exec, status};
 use lictor_core::id::Index;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -45,8 +45,10 @@ const MAX_HELD: usize = 4;
 const ATTEMPTS: usize = 4;
 
 /// What all answers of an agent have in common.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Own {
+    /// Limit of open connections from one address, if one is set.
+    pub(crate) connections_per_client: Option<usize>,
     pub(crate) datacenter: String,
     pub(crate) tls: TlsSettings,
     /// Whether nodes of other datacenters are shown with the addresses that are known there.
@@ -69,13 +71,7 @@ impl Question {
     /// Returns whether asking again has no effect but to answer anew.
     fn is_repeatable(&self) -> bool {
         match &self.call.request {
-            Request::Agent(request) => matches!(
-                request,
-                agent::Request::AgentInfo
-                    | agent::Request::Members { .. }
-                    | agent::Request::Services
-                    | agent::Request::Checks
-            ),
+            Request::Agent(request) => request.is_read(),
             // What the client has not acknowledged is sent again.
             Request::Exec(request) => matches!(request, exec::Request::Collect { .. }),
             request => request.read_options().is_some(),
@@ -83,12 +79,12 @@ impl Question {
     }
 
     /// Returns whether the agent may wait for news before it answers.
-    fn waits(&self) -> bool {
+    pub(crate) fn waits(&self) -> bool {
         self.call.request.read_options().is_some_and(|read| read.index > Index(0))
     }
 
     /// Asks for what there is, without waiting for news.
-    fn stop_waiting(&mut self) {
+    pub(crate) fn stop_waiting(&mut self) {
         if let Some(read) = self.call.request.read_options_mut() {
             *read = ReadOptions { consistency: read.consistency, ..ReadOptions::default() };
         }
@@ -102,9 +98,9 @@ impl Question {
     }
 
     /// Converts the agent's reply, as far as there is room.
-    fn respond(&self, reply: &Reply, room: Room<'_>) -> HttpResponse {
+    pub(crate) fn respond(&self, reply: &Reply, room: Room<'_>) -> HttpResponse {
         let Self { shape, layout, datacenter, filter, own, .. } = self;
-        let view = View { shape: *shape, layout: *layout, datacenter, tls: Some(&own.tls), room };
+        let view = View { shape: *shape, layout: *layout, datacenter, own: Some(own), room };
         let asked = self.call.datacenter.as_deref();
         let is_foreign = |response: &Response| response.is_from_other_datacenter(asked, &own.datacenter);
         let is_translated = own.translates_addresses && reply.as_ref().is_ok_and(is_foreign);

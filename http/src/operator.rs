@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
-use lictor_core::api::operator::{Autopilot, Health, Peer, RaftConfiguration, Request, ServerHealth};
+use lictor_core::api::operator::{Autopilot, Health, Peer, RaftConfiguration, Request, ServerHealth, Usage};
 use lictor_core::id::{Index, PeerId};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -12,7 +12,8 @@ use warp::http::StatusCode;
 
 use crate::api_call::{Form, Parsing, Shape};
 use crate::params::Params;
-use crate::reply::{self, Refusal};
+use crate::reply::{self, HttpResponse, Refusal, Target};
+use lictor_core::api::{Read, Response};
 use lictor_core::duration;
 
 /// Version of the raft protocol in Consul's numbering: the one in which servers have IDs of their own.
@@ -56,6 +57,61 @@ pub(crate) fn health(form: Form<'_>) -> Parsing {
     form.call(Request::AutopilotHealth, Shape::Json)
 }
 
+/// Parses a request for the health of the servers in the form of Consul 1.9, which has status 200 whatever it says.
+pub(crate) fn state(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    let shape = Shape::Own(|reply, target| {
+        let Ok(Response::Health(health)) = reply else { return None };
+        let servers = health.servers.iter().map(|server| {
+            let mut json = json!(ServerHealthJson::new(server, SystemTime::now()));
+            json["NodeStatus"] = json["SerfStatus"].clone();
+            json["NodeType"] = "voter".into();
+            json["Status"] = if server.leader {
+                "leader"
+            } else if server.voter {
+                "voter"
+            } else {
+                "non-voter"
+            }
+            .into();
+            (server.id.0.to_string(), json)
+        });
+        let ids = |fits: fn(&&ServerHealth) -> bool| health.servers.iter().filter(fits).map(|server| server.id.0);
+        let state = json!({
+            "Healthy": health.healthy,
+            "FailureTolerance": health.failure_tolerance,
+            "OptimisticFailureTolerance": health.failure_tolerance,
+            "Servers": servers.collect::<Map<_, _>>(),
+            "Leader": ids(|server| server.leader).next(),
+            "Voters": ids(|server| server.voter).collect::<Vec<_>>(),
+        });
+        Some(reply::json(&state, target))
+    });
+    form.call(Request::AutopilotHealth, shape)
+}
+
+/// Parses a request for the size of the catalog.
+pub(crate) fn usage(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    if form.params.has("global") {
+        return Err(Refusal::bad_request("there is no ?global: ask each datacenter, with ?dc").into());
+    }
+    form.call(Request::Usage { read: form.params.read_at_once()? }, Shape::Read)
+}
+
+pub(crate) fn usage_json(read: &Read<Usage>, target: Target<'_>) -> HttpResponse {
+    let Usage { nodes, services, instances, servers } = read.value;
+    let mut json = json!(reply::MetaJson::from(&read.meta));
+    json["Usage"][target.datacenter] = json!({
+        "Nodes": nodes,
+        "Services": services,
+        "ServiceInstances": instances,
+        "BillableServiceInstances": instances.saturating_sub(servers),
+        "ConnectServiceInstances": {},
+    });
+    reply::read(&read.meta, &json, target)
+}
+
 /// Reads the server to remove. Raft checks whether it exists.
 fn peer(params: &Params<'_>) -> Result<Peer, Refusal> {
     let text = |name| params.first(name).map(|text| String::from_utf8_lossy(text).into_owned());
@@ -96,6 +152,7 @@ fn settings(body: &[u8]) -> Result<Autopilot, Refusal> {
             "serverstabilizationtime" => {
                 settings.server_stabilization_time = span(value).ok_or_else(|| unfit("a duration such as \"10s\""))?;
             }
+            "minquorum" if *value != 0 => return Err(unfit("0: to keep dead servers, switch CleanupDeadServers off")),
             // The rest belongs to what Consul sells; clients send it along with its default.
             _ => {}
         }
@@ -161,6 +218,7 @@ pub(crate) struct AutopilotJson {
     cleanup_dead_servers: bool,
     last_contact_threshold: String,
     max_trailing_logs: u64,
+    min_quorum: u64,
     server_stabilization_time: String,
     redundancy_zone_tag: &'static str,
     disable_upgrade_migration: bool,
@@ -176,6 +234,7 @@ impl From<&Autopilot> for AutopilotJson {
             last_contact_threshold: duration::format(settings.last_contact_threshold),
             max_trailing_logs: settings.max_trailing_logs,
             server_stabilization_time: duration::format(settings.server_stabilization_time),
+            min_quorum: 0,
             redundancy_zone_tag: "",
             disable_upgrade_migration: false,
             upgrade_version_tag: "",

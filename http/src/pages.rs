@@ -7,7 +7,7 @@
 
 use std::net::IpAddr;
 
-use lictor_core::api::{Request, agent, event, keyring, operator, status};
+use lictor_core::api::{Request, event, keyring, operator, status};
 use warp::http::Uri;
 use warp::http::header::{ACCEPT_LANGUAGE, HOST, HeaderMap, HeaderName, ORIGIN, REFERER, USER_AGENT};
 use warp::http::uri::Authority;
@@ -64,13 +64,7 @@ pub(crate) fn sender(headers: &HeaderMap, names: &[String]) -> Sender {
 /// Returns whether a request changes something. Several endpoints take a GET for that, as Consul's did.
 pub(crate) fn changes_something(request: &Request) -> bool {
     let reads = match request {
-        Request::Agent(request) => matches!(
-            request,
-            agent::Request::AgentInfo
-                | agent::Request::Members { .. }
-                | agent::Request::Services
-                | agent::Request::Checks
-        ),
+        Request::Agent(request) => request.is_read(),
         Request::Status(status::Request::Leader | status::Request::Peers)
         | Request::Event(event::Request::List { .. })
         | Request::Operator(operator::Request::AutopilotHealth)

@@ -1,6 +1,5 @@
 //! `/v1/query*`: prepared queries.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use lictor_core::api::Read;
@@ -95,11 +94,19 @@ fn query(fields: &Fields<'_>) -> Query {
 }
 
 fn template(fields: &Fields<'_>) -> Template {
-    Template { kind: fields.text("Type"), regexp: fields.text("Regexp") }
+    Template {
+        kind: fields.text("Type"),
+        regexp: fields.text("Regexp"),
+        remove_empty_tags: fields.flag("RemoveEmptyTags"),
+    }
 }
 
 fn service(fields: &Fields<'_>) -> Service {
+    for name in ["Peer", "SamenessGroup"].into_iter().filter(|name| !fields.text(name).is_empty()) {
+        fields.refuse(format!("there is no peering, and so no {name}"));
+    }
     Service {
+        connect: fields.flag("Connect"),
         service: fields.text("Service"),
         failover: fields.object("Failover", failover).unwrap_or_default(),
         only_passing: fields.flag("OnlyPassing"),
@@ -112,6 +119,9 @@ fn service(fields: &Fields<'_>) -> Service {
 }
 
 fn failover(fields: &Fields<'_>) -> Failover {
+    if !fields.objects("Targets", |_| ()).is_empty() {
+        fields.refuse("a failover has no Targets here: name its Datacenters".to_owned());
+    }
     Failover { nearest_n: fields.number("NearestN"), datacenters: fields.texts("Datacenters") }
 }
 
@@ -145,6 +155,7 @@ struct TemplateJson<'q> {
     #[serde(rename = "Type")]
     kind: &'q str,
     regexp: &'q str,
+    remove_empty_tags: bool,
 }
 
 #[derive(Serialize)]
@@ -155,12 +166,11 @@ struct ServiceJson<'q> {
     only_passing: bool,
     near: &'q str,
     tags: Option<&'q [String]>,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     node_meta: &'q Meta,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     service_meta: &'q Meta,
-    #[serde(rename = "IgnoreCheckIDs", skip_serializing_if = "<[String]>::is_empty")]
-    ignored_checks: &'q [String],
+    #[serde(rename = "IgnoreCheckIDs")]
+    ignored_checks: Option<&'q [String]>,
+    connect: bool,
 }
 
 #[derive(Serialize)]
@@ -179,13 +189,18 @@ struct DnsJson<'q> {
 impl<'q> From<&'q Query> for QueryJson<'q> {
     fn from(query: &'q Query) -> Self {
         let Query { id, name, session, token, template, service, dns_ttl, create_index, modify_index } = query;
-        let Service { service, failover, only_passing, near, tags, node_meta, service_meta, ignored_checks } = service;
+        let Service { service, failover, only_passing, near, tags, node_meta, service_meta, ignored_checks, connect } =
+            service;
         Self {
             id: *id,
             name,
             session,
             token,
-            template: TemplateJson { kind: &template.kind, regexp: &template.regexp },
+            template: TemplateJson {
+                kind: &template.kind,
+                regexp: &template.regexp,
+                remove_empty_tags: template.remove_empty_tags,
+            },
             service: ServiceJson {
                 service,
                 failover: FailoverJson { nearest_n: failover.nearest_n, datacenters: failover.datacenters.as_deref() },
@@ -194,7 +209,8 @@ impl<'q> From<&'q Query> for QueryJson<'q> {
                 tags: tags.as_deref(),
                 node_meta,
                 service_meta,
-                ignored_checks,
+                ignored_checks: Some(&**ignored_checks).filter(|ids| !ids.is_empty()),
+                connect: *connect,
             },
             dns: DnsJson { ttl: dns_ttl },
             create_index: create_index.0,

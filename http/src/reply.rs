@@ -21,7 +21,10 @@ pub(crate) type HttpResponse = warp::reply::Response;
 
 const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
 const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
-const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
+pub(crate) const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
+
+/// The mark of a response whose status tells the health of a service, and no failure of the agent.
+pub(crate) const HEALTH_REASON: HeaderName = HeaderName::from_static("x-consul-reason");
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
@@ -79,11 +82,13 @@ pub(crate) struct Layout {
 pub(crate) struct Target<'m> {
     pub(crate) layout: Layout,
     pub(crate) room: Room<'m>,
+    /// Datacenter of the reply; empty if it is unknown.
+    pub(crate) datacenter: &'m str,
 }
 
 impl From<Layout> for Target<'_> {
     fn from(layout: Layout) -> Self {
-        Self { layout, room: Room::Any }
+        Self { layout, ..Self::default() }
     }
 }
 
@@ -99,9 +104,13 @@ fn status_of(error: &Error) -> StatusCode {
         | Error::NoTokenToClone
         | Error::NotCollected => StatusCode::NOT_FOUND,
         Error::AclDisabled => StatusCode::UNAUTHORIZED,
-        Error::PermissionDenied | Error::UnknownToken | Error::RootToken | Error::RootStays | Error::AnonymousStays => {
-            StatusCode::FORBIDDEN
-        }
+        Error::PermissionDenied
+        | Error::NoSuchAclRecord
+        | Error::Bootstrapped { .. }
+        | Error::UnknownToken
+        | Error::RootToken
+        | Error::RootStays
+        | Error::AnonymousStays => StatusCode::FORBIDDEN,
         Error::ValueTooLarge { .. }
         | Error::RegistrationTooLarge { .. }
         | Error::TokenTooLarge { .. }
@@ -126,9 +135,8 @@ pub(crate) fn is_transient(error: &Error) -> bool {
 /// Returns the response to a failed call.
 pub(crate) fn failed(error: &Error) -> HttpResponse {
     let status = status_of(error);
-    let text = error.to_string();
-    let mut response = plain(status, text.clone());
-    response.extensions_mut().insert(Reason(text));
+    let mut response = plain(status, error.to_string());
+    response.extensions_mut().insert(Reason(error.clone()));
     if matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
         response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
     }
@@ -137,7 +145,7 @@ pub(crate) fn failed(error: &Error) -> HttpResponse {
 
 /// Reason of a failure, for the log.
 #[derive(Clone, Debug)]
-pub(crate) struct Reason(pub(crate) String);
+pub(crate) struct Reason(pub(crate) Error);
 
 /// Returns the response to a failed read, whose headers say that nothing is known.
 pub(crate) fn failed_read(error: &Error) -> HttpResponse {
@@ -148,7 +156,7 @@ pub(crate) fn failed_read(error: &Error) -> HttpResponse {
 
 /// Returns a JSON response.
 pub(crate) fn json<'m>(value: &impl Serialize, target: impl Into<Target<'m>>) -> HttpResponse {
-    let Target { layout, room } = target.into();
+    let Target { layout, room, .. } = target.into();
     let mut output = Output::new(room);
     // The response says if there was no room.
     let _ = json::write(value, layout.pretty, &mut output);

@@ -14,12 +14,12 @@ use crate::catalog::NodeServicesJson;
 use crate::catalog_json::ChecksJson;
 use crate::event::{self, EventJson};
 use crate::exec::output::InboxJson;
+use crate::lists::Own;
 use crate::operator::{AutopilotJson, ConfigurationJson, HealthJson};
-use crate::options::TlsSettings;
 use crate::output::Room;
 use crate::query::{IdJson, QueryJson};
 use crate::reply::{self, HttpResponse, Layout, Target};
-use crate::{catalog, coordinate, exec, health, keyring, kv, query, session, status, txn};
+use crate::{acl, catalog, coordinate, exec, health, keyring, kv, operator, query, session, status, txn};
 
 /// Presentation of a reply.
 #[derive(Clone, Copy)]
@@ -28,22 +28,22 @@ pub(crate) struct View<'v> {
     pub(crate) layout: Layout,
     /// Datacenter of the reply; empty if it is unknown.
     pub(crate) datacenter: &'v str,
-    /// TLS settings of the agent, where the reply may be its configuration.
-    pub(crate) tls: Option<&'v TlsSettings>,
+    /// Settings of the server, where the reply may be its configuration.
+    pub(crate) own: Option<&'v Own>,
     pub(crate) room: Room<'v>,
 }
 
 impl View<'_> {
     /// Makes a view of plain JSON.
     pub(crate) fn json(layout: Layout) -> Self {
-        Self { shape: Shape::Json, layout, datacenter: "", tls: None, room: Room::Any }
+        Self { shape: Shape::Json, layout, datacenter: "", own: None, room: Room::Any }
     }
 }
 
 /// Converts a reply to an HTTP response.
 pub(crate) fn respond(reply: &Reply, view: View<'_>) -> HttpResponse {
-    let View { shape, layout, datacenter, tls, room } = view;
-    let target = Target { layout, room };
+    let View { shape, layout, datacenter, own, room } = view;
+    let target = Target { layout, room, datacenter };
     if let Shape::Own(respond) = shape
         && let Some(response) = respond(reply, target)
     {
@@ -73,6 +73,7 @@ pub(crate) fn respond(reply: &Reply, view: View<'_>) -> HttpResponse {
             let json: Vec<TokenJson<'_>> = read.value.iter().map(|token| TokenJson::from(&**token)).collect();
             reply::read(&read.meta, &json, target)
         }
+        Response::AclRecords(read) => reply::read(&read.meta, &acl::json::list(&read.value), target),
         Response::TokenReplication(status) => reply::json(&ReplicationJson::new(status, SystemTime::now()), target),
         Response::SessionCreated(id) => reply::json(&session::created(*id), target),
         Response::Renewed(renewed) => reply::json(&session::sessions(std::slice::from_ref(renewed)), target),
@@ -82,11 +83,12 @@ pub(crate) fn respond(reply: &Reply, view: View<'_>) -> HttpResponse {
         Response::KvKeys(read) => kv::keys(read, target),
         Response::Leader(leader) => reply::json(&status::leader(*leader), target),
         Response::Peers(peers) => reply::json(peers, target),
-        Response::AgentInfo(agent) => reply::json(&info::agent_info(agent, tls), target),
+        Response::AgentInfo(agent) => reply::json(&info::agent_info(agent, own), target),
         Response::Members(members) => reply::json(&members::members(members, shape == Shape::AllTags), target),
         Response::Joined(members) => reply::json(members, target),
-        Response::LocalServices(services) => reply::json(&ServicesJson(services), target),
+        Response::LocalServices(services) => reply::json(&ServicesJson(services, datacenter), target),
         Response::LocalChecks(checks) => reply::json(&LocalChecksJson(checks), target),
+        Response::Usage(read) => operator::usage_json(read, target),
         Response::Datacenters(names) => reply::json(names, target),
         Response::Nodes(read) => reply::read(&read.meta, &catalog::nodes(&read.value, datacenter), target),
         Response::ServiceNames(read) => reply::read(&read.meta, &read.value, target),
@@ -95,7 +97,7 @@ pub(crate) fn respond(reply: &Reply, view: View<'_>) -> HttpResponse {
             let json = read.value.as_ref().map(|services| NodeServicesJson::new(services, datacenter));
             reply::read(&read.meta, &json, target)
         }
-        Response::Checks(read) => reply::read(&read.meta, &ChecksJson(&read.value), target),
+        Response::Checks(read) => reply::read(&read.meta, &ChecksJson(&read.value, None), target),
         Response::HealthOf(read) => reply::read(&read.meta, &health::instances(&read.value, datacenter), target),
         Response::Fired(event) => reply::json(&EventJson::from(event), target),
         Response::Events(listed) => reply::indexed(listed.index, &event::list(listed), target),
@@ -116,8 +118,12 @@ pub(crate) fn respond(reply: &Reply, view: View<'_>) -> HttpResponse {
             }
             response
         }
-        // Images are streamed by their endpoint, and the other responses are for agents only.
-        Response::Snapshot(_) | Response::SnapshotPiece(_) | Response::CaughtUpAt(_) | Response::TokenUnchanged => {
+        // Images and single services are shown by their endpoints, and the other responses are for agents only.
+        Response::LocalHealth(_)
+        | Response::Snapshot(_)
+        | Response::SnapshotPiece(_)
+        | Response::CaughtUpAt(_)
+        | Response::TokenUnchanged => {
             reply::plain(StatusCode::INTERNAL_SERVER_ERROR, "the agent's answer cannot be shown")
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use lictor_core::api::Error;
 use lictor_core::api::health::SERF_CHECK_ID;
-use lictor_core::api::session::{DEFAULT_LOCK_DELAY, NewSession, Request, Session, Ttl};
+use lictor_core::api::session::{CheckLists, DEFAULT_LOCK_DELAY, NewSession, Request, Session, Ttl};
 use lictor_core::duration;
 use lictor_core::id::SessionId;
 use serde::{Serialize, Serializer};
@@ -57,10 +57,12 @@ fn new_session(body: &Bytes) -> Result<NewSession, Refusal> {
         return Ok(NewSession::default());
     }
     let (new_session, ttl) = decoded(body, |fields| {
+        let (checks, check_lists) = checks(fields);
         let new_session = NewSession {
             name: fields.text("Name"),
             node: fields.has("Node").then(|| fields.text("Node")),
-            checks: checks(fields),
+            checks,
+            check_lists,
             lock_delay: lock_delay(fields),
             behavior: fields.text("Behavior"),
             ttl: Ttl::default(),
@@ -72,17 +74,14 @@ fn new_session(body: &Bytes) -> Result<NewSession, Refusal> {
 
 /// Reads the checks that a session depends on; `None` for the usual one. Later releases name those of the node and those of
 /// services apart.
-fn checks(fields: &Fields<'_>) -> Option<Vec<String>> {
-    let of_node = match (fields.check_ids("Checks"), fields.check_ids("NodeChecks")) {
-        (Some(checks), Some(more)) => Some([checks, more].concat()),
-        (checks, more) => checks.or(more),
-    };
-    let of_services = fields.objects("ServiceChecks", |check| check.check_id("ID"));
-    if of_services.is_empty() {
-        return of_node;
+fn checks(fields: &Fields<'_>) -> (Option<Vec<String>>, Option<CheckLists>) {
+    let (mut older, node) = (fields.check_ids("Checks"), fields.check_ids("NodeChecks"));
+    let service = fields.objects("ServiceChecks", |check| check.check_id("ID"));
+    if service.is_empty() && (older.is_none() || node.is_none()) {
+        return (older.or(node), None);
     }
-    let of_node = of_node.unwrap_or_else(|| vec![SERF_CHECK_ID.to_owned()]);
-    Some([of_node, of_services].concat())
+    let node = node.or_else(|| older.take()).unwrap_or_else(|| vec![SERF_CHECK_ID.to_owned()]);
+    (Some([older.unwrap_or_default(), node.clone(), service.clone()].concat()), Some(CheckLists { node, service }))
 }
 
 fn lock_delay(fields: &Fields<'_>) -> Duration {
@@ -130,6 +129,8 @@ pub(crate) struct SessionJson<'s> {
     name: &'s str,
     node: &'s str,
     checks: &'s [String],
+    node_checks: &'s [String],
+    service_checks: Option<Vec<serde_json::Value>>,
     /// Lock delay in nanoseconds.
     lock_delay: u64,
     #[serde(serialize_with = "as_text")]
@@ -142,7 +143,11 @@ pub(crate) struct SessionJson<'s> {
 
 impl<'s> From<&'s Session> for SessionJson<'s> {
     fn from(session: &'s Session) -> Self {
+        let lists = session.check_lists.as_ref();
+        let of_services = lists.map(|lists| &lists.service).filter(|ids| !ids.is_empty());
         Self {
+            node_checks: lists.map_or(&session.checks, |lists| &lists.node),
+            service_checks: of_services.map(|ids| ids.iter().map(|id| serde_json::json!({ "ID": id })).collect()),
             id: session.id,
             name: &session.name,
             node: &session.node,

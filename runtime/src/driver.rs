@@ -16,6 +16,7 @@ use lictor_core::store::Store;
 use lictor_core::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
+use crate::clock;
 use crate::disk::{DiskLink, Task};
 use crate::event::Event;
 use crate::handle::Shared;
@@ -30,6 +31,9 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a stopping agent waits for what others do: the leader answers writes, and commands end.
 const FINISH_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How often the agent is told the time of day, which may be set while it runs.
+const TIME_OF_DAY_EVERY: Duration = Duration::from_secs(5);
 
 /// State that the agent's thread owns.
 pub(crate) struct Driver {
@@ -74,12 +78,19 @@ impl Driver {
     /// [`Error::ShuttingDown`], or hear that their write may have taken place.
     pub(crate) fn run(mut self) {
         let mut batch = Vec::with_capacity(BATCH);
+        let mut next_time_of_day = Instant::ZERO;
         self.drain_outputs();
         while !self.has_stopped() {
             self.collect(&mut batch);
             // The clock is read after the batch is complete, so that no event in it is later than the time that the
             // agent sees.
             let now = self.shared.clock.now();
+            if now >= next_time_of_day
+                && let Some(time) = clock::time_of_day()
+            {
+                next_time_of_day = now + TIME_OF_DAY_EVERY;
+                self.agent.handle_input(now, Input::TimeOfDay(time));
+            }
             for event in batch.drain(..) {
                 if !self.feed(now, event) {
                     return;
@@ -203,6 +214,7 @@ impl Driver {
                 }
             }
             Output::Resolve { name } => self.io.resolve(name),
+            Output::ReadFile { file, limit } => self.io.read_file(file, limit),
             Output::RunCheck(check) => self.io.checks.start(check),
             Output::CancelCheck(id) => self.io.checks.cancel(id),
             Output::Child(action) => self.io.children.carry_out(action),

@@ -1,10 +1,12 @@
 //! I/O of the agent's thread. No function here blocks.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Read as _};
 use std::net::UdpSocket;
+use std::path::PathBuf;
 
 use lictor_core::gossip::Transmit;
-use lictor_core::io::Input;
+use lictor_core::io::{FileName, Input};
 
 use crate::check_runner::CheckRunner;
 use crate::descriptors::Share;
@@ -46,6 +48,8 @@ pub(crate) struct Io {
     pub(crate) children: Children,
     resolver: Resolver,
     tasks: TaskTracker,
+    /// The data directory, if there is one.
+    directory: Option<PathBuf>,
 }
 
 impl Io {
@@ -55,6 +59,7 @@ impl Io {
         wan: Option<UdpSocket>,
         protection: Protection,
         tasks: TaskTracker,
+        directory: Option<PathBuf>,
     ) -> io::Result<Self> {
         Ok(Self {
             peers: Peers::new(tasks.runtime().clone(), Share::Outbound.size(), protection),
@@ -64,7 +69,22 @@ impl Io {
             children: Children::new(tasks.clone()),
             resolver: Resolver::new(),
             tasks,
+            directory,
         })
+    }
+
+    /// Reads the beginning of a file in the data directory, and sends it to the agent.
+    pub(crate) fn read_file(&self, file: FileName, limit: u64) {
+        let (path, tasks) = (self.directory.as_ref().map(|directory| directory.join(&file)), self.tasks.clone());
+        self.tasks.runtime().spawn_blocking(move || {
+            let mut bytes = Vec::new();
+            if let Some(path) = path.filter(|path| path.is_file())
+                && let Err(error) = File::open(&path).and_then(|file| file.take(limit).read_to_end(&mut bytes))
+            {
+                tracing::warn!("cannot read {}: {error}", path.display());
+            }
+            tasks.send(Input::FileRead { file, bytes: bytes.into() });
+        });
     }
 
     /// Resolves a host name, and sends the addresses to the agent.

@@ -58,6 +58,15 @@ impl NoticeLog {
                 "acl: the token {name:?} (ModifyIndex {index}) allows nothing, as its rules cannot be read: {reason}; update \
                  its rules, or destroy it"
             ),
+            Notice::Denied { token, rule } => tracing::warn!("acl: a request is refused: {token} lacks {rule}"),
+            Notice::NoManagementToken { reset_index: Index(0) } => tracing::warn!(
+                "acl: everything is denied by default, and there is no management token yet: `lictor acl bootstrap` creates one, for whoever \
+                 asks first"
+            ),
+            Notice::NoManagementToken { reset_index } => tracing::warn!(
+                "acl: everything is denied by default, and no management token is left: write {reset_index} into the file \
+                 acl-bootstrap-reset in the leader's data directory, and run `lictor acl bootstrap`"
+            ),
             Notice::DiskFull => tracing::error!(
                 "no space left on the disk that holds the raft log: writes are refused until some is freed, reads go on"
             ),
@@ -77,7 +86,7 @@ impl NoticeLog {
         for token in misunderstood {
             let index = token.modify_index;
             if self.named_tokens.get(&token.id) != Some(&index)
-                && let Err(BadRules(reason)) = Policy::check_words(&token.rules)
+                && let Err(BadRules(reason)) = Policy::check_words_as(&token.rules, token.syntax)
             {
                 tracing::warn!(
                     "acl: a part of the rules of the token {:?} (ModifyIndex {index}) counts as absent: {reason}; update its rules",

@@ -120,6 +120,8 @@ impl Runtime {
         };
         let (events, inbox) = channel();
 
+        let path =
+            if let Storage::Directory(directory, _) = &storage { Some(directory.path().to_owned()) } else { None };
         let (recovered, link, disk) = match storage {
             Storage::Memory => (Recovered::default(), DiskLink::Memory(Vec::new()), None),
             Storage::Directory(directory, quota) => {
@@ -144,7 +146,7 @@ impl Runtime {
         let keys = ClusterKeys::new(agent.gossip().encryption().cloned()).map_err(StartError::Gossip)?;
         let protection = Protection { tls, keys };
         let (wan_udp, wan_tcp) = wan.map(|sockets| (sockets.udp, sockets.tcp)).unzip();
-        let io = Io::start(gossip.udp, wan_udp, protection.clone(), tasks).map_err(StartError::Gossip)?;
+        let io = Io::start(gossip.udp, wan_udp, protection.clone(), tasks, path).map_err(StartError::Gossip)?;
         let driver = Driver::new(agent, inbox, shared.clone(), link, io);
         let listen = |listener, share: Share, pool| {
             let limits = Limits { all: share.size(), per_address: connections_per_address };

@@ -157,7 +157,7 @@ pub const SCENARIOS: [Scenario; 14] = [
     },
     Scenario {
         name: "acl",
-        about: "tokens that are created, changed, cloned and destroyed while others use them",
+        about: "tokens, policies and roles that are created, changed and deleted, or expire, while others use them",
         servers: &[1, 3, 3, 3, 3, 4, 5, 5],
         datacenters: &[1],
         client_agents: ClientAgents::Few,

@@ -83,7 +83,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("check_run", &[]),
     ("state_file", &["wire"]),
     ("keyring", &[]),
-    ("api", &["error"]),
+    ("api", &["acl", "hcl", "error"]),
     ("event", &["api", "wire"]),
     ("rpc", &["api"]),
     ("layout", &["api", "error", "rpc"]),

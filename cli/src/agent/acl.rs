@@ -43,7 +43,13 @@ pub(super) fn plan(
             version_8: config.acl_enforce_version_8.unwrap_or(config.acl_enabled == Some(true)),
             key_list: config.acl_enable_key_list_policy()?,
         },
-        ttl: config.acl_ttl,
+        ttl: [config.acl_ttl, config.acl_policy_ttl, config.acl_role_ttl]
+            .into_iter()
+            .flatten()
+            .min()
+            .map(|ttl| ttl.min(config.acl_ttl.unwrap_or(Acl::TTL))),
+        refuses_openly: config.acl_enabled == Some(true),
+        persists_tokens: config.acl_enable_token_persistence()?,
     };
     if !acl.is_on() && !is_meant_to_be_off {
         let denies = acl.by_default == DefaultPolicy::Deny;
@@ -153,9 +159,14 @@ mod tests {
             replication_token: Some("c".into()),
             enforced: Enforced { version_8: true, key_list: true },
             ttl: Some(Duration::from_secs(20)),
+            ..Acl::default()
         };
         for form in [older, newer("master"), newer("initial_management")] {
-            assert_eq!(planned(&form), Ok((expected.clone(), String::new())), "{form}");
+            assert_eq!(
+                planned(&form),
+                Ok((Acl { refuses_openly: form["acl"].is_object(), ..expected.clone() }, String::new())),
+                "{form}"
+            );
         }
     }
 

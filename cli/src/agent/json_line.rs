@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bytes::Bytes;
 use serde_json::json;
 use tracing::Level;
 
@@ -33,6 +34,16 @@ fn object(level: Level, text: &str) -> String {
         object["@module"] = module.into();
     }
     format!("{object}\n")
+}
+
+/// Returns lines of the text log as JSON, for a client that streams it.
+pub(super) fn converted(lines: &[u8]) -> Bytes {
+    let convert = |line: &str| {
+        let (level, text) = line.split_once(" [").and_then(|(_, rest)| rest.split_once("] ")).unwrap_or(("WARN", line));
+        // The text has `ERR`, as Consul's does.
+        object(level.parse().unwrap_or(Level::ERROR), text)
+    };
+    String::from_utf8_lossy(lines).lines().map(convert).collect::<String>().into()
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use super::running::Running;
 /// Prints every number of the agent's statistics as a gauge, and as counters since its start what its front ends have refused
 /// and answered.
 pub(super) async fn print(running: &Running) {
-    let dns = running.dns.counts().into_iter().map(|(name, count)| (format!("dns.{name}"), count));
+    let dns = of_dns(running.dns.counts());
     for (name, count) in std::iter::once(("http.refused".to_owned(), running.http.refused())).chain(dns) {
         say(&format!("[{}][C] 'consul.{name}': Count: {count} Sum: {count}.000", go_time()));
     }
@@ -23,4 +23,9 @@ pub(super) async fn print(running: &Running) {
             }
         }
     }
+}
+
+/// Returns the counts of the DNS server under the names of their metrics.
+pub(super) fn of_dns(counts: Vec<(String, u64)>) -> Vec<(String, u64)> {
+    counts.into_iter().map(|(name, count)| (format!("dns.{name}"), count)).collect()
 }

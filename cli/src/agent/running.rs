@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, Stream, StreamExt as _};
+use lictor_core::config::DefaultPolicy;
 use lictor_core::id::PeerId;
 use lictor_core::keyring;
 use lictor_http::{Connector, Hooks};
@@ -19,8 +20,8 @@ use tracing::warn;
 use super::certificates::Certificates;
 use super::listeners::{Address, Addresses, Listeners};
 use super::log::{Level, Log};
-use super::pid_file;
 use super::plan::{Plan, Ports};
+use super::{json_line, metrics, pid_file};
 
 /// Time for requests in progress when the agent stops.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
@@ -79,10 +80,19 @@ impl Running {
         let stored = plan.data_dir.as_ref().map(|directory| directory.join(keyring::LOCAL));
         let has_keyring = config.gossip.encryption.key.is_some() || stored.is_some_and(|file| file.exists());
         let given = &plan.given.0;
+        let denies = config.acl.is_on() && config.acl.by_default == DefaultPolicy::Deny;
+        let default_policy =
+            ("X-Consul-Default-ACL-Policy".to_owned(), if denies { "deny" } else { "allow" }.to_owned());
         let mut limits = lictor_http::Options {
             max_connections: http_connections(!plan.dns.options.recursors.is_empty()),
             max_connections_per_client: given.http_max_conns_per_client.filter(|most| *most > 0),
-            response_headers: given.http_api_response_headers.clone().into_iter().flatten().collect(),
+            response_headers: given
+                .http_api_response_headers
+                .clone()
+                .into_iter()
+                .flatten()
+                .chain([default_policy])
+                .collect(),
             remote_scripts: given.enable_script_checks == Some(true) || config.acl.guards_checks(),
             translates_addresses: plan.dns.options.names.translates_addresses,
             value_bytes: config.limits.value_bytes,
@@ -113,9 +123,11 @@ impl Running {
             async move { handle.call(call).await }
         };
         let (requests, reloads) = mpsc::channel(MAX_RELOADS);
-        let http = lictor_http::Server::start(listeners, &limits, hooks(log, requests), call);
         let dns = dns::Server::start(names, plan.dns.options.clone(), runtime.handle())
             .map_err(|error| format!("cannot serve DNS: {error}"))?;
+        let counter = dns.counter();
+        let hooks = hooks(log, requests).on_counts(move || metrics::of_dns(counter()));
+        let http = lictor_http::Server::start(listeners, &limits, hooks, call);
         Ok(Self { runtime, http, dns, connector, addresses, ports, has_keyring, certificates, reloads })
     }
 
@@ -198,7 +210,7 @@ fn hooks(log: &Log, requests: mpsc::Sender<ReloadRequest>) -> Hooks {
             done.await.unwrap_or_else(|_| busy())
         }
     };
-    Hooks::default().on_reload(reload).on_monitor(move |level| lines(&log, level))
+    Hooks::default().on_reload(reload).on_monitor(move |level| lines(&log, level)).on_json_line(json_line::converted)
 }
 
 /// Streams the log from now on, or the reason why there are too many listeners.

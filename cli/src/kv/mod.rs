@@ -4,7 +4,7 @@ mod delete;
 mod export;
 mod get;
 mod import;
-mod put;
+pub(crate) mod put;
 
 use std::process::ExitCode;
 

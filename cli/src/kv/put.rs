@@ -99,7 +99,7 @@ fn key_and_value(args: Vec<OsString>) -> Result<(String, Vec<u8>), CommandError>
 }
 
 /// Returns the bytes that an argument stands for: those of a file or of standard input may be up to `limit`.
-pub(super) fn value(data: OsString, limit: u64) -> Result<Vec<u8>, CommandError> {
+pub(crate) fn value(data: OsString, limit: u64) -> Result<Vec<u8>, CommandError> {
     if data == "-" {
         return lictor_runtime::read_all(io::stdin().lock(), limit)
             .map_err(|error| CommandError::error(format!("Failed to read stdin: {error}")));

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use uuid::Uuid;
 
 use crate::acl::Enforced;
+use crate::api::acl::AgentToken;
 use crate::api::agent::{Definitions, Settings};
 use crate::api::catalog::Meta;
 use crate::api::operator::Autopilot;
@@ -14,12 +15,12 @@ use crate::id::PeerId;
 use crate::protocol::Protocol;
 pub use crate::protocol::{BUILD_TAG, GOSSIP_TAG, PROTOCOL_TAG};
 use crate::raft::{self, Configuration};
-use crate::time::Duration;
+use crate::time::{Duration, Instant};
 use crate::{wal, wire};
 
 /// The build that agents gossip (tag `build`): the release of Consul whose API they implement, as tools read and
 /// compare it.
-pub const COMPATIBLE_BUILD: &str = "0.7.2:lictor";
+pub const COMPATIBLE_BUILD: &str = "1.10.0:lictor";
 
 /// Consul's port of the WAN pool.
 const WAN_PORT: u16 = 8302;
@@ -231,8 +232,10 @@ pub struct Local {
     /// pool.
     pub wan_address: Option<IpAddr>,
     /// The time of day when the agent starts, since the beginning of 1970. Without it, the status of a TTL check from a
-    /// previous run stays valid however old it is.
+    /// previous run stays valid however old it is, and no token can be given an expiry.
     pub time_of_day: Option<Duration>,
+    /// The moment of [`time_of_day`](Self::time_of_day) on the agent's own clock. The agent sets it.
+    pub time_of_day_at: Instant,
     /// The number of checks that may run at the same time.
     pub probes: usize,
     /// The number of services that can be registered.
@@ -254,6 +257,7 @@ impl Default for Local {
             node_meta: Meta::new(),
             wan_address: None,
             time_of_day: None,
+            time_of_day_at: Instant::ZERO,
             probes: 128,
             services: 65_536,
             checks: 65_536,
@@ -269,6 +273,11 @@ impl Config {
     pub fn check(&self) -> Result<(), gossip::BadIdentity> {
         self.identity().check()?;
         self.wan_identity().map_or(Ok(()), |identity| identity.check())
+    }
+
+    /// Returns the time of day, since the beginning of 1970, if the owner has told it.
+    pub(crate) fn time_of_day(&self, now: Instant) -> Option<Duration> {
+        self.local.time_of_day.map(|time| time + now.since(self.local.time_of_day_at))
     }
 
     /// Returns the port of the WAN pool.
@@ -326,6 +335,7 @@ impl Config {
         ];
         let mut tags: gossip::Tags =
             common.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        tags.extend(self.acl.is_on().then(|| ("acls".to_owned(), "1".to_owned())));
         let Settings { version, revision, .. } = &self.settings;
         let build = if revision.is_empty() { version.clone() } else { format!("{version} ({revision})") };
         let versions = [
@@ -401,6 +411,11 @@ pub struct Acl {
     pub enforced: Enforced,
     /// Time for which an agent that stores no tokens remembers what one allows (`acl_ttl`), if not the default.
     pub ttl: Option<Duration>,
+    /// Whether requests are refused as Consul 1.10 refuses them, where 0.7 does not (`acl.enabled`): a key that may not be read is not
+    /// reported as missing, and the deregistration of what is unknown fails.
+    pub refuses_openly: bool,
+    /// Whether tokens that clients give to the agent count after a restart (`acl.enable_token_persistence`).
+    pub persists_tokens: bool,
 }
 
 /// The policy where no rule matches.
@@ -426,6 +441,20 @@ pub enum DownPolicy {
 }
 
 impl Acl {
+    /// The default of [`ttl`](Self::ttl).
+    pub const TTL: Duration = Duration::from_secs(30);
+
+    /// Replaces one of the agent's tokens. An empty secret takes it away.
+    pub(crate) fn set_token(&mut self, which: AgentToken, secret: &str) {
+        let token = match which {
+            AgentToken::Default => &mut self.token,
+            AgentToken::Agent => &mut self.agent_token,
+            AgentToken::Recovery => &mut self.agent_master_token,
+            AgentToken::Replication => &mut self.replication_token,
+        };
+        *token = (!secret.is_empty()).then(|| secret.to_owned());
+    }
+
     /// Returns whether only those who have the right to a service or node can register checks of it.
     #[must_use]
     pub fn guards_checks(&self) -> bool {
@@ -542,6 +571,10 @@ pub struct Limits {
     pub session_ttl_max: Duration,
     /// How long tombstones are kept; longer than any query may block.
     pub tombstone_ttl: Duration,
+    /// The shortest time after which a new token may expire.
+    pub token_ttl_min: Duration,
+    /// The longest such time.
+    pub token_ttl_max: Duration,
     /// The number of keys from which on a change is written step by step.
     pub large_change: usize,
     /// The number of rows that are written or cleared away in one step: a matter of a few milliseconds.
@@ -602,6 +635,8 @@ impl Default for Limits {
             session_ttl_min: Duration::from_secs(10),
             session_ttl_max: Duration::from_secs(86_400),
             tombstone_ttl: Duration::from_secs(900),
+            token_ttl_min: Duration::from_secs(60),
+            token_ttl_max: Duration::from_secs(24 * 3600),
             large_change: 1024,
             sweep_rows: 1024,
         }

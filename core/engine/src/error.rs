@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::duration;
-use crate::id::UuidError;
+use crate::id::{Index, UuidError};
 use crate::time::Duration;
 
 /// The reason why a call failed. The text is for the user; `lictor-http`'s `reply.rs` decides the HTTP status.
@@ -297,6 +297,33 @@ pub enum Error {
         /// The servers that hold it back.
         behind: Vec<String>,
     },
+    /// A request contradicts itself or what is stored. The text is Consul's (500).
+    #[error("{0}")]
+    Invalid(String),
+    /// The token or policy that a request is about does not exist (403).
+    #[error("ACL not found")]
+    NoSuchAclRecord,
+    /// There is a management token, or there has been one (403).
+    #[error("Permission denied: ACL bootstrap no longer allowed (reset index: {reset_index})")]
+    Bootstrapped {
+        /// What an operator writes into a file of the leader to allow it again.
+        reset_index: Index,
+    },
+    /// [`PermissionDenied`](Self::PermissionDenied) with its cause. It is for agents and their logs: no client gets it.
+    #[error("Permission denied: {token} lacks {rule}")]
+    Lacks {
+        /// The token, in words without its secret.
+        token: String,
+        /// The rule that would allow the request.
+        rule: String,
+    },
+}
+
+impl Error {
+    /// Returns the error as clients get it, and agents that do not know [`Lacks`](Self::Lacks).
+    pub(crate) fn without_cause(self) -> Self {
+        if let Self::Lacks { .. } = self { Self::PermissionDenied } else { self }
+    }
 }
 
 /// Joins several errors into one text, as Consul lists them.

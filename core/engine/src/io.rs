@@ -28,6 +28,7 @@ use crate::id::{CallId, CheckRunId, JobId, RunId, WriteSeq};
 pub use crate::notice::{Notice, PoolEvent, ServerEvent, SnapshotEvent};
 use crate::rpc::Envelope;
 use crate::store::Store;
+use crate::time::Duration;
 use crate::view::View;
 use crate::wire::Malformed;
 
@@ -118,6 +119,15 @@ pub enum Input {
         /// Whether the disk had the room. If not, the file is unchanged.
         granted: bool,
     },
+    /// The answer to [`Output::ReadFile`].
+    FileRead {
+        /// The file of the request.
+        file: FileName,
+        /// Its beginning; empty if it cannot be read.
+        bytes: Bytes,
+    },
+    /// The time of day, since the beginning of 1970. Tokens expire by it, so an owner whose clock may be set tells it now and then.
+    TimeOfDay(Duration),
     /// The time that [`poll_timeout`](crate::agent::Agent::poll_timeout) returned has come. Feeding this early or twice
     /// does no harm.
     Timeout,
@@ -191,6 +201,13 @@ pub enum Output {
         file: FileName,
         /// The size in bytes.
         size: u64,
+    },
+    /// Reads a file that an operator may have written; answered by [`Input::FileRead`]. Without an answer it counts as missing.
+    ReadFile {
+        /// The file, relative to the data directory.
+        file: FileName,
+        /// Most bytes that are read.
+        limit: u64,
     },
     /// Drops a state that is obsolete. That takes time in proportion to what only this state still holds: a large one
     /// is best dropped on a background thread.

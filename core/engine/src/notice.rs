@@ -60,6 +60,18 @@ pub enum Notice {
         /// The reason why its rules are unreadable.
         reason: String,
     },
+    /// A client's call was refused.
+    Denied {
+        /// Its token, in words without the secret.
+        token: String,
+        /// The rule that would have allowed it.
+        rule: String,
+    },
+    /// Everything is denied by default, and no token may make others.
+    NoManagementToken {
+        /// What an operator must name to bootstrap access control; 0 if it needs nothing.
+        reset_index: Index,
+    },
     /// The disk has no room for the log: writes are refused until it has.
     DiskFull,
     /// The disk has room for the log again.

@@ -1,18 +1,23 @@
 //! `/v1/agent/self`: configuration, membership and statistics of the agent.
 
 use lictor_core::api::agent::{AgentInfo, Settings};
+use lictor_core::config::COMPATIBLE_BUILD;
 use serde_json::{Value, json};
 
 use super::members::{MemberJson, PROTOCOL};
 use crate::coordinate::CoordinateJson;
+use crate::lists::Own;
 use crate::options::TlsSettings;
 
 /// Returns the body of `/v1/agent/self`.
-pub(crate) fn agent_info(info: &AgentInfo, tls: Option<&TlsSettings>) -> Value {
+pub(crate) fn agent_info(info: &AgentInfo, own: Option<&Own>) -> Value {
+    let none = Own::default();
+    let own = own.unwrap_or(&none);
     let mut stats = json!(info.stats);
     stats["runtime"] = runtime();
     json!({
-        "Config": config(&info.config, tls.unwrap_or(&TlsSettings::default())),
+        "Config": config(&info.config, &own.tls),
+        "DebugConfig": debug_config(&info.config, own),
         "Coord": CoordinateJson::from(&info.coordinate),
         "Member": MemberJson::new(&info.member, false),
         "Stats": stats,
@@ -37,6 +42,64 @@ fn runtime() -> Value {
         "os": std::env::consts::OS,
         "version": concat!("lictor-", env!("CARGO_PKG_VERSION")),
     })
+}
+
+/// Returns the release of Consul whose API is served. Clients decide by it what they may ask for.
+fn api_version() -> &'static str {
+    COMPATIBLE_BUILD.split_once(':').map_or(COMPATIBLE_BUILD, |(version, _)| version)
+}
+
+fn primary_datacenter(settings: &Settings) -> &str {
+    if settings.acl_datacenter.is_empty() { &settings.datacenter } else { &settings.acl_datacenter }
+}
+
+/// Returns the configuration as Consul has shown it since its release 1.0.
+fn debug_config(settings: &Settings, own: &Own) -> Value {
+    /// What a client can count on without a setting. It is Consul's limit; here it may have more while others need none.
+    const CONNECTIONS: usize = 200;
+    // Consul turns the expectation of one server into bootstrap mode.
+    let is_alone = settings.bootstrap_expect == 1;
+    let mut json = json!({
+        "ACLsEnabled": !settings.acl_datacenter.is_empty(),
+        "ACLDatacenter": settings.acl_datacenter,
+        "ACLDefaultPolicy": settings.acl_default_policy,
+        "ACLDownPolicy": settings.acl_down_policy,
+        "AdvertiseAddrLAN": settings.advertise_addr,
+        "BindAddr": settings.bind_addr,
+        "Bootstrap": settings.bootstrap || is_alone,
+        "BootstrapExpect": if is_alone { 0 } else { settings.bootstrap_expect },
+        "ClientAddrs": settings.client_addr.split_whitespace().collect::<Vec<_>>(),
+        "ConnectEnabled": false,
+        "DNSDomain": settings.domain,
+        "DNSRecursors": settings.dns_recursors,
+        "DataDir": settings.data_dir,
+        "Datacenter": settings.datacenter,
+        "DevMode": settings.dev_mode,
+        "GRPCPort": -1,
+        "HTTPMaxConnsPerClient": own.connections_per_client.unwrap_or(CONNECTIONS),
+        "NodeID": settings.node_id,
+        "NodeMeta": settings.node_meta,
+        "NodeName": settings.node_name,
+        "PrimaryDatacenter": primary_datacenter(settings),
+        "Revision": settings.revision,
+        "ServerMode": settings.server,
+        "TranslateWANAddrs": own.translates_addresses,
+        "VerifyIncoming": own.tls.verify_incoming,
+        "VerifyOutgoing": own.tls.verify_outgoing,
+        "Version": api_version(),
+    });
+    let ports = [
+        ("DNS", "DNSPort"),
+        ("HTTP", "HTTPPort"),
+        ("HTTPS", "HTTPSPort"),
+        ("SerfLan", "SerfPortLAN"),
+        ("SerfWan", "SerfPortWAN"),
+        ("Server", "ServerPort"),
+    ];
+    for (port, field) in ports {
+        json[field] = json!(settings.ports.get(port).copied().unwrap_or(-1));
+    }
+    json
 }
 
 /// Returns the configuration section. Features that Lictor does not have are shown as off.
@@ -78,7 +141,9 @@ fn config(settings: &Settings, tls: &TlsSettings) -> Value {
         "PidFile": settings.pid_file,
         "EnableSyslog": false,
         "RejoinAfterLeave": settings.rejoin_after_leave,
-        "Version": settings.version,
+        "PrimaryDatacenter": primary_datacenter(settings),
+        "Version": api_version(),
+        "LictorVersion": settings.version,
         "Revision": settings.revision,
     })
 }
@@ -111,7 +176,7 @@ mod tests {
             stats: [("raft".to_owned(), [("term".to_owned(), "3".to_owned())].into())].into(),
         };
         let tls = TlsSettings { verify_outgoing: true, ca_file: "ca.pem".into(), ..TlsSettings::default() };
-        let body = agent_info(&info, Some(&tls));
+        let body = agent_info(&info, Some(&Own { tls, ..Own::default() }));
         let shown = &body["Config"];
         assert_eq!((&shown["VerifyIncoming"], &shown["VerifyOutgoing"]), (&json!(false), &json!(true)));
         assert_eq!((&shown["CAFile"], &shown["KeyFile"]), (&json!("ca.pem"), &json!("")));

@@ -2,16 +2,22 @@
 //! every method: older and newer clients disagree about it.
 
 pub(crate) mod check;
+pub(crate) mod health;
+pub(crate) mod host;
 pub(crate) mod info;
 pub(crate) mod members;
+pub(crate) mod metrics;
 pub(crate) mod process;
 pub(crate) mod service;
 
 use lictor_core::api::Response;
+use lictor_core::api::acl::AgentToken;
 use lictor_core::api::agent::Request;
 use serde_json::json;
+use warp::http::StatusCode;
 
-use crate::api_call::{Form, Parsing, Shape, text};
+use crate::acl;
+use crate::api_call::{Form, Parsing, Shape, decoded, text};
 use crate::parse::go_boolean;
 use crate::reply::{self, Refusal};
 
@@ -32,6 +38,10 @@ pub(crate) fn version(form: Form<'_>) -> Parsing {
 }
 
 pub(crate) fn members(form: Form<'_>) -> Parsing {
+    if form.params.text("segment").is_some_and(|segment| segment != "_all") {
+        let status = if wan(form) { StatusCode::BAD_REQUEST } else { StatusCode::INTERNAL_SERVER_ERROR };
+        return Err(Refusal::new(status, "Network segments are not supported").into());
+    }
     let shape = if form.params.has("all-tags") { Shape::AllTags } else { Shape::Json };
     form.call_here(Request::Members { wan: wan(form) }, shape)
 }
@@ -52,6 +62,21 @@ pub(crate) fn force_leave(form: Form<'_>) -> Parsing {
 pub(crate) fn leave(form: Form<'_>) -> Parsing {
     form.check_method()?;
     form.call_here(Request::Leave, Shape::Empty)
+}
+
+/// Parses a request that gives the agent another token.
+pub(crate) fn set_token(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    acl::datacenter(form)?;
+    let secret = decoded(&form.body()?, |fields| fields.text("Token"))?;
+    let which = match &*text(form.name) {
+        "default" | "acl_token" => AgentToken::Default,
+        "agent" | "acl_agent_token" => AgentToken::Agent,
+        "agent_recovery" | "agent_master" | "acl_agent_master_token" => AgentToken::Recovery,
+        "replication" | "acl_replication_token" => AgentToken::Replication,
+        other => return Err(Refusal::new(StatusCode::NOT_FOUND, format!("Token {other:?} is unknown")).into()),
+    };
+    form.call_here(Request::SetToken { which, secret }, Shape::Empty)
 }
 
 /// Parses a request that begins or ends maintenance of the node.

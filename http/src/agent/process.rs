@@ -48,7 +48,11 @@ pub(crate) fn monitor(form: Form<'_>) -> Parsing {
     Ok(Parsed::Own(Some(Permission::ReadAgent), |exchange| {
         Box::pin(async move {
             let level = level(exchange.params).map_err(Refusal::into_response)?;
-            let lines = exchange.handler.hooks.monitor(level).ok_or_else(|| not_supported("log streaming"))?;
+            let lines = exchange
+                .handler
+                .hooks
+                .monitor(level, exchange.params.has("logjson"))
+                .ok_or_else(|| not_supported("log streaming"))?;
             Ok(reply::log(shared(lines).map(io::Result::Ok)))
         })
     }))

@@ -2,19 +2,44 @@
 
 use lictor_core::api::agent::{Request, ServiceDefinition};
 use lictor_core::api::catalog::Service;
+use lictor_core::api::{Error, Response};
 use lictor_core::registrations::Origin;
 use serde::{Serialize, Serializer};
 use serde_json::Value;
+use warp::http::StatusCode;
 
 use super::maintenance;
 use crate::api_call::{Form, Parsing, Shape, parsed, required, text};
 use crate::catalog_json::ServiceJson;
 use crate::definition;
-use crate::reply::Refusal;
+use crate::reply::{self, Refusal};
 
 /// Parses a request for the agent's services.
 pub(crate) fn list(form: Form<'_>) -> Parsing {
     form.call_here(Request::Services, Shape::Json)
+}
+
+/// Parses a request for one service. With `?hash` it waits until the service has another.
+pub(crate) fn read(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    let shape = Shape::Own(|reply, target| match reply {
+        Ok(Response::LocalHealth(found)) => {
+            let Some((service, _)) = found.first() else { return Some(reply::failed(&Error::PermissionDenied)) };
+            let json = LocalServiceJson {
+                content_hash: service.content_hash(),
+                ..LocalServiceJson::new(service, target.datacenter)
+            };
+            let mut response = reply::json(&json, target);
+            response.headers_mut().insert("x-consul-contenthash", json.content_hash.parse().ok()?);
+            Some(response)
+        }
+        Err(Error::ServiceNotRegistered(id)) => {
+            Some(reply::plain(StatusCode::NOT_FOUND, format!("unknown service ID: {id}")))
+        }
+        _ => None,
+    });
+    let known = form.params.text("hash").unwrap_or_default().into_owned();
+    form.call_here(Request::Service { id: text(form.name), known, wait: form.params.waiting()?.0 }, shape)
 }
 
 /// Parses a registration of a service. The request's token counts before that of the definition.
@@ -28,7 +53,9 @@ pub(crate) fn register(form: Form<'_>) -> Parsing {
     form.remarks.log(judged.map_err(Refusal::bad_request)?);
     let token = form.token.map_or(definition.token, str::to_owned);
     let definition = ServiceDefinition { token, ..definition };
-    form.call_here(Request::RegisterService(Box::new(definition)), Shape::Empty)
+    let replaces = matches!(form.params.first("replace-existing-checks"), Some(b"" | b"true" | b"True" | b"1"));
+    let request = if replaces { Request::ReplaceService } else { Request::RegisterService };
+    form.call_here(request(Box::new(definition)), Shape::Empty)
 }
 
 pub(crate) fn deregister(form: Form<'_>) -> Parsing {
@@ -43,11 +70,29 @@ pub(crate) fn maintain(form: Form<'_>) -> Parsing {
     form.call_here(Request::ServiceMaintenance { id, enable, reason }, Shape::Empty)
 }
 
-/// JSON object of the agent's services by ID.
-pub(crate) struct ServicesJson<'s>(pub(crate) &'s [Service]);
+/// JSON object of the agent's services by ID, with its datacenter.
+pub(crate) struct ServicesJson<'s>(pub(crate) &'s [Service], pub(crate) &'s str);
 
 impl Serialize for ServicesJson<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map(self.0.iter().map(|service| (&service.id, ServiceJson::from(service))))
+        serializer.collect_map(self.0.iter().map(|service| (&service.id, LocalServiceJson::new(service, self.1))))
+    }
+}
+
+/// Service of the agent.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct LocalServiceJson<'s> {
+    #[serde(flatten)]
+    service: ServiceJson<'s>,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    datacenter: &'s str,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    content_hash: String,
+}
+
+impl<'s> LocalServiceJson<'s> {
+    pub(super) fn new(service: &'s Service, datacenter: &'s str) -> Self {
+        Self { service: service.into(), datacenter, content_hash: String::new() }
     }
 }

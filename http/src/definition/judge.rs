@@ -63,6 +63,8 @@ const CHECK: Keys = Keys {
         "failuresbeforewarning",
         "grpc",
         "grpcusetls",
+        "h2ping",
+        "h2pingusetls",
         "header",
         "http",
         "id",
@@ -84,8 +86,9 @@ const CHECK: Keys = Keys {
         "tlsskipverify",
         "token",
         "ttl",
+        "udp",
     ],
-    without_effect: &["exposedport", "h2ping", "h2pingusetls", "namespace", "osservice", "partition", "type", "udp"],
+    without_effect: &["exposedport", "namespace", "osservice", "partition", "type"],
     refused_to_clients: &[],
 };
 
@@ -109,6 +112,9 @@ pub fn judge_service(value: &Value, service: &ServiceDefinition, origin: Origin)
         && let Some(key) = SERVICE.promise(value)
     {
         return Err(refused(format!("there is no {key} in this release")));
+    }
+    if origin == Origin::Client && matches!(&*service.address, "0.0.0.0" | "::" | "[::]") {
+        return Err(refused("Invalid service address".to_owned()));
     }
     let mut remarks = SERVICE.remarks(value);
     // In the order in which they were read.

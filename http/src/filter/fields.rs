@@ -89,6 +89,8 @@ pub(super) const CHECK: &[Field] = &[
     ("Output", Text),
     ("ServiceID", Text),
     ("ServiceName", Text),
+    ("ServiceTags", List),
+    ("Type", Text),
 ];
 
 /// Service instance with its node and the checks of both.

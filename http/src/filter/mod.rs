@@ -14,21 +14,20 @@
 
 mod fields;
 mod parser;
+mod value;
 
-use lictor_core::api::{self, Response, agent, catalog, health};
+use lictor_core::api::{self, Response, agent, catalog, coordinate, health, prepared};
 use lictor_core::event::pattern;
 use regex::bytes::Regex;
-use serde::Serialize;
-use serde_json::Value;
 
 use crate::api_call::text;
-use crate::catalog_json::{CheckJson, NodeJson, ServiceJson};
 use crate::memory::Memory;
 use crate::params::Params;
 use crate::parse::go_boolean;
 use crate::reply::{HttpResponse, Refusal};
 use fields::{CHECK, Field, HEALTH, INSTANCE, NODE, SERVICE};
 use parser::{Condition, Operator};
+use value::Value;
 
 /// Limit of conditions in an expression.
 const MAX_CONDITIONS: usize = 64;
@@ -87,9 +86,10 @@ impl Filter {
     pub(crate) async fn of(
         request: &api::Request,
         params: &Params<'_>,
+        name: Option<&[u8]>,
         memory: &Memory,
     ) -> Result<Option<Self>, HttpResponse> {
-        let Some(fields) = fields_of(request) else { return Ok(None) };
+        let Some(fields) = fields_of(request) else { return Ok(Self::implied(request, params, name)) };
         let mut all = other_tags(request, params);
         if let Some(expression) = params.first("filter").filter(|expression| !expression.is_empty()) {
             let expression = text(expression);
@@ -104,28 +104,45 @@ impl Filter {
 
     /// Leaves the records that the filter chooses, if the response has any.
     pub(crate) fn apply(&self, response: &mut Response, datacenter: &str) {
+        let chooses = |record: Value<'_>| self.expression.holds(record);
         match response {
-            Response::Nodes(read) => read.value.retain(|node| self.chooses(&NodeJson::new(node, datacenter))),
-            Response::Instances(read) => {
-                read.value.retain(|instance| self.chooses(&crate::catalog::InstanceJson::new(instance, datacenter)));
-            }
+            Response::Nodes(read) => read.value.retain(|node| chooses(Value::Node(node, datacenter))),
+            Response::Instances(read) => read.value.retain(|instance| chooses(Value::Instance(instance, datacenter))),
             Response::NodeServices(read) => {
-                if let Some(node) = &mut read.value {
-                    node.services.retain(|service| self.chooses(&ServiceJson::from(&**service)));
-                }
+                read.value.iter_mut().for_each(|node| node.services.retain(|service| chooses(Value::Service(service))))
             }
-            Response::Checks(read) => read.value.retain(|check| self.chooses(&CheckJson::from(&**check))),
-            Response::HealthOf(read) => {
-                read.value.retain(|instance| self.chooses(&crate::health::InstanceJson::new(instance, datacenter)));
+            Response::Checks(read) => read.value.retain(|check| chooses(Value::Check(check, None))),
+            Response::HealthOf(read) => read.value.retain(|instance| chooses(Value::Health(instance, datacenter))),
+            Response::Executed(read) => {
+                read.value.instances.retain(|instance| chooses(Value::Health(instance, datacenter)))
             }
-            Response::LocalServices(services) => services.retain(|service| self.chooses(&ServiceJson::from(service))),
-            Response::LocalChecks(checks) => checks.retain(|check| self.chooses(&CheckJson::from(check))),
+            Response::NodeCoordinates(read) => {
+                read.value.retain(|it| chooses(Value::List(std::slice::from_ref(&it.node))))
+            }
+            Response::LocalServices(services) => services.retain(|service| chooses(Value::Service(service))),
+            Response::LocalChecks(checks) => checks.retain(|check| chooses(Value::Check(check, None))),
             _ => {}
         }
     }
 
-    fn chooses(&self, record: &impl Serialize) -> bool {
-        serde_json::to_value(record).is_ok_and(|record| self.expression.holds(&record))
+    /// Returns the filter that a request without `?filter` stands for: the `name` in its path, or what there is nothing of.
+    fn implied(request: &api::Request, params: &Params<'_>, name: Option<&[u8]>) -> Option<Self> {
+        let nothing = || Self { expression: Expression::Any(Vec::new()), source: Vec::new() };
+        match request {
+            api::Request::Prepared(prepared::Request::Execute { .. }) => {
+                go_boolean(&params.text("connect")?)?.then(nothing)
+            }
+            api::Request::Coordinate(coordinate::Request::Nodes { .. }) if params.text("segment").is_some() => {
+                Some(nothing())
+            }
+            api::Request::Coordinate(coordinate::Request::Nodes { .. }) => name.map(|name| {
+                let operand = Operand::Tag(text(name).to_lowercase());
+                let test =
+                    Test { path: Vec::new(), key_at: None, operator: Operator::Contains, negated: false, operand };
+                Self { expression: Expression::Test(test), source: vec![name.to_vec()] }
+            }),
+            _ => None,
+        }
     }
 }
 
@@ -197,7 +214,7 @@ fn test(fields: &'static [Field], condition: Condition) -> Result<Test, String> 
 }
 
 impl Expression {
-    fn holds(&self, record: &Value) -> bool {
+    fn holds(&self, record: Value<'_>) -> bool {
         match self {
             Self::Any(all) => all.iter().any(|one| one.holds(record)),
             Self::All(all) => all.iter().all(|one| one.holds(record)),
@@ -209,60 +226,71 @@ impl Expression {
 
 impl Test {
     /// Looks from `value` on, which the first `depth` parts of the path have led to.
-    fn holds(&self, value: &Value, depth: usize) -> bool {
+    fn holds(&self, value: Value<'_>, depth: usize) -> bool {
         let Some(part) = self.path.get(depth) else { return self.is_true_of(value) != self.negated };
         match value {
             // Any of the records will do.
-            Value::Array(records) => records.iter().any(|record| self.holds(record, depth)),
+            Value::ChecksOf(it) => {
+                it.checks.iter().any(|check| self.holds(Value::Check(check, Some(&it.service)), depth))
+            }
             _ => match value.get(part) {
                 None if self.key_at == Some(depth) => self.negated,
                 // Clients may ask for fields that have no value here, as those of Consul's service mesh.
-                found => self.holds(found.unwrap_or(&Value::Null), depth + 1),
+                found => self.holds(found.unwrap_or(Value::Absent), depth + 1),
             },
         }
     }
 
-    fn is_true_of(&self, value: &Value) -> bool {
-        match (self.operator, &self.operand) {
-            (Operator::Empty, _) => match value {
-                Value::Array(all) => all.is_empty(),
-                Value::Object(all) => all.is_empty(),
-                _ => true,
-            },
-            (Operator::Equal, Operand::Text(text)) => value.as_str().unwrap_or_default() == text,
-            (Operator::Equal, Operand::Number(number)) => value.as_i64().unwrap_or_default() == *number,
-            (Operator::Equal, Operand::Flag(flag)) => value.as_bool().unwrap_or_default() == *flag,
-            (Operator::Contains, Operand::Text(text)) => match value {
-                Value::Array(all) => all.iter().any(|one| one == text),
-                Value::Object(all) => all.contains_key(text),
-                value => value.as_str().unwrap_or_default().contains(text),
-            },
-            (Operator::Contains, Operand::Tag(tag)) => {
-                let mut tags = value.as_array().into_iter().flatten().filter_map(Value::as_str);
-                tags.any(|one| one.to_lowercase() == *tag)
+    fn is_true_of(&self, value: Value<'_>) -> bool {
+        match (&self.operand, value) {
+            (Operand::None, _) => value.is_empty(),
+            (Operand::Text(text), _) if self.operator == Operator::Equal => value.text() == text,
+            (Operand::Text(text), _) => value.contains(text),
+            (Operand::Number(number), Value::Number(found)) => found == *number,
+            (Operand::Number(number), _) => *number == 0,
+            (Operand::Flag(flag), _) => matches!(value, Value::Flag(true)) == *flag,
+            (Operand::Tag(tag), _) => {
+                matches!(value, Value::List(all) if all.iter().any(|one| one.to_lowercase() == *tag))
             }
-            (Operator::Matches, Operand::Pattern(pattern)) => {
-                pattern.is_match(value.as_str().unwrap_or_default().as_bytes())
-            }
-            _ => false,
+            (Operand::Pattern(pattern), _) => pattern.is_match(value.text().as_bytes()),
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use std::sync::Arc;
+
+    use lictor_core::api::catalog::{Check, Instance, Node, Service, ServiceDetails, Weights};
 
     use super::*;
 
-    fn chosen(fields: &'static [Field], expression: &str, record: &Value) -> Result<bool, String> {
+    fn chosen(fields: &'static [Field], expression: &str, record: Value<'_>) -> Result<bool, String> {
         parse(fields, expression).map(|expression| expression.holds(record))
+    }
+
+    fn instance(tags: &[&str]) -> Instance {
+        let service = Service {
+            id: "web-1".into(),
+            port: 80,
+            tags: (!tags.is_empty()).then(|| tags.iter().map(|tag| (*tag).into()).collect()),
+            meta: [("owner".into(), "ops".into()), ("a-b".into(), "1".into())].into(),
+            details: Some(Box::new(ServiceDetails {
+                weights: Weights { passing: 10, warning: 1 },
+                tagged_addresses: [].into(),
+            })),
+            enable_tag_override: true,
+            ..Service::default()
+        };
+        Instance {
+            node: Arc::new(Node { meta: [("zone".into(), "a".into())].into(), ..Node::default() }),
+            service: Arc::new(service),
+        }
     }
 
     #[test]
     fn conditions_follow_the_type_of_the_field() {
-        let record = json!({ "ServiceID": "web-1", "ServicePort": 80, "ServiceTags": ["v1", "blue"], "TaggedAddresses": null,
-            "ServiceMeta": { "owner": "ops", "a-b": "1" }, "ServiceWeights": { "Passing": 10 }, "ServiceEnableTagOverride": true });
+        let record = instance(&["v1", "blue"]);
         for (expression, expected) in [
             (r#"ServiceID == "web-1""#, true),
             ("ServiceID==`web-1`", true),
@@ -290,7 +318,7 @@ mod tests {
             (r#"ServiceKind == """#, true),
             ("ServiceConnect.Native == false", true),
         ] {
-            assert_eq!(chosen(INSTANCE, expression, &record), Ok(expected), "{expression}");
+            assert_eq!(chosen(INSTANCE, expression, Value::Instance(&record, "dc1")), Ok(expected), "{expression}");
         }
     }
 
@@ -304,14 +332,16 @@ mod tests {
         };
         let params = Params::parse("tag=a&tag=B&tag=&tag=c");
         let others = Expression::All(other_tags(&request.into(), &params));
-        assert!(others.holds(&json!({ "ServiceTags": ["a", "b", "C"] })));
-        assert!(!others.holds(&json!({ "ServiceTags": ["a", "b"] })));
-        assert!(!others.holds(&json!({ "ServiceTags": null })));
+        assert!(others.holds(Value::Instance(&instance(&["a", "b", "C"]), "dc1")));
+        assert!(!others.holds(Value::Instance(&instance(&["a", "b"]), "dc1")));
+        assert!(!others.holds(Value::Instance(&instance(&[]), "dc1")));
     }
 
     #[test]
     fn one_of_several_records_is_enough() {
-        let record = json!({ "Node": { "Meta": { "zone": "a" } }, "Checks": [{ "Status": "passing" }, { "Status": "warning" }] });
+        let Instance { node, service } = instance(&[]);
+        let checks = ["passing", "warning"].map(|status| Arc::new(Check { status: status.into(), ..Check::default() }));
+        let record = api::health::Instance { node, service, checks: checks.into() };
         for (expression, expected) in [
             (r#"Checks.Status == "warning""#, true),
             (r#"Checks.Status != "warning""#, true),
@@ -319,7 +349,7 @@ mod tests {
             ("Checks is not empty", true),
             (r#"Node.Meta.zone == "a""#, true),
         ] {
-            assert_eq!(chosen(HEALTH, expression, &record), Ok(expected), "{expression}");
+            assert_eq!(chosen(HEALTH, expression, Value::Health(&record, "dc1")), Ok(expected), "{expression}");
         }
     }
 
@@ -337,11 +367,11 @@ mod tests {
             ("ServiceID is empty", "ServiceID is a text, of which that cannot be asked"),
             (r#"ServicePort matches "1""#, "ServicePort is a number, of which that cannot be asked"),
         ] {
-            assert_eq!(chosen(INSTANCE, expression, &Value::Null), Err(reason.to_owned()));
+            assert_eq!(chosen(INSTANCE, expression, Value::Absent), Err(reason.to_owned()));
         }
         let many = ["ServicePort == 1"; 65].join(" or ");
-        assert!(chosen(INSTANCE, &many, &Value::Null).unwrap_err().starts_with("more than 64 conditions"));
-        let pattern = chosen(INSTANCE, r#"ServiceID matches "(""#, &Value::Null).unwrap_err();
+        assert!(chosen(INSTANCE, &many, Value::Absent).unwrap_err().starts_with("more than 64 conditions"));
+        let pattern = chosen(INSTANCE, r#"ServiceID matches "(""#, Value::Absent).unwrap_err();
         assert!(pattern.starts_with(r#""(" is no regular expression: "#), "{pattern}");
     }
 }

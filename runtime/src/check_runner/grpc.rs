@@ -58,13 +58,36 @@ pub(super) async fn ask(tasks: &TaskTracker, resolver: &Resolver, tls: &Tls, que
     }
 }
 
-async fn try_ask(tasks: &TaskTracker, resolver: &Resolver, tls: &Tls, question: &Question<'_>) -> Result<(), String> {
+/// Sends a ping of HTTP/2, and waits for its answer.
+pub(super) async fn ping(resolver: &Resolver, tls: &Tls, question: Question<'_>) -> CheckResult {
+    let answered = async {
+        let (stream, _) = connect(resolver, tls, &question).await?;
+        let (_sender, mut connection) = h2::client::handshake(stream).await.map_err(|error| error.to_string())?;
+        let mut pings = connection.ping_pong().expect("nobody else has asked for it");
+        tokio::select! {
+            biased;
+            pong = pings.ping(h2::Ping::opaque()) => pong.map(drop).map_err(|error| error.to_string()),
+            ended = connection => Err(ended.map_or_else(|error| error.to_string(), |()| "the server closed the connection".to_owned())),
+        }
+    };
+    let failed =
+        |reason| CheckResult::Failed { reason: format!("HTTP2 ping of {} failed: {reason}", question.address) };
+    answered.await.map_or_else(failed, |()| CheckResult::Connected)
+}
+
+/// Opens a connection for HTTP/2. Also returns its host and port, as a URL has them.
+async fn connect(resolver: &Resolver, tls: &Tls, question: &Question<'_>) -> Result<(Box<dyn Stream>, String), String> {
     let (host, port) = tcp::split(question.address).await.map_err(str::to_owned)?;
     let stream = tcp::connect(resolver, host, port).await?;
     let stream: Box<dyn Stream> = match question.tls {
         false => Box::new(stream),
         true => Box::new(tls.secure_http2(stream, name_of(host, question.server_name), question.skip_verify).await?),
     };
+    Ok((stream, tcp::join(host, Some(port))))
+}
+
+async fn try_ask(tasks: &TaskTracker, resolver: &Resolver, tls: &Tls, question: &Question<'_>) -> Result<(), String> {
+    let (stream, authority) = connect(resolver, tls, question).await?;
     let failed = |error: hyper::Error| with_cause(&error);
     let (mut sender, connection) =
         http2::handshake(Executor(tasks.clone()), TokioIo::new(stream)).await.map_err(failed)?;
@@ -72,7 +95,7 @@ async fn try_ask(tasks: &TaskTracker, resolver: &Resolver, tls: &Tls, question: 
     let scheme = if question.tls { "https" } else { "http" };
     let request = Request::builder()
         .method(Method::POST)
-        .uri(format!("{scheme}://{}{PATH}", tcp::join(host, Some(port))))
+        .uri(format!("{scheme}://{authority}{PATH}"))
         .header(header::CONTENT_TYPE, "application/grpc")
         .header(header::TE, "trailers")
         .body(Full::new(message(question.service)))
@@ -227,5 +250,22 @@ mod tests {
         assert_eq!(&*message("ab"), [0, 0, 0, 0, 4, 0x0A, 2, b'a', b'b']);
         assert_eq!(message(&"x".repeat(300)).len(), 5 + 3 + 300);
         assert_eq!((status(&[0, 0, 0, 0, 2, 8, 1]), status(&[0; 5]), status(b"HTTP")), (Some(1), Some(0), None));
+    }
+
+    #[tokio::test]
+    async fn ping_passes_only_where_http2_is_spoken() {
+        for speaks in [true, false] {
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let address = listener.local_addr().unwrap().to_string();
+            tokio::spawn(async move {
+                let (stream, _) = listener.accept().await.unwrap();
+                if speaks {
+                    h2::server::handshake(stream).await.unwrap().accept().await;
+                }
+            });
+            let check = lictor_core::check_run::CheckKind::H2Ping { address, tls: false, tls_skip_verify: false };
+            let result = crate::check_runner::run_once(check, std::time::Duration::from_secs(60)).await;
+            assert_eq!(result == CheckResult::Connected, speaks, "{result:?}");
+        }
     }
 }

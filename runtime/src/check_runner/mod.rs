@@ -11,6 +11,7 @@ mod http;
 mod script;
 mod tail;
 mod tcp;
+mod udp;
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -106,6 +107,12 @@ impl Tools {
                 let (address, service, server_name) = (&address, &service, &by.server_name);
                 let question = grpc::Question { address, service, tls, skip_verify, server_name };
                 within(timeout, grpc::ask(&self.tasks, &self.resolver, self.client.tls(), question)).await
+            }
+            CheckKind::Udp { address } => udp::ask(&self.resolver, &address, timeout).await,
+            CheckKind::H2Ping { address, tls, tls_skip_verify: skip_verify } => {
+                let question =
+                    grpc::Question { address: &address, service: "", tls, skip_verify, server_name: &by.server_name };
+                within(timeout, grpc::ping(&self.resolver, self.client.tls(), question)).await
             }
             CheckKind::Command(command) => within(timeout, script::run(&self.tasks, &command)).await,
             CheckKind::Docker { container, command, shell } => {

@@ -179,6 +179,12 @@ impl Server {
     pub fn counts(&self) -> Vec<(String, u64)> {
         self.counts.all()
     }
+
+    /// Returns a function that does what [`counts`](Self::counts) does, for another task.
+    pub fn counter(&self) -> impl Fn() -> Vec<(String, u64)> + Send + Sync + use<> {
+        let counts = Arc::clone(&self.counts);
+        move || counts.all()
+    }
 }
 
 /// Returns whether a socket of this agent has what is sent to an address.

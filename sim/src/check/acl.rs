@@ -5,9 +5,10 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use lictor_core::api::acl::{ANONYMOUS, Kind, Token};
+use lictor_core::api::acl::{ANONYMOUS, Change, Grants, Kind, Link, Token, TokenDetails};
 use lictor_core::id::Index;
-use lictor_core::store::acl::Command;
+use lictor_core::store::acl::{Command, Stamp};
+use uuid::Uuid;
 
 /// Kind of resource that a rule is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +50,7 @@ impl Rule {
     fn read(line: &str) -> Option<Self> {
         let mut parts = line.split('"');
         let (subject, prefix, _, access) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
-        let subject = match subject.trim() {
+        let subject = match subject.trim().trim_end_matches("_prefix") {
             "key" => Subject::Key,
             "event" => Subject::Event,
             _ => return None,
@@ -72,6 +73,11 @@ pub(crate) fn written(rules: &[Rule], number: u64) -> String {
         let _ = writeln!(text, "{subject} \"{}\" {{ policy = \"{access}\" }}", rule.prefix);
     }
     text
+}
+
+/// Formats rules as a policy has them.
+pub(crate) fn written_for_policy(rules: &[Rule], number: u64) -> String {
+    written(rules, number).replace("\nkey ", "\nkey_prefix ").replace("\nevent ", "\nevent_prefix ")
 }
 
 /// Most levels of rules: each bracket adds one, and so does each further name before a block.
@@ -187,20 +193,39 @@ pub(crate) struct Tokens {
     by_id: BTreeMap<String, Vec<Version>>,
     /// Indexes at which each token was to be destroyed, whether or not it existed.
     destroyed: BTreeMap<String, Vec<Index>>,
+    /// The present policies, with their names and rules.
+    pub(crate) policies: BTreeMap<Uuid, (String, Vec<Rule>)>,
+    /// The present roles, with their names and policies.
+    pub(crate) roles: BTreeMap<Uuid, (String, Vec<Link>)>,
 }
 
 impl Tokens {
     /// Applies a committed command.
     pub(crate) fn apply(&mut self, index: Index, command: Command) {
         match command {
-            Command::Set(token) => self.enter(index, token),
+            Command::Set(token) => {
+                let mut details = self.token(&token.id, index).and_then(|before| before.details.clone());
+                details.iter_mut().for_each(|details| details.grants = Grants::default());
+                self.enter(index, Token { details: token.details.or(details), ..token });
+            }
+            Command::Change { change, stamp } => drop(self.change(index, *change, stamp)),
+            Command::Expire { until } => {
+                let expired = self.all(index).filter(|token| token.expires().is_some_and(|time| time <= until));
+                for id in expired.map(|token| token.id.clone()).collect::<Vec<_>>() {
+                    self.apply(index, Command::Destroy { id });
+                }
+            }
             Command::Provide(token) => {
                 if self.token(&token.id, index).is_none() {
                     self.enter(index, token);
                 }
             }
             Command::Clone { source, id } => {
-                if let Some(token) = self.token(&source, index).cloned() {
+                if let Some(mut token) = self.token(&source, index).cloned() {
+                    token
+                        .details
+                        .iter_mut()
+                        .for_each(|it| it.accessor = Uuid::new_v5(&it.accessor, &index.0.to_be_bytes()));
                     self.enter(index, Token { id, ..token });
                 }
             }
@@ -213,10 +238,82 @@ impl Tokens {
         }
     }
 
+    /// Applies a change of the kinds that the simulator's clients make. Returns `None` if it is refused.
+    fn change(&mut self, index: Index, change: Change, stamp: Stamp) -> Option<()> {
+        let by_accessor = |accessor| self.all(index).find(|token| token.accessor() == accessor).cloned();
+        let stored = |given: &Grants| {
+            Some(Grants {
+                policies: linked(&self.policies, &given.policies)?,
+                roles: linked(&self.roles, &given.roles)?,
+                ..Grants::default()
+            })
+        };
+        let fresh = |details| Some(Box::new(TokenDetails { accessor: stamp.id, created: stamp.time, ..details }));
+        match change {
+            Change::Bootstrap { .. } => return None,
+            Change::CreateToken(spec) => {
+                let expires = spec.ttl.map(|ttl| stamp.time + ttl);
+                let details = fresh(TokenDetails { grants: stored(&spec.grants)?, expires, ..TokenDetails::default() });
+                self.enter(
+                    index,
+                    Token { id: stamp.secret.to_string(), name: spec.description, details, ..Token::default() },
+                );
+            }
+            Change::UpdateToken(spec) => {
+                let (Token { id, details, .. }, grants) = (by_accessor(spec.accessor)?, stored(&spec.grants)?);
+                let details =
+                    Some(Box::new(TokenDetails { accessor: spec.accessor, grants, ..*details.unwrap_or_default() }));
+                self.enter(index, Token { id, name: spec.description, details, ..Token::default() });
+            }
+            Change::CloneToken { accessor, description: name } => {
+                let source = by_accessor(accessor)?;
+                let details = fresh(*source.details.unwrap_or_default());
+                self.enter(index, Token { id: stamp.secret.to_string(), name, details, ..source });
+            }
+            Change::DeleteToken(accessor) => self.apply(index, Command::Destroy { id: by_accessor(accessor)?.id }),
+            Change::SetPolicy(policy) => {
+                let rules = policy.rules.text.lines().filter_map(Rule::read).collect();
+                set(&mut self.policies, (policy.id, stamp.id), policy.name, rules)?;
+            }
+            Change::DeletePolicy(id) => drop(self.policies.remove(&id)),
+            Change::SetRole(role) => {
+                let policies = stored(&role.grants)?.policies;
+                set(&mut self.roles, (role.id, stamp.id), role.name, policies)?;
+            }
+            Change::DeleteRole(id) => drop(self.roles.remove(&id)),
+        }
+        let outdated = self
+            .by_id
+            .keys()
+            .filter_map(|id| self.held(id, index))
+            .filter(|(token, rules)| self.rules_of(token) != *rules);
+        outdated
+            .map(|(token, _)| token.clone())
+            .collect::<Vec<_>>()
+            .into_iter()
+            .for_each(|token| self.add_version(index, token));
+        Some(())
+    }
+
+    /// Returns the present rules of a token. Of two for the same prefix, the later one holds.
+    fn rules_of(&self, token: &Token) -> Vec<Rule> {
+        let grants = token.details.as_ref().map(|details| details.grants.clone()).unwrap_or_default();
+        let of_roles =
+            grants.roles.iter().filter_map(|link| self.roles.get(&link.id)).flat_map(|(_, policies)| policies);
+        let policies = grants.policies.iter().chain(of_roles).filter_map(|link| self.policies.get(&link.id));
+        let mut rules: Vec<Rule> = policies.flat_map(|(_, rules)| rules.clone()).collect();
+        rules.sort_by_key(|rule| (rule.access == Access::Deny, rule.access));
+        rules.extend(token.rules.lines().filter_map(Rule::read));
+        rules
+    }
+
     fn enter(&mut self, index: Index, token: Token) {
         let created = self.token(&token.id, index).map_or(index, |before| before.create_index);
-        let token = Token { create_index: created, modify_index: index, ..token };
-        let rules = token.rules.lines().filter_map(Rule::read).collect();
+        self.add_version(index, Token { create_index: created, modify_index: index, ..token });
+    }
+
+    fn add_version(&mut self, index: Index, token: Token) {
+        let rules = self.rules_of(&token);
         self.by_id.entry(token.id.clone()).or_default().push(Version { index, held: Some((token, rules)) });
     }
 
@@ -274,6 +371,24 @@ impl Tokens {
     }
 }
 
+/// Returns links by name as links by ID, each once; `None` if one leads nowhere.
+fn linked<T>(table: &BTreeMap<Uuid, (String, T)>, links: &[Link]) -> Option<Vec<Link>> {
+    let by_id = |link: &Link| table.iter().find(|(_, (name, _))| *name == link.name).map(|(id, _)| Link::from(*id));
+    links.iter().enumerate().filter(|(at, link)| !links[..*at].contains(link)).map(|(_, link)| by_id(link)).collect()
+}
+
+/// Replaces a policy or role, or creates it; `None` if it is gone, or another one has the name.
+fn set<T>(
+    table: &mut BTreeMap<Uuid, (String, T)>,
+    (given, fresh): (Uuid, Uuid),
+    name: String,
+    content: T,
+) -> Option<()> {
+    let id = if given.is_nil() { fresh } else { table.get(&given).map(|_| given)? };
+    let is_free = table.iter().all(|(other, (taken, _))| *other == id || *taken != name);
+    is_free.then(|| drop(table.insert(id, (name, content))))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -298,7 +413,7 @@ mod tests {
     fn set(id: &str, rules: &[Rule]) -> Command {
         let (create_index, modify_index) = (Index(0), Index(0));
         let (id, name, rules) = (id.to_owned(), String::new(), written(rules, 7));
-        Command::Set(Token { id, name, kind: Kind::Client, rules, create_index, modify_index })
+        Command::Set(Token { id, name, kind: Kind::Client, rules, create_index, modify_index, ..Token::default() })
     }
 
     #[test]

@@ -146,7 +146,7 @@ impl Model {
             Command::SetAutopilot { settings, cas } => {
                 self.set_autopilot(&settings, cas);
             }
-            Command::Register(registration) => {
+            Command::Register(registration) | Command::RegisterKeepingNode(registration) => {
                 self.sessions.nodes.register(&registration);
                 self.end_invalidated();
             }

@@ -195,6 +195,8 @@ impl World {
             Output::Discard(store) => drop(store),
             Output::Datagram { to, bytes } => self.send_packet(host, to, Packet { is_stream: false, bytes }),
             Output::Stream { to, bytes } => self.send_packet(host, to, Packet { is_stream: true, bytes }),
+            // No operator writes such files.
+            Output::ReadFile { file, .. } => self.feed(host, Input::FileRead { file, bytes: Default::default() }),
             Output::Resolve { name } => {
                 let named = host_named(&name).and_then(|host| self.hosts.get(host));
                 let here = named.map(|host| host.address().ip());
@@ -325,6 +327,8 @@ impl World {
             Notice::Raft(raft::Event::BecameLeader { .. } | raft::Event::LeaderChanged { .. })
             | Notice::DiskHasRoom { .. }
             | Notice::UserEvent { .. }
+            | Notice::Denied { .. }
+            | Notice::NoManagementToken { .. }
             | Notice::Pool(_)
             | Notice::Wan(_)
             | Notice::Left

@@ -2,7 +2,10 @@
 //! further one would be linked and run on its own.
 
 mod acl;
+mod acl_page;
 mod acl_rules;
+mod ages;
+mod clients;
 mod agent;
 mod checks;
 mod cluster;

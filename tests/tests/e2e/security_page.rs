@@ -10,8 +10,8 @@ use lictor_tests::{binary, until};
 const PAGE: &str = include_str!("../../../docs/guide/security.md");
 
 /// Returns the code blocks of a language in a section.
-fn blocks(section: &str, language: &str) -> Vec<&'static str> {
-    let (_, rest) = PAGE.split_once(&format!("\n## {section}\n")).unwrap_or_else(|| panic!("no section {section}"));
+pub(super) fn blocks(page: &'static str, section: &str, language: &str) -> Vec<&'static str> {
+    let (_, rest) = page.split_once(&format!("\n## {section}\n")).unwrap_or_else(|| panic!("no section {section}"));
     let section = rest.split("\n## ").next().unwrap();
     let begin = format!("\n```{language}\n");
     let found: Vec<_> = section.split(&begin).skip(1).filter_map(|rest| rest.split("\n```").next()).collect();
@@ -20,7 +20,7 @@ fn blocks(section: &str, language: &str) -> Vec<&'static str> {
 }
 
 /// Runs a script in a directory, with the binary under test as `lictor`, and returns what it prints.
-fn run(script: &str, directory: &Path) -> String {
+pub(super) fn run(script: &str, directory: &Path) -> String {
     let binaries = binary::lictor().parent().unwrap().display();
     let path = format!("{binaries}:{}", std::env::var("PATH").unwrap_or_default());
     let output = Command::new("sh").args(["-euc", script]).current_dir(directory).env("PATH", path).output().unwrap();
@@ -35,12 +35,12 @@ fn commands_of_the_security_page_work_with_its_configuration() {
         let path = directory.path().display().to_string();
         text.replace("/etc/lictor", &path).replace("/run/lictor", &path)
     };
-    for script in blocks("Certificates", "sh") {
+    for script in blocks(PAGE, "Certificates", "sh") {
         run(script, directory.path());
     }
     let group = format!("\"{}\"", rustix::process::getgid().as_raw());
     let sections = ["Certificates", "Unix sockets", "TLS between agents"];
-    let pages = sections.iter().flat_map(|section| blocks(section, "json")).map(here);
+    let pages = sections.iter().flat_map(|section| blocks(PAGE, section, "json")).map(here);
     let configs = pages.map(|json| json.replace("\"ops\"", &group)).chain(["{\"ports\": {\"https\": 0}}".to_owned()]);
     let mut options = vec!["-dev".to_owned()];
     for (number, config) in configs.enumerate() {
@@ -56,10 +56,10 @@ fn commands_of_the_security_page_work_with_its_configuration() {
         Some(rest.split_once(')')?.0.to_owned())
     });
 
-    for script in blocks("Unix sockets", "sh") {
+    for script in blocks(PAGE, "Unix sockets", "sh") {
         assert!(run(&here(script), directory.path()).contains("alive"));
     }
-    for script in blocks("HTTPS", "sh") {
+    for script in blocks(PAGE, "HTTPS", "sh") {
         let script = script.replace("8501", &port).replace("10.0.0.1", "127.0.0.1");
         let (curl, commands): (Vec<_>, Vec<_>) = script.lines().partition(|line| line.starts_with("curl "));
         assert_eq!(run(&commands.join("\n"), directory.path()).matches("alive").count(), 2);

@@ -192,6 +192,12 @@ settings! {
         acl_replication_token | "acl.tokens.replication": String;
         /// Time for which an agent remembers what a token allows.
         acl_ttl | "acl.token_ttl": Duration, default "30s";
+        /// Shortens `acl_ttl`: a token is remembered together with its policies.
+        acl_policy_ttl as "acl.policy_ttl": Duration, default "`acl_ttl`";
+        /// Shortens `acl_ttl`: a token is remembered together with its roles.
+        acl_role_ttl as "acl.role_ttl": Duration, default "`acl_ttl`";
+        /// Keep the tokens of `lictor acl set-agent-token` in the data directory. They count in place of the configured ones.
+        acl_enable_token_persistence as "acl.enable_token_persistence": bool = false;
         /// Also restricts access to nodes, agents and sessions. Without it, everybody can have commands run, as checks.
         acl_enforce_version_8: bool, default "true if `acl.enabled` is true, else false";
         /// Lets only tokens with a `list` rule list keys.

@@ -52,10 +52,7 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
     because("servers always ask each other before they call an election", &["raft_prevote_disabled"], &[]),
     because("a server may come back after any time", &["server_rejoin_age_max"], &[]),
     because("a datacenter is not divided into segments or partitions", &["partition", "segment", "segments"], &["segment="]),
-    because("tokens have rules of their own, without policies and roles", &["acl.policy_ttl", "acl.role_ttl"], &[]),
-    because("tokens of agents come from their configuration", &[
-        "acl.enable_token_persistence", "acl.tokens.managed_service_provider",
-    ], &[]),
+    because("it is a setting of Consul Enterprise", &["acl.tokens.managed_service_provider"], &[]),
     because("acl_token is used", &["acl.tokens.config_file_service_registration", "acl.tokens.dns"], &[]),
     because("acl_replication_token alone enables it", &["acl.enable_token_replication", "enable_acl_replication"], &[]),
     because("an agent knows from its own configuration whether access control is on", &["acl.disabled_ttl"], &[]),

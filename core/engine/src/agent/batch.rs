@@ -5,7 +5,6 @@ use std::sync::Arc;
 use super::Agent;
 use super::calls::{Caller, resend};
 use super::raft_view::RaftView;
-use crate::acl::BadRules;
 use crate::api::{Error, Reply, Response, snapshot};
 use crate::id::Index;
 use crate::io::{Notice, Output, ServerEvent};
@@ -13,7 +12,6 @@ use crate::raft::{Entry, Event, Payload};
 use crate::recovery::needed;
 use crate::rpc::{Body, ForwardOutcome};
 use crate::store::Command;
-use crate::store::acl::flaw_of;
 use crate::store::kv::Sweeping;
 use crate::time::Duration;
 
@@ -31,7 +29,7 @@ impl Agent {
 
         // 3. All later steps see a store that has everything committed.
         self.apply_committed();
-        self.report_useless_tokens();
+        self.access.report_useless_tokens(&mut self.cx, &self.store);
         self.reconcile();
         self.poll_snapshots();
         self.observe_store();
@@ -137,20 +135,6 @@ impl Agent {
         applied.response
     }
 
-    /// Reports the tokens whose rules have become invalid. Once per batch, as a later entry may have mended them.
-    fn report_useless_tokens(&mut self) {
-        let useless = self.store.useless_tokens();
-        if useless.is_empty() && self.useless_tokens.is_empty() || *useless == self.useless_tokens {
-            return;
-        }
-        for (id, index) in useless.iter().filter(|(id, index)| self.useless_tokens.get(*id) != Some(index)) {
-            let Some(token) = self.store.token(id) else { continue };
-            let Some(BadRules(reason)) = flaw_of(token) else { continue };
-            self.cx.notify(Notice::UselessToken { name: token.name.clone(), index: *index, reason });
-        }
-        self.useless_tokens = useless.clone();
-    }
-
     fn report_raft_event(&mut self, event: Event) {
         let leader = if let Event::LeaderChanged { leader, .. } = &event { *leader } else { None };
         self.cx.notify(Notice::Raft(event));
@@ -175,8 +159,9 @@ impl Agent {
 
     fn send_replies(&mut self) {
         for (caller, reply) in self.calls.take_replies() {
+            self.access.report_refusal(&mut self.cx, &reply);
             match caller {
-                Caller::Client(id) => self.cx.output(Output::Reply { id, reply }),
+                Caller::Client(id) => self.cx.output(Output::Reply { id, reply: reply.map_err(Error::without_cause) }),
                 Caller::Internal(id) => self.calls.internal.handle_reply(id, reply),
                 Caller::Peer { peer, address, origin, id, knows, .. } => {
                     let outcome = ForwardOutcome::Reply(resend::fit(reply, knows));

@@ -6,19 +6,20 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::action::Action;
 use super::file_tasks::{FileTasks, Purpose, WhenDurable};
 use crate::config::Config;
-use crate::file::{FileOp, Job};
+use crate::file::{FileName, FileOp, Job};
 use crate::id::PeerId;
-use crate::io::{Notice, Output};
+use crate::io::{Notice, Output, PoolEvent};
 use crate::protocol::Protocol;
 use crate::recovery::LOG_MARK;
 use crate::registrations::StateFileChange;
 use crate::rng::Rng;
 use crate::rpc::{Body, Envelope};
-use crate::state_file::{FOLDER, UNFINISHED, seal};
+use crate::state_file::{FOLDER, UNFINISHED, open, seal};
 use crate::time::{Duration, Instant};
 use crate::wire;
 
@@ -67,6 +68,14 @@ impl Context {
     /// Returns true once in `n` times if `rare_choices` is on, so that simulations take legal but rare paths.
     pub(super) fn chooses_rarely(&self, rng: &mut Rng, n: u64) -> bool {
         self.config.rare_choices && rng.one_in(n)
+    }
+
+    /// Sets the time of day. A small difference is what the input has waited, and changes nothing.
+    pub(super) fn set_time_of_day(&mut self, time: Duration) {
+        if self.config.time_of_day(self.now).is_none_or(|known| known.abs_diff(time) >= Duration::from_secs(1)) {
+            let local = &mut Arc::make_mut(&mut self.config).local;
+            (local.time_of_day, local.time_of_day_at) = (Some(time), self.now);
+        }
     }
 
     /// Returns until when a query blocks: for the wait that it asks for, within the limit, plus jitter.
@@ -160,6 +169,18 @@ impl Context {
             let id = self.file_tasks.begin(purpose);
             self.output(Output::Job(Job { id, ops }));
         }
+    }
+
+    /// Returns what a state file of the previous run holds. One that is unreadable is reported.
+    pub(super) fn read_state<T: DeserializeOwned>(
+        &mut self,
+        files: &BTreeMap<FileName, Bytes>,
+        name: &str,
+    ) -> Option<T> {
+        let file = format!("{FOLDER}{name}");
+        open(files.get(&file)?)
+            .map_err(|reason| self.notify(Notice::Pool(PoolEvent::Unreadable { file, reason: reason.to_string() })))
+            .ok()
     }
 
     /// Replaces a state file. `name` is below [`FOLDER`], of letters, digits and `/`.

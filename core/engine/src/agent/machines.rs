@@ -1,6 +1,5 @@
 //! The hub between the machines: polls each, performs its actions, and brings it the results.
 
-use super::Agent;
 use super::action::{Action, InternalCall};
 use super::calls::Caller;
 use super::calls::tokens::KnownTokens;
@@ -8,6 +7,7 @@ use super::file_tasks::{Purpose, WhenDurable};
 use super::leadership::Proposal;
 use super::raft_view::RaftView;
 use super::storage::Receipt;
+use super::{Agent, access};
 use crate::api::{Error, Response};
 use crate::file::JobOutcome;
 use crate::gossip::Status;
@@ -92,7 +92,7 @@ impl Agent {
         while let Some(id) = self.calls.tokens.poll_question(now) {
             self.resolve_token(id, false);
         }
-        if let Some(call) = self.leadership.poll_token_list(now) {
+        if let Some(call) = self.leadership.poll_token_list(&self.cx) {
             // One of an earlier term may still be open.
             self.cx.act(Action::Cancel(InternalCall::TokenList));
             self.cx.act(Action::Call(InternalCall::TokenList, call));
@@ -144,6 +144,7 @@ impl Agent {
             self.propose_command(&upgrade);
         }
         if self.leadership.is_ready() && !was_ready {
+            access::report_lockout(&mut self.cx, &self.store);
             self.advance_held();
         }
     }
@@ -153,11 +154,16 @@ impl Agent {
         for (id, reply) in self.calls.internal.take_answered() {
             let Some(purpose) = self.calls.internal.finish(id) else { continue };
             self.open_batch = true;
+            // Only anti-entropy makes use of the cause of a refusal.
+            let reply =
+                if let InternalCall::Registrations(_) = purpose { reply } else { reply.map_err(Error::without_cause) };
             match purpose {
                 InternalCall::Coordinate if reply.is_err() => self.membership.handle_coordinate_refused(),
                 InternalCall::Coordinate => {}
                 InternalCall::Registrations(number) => {
                     self.services.registrations.handle_answer(self.cx.now, number, reply);
+                    // A service may have taken its tags from the catalog.
+                    self.calls.wake_local();
                 }
                 InternalCall::Exec(asked) => self.services.runner.handle_answer(self.cx.now, asked, reply),
                 InternalCall::Token { id, of_leader: false } if KnownTokens::is_unknown(&reply) => {

@@ -1,4 +1,4 @@
-//! The agent: raft, the store, the open calls and four machines, and the code that connects them.
+//! The agent: raft, the store, the open calls and five machines, and the code that connects them.
 //!
 //! | machine | subject |
 //! |---|---|
@@ -6,6 +6,7 @@
 //! | `leadership/` | the leader's tasks, session timers, lock delays |
 //! | `storage/` | the log's writer, and snapshots |
 //! | `services/` | services and checks, user events, remote execution |
+//! | `access.rs` | the agent's own tokens, and reports of refusals |
 //!
 //! A machine knows neither the agent, nor its calls, nor raft, nor another machine. It gets a `Context` and plain data
 //! such as a `RaftView`. It returns values, and queues `Action`s for the agent and `Output`s for the owner.
@@ -23,6 +24,7 @@
 //!
 //! Read `serving/advance.rs` first, then `batch.rs`: together they are the way of a write.
 
+mod access;
 mod action;
 mod batch;
 mod calls;
@@ -43,10 +45,10 @@ mod tests;
 
 use std::sync::Arc;
 
+use access::Access;
 use calls::shared::SharedResult;
 use calls::{Caller, Calls};
 use context::Context;
-use imbl::OrdMap;
 use leadership::Leadership;
 use membership::Membership;
 use peers::Peers;
@@ -60,14 +62,14 @@ use crate::config::Config;
 use crate::exec::Runner;
 use crate::exec::collector::Collector;
 use crate::gossip::Gossip;
-use crate::id::{CallId, Index, PeerId, WriteSeq};
+use crate::id::{CallId, PeerId, WriteSeq};
 use crate::io::{Input, Output};
 use crate::raft::{InitialState, Raft, Status};
 use crate::recovery::Recovered;
 use crate::registrations::Registrations;
 use crate::rng::Rng;
 use crate::store::Store;
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
 use crate::view::AgentStatistics;
 pub use crate::view::View;
 
@@ -87,6 +89,7 @@ pub struct Agent {
     leadership: Leadership,
     storage: Storage,
     services: Services,
+    access: Access,
     peers: Peers,
     /// The time of the last change of leader.
     led_since: Instant,
@@ -95,8 +98,6 @@ pub struct Agent {
     /// The time of the next sweep of the store's backlog.
     next_sweep: Option<Instant>,
     view: Arc<View>,
-    /// The tokens that were reported as useless, each with the index of its last change.
-    useless_tokens: OrdMap<String, Index>,
     dropped_messages: u64,
     /// An input was handled since the last batch was closed.
     open_batch: bool,
@@ -123,6 +124,7 @@ impl Agent {
         }
         // The configuration cannot hold the protocol below what the disk needs.
         config.protocol = config.protocol.max(recovered.protocol());
+        config.local.time_of_day_at = now;
         let mut rng = Rng::seeded(seed);
         let storage = Storage::new(&config, &recovered);
         let (snapshot, store) = match recovered.snapshot {
@@ -161,16 +163,17 @@ impl Agent {
             leadership: Leadership::default(),
             storage,
             services,
+            access: Access::default(),
             peers: Peers::default(),
             led_since: Instant::ZERO,
             next_announcement: now,
             next_sweep: None,
-            useless_tokens: OrdMap::new(),
             dropped_messages: 0,
             open_batch: true,
         };
         // A restarted server answers stale reads from all that it knew to be committed.
         agent.apply_committed();
+        agent.access.restore(&mut agent.cx, &recovered.files);
         agent.membership.restore(&mut agent.cx, &recovered.files, seed);
         agent
     }
@@ -198,6 +201,8 @@ impl Agent {
             Input::Persisted(seq) => self.raft.handle_persisted(now, seq),
             Input::Reserved { file, size, granted } => self.storage.handle_reserved(now, &file, size, granted),
             Input::JobDone { id, outcome } => self.handle_file_task(id, outcome),
+            Input::FileRead { bytes, .. } => self.handle_reset_file(&bytes),
+            Input::TimeOfDay(time) => self.cx.set_time_of_day(time),
             Input::Timeout => {}
         }
         self.perform_actions();
@@ -272,6 +277,12 @@ impl Agent {
     #[must_use]
     pub const fn store(&self) -> &Store {
         &self.store
+    }
+
+    /// Returns the time of day as this agent knows it, for checkers.
+    #[must_use]
+    pub fn time_of_day(&self, now: Instant) -> Option<Duration> {
+        self.cx.config.time_of_day(now)
     }
 
     /// Returns the numbers of blocked queries and of other open calls.

@@ -88,6 +88,42 @@ pub enum Request {
     Redefine(Box<Definitions>),
     /// Tells which log level the owner uses, for [`Settings::log_level`]. There is no such call over HTTP.
     SetLogLevel(String),
+    /// Gives the agent another token.
+    SetToken {
+        /// The token's purpose.
+        which: super::acl::AgentToken,
+        /// The secret; empty for none.
+        secret: String,
+    },
+    /// Registers a service, and deregisters those of its checks that the definition does not have.
+    ReplaceService(Box<ServiceDefinition>),
+    /// Reads one service, with its checks and those of the node.
+    Service {
+        /// The ID of the service.
+        id: String,
+        /// A [`content_hash`](super::catalog::Service::content_hash): the call blocks while the service has it.
+        known: String,
+        /// The longest time for which it blocks, if not the default.
+        wait: Option<Duration>,
+    },
+    /// Reads all services of one name in the same way.
+    ServicesNamed(String),
+}
+
+impl Request {
+    /// Returns whether the request changes nothing.
+    #[must_use]
+    pub const fn is_read(&self) -> bool {
+        matches!(
+            self,
+            Self::AgentInfo
+                | Self::Members { .. }
+                | Self::Services
+                | Self::Checks
+                | Self::Service { .. }
+                | Self::ServicesNamed(_)
+        )
+    }
 }
 
 /// The services and checks that the configuration files define.
@@ -205,9 +241,18 @@ pub struct CheckOptions {
     pub failures_before_warning: u64,
     /// The number of failures in a row before it is critical.
     pub failures_before_critical: u64,
+    /// The address to which a UDP check sends a datagram.
+    pub udp: String,
+    /// The address of a server that is to answer a ping of HTTP/2.
+    pub h2ping: String,
+    /// Whether that server is asked without TLS.
+    pub h2ping_without_tls: bool,
 }
 
 const TLS_SERVER_NAME: &str = ":tls-server-name";
+const UDP: &str = ":udp";
+const H2PING: &str = ":h2ping";
+const H2PING_WITHOUT_TLS: &str = ":h2ping-without-tls";
 const TCP_USE_TLS: &str = ":tcp-use-tls";
 const DISABLE_REDIRECTS: &str = ":disable-redirects";
 const OUTPUT_MAX_SIZE: &str = ":output-max-size";
@@ -225,6 +270,9 @@ impl CheckDefinition {
         let number = |name: &str| text(name).parse().unwrap_or(0);
         CheckOptions {
             tls_server_name: text(TLS_SERVER_NAME),
+            udp: text(UDP),
+            h2ping: text(H2PING),
+            h2ping_without_tls: self.header.contains_key(H2PING_WITHOUT_TLS),
             tcp_use_tls: self.header.contains_key(TCP_USE_TLS),
             disable_redirects: self.header.contains_key(DISABLE_REDIRECTS),
             output_max_size: number(OUTPUT_MAX_SIZE),
@@ -240,6 +288,9 @@ impl CheckDefinition {
         let flag = |is_set: bool| if is_set { "true".to_owned() } else { String::new() };
         for (name, value) in [
             (TLS_SERVER_NAME, options.tls_server_name.clone()),
+            (UDP, options.udp.clone()),
+            (H2PING, options.h2ping.clone()),
+            (H2PING_WITHOUT_TLS, flag(options.h2ping_without_tls)),
             (TCP_USE_TLS, flag(options.tcp_use_tls)),
             (DISABLE_REDIRECTS, flag(options.disable_redirects)),
             (OUTPUT_MAX_SIZE, number(options.output_max_size)),

@@ -107,6 +107,10 @@ pub struct Check {
     pub create_index: Index,
     /// The index at which the check last changed.
     pub modify_index: Index,
+    /// Consul's name for the way in which it gets its status, such as `ttl`; empty if that is not known.
+    pub kind: String,
+    /// The tags of its service. They are not stored: a list of checks has them as they are when it is read.
+    pub service_tags: Vec<String>,
 }
 
 /// The probe behind a check of a node that runs no agent. An external monitor (consul-esm) reads it from the catalog.
@@ -218,6 +222,8 @@ pub enum Request {
         /// The consistency.
         read: ReadOptions,
     },
+    /// Registers as [`Register`](Self::Register) does, but leaves the node as it is if it exists.
+    RegisterKeepingNode(Box<Registration>),
 }
 
 /// An instance of a service with its node.

@@ -1,8 +1,11 @@
 //! The classification of requests. Whether one is a read, where it runs, what answers it and whether it may be repeated
 //! all follow from its [`Kind`].
 
-use super::{ReadOptions, Request};
+use std::sync::Arc;
+
+use super::{ReadOptions, Request, catalog, session, txn};
 use crate::id::Index;
+use crate::protocol::Protocol;
 
 /// The kind of a request. `R` is a shared or a mutable reference to its [`ReadOptions`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +52,6 @@ macro_rules! kind_of {
         use super::prepared::Request as Prepared;
         use super::session::Request as Session;
         use super::snapshot::Request as Snapshot;
-        use super::txn;
 
         match $request {
             Request::Agent(_) | Request::Exec(_) | Request::Event(Event::List { .. }) => Kind::Local,
@@ -67,7 +69,7 @@ macro_rules! kind_of {
                 | Catalog::Service { read, .. }
                 | Catalog::Node { read, .. }
                 | Catalog::At { read, .. } => Kind::Read(Source::Table, read),
-                Catalog::Register(_) | Catalog::Deregister(_) => Kind::Write,
+                Catalog::Register(_) | Catalog::RegisterKeepingNode(_) | Catalog::Deregister(_) => Kind::Write,
                 Catalog::Datacenters => Kind::Datacenters,
             },
             Request::Health(
@@ -96,18 +98,18 @@ macro_rules! kind_of {
                 Prepared::Create(_) | Prepared::Update { .. } | Prepared::Delete { .. } => Kind::Write,
             },
             Request::Acl(request) => match request {
-                Acl::Info { read, .. } | Acl::Resolve { read, .. } | Acl::List { read } => {
+                Acl::Info { read, .. } | Acl::Resolve { read, .. } | Acl::List { read } | Acl::Query { read, .. } => {
                     Kind::Read(Source::Table, read)
                 }
-                Acl::Set(_) | Acl::Clone { .. } | Acl::Destroy { .. } => Kind::Write,
+                Acl::Set(_) | Acl::Clone { .. } | Acl::Destroy { .. } | Acl::Change(_) => Kind::Write,
                 Acl::Permit(Permission::ReadAgent | Permission::WriteAgent) => Kind::Local,
                 Acl::Permit(_) => Kind::AnyServer,
                 Acl::Replication => Kind::Operate,
             },
             Request::Operator(request) => match request {
-                Operator::RaftConfiguration { read } | Operator::AutopilotConfiguration { read } => {
-                    Kind::Read(Source::Cluster, read)
-                }
+                Operator::RaftConfiguration { read }
+                | Operator::Usage { read }
+                | Operator::AutopilotConfiguration { read } => Kind::Read(Source::Cluster, read),
                 Operator::SetAutopilotConfiguration { .. } => Kind::Write,
                 Operator::AddPeer { .. }
                 | Operator::RemovePeer(_)
@@ -147,6 +149,26 @@ impl Request {
     /// Returns whether it does no harm to carry the request out twice.
     pub(crate) fn is_idempotent(&self) -> bool {
         matches!(self.kind(), Kind::Datacenters | Kind::AnyServer | Kind::Read(..) | Kind::Renewal)
+    }
+
+    /// Leaves out what only describes and has no effect, where this version has no place for it. Else the request would be refused until all
+    /// servers are upgraded.
+    pub(crate) fn fit(&mut self, version: Protocol) {
+        match self {
+            _ if version >= Protocol::V9 => {}
+            Self::Catalog(catalog::Request::Register(what)) => {
+                what.checks.iter_mut().for_each(|check| check.kind.clear())
+            }
+            Self::Session(session::Request::Create(session)) => session.check_lists = None,
+            Self::Txn(txn) => {
+                for op in &mut txn.ops {
+                    if let txn::Op::Catalog(txn::CatalogOp { record: txn::Record::Check(check), .. }) = op {
+                        Arc::make_mut(check).kind.clear();
+                    }
+                }
+            }
+            _ => {}
+        }
     }
 
     /// Returns whether an agent accepts the request from another agent.

@@ -316,6 +316,12 @@ pub enum Response {
     Collected(Vec<exec::Piece>),
     /// [`snapshot::Request::Read`].
     SnapshotPiece(Read<snapshot::Piece>),
+    /// [`acl::Request::Query`], and [`acl::Request::Change`] unless it deletes.
+    AclRecords(Read<acl::Records>),
+    /// [`operator::Request::Usage`].
+    Usage(Read<operator::Usage>),
+    /// [`agent::Request::Service`] and `ServicesNamed`: at least one service, each with its checks and those of the node.
+    LocalHealth(Vec<(catalog::Service, Vec<catalog::Check>)>),
     /// [`snapshot::Request::Save`] from a client of this very agent. The variant cannot be sent, and stands last: a
     /// skipped variant would shift the numbers of those behind it.
     #[serde(skip)]
@@ -358,6 +364,7 @@ impl Response {
             | Self::NodeCoordinates(Read { meta, .. })
             | Self::Sessions(Read { meta, .. })
             | Self::Queries(Read { meta, .. })
+            | Self::AclRecords(Read { meta, .. })
             | Self::Tokens(Read { meta, .. }) => Some(meta),
             _ => None,
         }
@@ -451,6 +458,11 @@ impl Response {
             Self::NodeCoordinates(read) => read.value.len(),
             Self::Sessions(read) => read.value.len(),
             Self::Tokens(read) => read.value.len(),
+            Self::AclRecords(read) => match &read.value {
+                acl::Records::Tokens(tokens) => tokens.len(),
+                acl::Records::Policies(policies) => policies.len(),
+                acl::Records::Roles(roles) => roles.len(),
+            },
             Self::Txn(outcome) => outcome.results.len(),
             Self::Queries(read) => read.value.len(),
             _ => return None,

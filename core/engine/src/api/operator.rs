@@ -45,6 +45,11 @@ pub enum Request {
     },
     /// Returns the health of the servers.
     AutopilotHealth,
+    /// Counts what the catalog has.
+    Usage {
+        /// Consistency.
+        read: ReadOptions,
+    },
 }
 
 /// A server, as an operator names it.
@@ -146,4 +151,17 @@ pub struct ServerHealth {
     pub last_index: Index,
     /// How long `healthy` has had its value.
     pub stable_for: Duration,
+}
+
+/// The size of the catalog.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Usage {
+    /// The number of nodes.
+    pub nodes: usize,
+    /// The number of names of services.
+    pub services: usize,
+    /// The number of their instances.
+    pub instances: usize,
+    /// The number of instances that are servers.
+    pub servers: usize,
 }

@@ -52,6 +52,8 @@ pub struct Template {
     pub kind: String,
     /// A regular expression whose groups `${match(N)}` refers to; empty for none.
     pub regexp: String,
+    /// Whether tags that are empty once their variables are filled in are dropped.
+    pub remove_empty_tags: bool,
 }
 
 /// The service that a query looks up.
@@ -73,6 +75,8 @@ pub struct Service {
     pub service_meta: Meta,
     /// The IDs of checks that do not count.
     pub ignored_checks: Vec<String>,
+    /// Whether only instances in the service mesh are wanted, of which there are none.
+    pub connect: bool,
 }
 
 /// The datacenters to ask if this one has no instance.

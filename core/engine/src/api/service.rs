@@ -43,6 +43,15 @@ pub struct ServiceDetails {
     pub tagged_addresses: BTreeMap<String, ServiceAddress>,
 }
 
+impl Service {
+    /// Returns a text that changes whenever the service does.
+    #[must_use]
+    pub fn content_hash(&self) -> String {
+        let hash = uuid::Uuid::new_v5(&uuid::Uuid::NAMESPACE_OID, &lictor_base::codec::encode(self));
+        format!("{:016x}", hash.as_u64_pair().0)
+    }
+}
+
 impl ServiceDetails {
     /// Returns the details of a service, `None` if they say nothing.
     #[must_use]

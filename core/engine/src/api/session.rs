@@ -37,6 +37,8 @@ pub struct Session {
     pub ttl: Ttl,
     /// The index at which the session was created. A session never changes afterwards.
     pub create_index: Index,
+    /// The checks as today's clients name them; `None` if all are checks of the node.
+    pub check_lists: Option<CheckLists>,
 }
 
 #[cfg(test)]
@@ -51,6 +53,7 @@ impl Session {
             lock_delay: Duration::ZERO,
             behavior: Behavior::Release,
             ttl: Ttl::default(),
+            check_lists: None,
             create_index: Index(1),
         }
     }
@@ -119,11 +122,23 @@ pub struct NewSession {
     pub behavior: String,
     /// See [`Session::ttl`].
     pub ttl: Ttl,
+    /// The checks as today's clients name them; `None` if all are checks of the node.
+    pub check_lists: Option<CheckLists>,
+}
+
+/// The lists in which a client has named the checks of a session. They are only shown: [`Session::checks`] has all that count.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckLists {
+    /// `NodeChecks`.
+    pub node: Vec<String>,
+    /// `ServiceChecks`.
+    pub service: Vec<String>,
 }
 
 impl Default for NewSession {
     fn default() -> Self {
         Self {
+            check_lists: None,
             name: String::new(),
             node: None,
             checks: None,

@@ -91,7 +91,10 @@ pub fn encode_frame(envelope: &Envelope) -> Bytes {
     };
     let base = Protocol::default();
     let Written { bytes, lacks, is_broken } = write(Vec::with_capacity(256), base);
-    match lacks.filter(|lacks| *lacks <= envelope.reads || is_broken || !envelope.body.is_reply()) {
+    let is_whole = |version| !is_broken || !write(Vec::new(), version).is_broken;
+    let reads = envelope.reads;
+    match lacks.map(|needed| if needed > reads && envelope.body.is_reply() && is_whole(reads) { reads } else { needed })
+    {
         None => seal(bytes, ENVELOPE, base, envelope.knows),
         Some(needed) => seal(write(bytes, needed).bytes, ENVELOPE, needed, envelope.knows),
     }

@@ -71,6 +71,20 @@ pub enum CheckKind {
         /// What is different about the connection.
         by: Connection,
     },
+    /// Sends a datagram. The result is [`CheckResult::Connected`] unless it is refused: many services answer nothing.
+    Udp {
+        /// Host and port.
+        address: String,
+    },
+    /// Sends a ping of HTTP/2. The result is [`CheckResult::Connected`] if it is answered.
+    H2Ping {
+        /// Host and port.
+        address: String,
+        /// Whether the connection is encrypted.
+        tls: bool,
+        /// Whether any certificate will do.
+        tls_skip_verify: bool,
+    },
 }
 
 impl CheckKind {

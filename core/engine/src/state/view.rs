@@ -13,7 +13,8 @@ use read::{Evaluation, IfUnchanged};
 use crate::api::acl::Token;
 use crate::api::agent::AgentInfo;
 use crate::api::{
-    Call, Consistency, Error, LONG, Read, ReadMeta, Reply, Request, Response, agent, kv, operator, snapshot, status,
+    Call, Consistency, Error, LONG, Read, ReadMeta, Reply, Request, Response, acl, agent, kv, operator, snapshot,
+    status,
 };
 use crate::authorize;
 use crate::config::Config;
@@ -118,6 +119,9 @@ impl View {
         match &call.request {
             // A client agent can only answer for itself.
             request if !self.config.server && !matches!(request, Request::Agent(_)) => None,
+            Request::Status(_) if call.datacenter.as_ref().is_some_and(|name| *name != self.config.datacenter) => None,
+            // The engine fills in the caller's token.
+            Request::Acl(acl::Request::Query { query: acl::Query::Own(id), .. }) if id.is_empty() => None,
             Request::Status(status::Request::Leader) => Some(Ok(Response::Leader(self.leader(now)))),
             Request::Status(status::Request::Peers) => {
                 let voters = self.members.servers.values().filter(|server| server.voter);
@@ -142,6 +146,7 @@ impl View {
             Request::Kv(kv::Request::List { prefix, .. } | kv::Request::Keys { prefix, .. }) => {
                 self.store.has_rows(prefix, LONG)
             }
+            Request::Operator(operator::Request::Usage { .. }) => true,
             // A row of the catalog takes several look-ups.
             request => StoreQuery::of(request).is_some_and(|query| self.store.goes_through(query, LONG / 8)),
         }
@@ -172,8 +177,10 @@ impl View {
             return Some(reply).filter(|reply| *reply != Err(Error::NoPathToDatacenter));
         }
         let token = call.token.as_deref().filter(|token| !token.is_empty()).or(self.config.acl.token.as_deref());
-        let authority = match authorize::authorize(&self.config, &self.store, token, &call.request) {
+        let authority = match authorize::authorize(&self.config, &self.store, now, token, &call.request) {
             Ok(authority) => authority,
+            // The engine logs the cause, which the client must not learn.
+            Err(Error::Lacks { .. }) => return None,
             Err(error) => return Some(Err(error)),
         };
         if let Some(response) = self.look(now, &call.request) {
@@ -197,7 +204,11 @@ impl View {
 
     /// Returns the answer to a read that never blocks; `None` for any other request.
     pub(crate) fn look(&self, now: Instant, request: &Request) -> Option<Response> {
+        let meta = || ReadMeta { index: self.store.visible_index().max(Index(1)), ..self.read_meta(now) };
         match request {
+            Request::Operator(operator::Request::Usage { .. }) => {
+                Some(Response::Usage(Read { meta: meta(), value: self.store.usage() }))
+            }
             Request::Operator(operator::Request::RaftConfiguration { .. }) => {
                 Some(Response::RaftConfiguration(self.raft_configuration()))
             }
@@ -205,8 +216,7 @@ impl View {
                 Some(Response::Autopilot(self.store.autopilot().clone()))
             }
             Request::Snapshot(snapshot::Request::Save { .. }) => {
-                let meta = ReadMeta { index: self.store.visible_index().max(Index(1)), ..self.read_meta(now) };
-                Some(Response::Snapshot(Read { meta, value: self.image() }))
+                Some(Response::Snapshot(Read { meta: meta(), value: self.image() }))
             }
             _ => None,
         }

@@ -19,8 +19,8 @@ pub enum Interest {
     Prefix(Key),
     /// A change of the results under this topic.
     Topic(Topic),
-    /// A user event. Events are not part of the store.
-    Event,
+    /// A change outside the store: a user event, or a service of this agent.
+    Local,
 }
 
 impl Interest {
@@ -40,9 +40,9 @@ impl Interest {
 
 /// The watches of all blocked calls. Invariants:
 ///
-/// - each call in `interests` is in exactly one set of `keys`, `prefixes` or `topics`, or in `events`, and no other
+/// - each call in `interests` is in exactly one set of `keys`, `prefixes` or `topics`, or in `local`, and no other
 ///   call is;
-/// - no set is empty, except `events`;
+/// - no set is empty, except `local`;
 /// - `lengths` counts the keys of `prefixes` by their length.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Watches {
@@ -51,7 +51,7 @@ pub struct Watches {
     prefixes: BTreeMap<Key, BTreeSet<Ticket>>,
     lengths: BTreeMap<usize, usize>,
     topics: BTreeMap<Topic, BTreeSet<Ticket>>,
-    events: BTreeSet<Ticket>,
+    local: BTreeSet<Ticket>,
 }
 
 impl Watches {
@@ -72,8 +72,8 @@ impl Watches {
             Interest::Topic(topic) => {
                 self.topics.entry(topic.clone()).or_default().insert(call);
             }
-            Interest::Event => {
-                self.events.insert(call);
+            Interest::Local => {
+                self.local.insert(call);
             }
         }
         self.interests.insert(call, interest);
@@ -83,8 +83,8 @@ impl Watches {
     pub fn remove(&mut self, call: Ticket) {
         match self.interests.remove(&call) {
             None => {}
-            Some(Interest::Event) => {
-                self.events.remove(&call);
+            Some(Interest::Local) => {
+                self.local.remove(&call);
             }
             Some(Interest::Key(key)) => {
                 leave(&mut self.keys, &key, call);
@@ -135,9 +135,9 @@ impl Watches {
         }
     }
 
-    /// Returns the calls that wait for a user event.
-    pub fn for_events(&self) -> impl Iterator<Item = Ticket> {
-        self.events.iter().copied()
+    /// Returns the calls that wait for a change outside the store.
+    pub fn local(&self) -> impl Iterator<Item = Ticket> {
+        self.local.iter().copied()
     }
 
     /// Returns the number of waiting calls.
@@ -217,7 +217,7 @@ mod tests {
             key().prop_map(Interest::Key),
             key().prop_map(Interest::Prefix),
             topic().prop_map(Interest::Topic),
-            Just(Interest::Event),
+            Just(Interest::Local),
         ];
         let touch = prop_oneof![
             10 => key().prop_map(StoreChange::Key),
@@ -244,7 +244,7 @@ mod tests {
             (Interest::Topic(topic), StoreChange::Topic(touched)) => topic == touched,
             (Interest::Key(_) | Interest::Prefix(_), StoreChange::Topic(_))
             | (Interest::Topic(_), StoreChange::Key(_) | StoreChange::Tree(_))
-            | (Interest::Event, _) => false,
+            | (Interest::Local, _) => false,
         }
     }
 
@@ -275,8 +275,8 @@ mod tests {
                         prop_assert_eq!(woken(&watches, &touch), expected, "touched {:?}", touch);
                     }
                 }
-                let for_events = all.iter().filter(|(_, interest)| **interest == Interest::Event);
-                prop_assert!(watches.for_events().eq(for_events.map(|(call, _)| *call)));
+                let local = all.iter().filter(|(_, interest)| **interest == Interest::Local);
+                prop_assert!(watches.local().eq(local.map(|(call, _)| *call)));
                 prop_assert_eq!(watches.len(), all.len());
                 prop_assert_eq!(watches.is_empty(), all.is_empty());
             }

@@ -9,12 +9,14 @@
 //! | `records.rs` | the records, as Consul names their fields |
 //! | `lenient.rs` | texts that are any bytes |
 //! | `read.rs` | from records to the contents of a store |
-//! | `tokens.rs` | tokens with policies and roles, as one text of rules |
+//! | `tokens.rs` | tokens, policies and roles, in both directions |
+//! | `time.rs` | times of day |
 //! | `write.rs` | from the contents of a store to records |
 
 mod lenient;
 mod read;
 mod records;
+mod time;
 mod tokens;
 mod write;
 

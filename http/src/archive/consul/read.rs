@@ -61,7 +61,7 @@ impl Reader {
             REGISTER => self.registration(value(state)?),
             KV => self.entry(value(state)?),
             SESSION => self.session(value(state)?)?,
-            TOKEN_V1 => self.tokens.tokens.push(of_v1(value(state)?)),
+            TOKEN_V1 => self.tokens.older.push(value(state)?),
             TOKEN => {
                 let token: records::Token = value(state)?;
                 if !self.leaves_out(&token.namespace, &token.partition) {
@@ -70,17 +70,27 @@ impl Reader {
             }
             POLICY => {
                 let policy: records::Policy = value(state)?;
-                self.tokens.policies.insert(policy.id.clone(), policy);
+                if !self.leaves_out(&policy.namespace, &policy.partition) {
+                    self.tokens.policies.push(policy);
+                }
             }
             ROLE => {
                 let role: records::Role = value(state)?;
-                self.tokens.roles.insert(role.id.clone(), role);
+                if !self.leaves_out(&role.namespace, &role.partition) {
+                    self.tokens.roles.push(role);
+                }
             }
             COORDINATES => value::<Vec<records::NodeCoordinate>>(state)?.into_iter().for_each(|it| self.coordinate(it)),
             QUERY => self.query(value(state)?)?,
             AUTOPILOT => self.autopilot(&value(state)?),
-            // A restoration begins anew with both.
-            TOMBSTONE | INDEX => drop(value::<IgnoredAny>(state)?),
+            INDEX => {
+                let index: records::TableIndex = value(state)?;
+                if index.key == records::BOOTSTRAP {
+                    self.contents.reset_index = Index(index.value);
+                }
+            }
+            // A restoration begins anew with them, as with the other indexes.
+            TOMBSTONE => drop(value::<IgnoredAny>(state)?),
             CHUNKS if value::<records::Chunks>(state)?.chunk_map.is_empty() => {}
             CHUNKS => self.left_out.count("writes that were under way"),
             other => {
@@ -101,6 +111,8 @@ impl Reader {
     }
 
     fn registration(&mut self, mut registration: records::Registration) {
+        // Consul has this field in each, and Lictor in none.
+        self.tokens.is_by_lictor = registration.datacenter.is_none();
         if !registration.peer_name.is_empty() {
             // Names of a peer's nodes and services may be those of others here.
             let has_checks = registration.check.is_some() || !registration.checks.is_empty();
@@ -195,6 +207,8 @@ impl Reader {
             output: check.output,
             service_id: check.service_id,
             service_name: check.service_name,
+            kind: check.kind,
+            service_tags: Vec::new(),
             definition: definition.filter(|it| *it != catalog::HealthCheckDefinition::default()).map(Box::new),
             create_index: Index(check.create_index),
             modify_index: Index(check.modify_index),
@@ -224,7 +238,8 @@ impl Reader {
         let behavior = session::Behavior::named(&session.behavior).ok_or_else(|| wrong("session", &session.id))?;
         let nanos = if session.ttl.is_empty() { Some(0) } else { duration::parse_nanos(&session.ttl) };
         let ttl = session::Ttl { nanos: nanos.ok_or_else(|| wrong("session", &session.id))?, text: session.ttl };
-        let of_services = session.service_checks.into_iter().map(|check| check.id);
+        let of_services: Vec<_> = session.service_checks.into_iter().map(|check| check.id).collect();
+        let lists = session::CheckLists { node: session.node_checks.clone(), service: of_services.clone() };
         self.contents.sessions.push(session::Session {
             id,
             name: session.name,
@@ -232,6 +247,7 @@ impl Reader {
             checks: session.checks.into_iter().chain(session.node_checks).chain(of_services).collect(),
             lock_delay: Duration::from_nanos(session.lock_delay).min(MAX_LOCK_DELAY),
             behavior,
+            check_lists: Some(lists).filter(|lists| !lists.service.is_empty()),
             ttl,
             create_index: Index(session.create_index),
         });
@@ -277,14 +293,6 @@ impl Reader {
             self.left_out.count("prepared queries for peers");
             return Ok(());
         }
-        for (what, is_there) in [
-            ("prepared queries of the service mesh", connect),
-            ("templates that remove empty tags", query.template.remove_empty_tags),
-        ] {
-            if is_there {
-                self.left_out.count(what);
-            }
-        }
         let mut datacenters = failover.datacenters;
         for target in failover.targets {
             if target.peer.is_empty() && !is_elsewhere(&target.namespace, &target.partition) {
@@ -299,7 +307,11 @@ impl Reader {
             name: query.name,
             session: query.session,
             token: query.token,
-            template: prepared::Template { kind: query.template.kind, regexp: query.template.regexp },
+            template: prepared::Template {
+                kind: query.template.kind,
+                regexp: query.template.regexp,
+                remove_empty_tags: query.template.remove_empty_tags,
+            },
             service: prepared::Service {
                 service,
                 failover,
@@ -309,6 +321,7 @@ impl Reader {
                 node_meta,
                 service_meta,
                 ignored_checks,
+                connect,
             },
             dns_ttl: query.dns.ttl,
             create_index: Index(query.create_index),
@@ -337,18 +350,11 @@ impl Reader {
             Index(0) => catalog::Node { create_index: index, modify_index: index, ..node },
             _ => node,
         }));
-        let tokens = self.tokens.converted(&mut self.left_out);
-        self.contents.tokens = tokens.map_err(|error| Error::State(error.to_string()))?;
+        self.tokens.convert(&mut self.contents, &mut self.left_out)?;
         Ok((self.contents, self.left_out))
     }
 }
 
-fn of_v1(token: records::TokenV1) -> records::Token {
-    let records::TokenV1 { id, name, kind, rules, create_index, modify_index } = token;
-    let (secret_id, description) = (id, name);
-    records::Token { secret_id, description, kind, rules, create_index, modify_index, ..records::Token::default() }
-}
-
-fn wrong(what: &str, id: &str) -> Error {
+pub(super) fn wrong(what: &str, id: &str) -> Error {
     Error::State(format!("the {what} {id:?} of Consul's state is malformed"))
 }

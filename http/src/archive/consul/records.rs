@@ -7,6 +7,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::lenient::{as_they_are, nullable};
+use super::time::Time;
 
 /// Types of records.
 pub(super) const REGISTER: u8 = 0;
@@ -22,6 +23,9 @@ pub(super) const TOKEN: u8 = 17;
 pub(super) const POLICY: u8 = 19;
 pub(super) const ROLE: u8 = 23;
 pub(super) const CHUNKS: u8 = 29;
+
+/// The key of the [`TableIndex`] at which access control was bootstrapped.
+pub(super) const BOOTSTRAP: &str = "acl-token-bootstrap";
 
 /// Names of the types that Lictor has nothing for.
 pub(super) fn name_of(kind: u8) -> String {
@@ -61,6 +65,7 @@ records! {
     Header { last_index: u64, }
     /// A node, with one of its services or checks or alone.
     Registration {
+        datacenter: Option<String>,
         node: String,
         address: String,
         id: String = "ID",
@@ -102,6 +107,7 @@ records! {
         output: String,
         service_id: String = "ServiceID",
         service_name: String,
+        kind: String = "Type",
         definition: Option<Definition>,
         namespace: String,
         create_index: u64,
@@ -196,6 +202,7 @@ records! {
         modify_index: u64,
     }
     Token {
+        accessor_id: String = "AccessorID",
         secret_id: String = "SecretID",
         description: String,
         kind: String = "Type",
@@ -205,7 +212,9 @@ records! {
         service_identities: Vec<ServiceIdentity>,
         node_identities: Vec<NodeIdentity>,
         templated_policies: Vec<TemplatedPolicy>,
-        expiration_time: Option<IgnoredAny>,
+        local: bool,
+        create_time: Time,
+        expiration_time: Time,
         namespace: String,
         partition: String,
         create_index: u64,
@@ -214,9 +223,28 @@ records! {
     Link { id: String = "ID", }
     ServiceIdentity { service_name: String, datacenters: Vec<String>, }
     NodeIdentity { node_name: String, datacenter: String, }
-    Policy { id: String = "ID", name: String, rules: String, syntax: i64, datacenters: Vec<String>, }
+    /// The last change of a table.
+    TableIndex { key: String, value: u64, }
+    Policy {
+        id: String = "ID",
+        name: String,
+        description: String,
+        rules: String,
+        syntax: i64,
+        datacenters: Vec<String>,
+        namespace: String,
+        partition: String,
+        create_index: u64,
+        modify_index: u64,
+    }
     Role {
         id: String = "ID",
+        name: String,
+        description: String,
+        namespace: String,
+        partition: String,
+        create_index: u64,
+        modify_index: u64,
         policies: Vec<Link>,
         service_identities: Vec<ServiceIdentity>,
         node_identities: Vec<NodeIdentity>,

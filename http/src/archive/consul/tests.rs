@@ -159,77 +159,64 @@ fn converted_archive_is_one_of_lictor() {
     assert_eq!((meta.unwrap().index, decoder.finish().unwrap().store.contents()), (9, contents()));
 }
 
-#[test]
-fn tokens_of_later_releases_keep_their_rights() {
-    use lictor_core::acl::{Access, Policy};
-    use serde_json::json;
-
-    let at = |value: serde_json::Value| {
-        let mut value = value;
-        value["CreateIndex"] = json!(5);
-        value["ModifyIndex"] = json!(6);
-        value
-    };
-    let policy = |id: &str, rules: &str| (records::POLICY, at(json!({ "ID": id, "Rules": rules, "Syntax": 0 })));
-    let token = |id: &str, more: serde_json::Value| {
-        let mut token = at(json!({ "SecretID": id, "Type": "" }));
-        token.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        (records::TOKEN, token)
-    };
-    let archive = archive_of(&[
-        token("reader", json!({ "Policies": [{ "ID": "p1" }, { "ID": "p2" }] })),
-        token("root", json!({ "Policies": [{ "ID": "00000000-0000-0000-0000-000000000001" }] })),
-        token("by-role", json!({ "Roles": [{ "ID": "r" }], "ServiceIdentities": [{ "ServiceName": "web" }] })),
-        token("brief", json!({ "ExpirationTime": [1] })),
-        policy("p1", "key_prefix \"secret/\" { policy = \"read\" }"),
-        policy("p2", "key \"one\" { policy = \"write\" }"),
-        (records::ROLE, json!({ "ID": "r", "Policies": [{ "ID": "p2" }] })),
-        (22, json!({ "Kind": "service-defaults" })),
-        (16, json!({ "Key": "kvs", "Value": 9 })),
-    ]);
-    let (read, left_out) = read_back(&archive).unwrap();
-    assert_eq!(left_out.to_string(), "ACL tokens that expire (1), config entries (1)");
-    let token = |id: &str| read.tokens.iter().find(|token| token.id == id).unwrap();
-    assert_eq!(token("root").kind, Kind::Management);
-    let reader = Policy::parse(&token("reader").rules).unwrap();
-    let keys = ["secret/a", "one", "one/more"].map(|key| reader.keys.of(key.as_bytes()));
-    assert_eq!(keys, [Some(Access::Read), Some(Access::Write), None]);
-    let by_role = Policy::parse(&token("by-role").rules).unwrap();
-    assert_eq!((by_role.keys.of(b"one"), by_role.services.of(b"web")), (Some(Access::Write), Some(Access::Write)));
+/// Returns a record with indexes.
+fn indexed(kind: u8, mut value: serde_json::Value) -> (u8, serde_json::Value) {
+    (value["CreateIndex"], value["ModifyIndex"]) = (5.into(), 6.into());
+    (kind, value)
 }
 
 #[test]
-fn identities_take_no_right_away_and_templates_are_like_them() {
-    use lictor_core::acl::{Access, Policy};
+fn tokens_of_later_releases_keep_their_rights_there_and_back() {
     use serde_json::json;
 
-    let template = |name: &str, of: serde_json::Value| json!({ "TemplateName": name, "TemplateVariables": of });
-    let token = |id: &str, more: serde_json::Value| {
-        let mut token = json!({ "SecretID": id, "CreateIndex": 5, "ModifyIndex": 6 });
-        token.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        (records::TOKEN, token)
+    let id = Uuid::from_u128;
+    let policy =
+        |n, rules: &str| indexed(records::POLICY, json!({ "ID": id(n), "Name": format!("p{n}"), "Rules": rules }));
+    let token = |secret: &str, mut token: serde_json::Value| {
+        token["SecretID"] = secret.into();
+        indexed(records::TOKEN, token)
     };
-    let archive = archive_of(&[
-        token("both", json!({ "Policies": [{ "ID": "p" }], "ServiceIdentities": [{ "ServiceName": "web" }] })),
-        token("old-key", json!({ "TemplatedPolicies": [template("builtin/service", json!({ "Name": "web" }))] })),
+    let template = |name: &str, of: serde_json::Value| json!({ "TemplateName": name, "TemplateVariables": of });
+    let saved = archive_of(&[
+        token("reader", json!({ "Policies": [{ "ID": id(11) }, { "ID": id(12) }] })),
+        token("root", json!({ "Policies": [{ "ID": id(1) }] })),
+        token("by-role", json!({ "Roles": [{ "ID": id(21) }], "ServiceIdentities": [{ "ServiceName": "web" }] })),
+        token("brief", json!({ "ExpirationTime": "\0\0\0\t" })),
         token(
-            "new-key",
-            json!({ "TemplatedPolicies": [template("builtin/node", json!({ "name": "n1" })), template("builtin/dns", json!(null))] }),
+            "older",
+            json!({ "Rules": "key \"a\" { policy = \"read\" } key_prefix \"\" { policy = \"write\" } acl = \"write\"" }),
+        ),
+        token("web", json!({ "TemplatedPolicies": [template("builtin/service", json!({ "Name": "web" }))] })),
+        token(
+            "dns",
+            json!({ "TemplatedPolicies": [template("builtin/node", json!({ "name": "n" })), template("builtin/dns", json!(null))] }),
         ),
         token("gateway", json!({ "TemplatedPolicies": [template("builtin/api-gateway", json!({ "name": "g" }))] })),
-        (records::POLICY, json!({ "ID": "p", "Rules": "node_prefix \"\" { policy = \"write\" }\npeering = \"read\"" })),
+        policy(11, "key_prefix \"secret/\" { policy = \"read\" } acl = \"read\""),
+        policy(12, "key \"one\" { policy = \"write\" }"),
+        indexed(records::ROLE, json!({ "ID": id(21), "Name": "r", "Policies": [{ "ID": id(12) }] })),
+        (22, json!({ "Kind": "service-defaults" })),
+        (16, json!({ "Key": "acl-token-bootstrap", "Value": 9 })),
     ]);
-    let (read, left_out) = read_back(&archive).unwrap();
-    assert_eq!(left_out.to_string(), "templated ACL policies (1)");
-    let rules = |id: &str| Policy::parse(&read.tokens.iter().find(|token| token.id == id).unwrap().rules).unwrap();
-    assert_eq!(rules("both").nodes.of(b"any"), Some(Access::Write));
-    assert_eq!(rules("old-key").services.of(b"web"), Some(Access::Write));
-    let new = rules("new-key");
-    assert_eq!(
-        [new.nodes.of(b"n1"), new.nodes.of(b"n2"), new.queries.of(b"q")],
-        [Some(Access::Write), Some(Access::Read), Some(Access::Read)]
-    );
-    assert_eq!(rules("gateway"), Policy::default());
+    let (read, left_out) = read_back(&saved).unwrap();
+    assert_eq!(left_out.to_string(), "config entries (1), templated ACL policies (1)");
+    for contents in [read_back(&archive(&read)).unwrap().0, read] {
+        use lictor_core::acl::Access;
+
+        let store = contents.into_store().unwrap();
+        let of = |secret| store.authority(Some(secret), false).unwrap();
+        assert!(of("root").may_manage() && !of("gateway").may_read_service("g"));
+        assert_eq!(
+            ["secret/a", "one", "one/more"].map(|key| of("reader").may_read_key(key.as_bytes())),
+            [true, true, false]
+        );
+        assert!(of("by-role").may_write_key(b"one") && of("by-role").may_write_service("web"));
+        assert!(of("older").may_read_key(b"ab") && !of("older").may_read_key(b"b"), "Consul ignores key_prefix there");
+        assert_eq!(["reader", "older"].map(|secret| of(secret).acl_access()), [Access::Read, Access::Deny]);
+        assert!(of("web").may_write_service("web") && of("dns").may_read_query("q"));
+        assert_eq!(store.token("brief").unwrap().expires().map(|time| time.as_secs()), Some(9));
+        assert_eq!(store.reset_index(), Index(9));
+    }
 }
 
 #[test]

@@ -1,130 +1,245 @@
-//! Tokens that Consul has had since its release 1.4. Their policies and roles become the rules of a token here.
+//! Tokens, policies and roles, from Consul's records and to them. In both directions a token may do what it might before.
 
-use std::collections::BTreeMap;
-
-use lictor_core::acl::{Access, BadRules, Policy};
-use lictor_core::api::acl::{self, Kind};
+use lictor_core::acl::{Policy as Rules, Syntax};
+use lictor_core::api::acl::{
+    GLOBAL_MANAGEMENT, Grants, Kind, Link, NodeIdentity, Policy, Role, RuleSet, ServiceIdentity, Token, TokenDetails,
+};
+use lictor_core::hcl::quote;
 use lictor_core::id::Index;
+use lictor_core::store::Contents;
+use uuid::Uuid;
 
-use super::LeftOut;
-use super::records::{self, Link, TemplatedPolicy};
+use super::read::wrong;
+use super::records::{self, TemplatedPolicy};
+use super::time::Time;
+use super::write::Value;
+use super::{Error, LeftOut};
 
-/// The policy that allows everything.
-const GLOBAL_MANAGEMENT: &str = "00000000-0000-0000-0000-000000000001";
-
-/// What is counted of policies that only hold in some datacenters.
-const LIMITS: &str = "limits of ACL policies to datacenters";
-
-/// Policies and roles by their IDs, and the tokens that refer to them.
+/// The records of an archive.
 #[derive(Debug, Default)]
 pub(super) struct Tokens {
+    pub(super) older: Vec<records::TokenV1>,
     pub(super) tokens: Vec<records::Token>,
-    pub(super) policies: BTreeMap<String, records::Policy>,
-    pub(super) roles: BTreeMap<String, records::Role>,
+    pub(super) policies: Vec<records::Policy>,
+    pub(super) roles: Vec<records::Role>,
+    /// Whether Lictor has written the archive, so that older tokens have its rules.
+    pub(super) is_by_lictor: bool,
 }
 
 impl Tokens {
-    /// Returns the tokens with the rules that follow from their policies and roles.
-    pub(super) fn converted(&self, left_out: &mut LeftOut) -> Result<Vec<acl::Token>, BadRules> {
-        let mut converted = Vec::new();
-        for token in &self.tokens {
-            if token.expiration_time.is_some() {
-                // Here it would be valid for ever.
-                left_out.count("ACL tokens that expire");
-                continue;
+    /// Adds all to the contents of a store.
+    pub(super) fn convert(self, contents: &mut Contents, left_out: &mut LeftOut) -> Result<(), Error> {
+        for records::Policy { id, name, description, rules, syntax, datacenters, create_index, modify_index, .. } in
+            self.policies
+        {
+            let syntax = if syntax == 1 { Syntax::CONSUL_TOKEN } else { Syntax::POLICY };
+            Rules::parse_as(&rules, syntax).map_err(|why| Error::State(format!("the ACL policy {name:?}: {why}")))?;
+            if Rules::check_words_as(&rules, syntax).is_err() {
+                left_out.count("rules of ACL policies that mean nothing here");
             }
-            let roles = || token.roles.iter().filter_map(|link| self.roles.get(&link.id));
-            let links = || token.policies.iter().chain(roles().flat_map(|role| &role.policies));
-            let is_management = token.kind == "management" || links().any(|link| link.id == GLOBAL_MANAGEMENT);
-            let services = || token.service_identities.iter().chain(roles().flat_map(|role| &role.service_identities));
-            let nodes = || token.node_identities.iter().chain(roles().flat_map(|role| &role.node_identities));
-            let templated = || token.templated_policies.iter().chain(roles().flat_map(|role| &role.templated_policies));
-            let has_identities =
-                services().next().is_some() || nodes().next().is_some() || templated().next().is_some();
-            let has_policies = has_identities || links().next().is_some();
-            let rules = if is_management {
-                String::new()
-            } else if has_policies {
-                let mut rules = self.rules(links(), left_out)?;
-                for identity in services() {
-                    rules.merge(of_service(&identity.service_name));
-                    if !identity.datacenters.is_empty() {
-                        left_out.count(LIMITS);
-                    }
-                }
-                nodes().for_each(|identity| rules.merge(of_node(&identity.node_name)));
-                templated().for_each(|templated| rules.merge(of_template(templated, left_out)));
-                rules.to_rules()
-            } else {
-                token.rules.clone()
+            let rules = RuleSet { text: rules, syntax, datacenters };
+            let (create_index, modify_index) = (Index(create_index), Index(modify_index));
+            contents.policies.push(Policy { id: uuid(&id)?, name, description, rules, create_index, modify_index });
+        }
+        for role in self.roles {
+            let mut grants = grants(&role.policies, role.service_identities, role.node_identities)?;
+            grants
+                .policies
+                .extend(role.templated_policies.into_iter().filter_map(|it| of_template(it, contents, left_out)));
+            let (create_index, modify_index) = (Index(role.create_index), Index(role.modify_index));
+            let (id, name, description) = (uuid(&role.id)?, role.name, role.description);
+            contents.roles.push(Role { id, name, description, grants, create_index, modify_index });
+        }
+        contents.tokens.extend(self.older.into_iter().map(|token| older(token, self.is_by_lictor)));
+        for token in self.tokens {
+            let mut grants = grants(&token.policies, token.service_identities, token.node_identities)?;
+            grants.roles = links(&token.roles)?;
+            grants
+                .policies
+                .extend(token.templated_policies.into_iter().filter_map(|it| of_template(it, contents, left_out)));
+            // Consul goes by a token's own type and rules only if it has nothing else.
+            let (kind, rules) =
+                if grants == Grants::default() { (token.kind, token.rules) } else { Default::default() };
+            let records::Token { secret_id: id, description: name, create_index, modify_index, .. } = token;
+            let bare = older(records::TokenV1 { id, name, kind, rules, create_index, modify_index }, false);
+            let details = TokenDetails {
+                accessor: if token.accessor_id.is_empty() { bare.accessor() } else { uuid(&token.accessor_id)? },
+                grants,
+                local_to: token.local.then(String::new),
+                created: token.create_time.0.unwrap_or_default(),
+                expires: token.expiration_time.0,
+                resolved: None,
             };
-            converted.push(acl::Token {
-                id: token.secret_id.clone(),
-                name: token.description.clone(),
-                kind: if is_management { Kind::Management } else { Kind::Client },
-                rules,
-                create_index: Index(token.create_index),
-                modify_index: Index(token.modify_index),
-            });
+            contents.tokens.push(Token { details: Some(Box::new(details)), ..bare });
         }
-        Ok(converted)
-    }
-
-    /// Returns the rules of all these policies together.
-    fn rules<'a>(&self, links: impl Iterator<Item = &'a Link>, left_out: &mut LeftOut) -> Result<Policy, BadRules> {
-        let mut all = Policy::default();
-        for policy in links.filter_map(|link| self.policies.get(&link.id)) {
-            let is_old_language = policy.syntax == 1;
-            let parse = if is_old_language { Policy::parse } else { Policy::parse_later };
-            all.merge(
-                parse(&policy.rules).map_err(|why| BadRules(format!("the ACL policy {:?}: {why}", policy.name)))?,
-            );
-            if !policy.datacenters.is_empty() {
-                left_out.count(LIMITS);
-            }
-        }
-        Ok(all)
+        Ok(())
     }
 }
 
-/// Returns what an identity of a service stands for, as Consul's documentation has it.
-fn of_service(name: &str) -> Policy {
-    let mut rules = Policy::default();
-    rules.services.insert_name(name, Access::Write);
-    rules.services.insert_name(format!("{name}-sidecar-proxy"), Access::Write);
-    rules.services.insert("", Access::Read);
-    rules.nodes.insert("", Access::Read);
-    rules
+/// Converts a token with rules of its own. They get Consul's version where that makes a difference: a store with such a token needs a
+/// newer protocol.
+fn older(token: records::TokenV1, is_by_lictor: bool) -> Token {
+    let records::TokenV1 { id, name, kind, rules, create_index, modify_index } = token;
+    let means_the_same = is_by_lictor || Rules::parse(&rules) == Rules::parse_as(&rules, Syntax::CONSUL_TOKEN);
+    let syntax = if means_the_same { Syntax::TOKEN } else { Syntax::CONSUL_TOKEN };
+    let (kind, create_index, modify_index) =
+        (Kind::parse(&kind).unwrap_or_default(), Index(create_index), Index(modify_index));
+    Token { id, name, kind, rules, create_index, modify_index, syntax, details: None }
 }
 
-/// Returns what an identity of a node stands for.
-fn of_node(name: &str) -> Policy {
-    let mut rules = Policy::default();
-    rules.nodes.insert_name(name, Access::Write);
-    rules.services.insert("", Access::Read);
-    rules
+fn uuid(id: &str) -> Result<Uuid, Error> {
+    id.parse().map_err(|_| wrong("ACL ID", id))
 }
 
-/// Returns what a templated policy stands for. Those that are not about services, nodes or DNS are left out.
-fn of_template(templated: &TemplatedPolicy, left_out: &mut LeftOut) -> Policy {
-    let name = templated.template_variables.as_ref().map_or("", |variables| &*variables.name);
-    let rules = match (&*templated.template_name, name) {
-        ("builtin/service", name) if !name.is_empty() => of_service(name),
-        ("builtin/node", name) if !name.is_empty() => of_node(name),
-        ("builtin/dns", _) => {
-            let mut rules = Policy::default();
-            for prefixes in [&mut rules.nodes, &mut rules.services, &mut rules.queries] {
-                prefixes.insert("", Access::Read);
-            }
-            rules
+fn links(links: &[records::Link]) -> Result<Vec<Link>, Error> {
+    links.iter().map(|link| uuid(&link.id).map(Link::from)).collect()
+}
+
+fn grants(
+    policies: &[records::Link],
+    services: Vec<records::ServiceIdentity>,
+    nodes: Vec<records::NodeIdentity>,
+) -> Result<Grants, Error> {
+    Ok(Grants {
+        policies: links(policies)?,
+        roles: Vec::new(),
+        services: services
+            .into_iter()
+            .map(|it| ServiceIdentity { name: it.service_name, datacenters: it.datacenters })
+            .collect(),
+        nodes: nodes.into_iter().map(|it| NodeIdentity { name: it.node_name, datacenter: it.datacenter }).collect(),
+    })
+}
+
+/// Returns a link to an ordinary policy with the rules of a templated one. Those that are not about services, nodes or DNS are left out.
+fn of_template(templated: TemplatedPolicy, contents: &mut Contents, left_out: &mut LeftOut) -> Option<Link> {
+    let TemplatedPolicy { template_name, template_variables, datacenters } = templated;
+    let name = template_variables.unwrap_or_default().name;
+    let description = format!("{template_name} {}", quote(&name));
+    let mut grants = Grants::default();
+    let mut text = String::new();
+    match &*template_name {
+        "builtin/service" if !name.is_empty() => {
+            grants.services.push(ServiceIdentity { name, ..ServiceIdentity::default() })
         }
+        "builtin/node" if !name.is_empty() => grants.nodes.push(NodeIdentity { name, ..NodeIdentity::default() }),
+        "builtin/dns" => text
+            .extend(["node", "query", "service"].map(|kind| format!("{kind}_prefix \"\" {{ policy = \"read\" }}\n"))),
         _ => {
             left_out.count("templated ACL policies");
-            return Policy::default();
+            return None;
         }
-    };
-    if !templated.datacenters.is_empty() {
-        left_out.count(LIMITS);
     }
-    rules
+    text.extend(grants.identity_rules().map(|rules| rules.text));
+    let id = Uuid::new_v5(&GLOBAL_MANAGEMENT, format!("{description} {datacenters:?}").as_bytes());
+    if contents.policies.iter().all(|policy| policy.id != id) {
+        let (name, rules, index) = (format!("templated-{id}"), RuleSet::new(text, datacenters), contents.index);
+        contents.policies.push(Policy { id, name, description, rules, create_index: index, modify_index: index });
+    }
+    Some(id.into())
+}
+
+/// Returns the records of tokens, policies and roles. As long as all can, they have the form of Consul 0.7.
+pub(super) fn records(contents: &Contents) -> Vec<(u8, Value<'_>)> {
+    let needs_later = |token: &Token| {
+        let is_limited =
+            |it: &TokenDetails| it.grants != Grants::default() || it.expires.is_some() || it.local_to.is_some();
+        token.syntax != Syntax::TOKEN || token.details.as_deref().is_some_and(is_limited)
+    };
+    let is_later =
+        !contents.policies.is_empty() || !contents.roles.is_empty() || contents.tokens.iter().any(needs_later);
+    let mut all = Vec::new();
+    let mut add = |kind, mut fields: Vec<_>, created: Index, modified: Index| {
+        fields.extend([("CreateIndex", created.into()), ("ModifyIndex", modified.into())]);
+        all.push((kind, Value::Map(fields)));
+    };
+    for token in &contents.tokens {
+        let (kind, fields) = match token.details.as_deref() {
+            details if needs_later(token) || is_later && details.is_some() && token.rules.is_empty() => {
+                (records::TOKEN, later_fields(token))
+            }
+            _ => {
+                let kind = Value::Owned(token.kind.to_string());
+                (
+                    records::TOKEN_V1,
+                    vec![
+                        ("ID", (&token.id).into()),
+                        ("Name", (&token.name).into()),
+                        ("Type", kind),
+                        ("Rules", (&token.rules).into()),
+                    ],
+                )
+            }
+        };
+        add(kind, fields, token.create_index, token.modify_index);
+    }
+    // Consul provides the built-in policy itself.
+    for policy in contents.policies.iter().filter(|policy| policy.id != GLOBAL_MANAGEMENT) {
+        let RuleSet { text, syntax, datacenters } = &policy.rules;
+        let mut fields = named_fields(policy.id, &policy.name, &policy.description);
+        let syntax = Value::Signed((*syntax != Syntax::POLICY).into());
+        fields.extend([("Rules", text.into()), ("Syntax", syntax), ("Datacenters", datacenters.into())]);
+        add(records::POLICY, fields, policy.create_index, policy.modify_index);
+    }
+    for role in &contents.roles {
+        let mut fields = named_fields(role.id, &role.name, &role.description);
+        fields.extend(grant_fields(&role.grants));
+        add(records::ROLE, fields, role.create_index, role.modify_index);
+    }
+    if is_later && contents.reset_index > Index(0) {
+        let key = Value::Raw(records::BOOTSTRAP.as_bytes());
+        all.push((records::INDEX, Value::Map(vec![("Key", key), ("Value", contents.reset_index.into())])));
+    }
+    all
+}
+
+type Fields<'a> = Vec<(&'a str, Value<'a>)>;
+
+fn later_fields(token: &Token) -> Fields<'_> {
+    let mut details = token.details.clone().unwrap_or_default();
+    if token.kind == Kind::Management {
+        details.grants.policies.push(GLOBAL_MANAGEMENT.into());
+    }
+    let is_older = token.kind == Kind::Management || !token.rules.is_empty();
+    let time = |time| Value::Binary(Time(time).encode());
+    let mut fields = grant_fields(&details.grants);
+    fields.extend([
+        ("AccessorID", Value::Owned(token.accessor().to_string())),
+        ("SecretID", (&token.id).into()),
+        ("Description", (&token.name).into()),
+        ("Type", Value::Owned(if is_older { token.kind.to_string() } else { String::new() })),
+        ("Rules", (&token.rules).into()),
+        ("Roles", link_values(&details.grants.roles)),
+        ("Local", details.local_to.is_some().into()),
+        ("CreateTime", time(Some(details.created).filter(|time| !time.is_zero()))),
+        ("ExpirationTime", details.expires.map_or(Value::Nil, |at| time(Some(at)))),
+    ]);
+    fields
+}
+
+fn named_fields<'a>(id: Uuid, name: &'a String, description: &'a String) -> Fields<'a> {
+    vec![("ID", Value::Owned(id.to_string())), ("Name", name.into()), ("Description", description.into())]
+}
+
+fn grant_fields(grants: &Grants) -> Fields<'static> {
+    let text = |text: &String| Value::Owned(text.clone());
+    let services = grants.services.iter().map(|it| {
+        Value::Map(vec![
+            ("ServiceName", text(&it.name)),
+            ("Datacenters", Value::List(it.datacenters.iter().map(text).collect())),
+        ])
+    });
+    let nodes = grants
+        .nodes
+        .iter()
+        .map(|it| Value::Map(vec![("NodeName", text(&it.name)), ("Datacenter", text(&it.datacenter))]));
+    vec![
+        ("Policies", link_values(&grants.policies)),
+        ("ServiceIdentities", Value::List(services.collect())),
+        ("NodeIdentities", Value::List(nodes.collect())),
+    ]
+}
+
+fn link_values(links: &[Link]) -> Value<'static> {
+    Value::List(links.iter().map(|link| Value::Map(vec![("ID", Value::Owned(link.id.to_string()))])).collect())
 }

@@ -1,4 +1,5 @@
-//! Writes the records of Consul's state, in the form of 0.7, which all releases up to 1.10 restore.
+//! Writes the records of Consul's state, in the form of 0.7, which all releases up to 1.10 restore. Policies and roles need a release that
+//! has them.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -14,21 +15,21 @@ use lictor_core::store::Contents;
 use lictor_core::time::Duration;
 use serde_json::json;
 
-use super::records::{AUTOPILOT, COORDINATES, KV, QUERY, REGISTER, SESSION, TOKEN_V1};
+use super::records::{AUTOPILOT, KV, QUERY, REGISTER, SESSION};
 use crate::archive::{self, VERSION};
 
 /// Size of the pieces in which the records are read back.
 const PIECE_BYTES: usize = 256 << 10;
 
 /// A value, as Consul's encoder writes it: texts and bytes are the same.
-enum Value<'a> {
+pub(super) enum Value<'a> {
     Nil,
     Bool(bool),
     Signed(i64),
     Unsigned(u64),
-    Float(f64),
     Raw(&'a [u8]),
     Owned(String),
+    Binary(Vec<u8>),
     List(Vec<Self>),
     Map(Vec<(&'a str, Self)>),
 }
@@ -89,9 +90,9 @@ impl Value<'_> {
             Self::Bool(value) => rmp::encode::write_bool(out, *value)?,
             Self::Signed(number) => drop(rmp::encode::write_sint(out, *number)?),
             Self::Unsigned(number) => drop(rmp::encode::write_uint(out, *number)?),
-            Self::Float(number) => rmp::encode::write_f64(out, *number)?,
             Self::Raw(bytes) => write_raw(out, bytes)?,
             Self::Owned(text) => write_raw(out, text.as_bytes())?,
+            Self::Binary(bytes) => write_raw(out, bytes)?,
             Self::List(items) => {
                 rmp::encode::write_array_len(out, length(items.len())?)?;
                 items.iter().try_for_each(|item| item.write(out))?;
@@ -175,20 +176,7 @@ fn write_records(contents: &Contents, out: &mut impl Write) -> io::Result<()> {
             record(REGISTER, registration(node, Value::Nil, check_value(check)))?;
         }
     }
-    if !contents.coordinates.is_empty() {
-        let coordinates = contents.coordinates.iter().map(|node| {
-            let coordinate = &node.coordinate;
-            let numbers = coordinate.vector.iter().map(|number| Value::Float(*number)).collect();
-            let coord = Value::Map(vec![
-                ("Vec", Value::List(numbers)),
-                ("Error", Value::Float(coordinate.error)),
-                ("Adjustment", Value::Float(coordinate.adjustment)),
-                ("Height", Value::Float(coordinate.height)),
-            ]);
-            Value::Map(vec![("Node", (&node.node).into()), ("Coord", coord)])
-        });
-        record(COORDINATES, Value::List(coordinates.collect()))?;
-    }
+    // Coordinates are left out: their record is a list, on which `consul snapshot inspect` fails, and agents tell them again within minutes.
     for session in &contents.sessions {
         record(
             SESSION,
@@ -205,19 +193,7 @@ fn write_records(contents: &Contents, out: &mut impl Write) -> io::Result<()> {
             ]),
         )?;
     }
-    for token in &contents.tokens {
-        record(
-            TOKEN_V1,
-            Value::Map(vec![
-                ("ID", (&token.id).into()),
-                ("Name", (&token.name).into()),
-                ("Type", Value::Owned(token.kind.to_string())),
-                ("Rules", (&token.rules).into()),
-                ("CreateIndex", token.create_index.into()),
-                ("ModifyIndex", token.modify_index.into()),
-            ]),
-        )?;
-    }
+    super::tokens::records(contents).into_iter().try_for_each(|(kind, value)| record(kind, value))?;
     for entry in &contents.entries {
         record(
             KV,
@@ -242,14 +218,18 @@ fn write_records(contents: &Contents, out: &mut impl Write) -> io::Result<()> {
             ("Service", (&service.service).into()),
             ("Failover", failover),
             ("OnlyPassing", service.only_passing.into()),
+            ("Connect", service.connect.into()),
             ("Near", (&service.near).into()),
             ("Tags", (&service.tags).into()),
             ("NodeMeta", (&service.node_meta).into()),
             ("ServiceMeta", (&service.service_meta).into()),
             ("IgnoreCheckIDs", (&service.ignored_checks).into()),
         ]);
-        let template =
-            Value::Map(vec![("Type", (&query.template.kind).into()), ("Regexp", (&query.template.regexp).into())]);
+        let template = Value::Map(vec![
+            ("Type", (&query.template.kind).into()),
+            ("Regexp", (&query.template.regexp).into()),
+            ("RemoveEmptyTags", query.template.remove_empty_tags.into()),
+        ]);
         record(
             QUERY,
             Value::Map(vec![
@@ -333,6 +313,7 @@ fn check_value(check: &Check) -> Value<'_> {
         ("CheckID", (&check.id).into()),
         ("Name", (&check.name).into()),
         ("Status", (&check.status).into()),
+        ("Type", (&check.kind).into()),
         ("Notes", (&check.notes).into()),
         ("Output", (&check.output).into()),
         ("ServiceID", (&check.service_id).into()),

@@ -1,21 +1,22 @@
-//! Clients that use tokens. Managers create, change, clone and destroy them. The others read and write keys and fire
+//! Clients that use tokens. Managers create, change, clone and destroy them, and their policies and roles. The others read and write keys and fire
 //! events with them, or without. `verify.rs` checks their responses.
 
+mod policies;
 mod verify;
 
 use bytes::Bytes;
-use lictor_core::api::acl::{ANONYMOUS, NewToken, Request as Acl};
+use lictor_core::api::acl::{ANONYMOUS, NewToken, Records, Request as Acl};
 use lictor_core::api::event::{self, Event as UserEvent};
 use lictor_core::api::kv::{PutMode, Request as Kv};
 use lictor_core::api::txn::{self, KvOp, Op, Verb};
-use lictor_core::api::{Consistency, ReadOptions, Request, Response};
+use lictor_core::api::{Consistency, Read, ReadOptions, Request, Response};
 use lictor_core::config::{self, Config};
 use lictor_core::id::{CallId, Index};
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 
-use super::{Kind, Workload, json, read};
+use super::{HostChange, Kind, Workload, json, read};
 use crate::check::acl::{Access, MOST_BYTES, MOST_LEVELS, Rule, Subject, written};
 use crate::check::{CheckOutcome, ensure};
 use crate::kernel::history::value_of;
@@ -101,6 +102,10 @@ counts! {
         cloned: "cloned",
         /// Tokens destroyed.
         destroyed: "destroyed",
+        /// Changes of policies, roles, and tokens with them.
+        linked: "changes with policies",
+        /// Calls with tokens that have expired.
+        expired: "expired",
         /// Permitted operations.
         allowed: "allowed",
         /// Denied operations.
@@ -123,6 +128,7 @@ pub struct TokenClients {
     known: Vec<String>,
     /// Refused requests, which must never take place.
     refused: Vec<Request>,
+    clocks: policies::WallClocks,
     counts: Used,
 }
 
@@ -142,7 +148,14 @@ struct TokenClient {
 impl TokenClients {
     fn new(plan: TokensPlan) -> Self {
         let known = (0..plan.tokens).map(|n| format!("own-{n}")).collect();
-        Self { plan, all: Vec::new(), known, refused: Vec::new(), counts: Used::default() }
+        Self {
+            plan,
+            all: Vec::new(),
+            known,
+            refused: Vec::new(),
+            clocks: policies::WallClocks::default(),
+            counts: Used::default(),
+        }
     }
 
     /// Draws a client's next request, and its token.
@@ -158,8 +171,13 @@ impl TokenClients {
             _ => Some(known),
         };
         let about = rng.pick(&self.known).clone();
-        let mut request =
-            if *manages { draw_change(rng, about, writer as u64) } else { draw_use(rng, *index, about, writer) };
+        let mut request = match *manages {
+            true if rng.one_in(2) => {
+                Acl::Change(Box::new(policies::draw_change(rng, world, &about, writer as u64))).into()
+            }
+            true => draw_change(rng, about, writer as u64),
+            false => draw_use(rng, *index, about, writer),
+        };
         if let Request::Acl(Acl::Set(wanted)) = &mut request
             && extremes.one_in(6)
         {
@@ -282,6 +300,7 @@ impl Workload for TokenClients {
 
     fn configure(&self, _: usize, config: &mut Config) {
         let by_default = if self.plan.denies { config::DefaultPolicy::Deny } else { config::DefaultPolicy::Allow };
+        config.limits.token_ttl_min = Duration::ZERO;
         config.acl = config::Acl {
             datacenter: Some("dc1".to_owned()),
             by_default,
@@ -305,7 +324,13 @@ impl Workload for TokenClients {
         Ok(())
     }
 
+    fn handle_host(&mut self, world: &mut World, _: usize, _: HostChange) -> CheckOutcome {
+        self.clocks.observe(world);
+        Ok(())
+    }
+
     fn handle_timer(&mut self, world: &mut World, timer: u64) -> CheckOutcome {
+        self.clocks.observe(world);
         let n = timer as usize;
         if !world.has_clients() || self.all[n].busy.is_some() {
             return Ok(());
@@ -330,8 +355,16 @@ impl Workload for TokenClients {
 
     fn handle_answer(&mut self, world: &mut World, _: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
         if let Answer::Reply(reply) = &answer {
+            self.clocks.observe(world);
             self.check_token_reply(world, &call, reply)?;
-            if let Ok(Response::TokenSet { id: fresh, .. }) = reply
+            let written = match reply {
+                Ok(Response::TokenSet { id, .. }) => Some(id),
+                Ok(Response::AclRecords(Read { value: Records::Tokens(tokens), .. })) => {
+                    tokens.first().map(|token| &token.id)
+                }
+                _ => None,
+            };
+            if let Some(fresh) = written
                 && fresh != ANONYMOUS
             {
                 let place = self.all[call.client].rng.below(self.known.len() as u64) as usize;
@@ -350,12 +383,15 @@ impl Workload for TokenClients {
         Ok(())
     }
 
-    /// Checks that the permanent tokens exist.
+    /// Checks that the permanent tokens exist, and no expired ones.
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
         let model = &world.record.model;
         for id in [ANONYMOUS, MASTER] {
             ensure!(model.tokens.token(id, model.applied()).is_some(), "there is no token {id}");
         }
+        self.clocks.observe(world);
+        let expired = model.tokens.all(model.applied()).find(|token| self.clocks.has_expired(token, world.now()));
+        ensure!(expired.is_none(), "a token has expired and is still there: {expired:?}");
         Ok(())
     }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lictor_core::api::acl::{ANONYMOUS, Request as Acl, Token};
+use lictor_core::api::acl::{ANONYMOUS, Change, Request as Acl, Token};
 use lictor_core::api::event;
 use lictor_core::api::kv::{Entry, Request as Kv};
 use lictor_core::api::txn::{Op, OpResult, Outcome as TxnOutcome, Request as Txn, Verb};
@@ -41,10 +41,25 @@ fn permits(rights: &Rights<'_>, request: &Request) -> bool {
     }
 }
 
+/// Returns the token of a call as of an index.
+fn token_of<'a>(world: &'a World, open: &OpenCall, at: Index) -> Option<&'a Token> {
+    world.record.model.tokens.token(open.call.token.as_deref()?, at)
+}
+
+/// Returns whether a listed token is a stored one. One with policies is listed with their rules, which the model does not write.
+fn is_listed_as(stored: &Token, listed: &Token) -> bool {
+    let is_linked = stored.details.as_ref().is_some_and(|details| details.grants != Default::default());
+    let essence = |token: &Token| (token.id.clone(), token.kind, token.modify_index, token.expires());
+    if is_linked { essence(stored) == essence(listed) } else { stored == listed }
+}
+
 impl TokenClients {
     fn rights<'a>(&self, world: &'a World, open: &'a OpenCall, at: Index) -> Rights<'a> {
         let denies = self.plan.denies;
         let silent = if denies { Access::Deny } else { Access::Write };
+        if token_of(world, open, at).is_some_and(|token| self.clocks.has_expired(token, open.invoked)) {
+            return Rights::Unknown;
+        }
         world.record.model.tokens.rights(open.call.token.as_deref(), at, silent)
     }
 
@@ -84,7 +99,12 @@ impl TokenClients {
             Error::UnknownToken => {
                 self.counts.unknown += 1;
                 let unknown = self.ever(world, open, applied, |at| !self.rights(world, open, at).are_known());
-                ensure!(unknown, "a token was reported as missing that existed all the time");
+                let is_over = |at| {
+                    token_of(world, open, at).is_some_and(|token| self.clocks.may_have_expired(token, world.now()))
+                };
+                let expired = self.ever(world, open, applied, is_over);
+                self.counts.expired += u64::from(expired);
+                ensure!(unknown || expired, "a token was reported as missing that existed all the time");
             }
             Error::NoTokenToClone => {
                 if let Request::Acl(Acl::Clone { id }) = &open.call.request {
@@ -119,6 +139,7 @@ impl TokenClients {
                 self.check_token_write(world, open, index)
             }
             (Request::Kv(Kv::Delete { .. } | Kv::DeleteTree { .. }), Response::Done(true))
+            | (Request::Acl(Acl::Change(_)), Response::Done(true))
             | (Request::Event(_), Response::Fired(_)) => {
                 self.counts.allowed += 1;
                 ensure!(
@@ -262,6 +283,13 @@ impl TokenClients {
                 self.counts.destroyed += 1;
                 tokens.destroyed(id, open.floor)
             }
+            (Acl::Change(change), _) if matches!(**change, Change::Bootstrap { .. }) => {
+                return Err("a cluster with a management token was bootstrapped".to_owned());
+            }
+            (Acl::Change(_), Response::AclRecords(read)) => {
+                self.counts.linked += 1;
+                Some(read.meta.index)
+            }
             (Acl::Info { .. } | Acl::List { .. }, Response::Tokens(read)) => {
                 return self.check_token_list(world, open, request, &read.value);
             }
@@ -287,8 +315,10 @@ impl TokenClients {
         let changes = tokens.changes(about, low, high).chain(tokens.changes(own, low, high));
         let candidates: BTreeSet<Index> = changes.chain([low]).collect();
         let fits = |at: &Index| {
-            let found = tokens.all(*at).filter(|token| about.is_none_or(|id| token.id == id));
-            listed.iter().map(|token| &**token).eq(found) && permits(&self.rights(world, open, *at), &open.call.request)
+            let found: Vec<_> = tokens.all(*at).filter(|token| about.is_none_or(|id| token.id == id)).collect();
+            found.len() == listed.len()
+                && found.iter().zip(listed).all(|(stored, listed)| is_listed_as(stored, listed))
+                && permits(&self.rights(world, open, *at), &open.call.request)
         };
         match find(&candidates, open, fits) {
             Some(at) if low == open.floor => world.record.reads.learn(at),

@@ -58,7 +58,8 @@ impl Names {
 /// Draws a request.
 pub(super) fn draw(rng: &mut Rng, names: &Names, known: &Belongings) -> Request {
     match rng.below(20) {
-        0..4 => catalog::Request::Register(Box::new(registration(rng, names))).into(),
+        0 => catalog::Request::RegisterKeepingNode(Box::new(registration(rng, names))).into(),
+        1..4 => catalog::Request::Register(Box::new(registration(rng, names))).into(),
         4 => catalog::Request::Deregister(deregistration(rng, names)).into(),
         5..7 => sessions(rng, names, known).into(),
         7..9 => queries(rng, names, known).into(),

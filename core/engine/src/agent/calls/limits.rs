@@ -24,9 +24,9 @@ pub(crate) fn check(limits: &Limits, request: &Request) -> Result<(), Error> {
             let text = format!("a step of {} bytes is over the limit of {PIECE_BYTES}; take smaller ones", bytes.len());
             Err(Error::MalformedImage(text))
         }
-        Request::Catalog(catalog::Request::Register(_) | catalog::Request::Deregister(_)) => {
-            check_registration(request)
-        }
+        Request::Catalog(
+            catalog::Request::Register(_) | catalog::Request::RegisterKeepingNode(_) | catalog::Request::Deregister(_),
+        ) => check_registration(request),
         Request::Session(session) => check_registration(request).and_then(|()| check_session(session)),
         Request::Prepared(query) => check_registration(request).and_then(|()| check_query(query)),
         Request::Acl(token) => check_token(token),

@@ -110,6 +110,8 @@ pub(super) enum Stage {
     Pending,
     /// For a server to resolve the token with this ID.
     Authorizing(String),
+    /// For the file that may allow another bootstrap of access control.
+    ReadingReset,
 }
 
 /// An open call.
@@ -128,6 +130,8 @@ pub(super) struct OpenCall {
     pub(super) authority: Option<Authority>,
     /// The term whose leader a forwarded call is meant for; `None` if it is meant for any server, or was not forwarded.
     pub(super) asked_in: Option<Term>,
+    /// The index in the reset file, once that was read for this call.
+    pub(super) reset_index: Option<Index>,
 }
 
 impl OpenCall {
@@ -203,6 +207,7 @@ impl Calls {
             seen: None,
             authority: None,
             asked_in,
+            reset_index: None,
         };
         self.open.insert(ticket, open);
         ticket
@@ -317,6 +322,11 @@ impl Calls {
         self.watches.touched(change, &mut self.woken);
     }
 
+    /// Wakes the blocked calls about this agent.
+    pub(super) fn wake_local(&mut self) {
+        self.woken.extend(self.watches.local());
+    }
+
     /// Takes out the next call that was woken.
     pub(super) fn pop_woken(&mut self) -> Option<Ticket> {
         let after = self.woken.range((Bound::Excluded(self.last_woken), Bound::Unbounded)).next();
@@ -352,9 +362,9 @@ impl Calls {
         self.open.values().any(OpenCall::may_have_written)
     }
 
-    /// Returns the calls that wait for a user event.
-    pub(super) fn blocked_on_events(&self) -> impl Iterator<Item = Ticket> {
-        self.watches.for_events()
+    /// Returns the blocked calls about this agent.
+    pub(super) fn blocked_locally(&self) -> impl Iterator<Item = Ticket> {
+        self.watches.local()
     }
 
     /// Closes a call without a reply.

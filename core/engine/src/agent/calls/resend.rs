@@ -105,9 +105,11 @@ pub(crate) fn fit(reply: Reply, reads: Protocol) -> Reply {
             | Response::Txn(_)
             | Response::Queries(_)
             | Response::Tokens(_)
+            | Response::AclRecords(_)
             | Response::Executed(_)
             | Response::Collected(_),
         ) => wire::size(&reply),
+        Err(Error::Lacks { .. }) if reads < Protocol::V9 => return Err(Error::PermissionDenied),
         // Every version can decode this error, which is plain text.
         Err(error) if layout::needed(error) > reads => return Err(Error::BadQuery(error.to_string())),
         Ok(_) | Err(_) => 0,

@@ -12,12 +12,9 @@ use crate::acl::Authority;
 use crate::api::acl::{ANONYMOUS, Request, Token};
 use crate::api::{Call, Consistency, Error, ReadOptions, Reply, Response};
 use crate::authorize;
-use crate::config::{Acl, DefaultPolicy, DownPolicy};
+use crate::config::{Acl, Config, DownPolicy};
 use crate::store::acl::authority_of;
 use crate::time::{Duration, Instant};
-
-/// Time for which an answer counts, unless `acl_ttl` says otherwise.
-const TTL: Duration = Duration::from_secs(30);
 
 /// Time for which a call waits until a server tells what its token allows.
 pub(crate) const WAIT: Duration = Duration::from_secs(3);
@@ -88,22 +85,22 @@ impl KnownTokens {
     }
 
     /// Takes in what the servers say of a token, or that none has answered. `copy` is our own copy of it.
-    pub(crate) fn learn(&mut self, now: Instant, config: &Acl, id: &str, reply: &Reply, copy: Option<&Arc<Token>>) {
-        let allows = config.by_default == DefaultPolicy::Allow;
-        let granted = |token: &Token| Ok(authority_of(token, allows).enforcing(config.enforced));
+    pub(crate) fn learn(&mut self, now: Instant, config: &Config, id: &str, reply: &Reply, copy: Option<&Arc<Token>>) {
+        let (scope, config) = (authorize::scope(config), &config.acl);
+        let granted = |token| Ok(authority_of(token, scope)?.enforcing(config.enforced));
         let before = self.0.get(id);
         let (told, fingerprint) = before.map_or((None, None), |known| (known.told.clone(), known.fingerprint));
         let (answer, fingerprint) = match (reply, &told) {
             (Ok(Response::Tokens(read)), _) => match read.value.first() {
                 Some(token) => (granted(token), Some(token.fingerprint())),
                 None if id == ANONYMOUS => {
-                    (Ok(Authority::limited(Arc::default(), allows).enforcing(config.enforced)), None)
+                    (Ok(Authority::limited(Arc::default(), scope.allows_by_default).enforcing(config.enforced)), None)
                 }
                 None => (Err(Error::UnknownToken), None),
             },
             (Ok(Response::TokenUnchanged), Some(told)) => (told.clone(), fingerprint),
             _ => {
-                let copy = copy.filter(|_| config.replication_token.is_some()).map(|token| granted(token));
+                let copy = copy.filter(|_| config.replication_token.is_some()).map(granted);
                 let extended = copy.or_else(|| told.clone()).filter(|_| config.when_down == DownPolicy::ExtendCache);
                 let answer = extended.unwrap_or_else(|| Ok(authorize::while_down(config)));
                 let (expires, ask_again) = (now + DOWN_TTL, Some(now + ASK_AGAIN_AFTER));
@@ -111,7 +108,7 @@ impl KnownTokens {
                 return self.insert(id, Known { answer, told, fingerprint, learned: now, expires, ask_again, is_used });
             }
         };
-        let (told, expires) = (Some(answer.clone()), now + config.ttl.unwrap_or(TTL));
+        let (told, expires) = (Some(answer.clone()), now + config.ttl.unwrap_or(Acl::TTL));
         let is_used = Cell::default();
         self.insert(id, Known { answer, told, fingerprint, learned: now, expires, ask_again: None, is_used });
     }
@@ -130,13 +127,20 @@ mod tests {
     use super::*;
     use crate::api::acl::Kind;
     use crate::api::{Read, ReadMeta};
-    use crate::id::Index;
+    use crate::config::DefaultPolicy;
+    use crate::id::{Index, PeerId};
+
+    const TTL: Duration = Acl::TTL;
+
+    fn with(acl: &Acl) -> Config {
+        Config { acl: acl.clone(), ..Config::new(PeerId::default(), "a", "10.0.0.1:8300".parse().unwrap()) }
+    }
 
     fn told(tokens: &[(&str, &str)]) -> Reply {
         let token = |(id, rules): &(&str, &str)| {
             let (id, rules) = ((*id).to_owned(), (*rules).to_owned());
             let (create_index, modify_index) = (Index(1), Index(1));
-            Arc::new(Token { id, name: String::new(), kind: Kind::Client, rules, create_index, modify_index })
+            Arc::new(Token { id, kind: Kind::Client, rules, create_index, modify_index, ..Token::default() })
         };
         Ok(Response::Tokens(Read { meta: ReadMeta::default(), value: tokens.iter().map(token).collect() }))
     }
@@ -146,15 +150,15 @@ mod tests {
         let mut tokens = KnownTokens::default();
         let config = Acl { ttl: Some(Duration::from_secs(5)), by_default: DefaultPolicy::Deny, ..Acl::default() };
         let reply = told(&[("t", "key \"a\" { policy = \"read\" }")]);
-        tokens.learn(Instant::ZERO, &config, "t", &reply, None);
+        tokens.learn(Instant::ZERO, &with(&config), "t", &reply, None);
         let authority = tokens.get(Instant::ZERO, "t").unwrap().unwrap();
         assert!(authority.may_read_key(b"a") && !authority.may_read_key(b"b"));
         let at = |seconds| Instant::ZERO + Duration::from_secs(seconds);
         assert_eq!(tokens.get(at(4), "t"), Some(Ok(authority)));
         assert_eq!(tokens.get(at(5), "t"), None);
-        tokens.learn(at(5), &config, "t", &told(&[]), None);
+        tokens.learn(at(5), &with(&config), "t", &told(&[]), None);
         assert_eq!(tokens.get(at(6), "t"), Some(Err(Error::UnknownToken)));
-        tokens.learn(at(7), &Acl { ttl: Some(Duration::ZERO), ..config }, "t", &reply, None);
+        tokens.learn(at(7), &with(&Acl { ttl: Some(Duration::ZERO), ..config }), "t", &reply, None);
         assert!(tokens.get(at(7), "t").is_some() && tokens.get(at(8), "t").is_none(), "it counts once");
     }
 
@@ -166,12 +170,12 @@ mod tests {
         {
             let mut tokens = KnownTokens::default();
             let config = Acl { when_down, by_default: DefaultPolicy::Deny, ..Acl::default() };
-            tokens.learn(Instant::ZERO, &config, "t", &reply, None);
+            tokens.learn(Instant::ZERO, &with(&config), "t", &reply, None);
             let silent = Err(Error::NoServers);
             // Twice, as what counts in between is no knowledge.
             for later in [TTL * 2, TTL * 3].map(|after| Instant::ZERO + after) {
                 let mut may_read = |id| {
-                    tokens.learn(later, &config, id, &silent, None);
+                    tokens.learn(later, &with(&config), id, &silent, None);
                     tokens.get(later, id).unwrap().unwrap().may_read_key(b"a")
                 };
                 assert_eq!((may_read("t"), may_read("never seen")), (known, unknown), "{when_down:?}");
@@ -188,14 +192,14 @@ mod tests {
         };
         assert_eq!(asked(&tokens), None);
         let reply = told(&[("t", "key \"a\" { policy = \"read\" }")]);
-        tokens.learn(Instant::ZERO, &config, "t", &reply, None);
+        tokens.learn(Instant::ZERO, &with(&config), "t", &reply, None);
         let authority = tokens.get(Instant::ZERO, "t");
         let Ok(Response::Tokens(read)) = &reply else { panic!("{reply:?}") };
         assert_eq!(asked(&tokens), Some(read.value[0].fingerprint()));
         let later = Instant::ZERO + TTL;
-        tokens.learn(later, &config, "t", &Ok(Response::TokenUnchanged), None);
+        tokens.learn(later, &with(&config), "t", &Ok(Response::TokenUnchanged), None);
         assert_eq!(tokens.get(later + TTL / 2, "t"), authority);
-        tokens.learn(later, &config, "t", &told(&[]), None);
+        tokens.learn(later, &with(&config), "t", &told(&[]), None);
         assert_eq!(asked(&tokens), None, "it was destroyed");
     }
 
@@ -207,7 +211,7 @@ mod tests {
             let replication_token = replication_token.map(str::to_owned);
             let config = Acl { when_down, replication_token, by_default: DefaultPolicy::Deny, ..Acl::default() };
             let mut tokens = KnownTokens::default();
-            tokens.learn(Instant::ZERO, &config, "t", &Err(Error::NoServers), read.value.first());
+            tokens.learn(Instant::ZERO, &with(&config), "t", &Err(Error::NoServers), read.value.first());
             tokens.get(Instant::ZERO, "t").unwrap().unwrap().may_write_key(b"a")
         };
         assert!(copied(DownPolicy::ExtendCache, Some("secret")));
@@ -219,7 +223,13 @@ mod tests {
     fn unknown_tokens_do_not_fill_the_memory() {
         let mut tokens = KnownTokens::default();
         for number in 0..MAX_TOKENS * 2 {
-            tokens.learn(Instant::from_millis(number as u64), &Acl::default(), &number.to_string(), &told(&[]), None);
+            tokens.learn(
+                Instant::from_millis(number as u64),
+                &with(&Acl::default()),
+                &number.to_string(),
+                &told(&[]),
+                None,
+            );
         }
         assert_eq!(tokens.0.len(), MAX_TOKENS);
         assert!(tokens.0.contains_key(&(MAX_TOKENS * 2 - 1).to_string()));

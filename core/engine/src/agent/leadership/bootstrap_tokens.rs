@@ -3,9 +3,12 @@
 //! A leader looks for them once it has applied all that its predecessors did, and again after a restoration, which may have taken them
 //! away. What it finds stays as it is, whatever has become of it; and what somebody destroys later stays away until the next look.
 
-use crate::api::acl::{ANONYMOUS, Kind, Token};
+use uuid::Uuid;
+
+use crate::api::acl::{ANONYMOUS, ANONYMOUS_ACCESSOR, Kind, Token, TokenDetails};
 use crate::config::Config;
 use crate::id::Index;
+use crate::protocol::Protocol;
 use crate::store::acl::Command as Change;
 use crate::store::{Command, Store};
 use crate::time::{Duration, Instant};
@@ -24,11 +27,13 @@ pub(super) struct BootstrapTokens {
     /// How many of those were provided in this turn.
     provided: usize,
     due: Option<Instant>,
+    /// The time of day of the election.
+    elected: Duration,
 }
 
 impl BootstrapTokens {
     /// Returns the task of a server that was just elected.
-    pub(super) fn new(config: &Config) -> Self {
+    pub(super) fn new(config: &Config, now: Instant) -> Self {
         let acl = &config.acl;
         let mut wanted = Vec::new();
         if acl.datacenter.as_ref() == Some(&config.datacenter) {
@@ -36,10 +41,22 @@ impl BootstrapTokens {
             let master = acl.master_token.as_ref().filter(|id| !id.is_empty());
             wanted.extend(master.map(|id| token(id, "Master Token", Kind::Management)));
         }
-        Self { wanted, looked: None, missing: Vec::new(), provided: 0, due: None }
+        if acl.refuses_openly {
+            // Consul 1.10 creates them in this order, which their indexes show.
+            wanted.reverse();
+        }
+        Self {
+            elected: config.time_of_day(now).unwrap_or_default(),
+            wanted,
+            looked: None,
+            missing: Vec::new(),
+            provided: 0,
+            due: None,
+        }
     }
 
-    /// Looks at the store after a batch. `caught_up` says whether all is applied that was committed before our term.
+    /// Looks at the store after a batch. `caught_up` says whether all is applied that was committed before our term,
+    /// and the version of the protocol is settled.
     pub(super) fn observe(&mut self, now: Instant, caught_up: bool, store: &Store) {
         if !caught_up || self.wanted.is_empty() {
             return;
@@ -47,6 +64,14 @@ impl BootstrapTokens {
         if self.looked != Some(store.restored_at()) {
             self.looked = Some(store.restored_at());
             self.missing.clone_from(&self.wanted);
+            for token in self.missing.iter_mut().filter(|_| store.protocol() >= Protocol::V9) {
+                // A secret that a person has chosen could be guessed from its hash.
+                let drawn =
+                    || Uuid::new_v5(&ANONYMOUS_ACCESSOR, format!("{} {:?}", store.index(), self.elected).as_bytes());
+                let accessor = if token.id == ANONYMOUS { ANONYMOUS_ACCESSOR } else { drawn() };
+                token.details =
+                    Some(Box::new(TokenDetails { accessor, created: self.elected, ..TokenDetails::default() }));
+            }
             (self.provided, self.due) = (0, Some(now));
         }
         self.missing.retain(|token| store.token(&token.id).is_none());
@@ -78,8 +103,7 @@ impl BootstrapTokens {
 }
 
 fn token(id: &str, name: &str, kind: Kind) -> Token {
-    let (create_index, modify_index) = (Index(0), Index(0));
-    Token { id: id.to_owned(), name: name.to_owned(), kind, rules: String::new(), create_index, modify_index }
+    Token { id: id.to_owned(), name: name.to_owned(), kind, ..Token::default() }
 }
 
 #[cfg(test)]
@@ -104,7 +128,7 @@ mod tests {
 
     #[test]
     fn what_is_missing_is_provided_until_it_is_there() {
-        let (mut store, mut task) = (Store::default(), BootstrapTokens::new(&config(Some("dc1"), Some("root"))));
+        let (mut store, mut task) = (Store::default(), BootstrapTokens::new(&config(Some("dc1"), Some("root")), at(0)));
         task.observe(at(1), false, &store);
         assert_eq!(task.poll_timeout(), None, "predecessors may have provided it");
         task.observe(at(2), true, &store);
@@ -126,7 +150,7 @@ mod tests {
 
     #[test]
     fn what_is_there_stays_as_it_is() {
-        let (mut store, mut task) = (Store::default(), BootstrapTokens::new(&config(Some("dc1"), Some("root"))));
+        let (mut store, mut task) = (Store::default(), BootstrapTokens::new(&config(Some("dc1"), Some("root")), at(0)));
         for id in [ANONYMOUS, "root"] {
             store.apply(store.index().next(), Command::Acl(Change::Set(token(id, "own", Kind::Client))));
         }
@@ -138,9 +162,8 @@ mod tests {
     fn a_restoration_may_have_taken_them_away() {
         use crate::api::snapshot::Step;
         use crate::store::image::Encoder;
-        use uuid::Uuid;
 
-        let (mut store, mut task) = (Store::default(), BootstrapTokens::new(&config(Some("dc1"), None)));
+        let (mut store, mut task) = (Store::default(), BootstrapTokens::new(&config(Some("dc1"), None), at(0)));
         store.apply(store.index().next(), Command::Acl(Change::Set(token(ANONYMOUS, "own", Kind::Client))));
         task.observe(at(1), true, &store);
         let id = Uuid::from_u128(1);
@@ -157,7 +180,7 @@ mod tests {
     #[test]
     fn nothing_is_provided_where_no_tokens_are_kept() {
         for (keeper, wanted) in [(None, 0), (Some("dc2"), 0), (Some("dc1"), 1)] {
-            assert_eq!(BootstrapTokens::new(&config(keeper, Some(""))).wanted.len(), wanted, "{keeper:?}");
+            assert_eq!(BootstrapTokens::new(&config(keeper, Some("")), at(0)).wanted.len(), wanted, "{keeper:?}");
         }
     }
 }

@@ -13,6 +13,7 @@ mod reconcile;
 mod restoration;
 mod session_timers;
 mod token_copies;
+mod token_expiry;
 mod upgrade;
 
 use autopilot::{Autopilot, AutopilotContext};
@@ -25,6 +26,7 @@ use reconcile::{Correction, Reconcile, ReconcileContext};
 use restoration::Restoration;
 use session_timers::SessionTimers;
 use token_copies::TokenCopies;
+use token_expiry::TokenExpiry;
 use upgrade::Upgrade;
 
 use super::context::Context;
@@ -232,8 +234,10 @@ impl Leadership {
     }
 
     /// Returns the call that lists the tokens of another datacenter, if it is due.
-    pub(super) fn poll_token_list(&mut self, now: Instant) -> Option<Call> {
-        self.tasks.as_mut()?.token_copies.poll_call(now)
+    pub(super) fn poll_token_list(&mut self, cx: &Context) -> Option<Call> {
+        let copies = &mut self.tasks.as_mut()?.token_copies;
+        copies.follow_token(&cx.config, cx.now);
+        copies.poll_call(cx.now)
     }
 
     /// Handles the list of another datacenter's tokens, or the reason why there is none.
@@ -280,6 +284,7 @@ struct LeaderTasks {
     first_settings: FirstSettings,
     upgrade: Upgrade,
     token_copies: TokenCopies,
+    token_expiry: TokenExpiry,
     /// Whether the store has all entries of earlier terms, this server's node, the built-in tokens and the newest
     /// possible protocol.
     is_ready: bool,
@@ -295,10 +300,11 @@ impl LeaderTasks {
             reaper: Reaper::new(config.limits.tombstone_ttl),
             restoration: Restoration::default(),
             reconcile: Reconcile::new(now),
-            bootstrap_tokens: BootstrapTokens::new(config),
+            bootstrap_tokens: BootstrapTokens::new(config, now),
             first_settings: FirstSettings::new(config),
             upgrade: Upgrade::new(config, needed_by_log, now),
             token_copies: TokenCopies::new(config, now),
+            token_expiry: TokenExpiry::default(),
             is_ready: false,
         }
     }
@@ -317,12 +323,13 @@ impl LeaderTasks {
         if self.session_timers.is_unarmed() && caught_up {
             self.session_timers.arm(now, store);
         }
-        self.bootstrap_tokens.observe(now, caught_up, store);
         self.first_settings.observe(now, caught_up, store);
         if caught_up {
             self.upgrade.observe(now, &cx.config, raft, store, protocol_of);
         }
         self.upgrade.observe_members(&cx.config, raft, store, protocol_of);
+        self.bootstrap_tokens.observe(now, caught_up && self.upgrade.is_settled(), store);
+        self.token_expiry.observe(now, &cx.config, store);
         self.reaper.observe(now, store);
         self.restoration.observe(now, store);
         // With a full disk these entries cannot be written, and reads are served without them.
@@ -343,6 +350,7 @@ impl LeaderTasks {
             self.first_settings.poll_timeout(),
             self.upgrade.poll_timeout(),
             self.token_copies.poll_timeout(),
+            self.token_expiry.poll_timeout(),
         ];
         due.into_iter().flatten().min().into_iter().chain([self.reconcile.poll_timeout()]).min()
     }
@@ -358,5 +366,6 @@ impl LeaderTasks {
             .or_else(|| self.first_settings.poll_command(now))
             .or_else(|| self.upgrade.poll_command(now))
             .or_else(|| self.token_copies.poll_command(now))
+            .or_else(|| self.token_expiry.poll_command(now))
     }
 }

@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use crate::agent::calls::write::is_storable;
-use crate::api::acl::{Replication, Request, Token};
+use crate::api::acl::{Replication, Request, Syntax, Token};
 use crate::api::{Call, ReadOptions, Reply, Response};
 use crate::config::Config;
 use crate::id::Index;
+use crate::protocol::Protocol;
 use crate::store::acl::Command as Change;
 use crate::store::{Command, Store};
 use crate::time::{Duration, Instant};
@@ -56,6 +57,13 @@ impl TokenCopies {
         Self { list_at: source.is_some().then_some(now), source, ..Self::default() }
     }
 
+    /// Begins anew if the agent was given another token for this.
+    pub(super) fn follow_token(&mut self, config: &Config, now: Instant) {
+        if self.source.as_ref().map(|(_, token)| token) != config.acl.replication_token.as_ref() {
+            *self = Self::new(config, now);
+        }
+    }
+
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         Instant::earlier(self.list_at, self.write_at)
     }
@@ -71,6 +79,9 @@ impl TokenCopies {
 
     /// Compares the tokens there with those in our store.
     pub(super) fn handle_list(&mut self, now: Instant, store: &Store, reply: &Reply) {
+        if self.source.is_none() {
+            return;
+        }
         let Ok(Response::Tokens(read)) = reply else {
             (self.failed, self.list_at) = (Some(now), Some(now + RETRY));
             return;
@@ -109,17 +120,31 @@ impl TokenCopies {
 
 /// Returns what turns the tokens of our store into these.
 fn differences(store: &Store, wanted: &[Arc<Token>]) -> VecDeque<Change> {
-    let is_copied = |token: &Token| {
-        let copy = store.token(&token.id);
-        copy.is_some_and(|copy| (&copy.name, copy.kind, &copy.rules) == (&token.name, token.kind, &token.rules))
-    };
+    let is_copied = |token: &Token| store.token(&token.id).is_some_and(|copy| content(copy) == content(token));
+    let fitting = wanted.iter().filter_map(|token| fit(token, store.protocol()));
     // A copy of what a token was must not stay if it has become one that we cannot store.
-    let storable = wanted.iter().filter(|token| is_copied(token) || is_storable(token));
-    let wanted: BTreeMap<&str, &Token> = storable.map(|token| (token.id.as_str(), &**token)).collect();
-    let gone = store.tokens().filter(|token| !wanted.contains_key(token.id.as_str()));
-    let destroyed = gone.map(|token| Change::Destroy { id: token.id.clone() });
+    let storable: Vec<Arc<Token>> = fitting.filter(|token| is_copied(token) || is_storable(token)).collect();
+    let wanted: BTreeMap<&str, &Token> = storable.iter().map(|token| (token.id.as_str(), &**token)).collect();
+    // Writing a token without details would leave those of the copy.
+    let stays = |copy: &Token| {
+        wanted.get(copy.id.as_str()).is_some_and(|token| token.details.is_some() || copy.details.is_none())
+    };
+    let destroyed = store.tokens().filter(|copy| !stays(copy)).map(|copy| Change::Destroy { id: copy.id.clone() });
     let changed = wanted.values().filter(|token| !is_copied(token));
     destroyed.chain(changed.map(|token| Change::Set(Token::clone(token)))).collect()
+}
+
+fn content(token: &Token) -> impl PartialEq {
+    (&token.name, token.kind, &token.rules, token.syntax, &token.details)
+}
+
+/// Returns a token as this version of the protocol stores it, unless it could allow more then.
+fn fit(token: &Arc<Token>, version: Protocol) -> Option<Arc<Token>> {
+    if version >= Protocol::V9 {
+        return Some(Arc::clone(token));
+    }
+    let is_plain = token.syntax == Syntax::TOKEN && token.expires().is_none();
+    is_plain.then(|| Arc::new(Token { details: None, ..Token::clone(token) }))
 }
 
 #[cfg(test)]
@@ -143,7 +168,7 @@ mod tests {
     fn listed(index: u64, tokens: &[(&str, &str)]) -> Reply {
         let token = |(id, rules): &(&str, &str)| {
             let (id, rules, kind) = ((*id).to_owned(), (*rules).to_owned(), Kind::Client);
-            Arc::new(Token { id, name: String::new(), kind, rules, create_index: Index(7), modify_index: Index(8) })
+            Arc::new(Token { id, kind, rules, create_index: Index(7), modify_index: Index(8), ..Token::default() })
         };
         let meta = ReadMeta { index: Index(index), ..ReadMeta::default() };
         Ok(Response::Tokens(Read { meta, value: tokens.iter().map(token).collect() }))

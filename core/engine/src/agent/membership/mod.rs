@@ -214,8 +214,12 @@ impl Membership {
             }
             Agent(agent::Request::Leave) => return Some(self.serve_leave(cx.now, ticket)),
             Agent(agent::Request::ForceLeave { node, prune }) => {
-                // As in Consul, an unknown member counts as gone.
-                self.force_leave(cx, node, *prune);
+                // To clients of Consul 0.7, which know no pruning, an unknown member counts as gone.
+                if !self.force_leave(cx, node, *prune) && *prune {
+                    return Some(Served::Now(Err(api::Error::Invalid(format!(
+                        "agent: No node found with name '{node}'"
+                    )))));
+                }
                 Response::Done(true)
             }
             Catalog(api::catalog::Request::Datacenters) => Response::Datacenters(self.datacenters(&cx.config)),
@@ -228,16 +232,16 @@ impl Membership {
         Some(Served::Now(Ok(response)))
     }
 
-    /// Forces a failed member into the left state, in both pools.
-    fn force_leave(&mut self, cx: &Context, node: &str, prune: bool) {
-        self.gossip.force_leave(cx.now, node, prune);
+    /// Forces a failed member into the left state, in both pools. Returns whether there is a member of this name.
+    fn force_leave(&mut self, cx: &Context, node: &str, prune: bool) -> bool {
+        let mut is_known = self.gossip.force_leave(cx.now, node, prune) || node == cx.config.name;
         self.persisted.forget(node);
         if let Some(wan) = &mut self.wan {
             wan.forget(node);
-            if !wan.gossip.force_leave(cx.now, &cx.config.wan_name(node), prune) {
-                wan.gossip.force_leave(cx.now, node, prune);
-            }
+            is_known |= wan.gossip.force_leave(cx.now, &cx.config.wan_name(node), prune)
+                || wan.gossip.force_leave(cx.now, node, prune);
         }
+        is_known
     }
 
     /// Runs the timers that are due, handles the events of both pools, and sends their packets. To be called after

@@ -17,15 +17,13 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Due, Membership, notify};
+use super::{Due, Membership};
 use crate::agent::action::Action;
 use crate::agent::context::Context;
 use crate::agent::file_tasks::WhenDurable;
 use crate::file::{FileName, JobOutcome};
 use crate::gossip::{Name, Status, Tags, TimedEvent};
 use crate::id::LamportTime;
-use crate::io::PoolEvent;
-use crate::state_file::{self, FOLDER};
 use crate::time::{Duration, Instant};
 
 const MEMBERS: &str = "members";
@@ -117,8 +115,8 @@ impl Membership {
             self.own_datacenter.restore(cx, files);
             self.show_tags(cx);
         }
-        let members: Option<MembersFile> = read(cx, files, MEMBERS);
-        let clocks: Option<ClocksFile> = read(cx, files, CLOCKS);
+        let members: Option<MembersFile> = cx.read_state(files, MEMBERS);
+        let clocks: Option<ClocksFile> = cx.read_state(files, CLOCKS);
         if let Some(ClocksFile { intents, events }) = clocks {
             // Even after a leave: other members may still spread events that were delivered here.
             self.gossip.restore(intents, events);
@@ -243,28 +241,17 @@ impl Membership {
     }
 }
 
-fn read<T: serde::de::DeserializeOwned>(cx: &mut Context, files: &BTreeMap<FileName, Bytes>, name: &str) -> Option<T> {
-    let file = format!("{FOLDER}{name}");
-    match state_file::open(files.get(&file)?) {
-        Ok(content) => Some(content),
-        Err(reason) => {
-            notify(cx, PoolEvent::Unreadable { file, reason: reason.to_string() });
-            None
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn members_are_those_of_version_1() {
-        state_file::assert_same::<MembersFile>(include_str!("../../../samples/state-1/members.txt"));
+        crate::state_file::assert_same::<MembersFile>(include_str!("../../../samples/state-1/members.txt"));
     }
 
     #[test]
     fn clocks_are_those_of_version_1() {
-        state_file::assert_same::<ClocksFile>(include_str!("../../../samples/state-1/clocks.txt"));
+        crate::state_file::assert_same::<ClocksFile>(include_str!("../../../samples/state-1/clocks.txt"));
     }
 }

@@ -7,49 +7,53 @@ use crate::agent::context::Context;
 use crate::agent::file_tasks::WhenDurable;
 use crate::api::health::SERVER_SERVICE;
 use crate::api::{Call, Error, Request, Response, agent, catalog};
+use crate::authorize::{lacks, rule};
 use crate::id::Ticket;
 use crate::io::{Notice, Output};
 use crate::registrations::{Counts, RegistrationsOutput, StateFileChange, is_same_id};
 use crate::time::Instant;
 
 impl Services {
-    /// Checks that a caller may change what a request names: the services and checks of this agent, and its node.
+    /// Checks a caller's permission for what a request names: the services and checks of this agent, and its node.
     ///
     /// # Errors
-    /// If it may not.
-    pub(crate) fn check_change(&self, node: &str, request: &Request, authority: &Authority) -> Result<(), Error> {
+    /// With the rule that it lacks.
+    pub(crate) fn check_access(&self, node: &str, request: &Request, authority: &Authority) -> Result<(), Error> {
         let Request::Agent(request) = request else { return Ok(()) };
-        // A missing service or check is reported by the change itself.
-        let of_service = |id: &str| {
-            let known = self.registrations.services().find(|service| is_same_id(&service.id, id));
-            known.is_none_or(|service| authority.may_write_service(&service.name))
+        let need = |is_allowed, kind, name: &str, access| {
+            if is_allowed { Ok(()) } else { Err(lacks(authority, rule(kind, name, access))) }
         };
-        let of_check = |id: &str| match self.registrations.checks().find(|check| is_same_id(&check.id, id)) {
-            Some(check) if check.service_name.is_empty() => authority.may_write_node(node),
-            Some(check) => authority.may_write_service(&check.service_name),
-            None => true,
+        let read = |name: &str| need(authority.may_read_service(name), "service", name, "read");
+        let write = |name: &str| need(authority.may_write_service(name), "service", name, "write");
+        let of_node = || need(authority.may_write_node(node), "node", node, "write");
+        // A missing service or check is reported by the request itself.
+        let of_service = |id: &str| self.registrations.service(id).map_or(Ok(()), |service| write(&service.name));
+        let of_check = |id: &str| match self.registrations.check(id) {
+            Some(check) if check.service_name.is_empty() => of_node(),
+            Some(check) => write(&check.service_name),
+            None => Ok(()),
         };
-        let is_allowed = !authority.has_version_8()
-            || match request {
-                agent::Request::RegisterService(definition) => {
-                    let id = if definition.id.is_empty() { &definition.name } else { &definition.id };
-                    authority.may_write_service(&definition.name) && of_service(id)
-                }
-                agent::Request::DeregisterService { id } | agent::Request::ServiceMaintenance { id, .. } => {
-                    of_service(id)
-                }
-                agent::Request::RegisterCheck(definition) => {
-                    let id = if definition.id.is_empty() { &definition.name } else { &definition.id };
-                    let is_of_node = definition.service_id.is_empty();
-                    (!is_of_node || authority.may_write_node(node))
-                        && of_service(&definition.service_id)
-                        && of_check(id)
-                }
-                agent::Request::DeregisterCheck { id } | agent::Request::UpdateCheck { id, .. } => of_check(id),
-                agent::Request::NodeMaintenance { .. } => authority.may_write_node(node),
-                _ => true,
-            };
-        if is_allowed { Ok(()) } else { Err(Error::PermissionDenied) }
+        match request {
+            _ if !authority.has_version_8() => Ok(()),
+            agent::Request::Service { id, .. } => match self.registrations.service(id) {
+                Some(service) => read(&service.name),
+                None if id == SERVER_SERVICE => read(id),
+                None => Ok(()),
+            },
+            agent::Request::ServicesNamed(name) => read(name),
+            agent::Request::RegisterService(definition) | agent::Request::ReplaceService(definition) => {
+                write(&definition.name)?;
+                of_service(if definition.id.is_empty() { &definition.name } else { &definition.id })
+            }
+            agent::Request::DeregisterService { id } | agent::Request::ServiceMaintenance { id, .. } => of_service(id),
+            agent::Request::RegisterCheck(definition) => {
+                if definition.service_id.is_empty() { of_node() } else { of_service(&definition.service_id) }?;
+                of_check(if definition.id.is_empty() { &definition.name } else { &definition.id })
+            }
+            agent::Request::DeregisterCheck { id } | agent::Request::UpdateCheck { id, .. } => of_check(id),
+            agent::Request::NodeMaintenance { .. } => of_node(),
+            _ => Ok(()),
+        }
     }
 
     /// Carries out a request about this agent's services and checks. A change is answered once it is durable.
@@ -61,13 +65,27 @@ impl Services {
         request: agent::Request,
     ) -> Served {
         let reply = match request {
-            agent::Request::Services => Ok(Response::LocalServices(self.local_services(cx))),
-            agent::Request::Checks => Ok(Response::LocalChecks(self.registrations.checks().cloned().collect())),
+            agent::Request::Services => Ok(Response::LocalServices(self.local_services(cx, |_| true))),
+            agent::Request::Checks => Ok(Response::LocalChecks(self.local_checks(|_| true))),
+            agent::Request::Service { id, .. } => self.health(self.local_service(cx, &id), id),
+            agent::Request::ServicesNamed(name) => {
+                self.health(self.local_services(cx, |service| service.name == name), name)
+            }
             agent::Request::UpdateCheck { id, status, output } => {
                 self.registrations.update_check(cx.now, &id, &status, output).map(|()| Response::Done(true))
             }
             agent::Request::DeregisterService { id } if cx.config.server && is_same_id(&id, SERVER_SERVICE) => {
                 Err(Error::ProtectedService)
+            }
+            agent::Request::DeregisterService { id }
+                if cx.config.acl.refuses_openly && self.registrations.service(&id).is_none() =>
+            {
+                Err(Error::Invalid(format!("Unknown service {id:?}")))
+            }
+            agent::Request::DeregisterCheck { id }
+                if cx.config.acl.refuses_openly && self.registrations.check(&id).is_none() =>
+            {
+                Err(Error::Invalid(format!("Unknown check {id:?}")))
             }
             request => match self.change(cx.now, request, token) {
                 Ok(changes) => {
@@ -93,13 +111,44 @@ impl Services {
         cx.config.server && self.registrations.services().all(|service| service.id != SERVER_SERVICE)
     }
 
-    /// Returns the services by ID, with that of servers if this is one.
-    fn local_services(&self, cx: &Context) -> Vec<catalog::Service> {
-        let config = &cx.config;
-        let own = self.has_server_service(cx).then(|| catalog::Service::of_server(&config.name, config.address.port()));
-        let mut services: Vec<_> = self.registrations.services().cloned().chain(own).collect();
+    fn server_service(&self, cx: &Context) -> Option<catalog::Service> {
+        self.has_server_service(cx).then(|| catalog::Service::of_server(&cx.config.name, cx.config.address.port()))
+    }
+
+    /// Returns some services by ID. That of servers counts if this is one.
+    fn local_services(&self, cx: &Context, is_wanted: impl Fn(&catalog::Service) -> bool) -> Vec<catalog::Service> {
+        let own = self.server_service(cx);
+        let mut services: Vec<_> =
+            self.registrations.services().chain(&own).filter(|service| is_wanted(service)).cloned().collect();
         services.sort_unstable_by(|a, b| a.id.cmp(&b.id));
         services
+    }
+
+    fn local_service(&self, cx: &Context, id: &str) -> Option<catalog::Service> {
+        self.registrations.service(id).cloned().or_else(|| self.server_service(cx).filter(|own| own.id == id))
+    }
+
+    /// Returns whether a service exists, and has this hash of its content.
+    pub(crate) fn has_hash(&self, cx: &Context, id: &str, hash: &str) -> bool {
+        !hash.is_empty() && self.local_service(cx, id).is_some_and(|service| service.content_hash() == hash)
+    }
+
+    /// Returns some checks, each with the tags of its service.
+    fn local_checks(&self, is_wanted: impl Fn(&catalog::Check) -> bool) -> Vec<catalog::Check> {
+        let tags = |id| self.registrations.service(id).and_then(|service| service.tags.clone()).unwrap_or_default();
+        let wanted = self.registrations.checks().filter(|check| is_wanted(check));
+        wanted.map(|check| catalog::Check { service_tags: tags(&check.service_id), ..check.clone() }).collect()
+    }
+
+    /// Returns the services that were `found` by a name or ID, each with its checks and those of the node.
+    fn health(&self, found: impl IntoIterator<Item = catalog::Service>, asked: String) -> Result<Response, Error> {
+        let with_checks = |service: catalog::Service| {
+            let checks =
+                self.local_checks(|check| check.service_id.is_empty() || is_same_id(&check.service_id, &service.id));
+            (service, checks)
+        };
+        let found: Vec<_> = found.into_iter().map(with_checks).collect();
+        if found.is_empty() { Err(Error::ServiceNotRegistered(asked)) } else { Ok(Response::LocalHealth(found)) }
     }
 
     /// Changes the registrations. Returns the changes of their state files.
@@ -113,6 +162,10 @@ impl Services {
             agent::Request::RegisterService(mut definition) => {
                 or_callers(&mut definition.token);
                 self.registrations.register_service(now, &definition)
+            }
+            agent::Request::ReplaceService(mut definition) => {
+                or_callers(&mut definition.token);
+                self.registrations.replace_service(now, &definition)
             }
             agent::Request::RegisterCheck(mut definition) => {
                 or_callers(&mut definition.token);

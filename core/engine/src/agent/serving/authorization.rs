@@ -32,7 +32,7 @@ impl Agent {
     pub(super) fn authorize(&self, call: &Call) -> Option<Result<Authority, Error>> {
         let config = &self.cx.config;
         if authorize::keeps_tokens(config) || !authorize::needs_token(config, &call.request) {
-            return Some(authorize::authorize(config, &self.store, call.token.as_deref(), &call.request));
+            return Some(authorize::authorize(config, &self.store, self.cx.now, call.token.as_deref(), &call.request));
         }
         let authority = self.authority_of(caller_token(config, call))?;
         Some(authority.and_then(|authority| authorize::check(config, &self.store, &call.request, authority)))
@@ -49,7 +49,7 @@ impl Agent {
                 return Ok(authority);
             }
             let authority = authorize::check(&self.cx.config, &self.store, &call.request, authority)?;
-            self.services.check_change(&self.cx.config.name, &call.request, &authority)?;
+            self.services.check_access(&self.cx.config.name, &call.request, &authority)?;
             Ok(authority)
         }))
     }
@@ -69,9 +69,14 @@ impl Agent {
     pub(super) fn authority_of(&self, token: &str) -> Option<Result<Authority, Error>> {
         let config = &self.cx.config;
         if !config.acl.is_on() || config.server && authorize::keeps_tokens(config) {
-            return Some(authorize::authority(config, &self.store, Some(token)));
+            return Some(authorize::authority(config, &self.store, self.cx.now, Some(token)));
         }
-        self.calls.tokens.get(self.cx.now, token)
+        Some(
+            self.calls
+                .tokens
+                .get(self.cx.now, token)?
+                .and_then(|caller| authorize::unless_expired(config, self.cx.now, caller)),
+        )
     }
 
     /// Asks a server what the token of a call allows.

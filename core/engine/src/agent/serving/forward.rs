@@ -48,6 +48,7 @@ impl Agent {
         if let (Some(until), Some(read)) = (open.block_until, call.request.read_options_mut()) {
             read.wait = Some(until.since(self.cx.now));
         }
+        call.request.fit(self.cx.reads(attempt.to));
         let (to, needed) = (attempt.to, layout::needed(&call));
         if needed > self.cx.reads(to) {
             return self.calls.reply(ticket, Err(self.not_yet(needed)));

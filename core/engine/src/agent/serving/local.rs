@@ -22,6 +22,7 @@ impl Agent {
     pub(super) fn serve_local(&mut self, ticket: Ticket, authority: Authority) {
         let Some(open) = self.calls.get_mut(ticket) else { return };
         open.authority = Some(authority);
+        let may_wait = open.block_until.is_none_or(|until| self.cx.now < until);
         let Call { request, token, .. } = open.call.clone();
         if matches!(request, Request::Agent(agent::Request::Leave)) && !self.membership.is_leaving() {
             // The leader removes this node from the catalog, and no registration may follow that.
@@ -44,7 +45,19 @@ impl Agent {
                 Arc::make_mut(&mut self.cx.config).settings.log_level = level;
                 Served::Now(Ok(Response::Done(true)))
             }
+            Request::Agent(agent::Request::SetToken { which, secret }) => {
+                self.services.registrations.handle_new_token(self.cx.now);
+                self.access.set_token(&mut self.cx, ticket, which, secret)
+            }
+            Request::Agent(agent::Request::Service { id, known, wait })
+                if may_wait && self.services.has_hash(&self.cx, &id, &known) =>
+            {
+                return self.block_locally(ticket, wait);
+            }
             Request::Agent(request) => {
+                if !request.is_read() && !matches!(request, agent::Request::UpdateCheck { .. }) {
+                    self.calls.wake_local();
+                }
                 self.services.serve_registrations(&mut self.cx, ticket, &token.unwrap_or_default(), request)
             }
             // It asks for the permission that was just checked.
@@ -78,11 +91,17 @@ impl Agent {
         if self.services.has_new_events(listing) {
             return self.answer_event_call(ticket);
         }
+        self.block_locally(ticket, wait);
+    }
+
+    /// Blocks a call about this agent. Its time is drawn when it first blocks.
+    fn block_locally(&mut self, ticket: Ticket, wait: Option<Duration>) {
         if let Err(busy) = self.calls.check_blocked(self.cx.config.limits.blocked_queries) {
             return self.calls.reply(ticket, Err(busy));
         }
-        let until = self.cx.draw_block_deadline(&mut self.rng, wait);
-        self.calls.block(ticket, Some(Interest::Event), until, None);
+        let drawn = self.calls.get(ticket).and_then(|open| open.block_until);
+        let until = drawn.unwrap_or_else(|| self.cx.draw_block_deadline(&mut self.rng, wait));
+        self.calls.block(ticket, Some(Interest::Local), until, None);
     }
 
     /// Delivers a user event to this node, and answers the listings that it changes and the call that fired it.
@@ -94,7 +113,7 @@ impl Agent {
             open.authority.as_ref().is_none_or(|authority| authority.may_read_event(&delivery.event.name))
                 && Listing::of(&open.call.request).is_some_and(has_changed)
         };
-        let woken = self.calls.blocked_on_events().filter(|ticket| self.calls.get(*ticket).is_some_and(is_woken));
+        let woken = self.calls.blocked_locally().filter(|ticket| self.calls.get(*ticket).is_some_and(is_woken));
         let fired =
             self.calls.in_stage(|open| matches!(&open.stage, Stage::Firing(event) if event.id == delivery.event.id));
         for ticket in woken.chain(fired).collect::<Vec<_>>() {

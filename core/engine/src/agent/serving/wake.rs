@@ -1,9 +1,12 @@
 //! The ends of waits. A call that can go on is advanced, and passes all gates again.
 
 use crate::agent::Agent;
+use crate::agent::access::{RESET_FILE, reset_index_in};
 use crate::agent::calls::target::Target;
 use crate::agent::calls::{OpenCall, Stage};
+use crate::agent::file_tasks::{Purpose, WhenDurable};
 use crate::api::{Error, Reply, Request, Response, agent, operator};
+use crate::file::FileOp;
 use crate::id::Ticket;
 use crate::store::{StoreChange, StoreQuery};
 
@@ -36,7 +39,9 @@ impl Agent {
     /// Returns whether a blocked call's result may be newer than what it asked for.
     fn may_have_changed(&self, ticket: Ticket) -> bool {
         let Some(open) = self.calls.get(ticket) else { return false };
-        let Some(read) = open.call.request.read_options() else { return false };
+        let Some(read) = open.call.request.read_options() else {
+            return open.stage == Stage::Blocked && matches!(open.call.request, Request::Agent(_));
+        };
         open.stage == Stage::Blocked
             && StoreQuery::of(&open.call.request)
                 .is_some_and(|question| self.store.may_have_changed(question, read.index))
@@ -70,10 +75,25 @@ impl Agent {
     /// Records a server's answer about a token, or its absence, and advances the calls that wait for it.
     pub(in crate::agent) fn handle_token(&mut self, id: &str, reply: &Reply) {
         let copy = self.store.token(id);
-        self.calls.tokens.learn(self.cx.now, &self.cx.config.acl, id, reply, copy);
+        self.calls.tokens.learn(self.cx.now, &self.cx.config, id, reply, copy);
         let waiting =
             self.calls.in_stage(|open| matches!(&open.stage, Stage::Authorizing(waits_for) if waits_for == id));
         for ticket in waiting {
+            self.advance(ticket);
+        }
+    }
+
+    /// Advances the calls that wait for the reset file. A file that allows a bootstrap is used up.
+    pub(in crate::agent) fn handle_reset_file(&mut self, content: &[u8]) {
+        let index = reset_index_in(content);
+        for ticket in self.calls.in_stage(|open| open.stage == Stage::ReadingReset) {
+            self.calls.get_mut(ticket).into_iter().for_each(|open| open.reset_index = Some(index));
+            if index == self.store.reset_index() {
+                self.cx.change_files(
+                    Purpose::State(WhenDurable::Nothing),
+                    vec![FileOp::Remove { file: RESET_FILE.to_owned() }],
+                );
+            }
             self.advance(ticket);
         }
     }
@@ -135,6 +155,7 @@ impl Agent {
             (Stage::FailingOver(failover), _) => return self.fail_over(ticket, failover.clone()),
             // An answer may still come, and count for later calls.
             (Stage::Authorizing(id), _) => return self.handle_token(&id.clone(), &Err(Error::NoAnswer)),
+            (Stage::ReadingReset, _) => return self.handle_reset_file(&[]),
             (Stage::SteppingDown, _) => Ok(Response::Done(true)),
             (Stage::Pending, Request::Exec(request)) => Ok(self.services.end_collecting(ticket, request)),
             // A leader holds a call only while its members or its leadership are changing.

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use crate::acl::Authority;
 use crate::agent::Agent;
+use crate::agent::access::RESET_FILE;
 use crate::agent::calls::write::Validated;
 use crate::agent::calls::{Caller, Stage, write};
 use crate::agent::leadership::Leadership;
@@ -11,6 +12,8 @@ use crate::agent::raft_view::RaftView;
 use crate::api::{Error, Request, Response, acl, coordinate, operator};
 use crate::error::Busy;
 use crate::id::{PeerId, Ticket};
+use crate::io::Output;
+use crate::protocol::Protocol;
 use crate::raft::{Change, ChangeError, Entry, Position};
 
 impl Agent {
@@ -30,13 +33,29 @@ impl Agent {
                 let status = self.leadership.token_replication(self.cx.now);
                 self.calls.reply(ticket, status.map(Response::TokenReplication).ok_or(Error::NoLeader));
             }
+            Request::Acl(acl::Request::Change(change))
+                if matches!(**change, acl::Change::Bootstrap { .. })
+                    && open.reset_index.is_none()
+                    && self.store.reset_index() > Index(0) =>
+            {
+                self.read_reset_file(ticket)
+            }
             _ => self.propose(ticket, authority),
         }
     }
 
+    /// Asks for the file that may allow another bootstrap of access control. All calls that wait for it share one read.
+    fn read_reset_file(&mut self, ticket: Ticket) {
+        if self.calls.in_stage(|open| open.stage == Stage::ReadingReset).is_empty() {
+            self.cx.output(Output::ReadFile { file: RESET_FILE.to_owned(), limit: 256 });
+        }
+        self.calls.enter(ticket, Stage::ReadingReset, Some(self.cx.now + self.cx.config.limits.forward_wait / 2));
+    }
+
     /// Validates a write, and appends its command to the log.
     fn propose(&mut self, ticket: Ticket, authority: &Authority) {
-        let Some(open) = self.calls.get(ticket) else { return };
+        let Some(open) = self.calls.get_mut(ticket) else { return };
+        open.call.request.fit(self.store.protocol());
         let request = &open.call.request;
         if let Request::Coordinate(coordinate::Request::Update(update)) = request
             && self.leadership.gather_coordinate(self.cx.now, update)
@@ -51,6 +70,8 @@ impl Agent {
             lock_delays: &self.leadership.lock_delays,
             authority,
             fresh: if write::draws_id(request) { self.rng.uuid() } else { uuid::Uuid::nil() },
+            time_of_day: self.cx.config.time_of_day(self.cx.now),
+            reset_index: open.reset_index.unwrap_or_default(),
         };
         let mut command = match validator.validate(request) {
             Ok(Validated::Propose(command)) => command,

@@ -1,7 +1,9 @@
 //! What requests, responses and commands speak of.
 
 use super::{Invalid, Layout, Reader, Writer, enums, structs};
-use crate::api::acl::{Kind, Token};
+use crate::api::acl::{
+    Grants, Kind, Link, NodeIdentity, Policy, Records, Role, RuleSet, ServiceIdentity, Syntax, Token, TokenDetails,
+};
 use crate::api::agent::ServiceDefinition;
 use crate::api::catalog::{Check, HealthCheckDefinition, Node, Service, ServiceAddress, ServiceDetails, Weights};
 use crate::api::coordinate::NodeCoordinate;
@@ -9,7 +11,7 @@ use crate::api::event::Event;
 use crate::api::kv::Entry;
 use crate::api::operator::Autopilot;
 use crate::api::prepared::{self, Failover, Query, Template};
-use crate::api::session::{Behavior, Session, Ttl};
+use crate::api::session::{Behavior, CheckLists, Session, Ttl};
 use crate::api::txn::Record;
 use crate::coordinate::Coordinate;
 
@@ -20,7 +22,8 @@ structs! {
     Weights { passing, warning }
     ServiceAddress { address, port }
     Check {
-        node, id, name, status, notes, output, service_id, service_name, definition, create_index, modify_index
+        node, id, name, status, notes, output, service_id, service_name, definition, create_index, modify_index;
+        V9: kind, service_tags
     }
     HealthCheckDefinition {
         http, tls_server_name, tls_skip_verify, header, method, body, tcp, interval, timeout,
@@ -28,16 +31,27 @@ structs! {
     }
     NodeCoordinate { node, coordinate }
     Coordinate { vector, error, adjustment, height }
-    Session { id, name, node, checks, lock_delay, behavior, ttl, create_index }
+    Session { id, name, node, checks, lock_delay, behavior, ttl, create_index; V9: check_lists }
+    CheckLists { node, service }
     Ttl { text, nanos }
     Query { id, name, session, token, template, service, dns_ttl, create_index, modify_index }
-    Template { kind, regexp }
+    Template { kind, regexp; V9: remove_empty_tags }
     prepared::Service {
         service, failover, only_passing, near, tags;
-        V8: node_meta, service_meta, ignored_checks
+        V8: node_meta, service_meta, ignored_checks;
+        V9: connect
     }
     Failover { nearest_n, datacenters }
-    Token { id, name, kind, rules, create_index, modify_index }
+    Token { id, name, kind, rules, create_index, modify_index; V9: syntax, details }
+    Syntax { 0 }
+    TokenDetails { accessor, grants, local_to, created, expires, resolved }
+    Grants { policies, roles, services, nodes }
+    Link { id, name }
+    ServiceIdentity { name, datacenters }
+    NodeIdentity { name, datacenter }
+    RuleSet { text, syntax, datacenters }
+    Policy { id, name, description, rules, create_index, modify_index }
+    Role { id, name, description, grants, create_index, modify_index }
     Event { id, name, payload, node_filter, service_filter, tag_filter, time }
     Autopilot {
         cleanup_dead_servers, last_contact_threshold, max_trailing_logs, server_stabilization_time, create_index,
@@ -48,6 +62,7 @@ structs! {
 enums! {
     Behavior { 0 Release, 1 Delete }
     Kind { 0 Client, 1 Management }
+    Records { 0 Tokens(tokens), 1 Policies(policies), 2 Roles(roles) }
     Record { 0 Node(node), 1 Service(service), 2 Check(check) }
 }
 

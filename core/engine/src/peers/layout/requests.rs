@@ -19,7 +19,8 @@ structs! {
     Registration { node, service, checks }
     Deregistration { node, service_id, check_id }
     NewToken { id, name, kind, rules }
-    NewSession { name, node, checks, lock_delay, behavior, ttl }
+    acl::TokenSpec { accessor, secret, description, grants, local_to, expires, ttl }
+    NewSession { name, node, checks, lock_delay, behavior, ttl; V9: check_lists }
     Progress { taken, have }
     txn::Request { ops, read }
     KvOp { verb, key, value, flags, index, session }
@@ -79,7 +80,8 @@ enums! {
         13 NodeMaintenance { enable, reason },
         14 StepDown,
         15 Redefine(definitions),
-        16 SetLogLevel(level),
+        16 SetLogLevel(level);
+        V9: 17 SetToken { which, secret }, 18 ReplaceService(definition), 19 Service { id, known, wait }, 20 ServicesNamed(name)
     }
     operator::Request {
         0 RaftConfiguration { read },
@@ -88,7 +90,8 @@ enums! {
         3 TransferLeader { to },
         4 AutopilotConfiguration { read },
         5 SetAutopilotConfiguration { settings, cas },
-        6 AutopilotHealth,
+        6 AutopilotHealth;
+        V9: 7 Usage { read }
     }
     Peer { 0 Address(address), 1 Id(id) }
     snapshot::Request {
@@ -105,7 +108,8 @@ enums! {
         4 Services { node_meta, read },
         5 Service { name, tag, filter, read },
         6 Node { name, read },
-        7 At { address, read },
+        7 At { address, read };
+        V9: 8 RegisterKeepingNode(registration)
     }
     health::Request {
         0 Node { name, read },
@@ -161,9 +165,31 @@ enums! {
         4 Resolve { id, known, read },
         5 List { read },
         6 Permit(permission),
-        7 Replication,
+        7 Replication;
+        V9: 8 Change(change), 9 Query { query, read }
     }
-    Permission { 0 ReadExec, 1 WriteExec, 2 Snapshot, 3 ReadAgent, 4 WriteAgent }
+    acl::Change {
+        0 Bootstrap { secret },
+        1 CreateToken(token),
+        2 UpdateToken(token),
+        3 CloneToken { accessor, description },
+        4 DeleteToken(accessor),
+        5 SetPolicy(policy),
+        6 DeletePolicy(id),
+        7 SetRole(role),
+        8 DeleteRole(id),
+    }
+    acl::Query {
+        0 Own(secret),
+        1 Token(accessor),
+        2 Tokens { policy, role },
+        3 Policy(link),
+        4 Policies,
+        5 Role(link),
+        6 Roles { policy },
+    }
+    acl::AgentToken { 0 Default, 1 Agent, 2 Recovery, 3 Replication }
+    Permission { 0 ReadExec, 1 WriteExec, 2 Snapshot, 3 ReadAgent, 4 WriteAgent; V9: 5 ReadAcl, 6 WriteAcl, 7 ReadOperator }
     exec::Request {
         0 Open { prefix, session },
         1 Collect { prefix, session, progress, wait },

@@ -9,7 +9,7 @@ use crate::api::event::EventList;
 use crate::api::exec::{self, Inbox};
 use crate::api::health;
 use crate::api::keyring::Ring;
-use crate::api::operator::{Health, RaftConfiguration, RaftServer, ServerHealth};
+use crate::api::operator::{Health, RaftConfiguration, RaftServer, ServerHealth, Usage};
 use crate::api::prepared::ExecutedQuery;
 use crate::api::snapshot::{self, Image};
 use crate::api::txn::{OpError, OpResult, Outcome};
@@ -64,6 +64,7 @@ structs! {
     ServerHealth {
         id, node, address, leader, voter, healthy, dead, last_contact, last_term, last_index, stable_for
     }
+    Usage { nodes, services, instances, servers }
     Ring { wan, datacenter, keys, nodes, refused, errors }
     Inbox { id, peer, address }
     exec::Piece { node, number, output }
@@ -113,7 +114,8 @@ enums! {
         38 Inbox(inbox),
         39 Collected(pieces),
         40 SnapshotPiece(read),
-        41 Snapshot(read),
+        41 Snapshot(read);
+        V9: 42 AclRecords(read), 43 Usage(read), 44 LocalHealth(services)
     }
     MemberStatus { 0 None, 1 Alive, 2 Leaving, 3 Left, 4 Failed }
     OpResult { 0 Kv { entry, with_value }, 1 Catalog(record) }
@@ -205,6 +207,7 @@ enums! {
         71 ShuttingDown,
         72 NotCollected,
         73 ProtectedService;
-        V8: 74 NotYet { behind }
+        V8: 74 NotYet { behind };
+        V9: 75 Invalid(why), 76 NoSuchAclRecord, 77 Bootstrapped { reset_index }, 78 Lacks { token, rule }
     }
 }

@@ -2,16 +2,34 @@
 
 use std::sync::Arc;
 
-use super::policy::{Access, Policy, Prefixes, without_case};
+use super::policy::{Access, Policy, Prefixes, stricter, without_case};
+use crate::time::Duration;
 
 /// The permissions of a caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Authority(Kind);
+pub struct Authority {
+    kind: Kind,
+    holder: Option<Arc<Holder>>,
+}
+
+/// The token that permissions belong to.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Holder {
+    /// Its name in logs, which is no secret.
+    pub(crate) label: String,
+    /// The time of day from which on it allows nothing.
+    pub(crate) expires: Option<Duration>,
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Kind {
     Everything,
-    Limited { policy: Arc<Policy>, default: Access, enforced: Enforced },
+    /// The policies are not merged, so that a change of one costs nothing for the tokens that have it.
+    Limited {
+        policies: Vec<Arc<Policy>>,
+        default: Access,
+        enforced: Enforced,
+    },
 }
 
 /// The rules that are enforced besides those of Consul 0.7.
@@ -31,37 +49,52 @@ impl Authority {
     /// Returns unlimited permissions: those of a management token, or of every caller without access control.
     #[must_use]
     pub const fn everything() -> Self {
-        Self(Kind::Everything)
+        Self { kind: Kind::Everything, holder: None }
     }
 
     /// Returns the permissions that `policy` grants, by the rules of Consul 0.7. Where no rule matches, `allow_by_default` allows everything but
     /// the management of tokens, or nothing.
     #[must_use]
-    pub const fn limited(policy: Arc<Policy>, allow_by_default: bool) -> Self {
+    pub fn limited(policy: Arc<Policy>, allow_by_default: bool) -> Self {
+        Self::combined(vec![policy], allow_by_default)
+    }
+
+    /// Returns the permissions that several policies grant together: see [`Policy::merge`].
+    pub(crate) fn combined(policies: Vec<Arc<Policy>>, allow_by_default: bool) -> Self {
         let default = if allow_by_default { Access::Write } else { Access::Deny };
-        Self(Kind::Limited { policy, default, enforced: Enforced { version_8: false, key_list: false } })
+        Self { kind: Kind::Limited { policies, default, enforced: Enforced::default() }, holder: None }
+    }
+
+    /// Returns these permissions as those of a token.
+    pub(crate) fn held_by(self, holder: Arc<Holder>) -> Self {
+        Self { holder: Some(holder), ..self }
+    }
+
+    /// Returns the token that the permissions belong to, if they come from one.
+    pub(crate) fn holder(&self) -> Option<&Holder> {
+        self.holder.as_deref()
     }
 
     /// Returns these permissions with other rules enforced, too.
     #[must_use]
-    pub fn enforcing(self, enforced: Enforced) -> Self {
-        match self.0 {
-            Kind::Everything => self,
-            Kind::Limited { policy, default, .. } => Self(Kind::Limited { policy, default, enforced }),
+    pub fn enforcing(mut self, rules: Enforced) -> Self {
+        if let Kind::Limited { enforced, .. } = &mut self.kind {
+            *enforced = rules;
         }
+        self
     }
 
     /// Returns whether rules for agents, nodes and sessions count.
     #[must_use]
     pub const fn has_version_8(&self) -> bool {
-        matches!(self.0, Kind::Limited { enforced: Enforced { version_8: true, .. }, .. })
+        matches!(self.kind, Kind::Limited { enforced: Enforced { version_8: true, .. }, .. })
     }
 
     /// Returns whether the caller may do everything, including the management of tokens and saving or restoring the
     /// whole state.
     #[must_use]
     pub const fn may_manage(&self) -> bool {
-        matches!(self.0, Kind::Everything)
+        matches!(self.kind, Kind::Everything)
     }
 
     /// Returns whether the caller may read a key.
@@ -79,7 +112,7 @@ impl Authority {
     /// Returns whether the caller may list the keys with this prefix, as far as it may read them.
     #[must_use]
     pub fn may_list_keys(&self, prefix: &[u8]) -> bool {
-        match &self.0 {
+        match &self.kind {
             Kind::Limited { enforced: Enforced { key_list: true, .. }, .. } => {
                 self.access(|policy| &policy.keys, prefix) >= Access::List
             }
@@ -90,10 +123,10 @@ impl Authority {
     /// Returns whether the caller may write every possible key with this prefix.
     #[must_use]
     pub fn may_write_keys_below(&self, prefix: &[u8]) -> bool {
-        match &self.0 {
+        match &self.kind {
             Kind::Everything => true,
-            Kind::Limited { policy, .. } => {
-                self.may_write_key(prefix) && policy.keys.below(prefix).all(|access| access == Access::Write)
+            Kind::Limited { policies, default, .. } => {
+                Prefixes::write_all(&policies.iter().map(|policy| &policy.keys), prefix, *default)
             }
         }
     }
@@ -187,22 +220,43 @@ impl Authority {
         self.general_access(|policy| policy.exec)
     }
 
-    fn access(&self, rules: impl FnOnce(&Policy) -> &Prefixes, name: &[u8]) -> Access {
-        match &self.0 {
+    /// Returns the access to tokens, policies and roles, which only a rule grants.
+    #[must_use]
+    pub fn acl_access(&self) -> Access {
+        match &self.kind {
             Kind::Everything => Access::Write,
-            Kind::Limited { policy, default, .. } => rules(policy).of(name).unwrap_or(*default),
+            Kind::Limited { policies, .. } => {
+                policies.iter().filter_map(|policy| policy.acl).reduce(stricter).unwrap_or(Access::Deny)
+            }
+        }
+    }
+
+    /// Returns whether the caller may give the agent of this node other tokens. The rule counts even where agents answer everybody.
+    #[must_use]
+    pub fn may_set_agent_tokens(&self, node: &str) -> bool {
+        self.access(|policy| &policy.agents, without_case(node).as_bytes()) >= Access::Write
+    }
+
+    fn access(&self, rules: impl Fn(&Policy) -> &Prefixes, name: &[u8]) -> Access {
+        match &self.kind {
+            Kind::Everything => Access::Write,
+            Kind::Limited { policies, default, .. } => {
+                Prefixes::access(policies.iter().map(|policy| rules(policy)), name).unwrap_or(*default)
+            }
         }
     }
 
     /// Returns the access by rules that Consul 0.7 does not enforce.
-    fn later_access(&self, rules: impl FnOnce(&Policy) -> &Prefixes, name: &str) -> Access {
+    fn later_access(&self, rules: impl Fn(&Policy) -> &Prefixes, name: &str) -> Access {
         if self.has_version_8() { self.access(rules, without_case(name).as_bytes()) } else { Access::Write }
     }
 
-    fn general_access(&self, rule: impl FnOnce(&Policy) -> Option<Access>) -> Access {
-        match &self.0 {
+    fn general_access(&self, rule: impl Fn(&Policy) -> Option<Access>) -> Access {
+        match &self.kind {
             Kind::Everything => Access::Write,
-            Kind::Limited { policy, default, .. } => rule(policy).unwrap_or(*default),
+            Kind::Limited { policies, default, .. } => {
+                policies.iter().filter_map(|policy| rule(policy)).reduce(stricter).unwrap_or(*default)
+            }
         }
     }
 }

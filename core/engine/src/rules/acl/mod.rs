@@ -7,17 +7,21 @@
 //! |---|---|
 //! | `policy.rs` | rules for lookup: the longest prefix decides |
 //! | `parse.rs` | parser of rules |
+//! | `translate.rs` | the rules of a token, written as those of a policy |
 //! | `words.rs` | words of rules that mean nothing here |
 //! | `authority.rs` | the rules of a token, combined with the default policy |
 //!
-//! Tokens are replicated (`store/acl.rs`). `authorize/` decides in one place which permission each request needs.
+//! Tokens are replicated (`store/acl/`). `authorize/` decides in one place which permission each request needs.
 
 mod authority;
 mod parse;
 mod policy;
+mod translate;
 mod words;
 
+pub(crate) use authority::Holder;
 pub use authority::{Authority, Enforced};
-pub use parse::{BadRules, MAX_RULES_BYTES};
+pub use parse::{BadRules, MAX_RULES_BYTES, Syntax};
 pub(crate) use policy::without_case;
 pub use policy::{Access, Policy, Prefixes};
+pub use translate::translate;

@@ -4,7 +4,9 @@
 //! supported HCL.
 //!
 //! A rule such as `key "app/"` is for all names with this prefix. Later releases of Consul write that as
-//! `key_prefix "app/"`, and mean one name by `key`. So one rule of the latter form decides how the others are read.
+//! `key_prefix "app/"`, and mean one name by `key`. So rules are stored with their [`Syntax`].
+
+use serde::{Deserialize, Serialize};
 
 use super::policy::{Access, Policy, Prefixes};
 use super::words::has_unknown;
@@ -17,6 +19,26 @@ pub struct BadRules(pub String);
 
 /// The maximum size of rules in bytes: each server parses them when it applies the log.
 pub const MAX_RULES_BYTES: usize = 64 << 10;
+
+/// The version of the language in which rules were written. What a text means in one of them never changes: a word that is to get a
+/// meaning needs a new version.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Syntax(pub u8);
+
+impl Syntax {
+    /// That of a token's own rules. `key` is for a prefix, unless any rule has `_prefix`. `acl` means nothing.
+    pub const TOKEN: Self = Self(0);
+    /// That of a token's own rules in Consul. `key` is for a prefix. Rules with `_prefix`, `acl` and `exec` mean nothing.
+    pub const CONSUL_TOKEN: Self = Self(1);
+    /// That of policies. `key` is for one name. Of several rules for the same, a denial counts, and else the widest.
+    pub const POLICY: Self = Self(2);
+
+    /// Returns whether this version lacks a kind of rule, in small letters, that others have.
+    pub(super) fn lacks(self, name: &str) -> bool {
+        name == "acl" && self != Self::POLICY
+            || self == Self::CONSUL_TOKEN && (name == "exec" || name.ends_with(PREFIX))
+    }
+}
 
 /// The end of a kind's name in the language of later releases, if the rule is for a prefix.
 pub(super) const PREFIX: &str = "_prefix";
@@ -44,14 +66,22 @@ impl Policy {
     /// Fails if the rules are malformed, contain an unknown access, or are longer than [`MAX_RULES_BYTES`]. Rules for
     /// unknown things count as absent: [`check_words`](Self::check_words) refuses them before they are stored.
     pub fn parse(rules: &str) -> Result<Self, BadRules> {
-        tree_of(rules).and_then(|tree| Self::of(tree, false))
+        Self::parse_as(rules, Syntax::TOKEN)
+    }
+
+    /// Parses rules of any version.
+    ///
+    /// # Errors
+    /// As [`parse`](Self::parse), and if the version is unknown.
+    pub fn parse_as(rules: &str, syntax: Syntax) -> Result<Self, BadRules> {
+        Self::of(tree_of(rules, syntax)?, syntax)
     }
 
     /// Parses rules that are stored. Also returns whether some of them count as absent.
-    pub(crate) fn parse_stored(rules: &str) -> Result<(Self, bool), BadRules> {
-        let tree = tree_of(rules)?;
-        let has_unknown = has_unknown(&tree);
-        Ok((Self::of(tree, false)?, has_unknown))
+    pub(crate) fn parse_stored(rules: &str, syntax: Syntax) -> Result<(Self, bool), BadRules> {
+        let tree = tree_of(rules, syntax)?;
+        let has_unknown = has_unknown(&tree, syntax);
+        Ok((Self::of(tree, syntax)?, has_unknown))
     }
 
     /// Parses rules in the language that Consul has had since its release 1.4, where a rule without `_prefix` is always for
@@ -60,33 +90,35 @@ impl Policy {
     /// # Errors
     /// As [`parse`](Self::parse).
     pub fn parse_later(rules: &str) -> Result<Self, BadRules> {
-        tree_of(rules).and_then(|tree| Self::of(tree, true))
+        Self::parse_as(rules, Syntax::POLICY)
     }
 
-    fn of(tree: Tree, is_known_later: bool) -> Result<Self, BadRules> {
+    fn of(tree: Tree, syntax: Syntax) -> Result<Self, BadRules> {
         let mut policy = Self::default();
-        if let Tree::Fields(fields) = tree {
-            let is_later = is_known_later
-                || fields.iter().any(|(name, _)| {
-                    let prefixed = name.to_ascii_lowercase();
-                    prefixed.strip_suffix(PREFIX).is_some_and(|name| policy.prefixes(name).is_some())
-                });
-            fields.into_iter().try_for_each(|(name, rule)| policy.add(&name, rule, is_later))?;
+        let (rules, is_later) = meaningful(tree, syntax);
+        for (name, rule) in rules {
+            if syntax == Syntax::POLICY {
+                let mut one = Self::default();
+                one.add(&name, rule, is_later)?;
+                policy.merge(one);
+            } else {
+                policy.add(&name, rule, is_later)?;
+            }
         }
         policy.ignore_case();
         Ok(policy)
     }
 
     /// Adds a rule. In the language of later releases, one without `_prefix` is for a single name.
-    fn add(&mut self, name: &str, rule: Tree, is_later: bool) -> Result<(), BadRules> {
-        let name = name.to_ascii_lowercase();
-        let (kind, is_single) = name.strip_suffix(PREFIX).map_or((&*name, is_later), |kind| (kind, false));
+    pub(super) fn add(&mut self, name: &str, rule: Tree, is_later: bool) -> Result<(), BadRules> {
+        let (kind, is_single) = name.strip_suffix(PREFIX).map_or((name, is_later), |kind| (kind, false));
         if let Some((kind, into)) = self.prefixes(kind) {
             return add_rules(kind, into, rule, is_single);
         }
-        match &*name {
+        match name {
             "keyring" => set_rule("keyring", &mut self.keyring, rule),
             "operator" => set_rule("operator", &mut self.operator, rule),
+            "acl" => set_rule("acl", &mut self.acl, rule),
             "exec" => set_rule("exec", &mut self.exec, rule),
             _ => Ok(()),
         }
@@ -107,17 +139,33 @@ impl Policy {
     }
 }
 
+/// Returns the rules that mean something in this version, in their order, and whether those without `_prefix` are for single names.
+pub(super) fn meaningful(tree: Tree, syntax: Syntax) -> (Vec<(String, Tree)>, bool) {
+    let Tree::Fields(mut rules) = tree else { return (Vec::new(), false) };
+    rules.iter_mut().for_each(|(name, _)| name.make_ascii_lowercase());
+    rules.retain(|(name, _)| !syntax.lacks(name));
+    let is_prefixed =
+        |name: &str| name.strip_suffix(PREFIX).is_some_and(|kind| Policy::default().prefixes(kind).is_some());
+    let is_later = syntax == Syntax::POLICY || rules.iter().any(|(name, _)| is_prefixed(name));
+    (rules, is_later)
+}
+
 /// Parses the structure of rules.
-pub(super) fn tree_of(rules: &str) -> Result<Tree, BadRules> {
+pub(super) fn tree_of(rules: &str, syntax: Syntax) -> Result<Tree, BadRules> {
     if rules.len() > MAX_RULES_BYTES {
         return Err(BadRules(format!("Failed to parse ACL rules: they exceed the {MAX_RULES_BYTES} byte limit")));
+    }
+    if syntax.0 > Syntax::POLICY.0 {
+        return Err(BadRules(format!("Failed to parse ACL rules: their version {} is unknown", syntax.0)));
     }
     // Some editors put a byte-order mark before a text.
     let rules = rules.trim_start_matches('\u{feff}');
     let tree = if rules.trim_start().starts_with('{') {
         serde_json::from_str(rules).map_err(|error| error.to_string())
-    } else {
+    } else if syntax == Syntax::TOKEN {
         hcl::read(rules).map_err(|error| error.to_string())
+    } else {
+        hcl::read_config(rules).map_err(|error| error.to_string())
     };
     tree.map_err(|error| BadRules(format!("Failed to parse ACL rules: {error}")))
 }

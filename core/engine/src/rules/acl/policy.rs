@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Bound;
 
+use super::parse::Syntax;
 use crate::hcl;
 
 /// The access that a rule grants.
@@ -66,9 +67,38 @@ impl Prefixes {
     /// Returns the access to a name; `None` if no rule matches.
     #[must_use]
     pub fn of(&self, name: &[u8]) -> Option<Access> {
-        if let Some(access) = self.names.get(name) {
-            return Some(*access);
-        }
+        Self::access([self].into_iter(), name)
+    }
+
+    /// Returns the access to a name by the rules of several policies, as if they were merged.
+    pub(super) fn access<'a>(all: impl Iterator<Item = &'a Self> + Clone, name: &[u8]) -> Option<Access> {
+        let own = all.clone().filter_map(|rules| rules.names.get(name).copied()).reduce(stricter);
+        own.or_else(|| Self::access_by_prefix(all, name))
+    }
+
+    /// Returns the access to a name by the rules for prefixes alone.
+    fn access_by_prefix<'a>(all: impl Iterator<Item = &'a Self>, name: &[u8]) -> Option<Access> {
+        let found = all.filter_map(|rules| rules.longest_prefix(name));
+        found.reduce(|a, b| if a.0 == b.0 { (a.0, stricter(a.1, b.1)) } else { a.max(b) }).map(|(_, access)| access)
+    }
+
+    /// Returns whether the rules of several policies let every name with this prefix be written.
+    pub(super) fn write_all<'a>(
+        all: &(impl Iterator<Item = &'a Self> + Clone),
+        prefix: &[u8],
+        default: Access,
+    ) -> bool {
+        let writes = |access: Option<Access>| access.unwrap_or(default) == Access::Write;
+        writes(Self::access_by_prefix(all.clone(), prefix))
+            && all.clone().all(|rules| {
+                starting_with(&rules.prefixes, prefix)
+                    .all(|(name, _)| writes(Self::access_by_prefix(all.clone(), name)))
+                    && starting_with(&rules.names, prefix).all(|(name, _)| writes(Self::access(all.clone(), name)))
+            })
+    }
+
+    /// Returns the length of the longest prefix of a name that has a rule, and its access.
+    fn longest_prefix(&self, name: &[u8]) -> Option<(usize, Access)> {
         // Each prefix of the name sorts before it: only those between can be longer than one that is found on the way down.
         let mut upper = name;
         loop {
@@ -76,7 +106,7 @@ impl Prefixes {
                 self.prefixes.range::<[u8], _>((Bound::Unbounded, Bound::Included(upper))).next_back()?;
             let common = prefix.iter().zip(name).take_while(|(a, b)| a == b).count();
             if common == prefix.len() {
-                return Some(*access);
+                return Some((common, *access));
             }
             // It branches off: whatever is a prefix of the name is a prefix of what they share.
             upper = &name[..common];
@@ -85,10 +115,7 @@ impl Prefixes {
 
     /// Returns the access of all rules for longer or equal prefixes.
     pub fn below<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = Access> + 'a {
-        [&self.prefixes, &self.names].into_iter().flat_map(move |rules| {
-            let from = rules.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
-            from.take_while(move |(name, _)| name.starts_with(prefix)).map(|(_, access)| *access)
-        })
+        starting_with(&self.prefixes, prefix).chain(starting_with(&self.names, prefix)).map(|(_, access)| *access)
     }
 
     /// Adds the rules of another token. Where both have one for the same name or prefix, the stricter counts.
@@ -113,7 +140,15 @@ impl Prefixes {
     }
 }
 
-/// All rules of a token. The default policy decides where a rule is `None` or none matches.
+fn starting_with<'a>(
+    rules: &'a BTreeMap<Vec<u8>, Access>,
+    prefix: &'a [u8],
+) -> impl Iterator<Item = (&'a Vec<u8>, &'a Access)> {
+    let from = rules.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+    from.take_while(move |(name, _)| name.starts_with(prefix))
+}
+
+/// All rules of a token or a policy. The default policy decides where a rule is `None` or none matches.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
     /// Rules for keys.
@@ -136,6 +171,8 @@ pub struct Policy {
     pub operator: Option<Access>,
     /// The rule for remote execution over HTTP, which Consul does not have. Reading lists jobs, writing starts them.
     pub exec: Option<Access>,
+    /// The rule for tokens, policies and roles, to which the default policy gives no access.
+    pub acl: Option<Access>,
 }
 
 /// Returns a name of the catalog as rules have it: in small letters, as the catalog does not tell names apart by their
@@ -145,7 +182,7 @@ pub(crate) fn without_case(name: &str) -> Cow<'_, str> {
 }
 
 /// Returns the access that counts if two policies of a token have a rule for the same: a denial, else the wider one.
-fn stricter(a: Access, b: Access) -> Access {
+pub(super) fn stricter(a: Access, b: Access) -> Access {
     if a == Access::Deny || b == Access::Deny { Access::Deny } else { a.max(b) }
 }
 
@@ -168,7 +205,7 @@ impl Policy {
 
     /// Adds the rules of another policy, as Consul combines the policies of a token.
     pub fn merge(&mut self, other: Self) {
-        let Self { keys, services, agents, nodes, sessions, events, queries, keyring, operator, exec } = other;
+        let Self { keys, services, agents, nodes, sessions, events, queries, keyring, operator, exec, acl } = other;
         for (own, rules) in [
             (&mut self.keys, keys),
             (&mut self.services, services),
@@ -180,7 +217,9 @@ impl Policy {
         ] {
             own.merge(rules);
         }
-        for (own, rule) in [(&mut self.keyring, keyring), (&mut self.operator, operator), (&mut self.exec, exec)] {
+        for (own, rule) in
+            [(&mut self.keyring, keyring), (&mut self.operator, operator), (&mut self.exec, exec), (&mut self.acl, acl)]
+        {
             *own = match (*own, rule) {
                 (Some(a), Some(b)) => Some(stricter(a, b)),
                 (own, rule) => own.or(rule),
@@ -188,11 +227,35 @@ impl Policy {
         }
     }
 
-    /// Returns rules that [`parse`](Self::parse) reads as this policy.
+    /// Returns a policy that denies all of which this one does not allow everything. Whatever it is merged with allows no more than with
+    /// this one, nor than without.
+    pub(crate) fn restrictions(mut self) -> Self {
+        let Self { keys, services, agents, nodes, sessions, events, queries, keyring, operator, exec, acl } = &mut self;
+        for Prefixes { prefixes, names } in [keys, services, agents, nodes, sessions, events, queries] {
+            for rules in [prefixes, names] {
+                rules.retain(|_, access| std::mem::replace(access, Access::Deny) != Access::Write);
+            }
+        }
+        for rule in [keyring, operator, exec, acl] {
+            *rule = rule.filter(|access| *access != Access::Write).map(|_| Access::Deny);
+        }
+        self
+    }
+
+    /// Returns rules that [`parse`](Self::parse) reads as this policy, but for `acl`, which they cannot have.
     #[must_use]
     pub fn to_rules(&self) -> String {
         // A rule of this form says that those without `_prefix` are for one name, even if it names no prefix.
         let mut text = String::from("key_prefix {}\n");
+        text.extend(self.rules_by_name().iter().map(|(head, access)| format!("{head} {{ policy = \"{access}\" }}\n")));
+        let general = self.general_rules().filter(|(kind, _)| !Syntax::TOKEN.lacks(kind));
+        text.extend(general.map(|(kind, access)| format!("{kind} = \"{access}\"\n")));
+        text
+    }
+
+    /// Returns the rules for names and prefixes, each with its beginning in a policy, such as `key_prefix "a/"`.
+    pub(super) fn rules_by_name(&self) -> Vec<(String, Access)> {
+        let mut all = Vec::new();
         for (kind, rules) in [
             ("key", &self.keys),
             ("service", &self.services),
@@ -203,16 +266,17 @@ impl Policy {
             ("query", &self.queries),
         ] {
             for (form, rules) in [("_prefix", &rules.prefixes), ("", &rules.names)] {
-                text.extend(rules.iter().map(|(name, access)| {
-                    let name = hcl::quote(&String::from_utf8_lossy(name));
-                    format!("{kind}{form} {name} {{ policy = \"{access}\" }}\n")
-                }));
+                let head = |name| format!("{kind}{form} {}", hcl::quote(&String::from_utf8_lossy(name)));
+                all.extend(rules.iter().map(|(name, access)| (head(name), *access)));
             }
         }
-        for (kind, rule) in [("keyring", self.keyring), ("operator", self.operator), ("exec", self.exec)] {
-            text.extend(rule.map(|access| format!("{kind} = \"{access}\"\n")));
-        }
-        text
+        all
+    }
+
+    /// Returns the rules without a name, by kind.
+    pub(super) fn general_rules(&self) -> impl Iterator<Item = (&'static str, Access)> {
+        let all = [("keyring", self.keyring), ("operator", self.operator), ("exec", self.exec), ("acl", self.acl)];
+        all.into_iter().filter_map(|(kind, rule)| Some((kind, rule?)))
     }
 }
 
@@ -223,6 +287,21 @@ mod tests {
     use super::*;
 
     proptest! {
+        #[test]
+        fn several_policies_decide_as_if_merged(rules in prop::collection::vec((0..3usize, any::<bool>(), "[ab]{0,2}", 0..3usize), 0..8), name in "[ab]{0,2}") {
+            let (mut all, mut merged) = (<[Prefixes; 3]>::default(), Prefixes::default());
+            for (policy, is_single, name, access) in rules {
+                let access = [Access::Deny, Access::Read, Access::Write][access];
+                if is_single { all[policy].insert_name(name, access) } else { all[policy].insert(name, access) }
+            }
+            all.iter().for_each(|rules| merged.merge(rules.clone()));
+            prop_assert_eq!(Prefixes::access(all.iter(), name.as_bytes()), merged.of(name.as_bytes()));
+            let ends = ["", "a", "b", "aa", "ab", "ba", "bb"].into_iter();
+            let mut below = ends.flat_map(|end| [format!("{name}{end}"), format!("{name}{end}x")]);
+            let writes_each = below.all(|name| merged.of(name.as_bytes()) == Some(Access::Write));
+            prop_assert_eq!(Prefixes::write_all(&all.iter(), name.as_bytes(), Access::Deny), writes_each);
+        }
+
         #[test]
         fn longest_prefix_decides(rules in prop::collection::btree_map("[ab/]{0,5}", 0u8..3, 0..8), name in "[ab/]{0,7}") {
             let access = |number: &u8| [Access::Deny, Access::Read, Access::Write][usize::from(*number)];

@@ -4,12 +4,12 @@
 //! rules are refused when they are written. Where they are stored, they count as absent, as they always have: all servers apply them alike,
 //! whatever their build.
 
-use super::parse::{BadRules, PREFIX, tree_of};
+use super::parse::{BadRules, PREFIX, Syntax, tree_of};
 use super::policy::Policy;
 use crate::hcl::{self, Tree};
 
 /// Rules for everything at once.
-const WHOLE: [&str; 3] = ["exec", "keyring", "operator"];
+const WHOLE: [&str; 4] = ["acl", "exec", "keyring", "operator"];
 
 /// Rules of Consul for what Lictor does not have, so that there is nothing to guard.
 const NOTHING_TO_GUARD: [&str; 2] = ["mesh", "peering"];
@@ -30,13 +30,22 @@ impl Policy {
     /// # Errors
     /// Fails for such a word. Rules that [`parse`](Self::parse) refuses are left to it.
     pub fn check_words(rules: &str) -> Result<(), BadRules> {
-        let Ok(tree) = tree_of(rules) else { return Ok(()) };
-        let Some(Unknown { name, kind, number }) = first_unknown(&tree) else { return Ok(()) };
+        Self::check_words_as(rules, Syntax::TOKEN)
+    }
+
+    /// Checks the words of rules of any version.
+    ///
+    /// # Errors
+    /// As [`check_words`](Self::check_words).
+    pub fn check_words_as(rules: &str, syntax: Syntax) -> Result<(), BadRules> {
+        let Ok(tree) = tree_of(rules, syntax) else { return Ok(()) };
+        let Some(Unknown { name, kind, number }) = first_unknown(&tree, syntax) else { return Ok(()) };
         let place =
             hcl::positions(rules.trim_start_matches('\u{feff}')).get(number).map(|place| format!("At {place}: "));
         let why = match (&*name.to_ascii_lowercase(), kind) {
             (_, Some(kind)) => format!("means nothing in a rule for {kind}, which has a policy alone"),
-            ("acl", _) => "is no rule here: only tokens of the type management may manage tokens".to_owned(),
+            ("acl", _) => "is no rule here: only tokens of the type management, or with a policy that has this rule, may manage tokens".to_owned(),
+            (name, _) if syntax.lacks(name) => "meant nothing where these rules were written".to_owned(),
             ("namespace" | "namespace_prefix" | "partition" | "partition_prefix", _) => {
                 "is no rule here, as there are none: write the rules without it".to_owned()
             }
@@ -49,16 +58,19 @@ impl Policy {
 }
 
 /// Returns whether rules have a word that [`Policy::check_words`] refuses.
-pub(super) fn has_unknown(tree: &Tree) -> bool {
-    first_unknown(tree).is_some()
+pub(super) fn has_unknown(tree: &Tree, syntax: Syntax) -> bool {
+    first_unknown(tree, syntax).is_some()
 }
 
-fn first_unknown(tree: &Tree) -> Option<Unknown<'_>> {
+fn first_unknown(tree: &Tree, syntax: Syntax) -> Option<Unknown<'_>> {
     let Tree::Fields(rules) = tree else { return None };
     let mut number = 0;
     for (name, rule) in rules {
         let lower = name.to_ascii_lowercase();
         let kind = lower.strip_suffix(PREFIX).unwrap_or(&lower);
+        if syntax.lacks(&lower) {
+            return Some(Unknown { name, kind: None, number });
+        }
         if Policy::default().prefixes(kind).is_some() {
             let mut within = number + 1;
             if let Some(unknown) = unknown_field(rule, kind, false, &mut within) {

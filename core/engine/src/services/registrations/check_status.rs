@@ -27,6 +27,8 @@ pub(super) fn of(kind: &CheckKind, timeout: Duration, limit: usize, result: Chec
                     format!("gRPC check {address}: success")
                 }
                 CheckKind::Grpc { address, service, .. } => format!("gRPC check {address}/{service}: success"),
+                CheckKind::Udp { address } => format!("UDP connect {address}: Success"),
+                CheckKind::H2Ping { .. } => "HTTP2 ping was successful".to_owned(),
                 CheckKind::Tcp { address } => format!("TCP connect {address}: Success"),
                 _ => String::new(),
             };

@@ -73,7 +73,11 @@ impl Registrations {
             Err(error) => {
                 self.sync.handle_refused(now, &write, &mut self.rng);
                 let what = write.items.first().map_or_else(|| "the node".to_owned(), |(item, _)| describe(item));
-                self.notify(RegistrationEvent::Refused { what, error });
+                self.notify(RegistrationEvent::Refused {
+                    what,
+                    error,
+                    retry_in: self.sync.next_comparison().since(now),
+                });
             }
         }
     }
@@ -330,5 +334,5 @@ fn is_same_service(a: &Service, b: &Service) -> bool {
 
 fn is_same_check(a: &Check, b: &Check, but_output: bool) -> bool {
     let words = |check: &Check| [&check.name, &check.status, &check.notes, &check.service_id].map(Clone::clone);
-    words(a) == words(b) && a.service_name == b.service_name && (but_output || a.output == b.output)
+    words(a) == words(b) && a.kind == b.kind && a.service_name == b.service_name && (but_output || a.output == b.output)
 }

@@ -6,13 +6,15 @@
 //! A check that is not complete is refused, for a service whose check is missing looks healthy. What names nothing to run is
 //! no check to clients, whose libraries send such definitions, and Consul's API ignores it, too.
 
+use std::net::IpAddr;
+
 use serde::Serialize;
 
 use super::alias::Alias;
 use super::registry::Origin;
 use crate::api::Error;
-use crate::api::agent::{CheckDefinition, Definitions, LaterKinds, ServiceDefinition};
-use crate::api::catalog::{Meta, Service, Weights};
+use crate::api::agent::{CheckDefinition, CheckOptions, Definitions, LaterKinds, ServiceDefinition};
+use crate::api::catalog::{Meta, Service, ServiceAddress, Weights};
 use crate::api::health::{CRITICAL, PASSING, WARNING};
 use crate::check_run::{CheckKind, Command, Connection, OUTPUT_BYTES};
 use crate::config;
@@ -47,6 +49,26 @@ pub(super) enum StatusSource {
     Alias(Alias),
     /// None: the check is critical as long as it exists.
     Maintenance,
+}
+
+impl StatusSource {
+    /// Returns Consul's name for a check with this source.
+    pub(super) fn name(&self) -> &'static str {
+        match self {
+            Self::Ttl(_) => "ttl",
+            Self::Alias(_) => "alias",
+            Self::Maintenance => "maintenance",
+            Self::Run(plan) => match plan.kind.plain() {
+                CheckKind::Http { .. } => "http",
+                CheckKind::Tcp { .. } | CheckKind::Connecting { .. } => "tcp",
+                CheckKind::Udp { .. } => "udp",
+                CheckKind::Grpc { .. } => "grpc",
+                CheckKind::H2Ping { .. } => "h2ping",
+                CheckKind::Command(_) => "script",
+                CheckKind::Docker { .. } => "docker",
+            },
+        }
+    }
 }
 
 /// How and when to run a check.
@@ -184,6 +206,7 @@ pub(super) fn status_source(check: &CheckDefinition, options: &config::Local) ->
         return Some(StatusSource::Alias(Alias { service: alias_service.clone(), node: alias_node.clone() }));
     }
     let interval = check.interval.max(options.min_interval);
+    let CheckOptions { udp, h2ping, h2ping_without_tls, .. } = check.options();
     let (kind, default) = if check.interval.is_zero() {
         return None;
     } else if !check.http.is_empty() {
@@ -195,6 +218,11 @@ pub(super) fn status_source(check: &CheckDefinition, options: &config::Local) ->
         let (address, service) = (address.to_owned(), service.to_owned());
         let tls_skip_verify = check.tls_skip_verify;
         (CheckKind::Grpc { address, service, tls: *grpc_use_tls, tls_skip_verify }, CONNECTION_TIMEOUT.min(interval))
+    } else if !udp.is_empty() {
+        (CheckKind::Udp { address: udp }, CONNECTION_TIMEOUT.min(interval))
+    } else if !h2ping.is_empty() {
+        let (tls, tls_skip_verify) = (!h2ping_without_tls, check.tls_skip_verify);
+        (CheckKind::H2Ping { address: h2ping, tls, tls_skip_verify }, CONNECTION_TIMEOUT.min(interval))
     } else if check.docker_container_id.is_empty() {
         (CheckKind::Command(command(check)?), COMMAND_TIMEOUT)
     } else {
@@ -218,7 +246,7 @@ fn connecting(kind: CheckKind, check: &CheckDefinition) -> CheckKind {
             (by.server_name, by.tcp_by_tls, by.tcp_skip_verify) =
                 (options.tls_server_name, true, check.tls_skip_verify);
         }
-        CheckKind::Grpc { .. } => by.server_name = options.tls_server_name,
+        CheckKind::Grpc { .. } | CheckKind::H2Ping { .. } => by.server_name = options.tls_server_name,
         _ => {}
     }
     if by == Connection::default() { kind } else { CheckKind::Connecting { check: Box::new(kind), by } }
@@ -254,7 +282,10 @@ pub fn names_a_kind(check: &CheckDefinition) -> bool {
 /// Returns how many kinds of check a definition names.
 pub(super) fn named_kinds(check: &CheckDefinition) -> usize {
     let LaterKinds { alias_service, alias_node, grpc, .. } = &check.later;
+    let CheckOptions { udp, h2ping, .. } = check.options();
     let named = [
+        !udp.is_empty(),
+        !h2ping.is_empty(),
         !alias_service.is_empty() || !alias_node.is_empty(),
         !grpc.is_empty(),
         !check.ttl.is_zero(),
@@ -273,9 +304,20 @@ pub(super) fn deregister_after(check: &CheckDefinition, options: &config::Local)
 
 /// Returns the catalog's entry for a service.
 pub(super) fn catalog_entry(node: &str, definition: ServiceDefinition) -> Service {
-    let ServiceDefinition { id, name, tags, address, port, enable_tag_override, meta, details, .. } = definition;
+    let ServiceDefinition { id, name, tags, address, port, enable_tag_override, meta, mut details, .. } = definition;
+    if let Ok(ip) = address.parse() {
+        for network in ["lan", "wan"] {
+            let tagged = details.get_or_insert_default().tagged_addresses.entry(family_tag(network, ip));
+            tagged.or_insert_with(|| ServiceAddress { address: address.clone(), port });
+        }
+    }
     let node = node.to_owned();
     Service { node, id, name, tags, address, port, enable_tag_override, meta, details, ..Service::default() }
+}
+
+/// Returns the tag under which an address of this family is listed, such as `lan_ipv4`.
+pub(super) fn family_tag(network: &str, address: IpAddr) -> String {
+    format!("{network}_ipv{}", if address.is_ipv4() { 4 } else { 6 })
 }
 
 fn http(check: &CheckDefinition) -> CheckKind {

@@ -5,6 +5,7 @@ use std::fmt;
 use crate::api::Error;
 use crate::file::FileName;
 use crate::state_file::Unreadable;
+use crate::time::Duration;
 
 /// An event that concerns a service or a check of this agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,6 +68,8 @@ pub enum RegistrationEvent {
         what: String,
         /// The reason.
         error: Error,
+        /// The time until the next attempt.
+        retry_in: Duration,
     },
     /// Anti-entropy fails. It retries until it succeeds.
     ServersUnreachable {
@@ -115,7 +118,9 @@ impl fmt::Display for RegistrationEvent {
             Self::Orphan { check } => {
                 write!(f, "check '{check}' is deleted, as its service is not registered any more")
             }
-            Self::Refused { what, error } => write!(f, "the servers refused {what}: {error}"),
+            Self::Refused { what, error, retry_in } => {
+                write!(f, "the servers refused {what}: {error}; the next try is in {}s", retry_in.as_secs())
+            }
             Self::ServersUnreachable { error } => {
                 write!(f, "anti-entropy failed and will retry: {error}")
             }

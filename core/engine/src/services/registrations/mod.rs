@@ -175,6 +175,23 @@ impl Registrations {
         self.sync.handle_new_leader(now, &mut self.rng);
     }
 
+    /// Returns the service with this ID.
+    #[must_use]
+    pub fn service(&self, id: &str) -> Option<&Service> {
+        self.registry.service(id).map(|service| &service.entry)
+    }
+
+    /// Returns the check with this ID.
+    #[must_use]
+    pub fn check(&self, id: &str) -> Option<&Check> {
+        self.registry.check(id).map(|check| &check.entry)
+    }
+
+    /// Handles a change of the agent's tokens.
+    pub fn handle_new_token(&mut self, now: Instant) {
+        self.sync.handle_new_token(now);
+    }
+
     /// Pauses or resumes anti-entropy. It pauses when the agent is about to leave.
     pub const fn set_silent(&mut self, silent: bool) {
         self.is_sync_paused = silent || self.options.sync_interval.is_zero();
@@ -245,12 +262,15 @@ impl Registrations {
 fn node(config: &Config) -> Node {
     let address = config.gossip.address.ip();
     let wan = config.local.wan_address.unwrap_or(address);
-    let addresses = [("lan", address), ("wan", wan)];
+    let addresses = [("lan", address), ("wan", wan)].into_iter();
+    let addresses = addresses.flat_map(|(network, ip)| {
+        [network.to_owned(), definition::family_tag(network, ip)].map(|tag| (tag, ip.to_string()))
+    });
     Node {
         name: config.name.clone(),
         id: config.id.0.to_string(),
         address: address.to_string(),
-        tagged_addresses: Some(addresses.map(|(kind, address)| (kind.to_owned(), address.to_string())).into()),
+        tagged_addresses: Some(addresses.collect()),
         meta: config.local.node_meta.clone(),
         ..Node::default()
     }

@@ -45,6 +45,26 @@ impl Registrations {
         Ok(changes)
     }
 
+    /// Registers a service, and deregisters those of its checks that the definition does not have. Maintenance mode stays.
+    ///
+    /// # Errors
+    /// As [`register_service`](Self::register_service).
+    pub fn replace_service(
+        &mut self,
+        now: Instant,
+        definition: &ServiceDefinition,
+    ) -> Result<Vec<StateFileChange>, Error> {
+        let ValidService { service, checks } = validate_service(definition, &self.options, Origin::Client)?;
+        let mut changes = self.register_service(now, definition)?;
+        let all = self.registry.checks_of(&service.id).filter_map(|id| self.registry.check(id));
+        let others = all
+            .filter(|old| old.source != StatusSource::Maintenance && checks.iter().all(|new| new.id != old.entry.id));
+        for id in others.map(|old| old.entry.id.clone()).collect::<Vec<_>>() {
+            changes.extend(self.remove_check(&id));
+        }
+        Ok(changes)
+    }
+
     /// Deregisters a service with its checks, here and in the catalog. Unknown services are no error: the catalog may
     /// still have them. Returns the state files to delete.
     ///
@@ -153,6 +173,7 @@ impl Registrations {
     /// Registers a check, in place of an older one with the same ID, and schedules it.
     pub(super) fn begin_check(&mut self, now: Instant, mut check: Check, initial: InitialStatus) {
         check.entry.node.clone_from(&self.node.name);
+        check.source.name().clone_into(&mut check.entry.kind);
         let service = self.registry.service(&check.entry.service_id);
         check.entry.service_name = service.map_or_else(String::new, |service| service.entry.name.clone());
         let id = check.entry.id.clone();

@@ -367,6 +367,15 @@ impl Sync {
         }
     }
 
+    /// Compares at once, as what was refused may be allowed.
+    pub(super) fn handle_new_token(&mut self, now: Instant) {
+        (self.comparison, self.next_comparison) = (None, now);
+    }
+
+    pub(super) const fn next_comparison(&self) -> Instant {
+        self.next_comparison
+    }
+
     /// Extends an interval in a large cluster, so that the load on the servers stays about the same.
     fn scaled(&self, interval: Duration) -> Duration {
         interval * interval_factor(self.cluster)

@@ -36,6 +36,7 @@ pub(super) fn may_register(authority: &Authority, store: &Store, registration: &
     };
     (is_known || authority.may_write_node(&node.name))
         && service.as_ref().is_none_or(|service| may_write_known(&node.name, id_of(service)))
+        && store.renamed_by(node).is_none_or(|former| authority.may_write_node(&former.name))
         && checks.iter().all(may_write_check)
 }
 

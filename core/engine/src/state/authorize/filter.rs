@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use super::catalog::may_operate as may_operate_catalog;
 use super::need::governed_by;
-use crate::acl::Authority;
+use crate::acl::{Access, Authority};
+use crate::api::acl::Records;
 use crate::api::catalog::{Check, Node, Service};
 use crate::api::prepared::{self, Queries, Query};
 use crate::api::txn::{self, KvOp, Op, OpError, OpResult, Outcome, Record, Verb};
@@ -60,6 +61,10 @@ pub(crate) fn filter(
         }
         Response::Txn(outcome) => filter_txn(authority, store, request, outcome),
         Response::Queries(Read { value: queries, .. }) => filter_queries(authority, request, queries)?,
+        Response::AclRecords(Read { value: Records::Tokens(tokens), .. }) if !sees_secrets(authority) => {
+            tokens.iter_mut().for_each(|token| REDACTED.clone_into(&mut token.id));
+        }
+        Response::AclRecords(_) => {}
         // Only management tokens list tokens; whoever reads one token knows its secret.
         Response::Tokens(_) | Response::TokenUnchanged => {}
         // A response without a rule is shown to nobody.
@@ -69,6 +74,10 @@ pub(crate) fn filter(
         answer.index = answer.index.max(index_of_nothing(store, request));
     }
     Ok(())
+}
+
+fn sees_secrets(authority: &Authority) -> bool {
+    authority.acl_access() >= Access::Write
 }
 
 /// Returns the index of an empty result. A more precise one would reveal that something is hidden.
@@ -126,6 +135,14 @@ pub(crate) fn filter_local(authority: &Authority, response: &mut Response) {
             "" => authority.may_read_node(&check.node),
             service => authority.may_read_service(service),
         }),
+        Response::LocalHealth(services) => {
+            services.retain(|(service, _)| authority.may_read_service(&service.name));
+            // The node's checks count for the health of the service, but what they say is the node's.
+            let checks = services.iter_mut().flat_map(|(_, checks)| checks);
+            for check in checks.filter(|check| check.service_id.is_empty() && !authority.may_read_node(&check.node)) {
+                (check.output, check.notes) = Default::default();
+            }
+        }
         Response::Events(list) => list.events.retain(|event| authority.may_read_event(&event.name)),
         _ => {}
     }
@@ -226,6 +243,9 @@ pub(crate) fn merge(mut faults: Vec<OpError>, denied: Vec<OpError>) -> Vec<OpErr
 /// Removes queries that the caller may not read, and redacts the tokens of the others. A query that no rule applies to
 /// is never listed, but shown to whoever knows its ID.
 fn filter_queries(authority: &Authority, request: &Request, queries: &mut Queries) -> Result<(), Error> {
+    if sees_secrets(authority) {
+        return Ok(());
+    }
     let is_list = matches!(request, Request::Prepared(prepared::Request::List { .. }));
     queries.retain(|query| governed_by(query).map_or(!is_list, |name| authority.may_read_query(name)));
     queries.iter_mut().for_each(redact);
@@ -237,7 +257,7 @@ fn filter_queries(authority: &Authority, request: &Request, queries: &mut Querie
 /// # Errors
 /// Fails if the caller may not read it.
 pub(crate) fn show_query(authority: &Authority, mut query: Arc<Query>) -> Result<Arc<Query>, Error> {
-    if authority.may_manage() {
+    if sees_secrets(authority) {
         return Ok(query);
     }
     // As in Consul, a rule or a management token must allow it.

@@ -19,13 +19,15 @@ use std::sync::Arc;
 pub(crate) use filter::{
     denied_ops, filter, filter_local, fingerprint, merge, redact_outcome, show_query, visible_change,
 };
-pub(crate) use need::Need;
+pub(crate) use need::{Need, rule};
 
 use crate::acl::{Access, Authority, Policy};
 use crate::api::acl::{self, Permission};
 use crate::api::{Call, Error, Reply, Request, Response};
 use crate::config::{Acl, Config, DefaultPolicy, DownPolicy};
 use crate::store::Store;
+use crate::store::acl::Scope;
+use crate::time::{Duration, Instant};
 
 /// Authorizes a request, and returns the caller's permissions.
 ///
@@ -34,16 +36,21 @@ use crate::store::Store;
 pub(crate) fn authorize(
     config: &Config,
     store: &Store,
+    now: Instant,
     token: Option<&str>,
     request: &Request,
 ) -> Result<Authority, Error> {
     if !config.acl.is_on() {
         return Ok(Authority::everything());
     }
-    match Need::of(request).under(config.acl.enforced) {
+    match Need::of(request).under(&config.acl) {
         Need::Nothing => Ok(Authority::everything()),
         Need::CopyToken(id) if store.token(id).is_none() => Err(Error::NoTokenToClone),
-        need => grant(need, config, store, authority(config, store, token)?),
+        Need::OwnToken(id) => match store.token(id) {
+            Some(token) if !has_expired(config, now, token.expires()) => Ok(Authority::everything()),
+            _ => Err(Error::UnknownToken),
+        },
+        need => grant(need, config, store, authority(config, store, now, token)?),
     }
 }
 
@@ -52,24 +59,60 @@ pub(crate) fn authorize(
 /// # Errors
 /// Fails if they do not.
 pub(crate) fn check(config: &Config, store: &Store, request: &Request, caller: Authority) -> Result<Authority, Error> {
-    grant(Need::of(request).under(config.acl.enforced), config, store, caller)
+    grant(Need::of(request).under(&config.acl), config, store, caller)
 }
 
 fn grant(need: Need<'_>, config: &Config, store: &Store, caller: Authority) -> Result<Authority, Error> {
-    if need.is_met(&caller, store, &config.name) { Ok(caller) } else { Err(Error::PermissionDenied) }
+    if need.is_met(&caller, store, &config.name) {
+        Ok(caller)
+    } else {
+        Err(lacks(&caller, need.missing_rule(&caller, &config.name)))
+    }
+}
+
+/// Returns the error for a caller without a rule.
+pub(crate) fn lacks(caller: &Authority, rule: String) -> Error {
+    let token = caller.holder().map_or_else(
+        || "a token that no server has told of".to_owned(),
+        |holder| format!("the token {}", holder.label),
+    );
+    Error::Lacks { token, rule }
+}
+
+/// Returns permissions, unless their token has expired. Its removal from the store may come later, and from caches later still.
+pub(crate) fn unless_expired(config: &Config, now: Instant, caller: Authority) -> Result<Authority, Error> {
+    if has_expired(config, now, caller.holder().and_then(|holder| holder.expires)) {
+        Err(Error::UnknownToken)
+    } else {
+        Ok(caller)
+    }
+}
+
+/// Returns whether a time of day has come. An agent that does not know the time assumes so.
+fn has_expired(config: &Config, now: Instant, expires: Option<Duration>) -> bool {
+    expires.is_some_and(|expires| config.time_of_day(now).is_none_or(|time| time >= expires))
+}
+
+/// Returns the agent's datacenter as a place in which tokens are used.
+pub(crate) fn scope(config: &Config) -> Scope<'_> {
+    Scope {
+        datacenter: &config.datacenter,
+        keeps_tokens: keeps_tokens(config),
+        allows_by_default: config.acl.by_default == DefaultPolicy::Allow,
+    }
 }
 
 /// Resolves a token into permissions, as far as a server with this store can.
 ///
 /// # Errors
 /// Fails if the token does not exist.
-pub(crate) fn authority(config: &Config, store: &Store, token: Option<&str>) -> Result<Authority, Error> {
+pub(crate) fn authority(config: &Config, store: &Store, now: Instant, token: Option<&str>) -> Result<Authority, Error> {
     if !config.acl.is_on() {
         return Ok(Authority::everything());
     }
     if keeps_tokens(config) {
-        let caller = store.authority(token, config.acl.by_default == DefaultPolicy::Allow)?;
-        return Ok(caller.enforcing(config.acl.enforced));
+        let caller = store.authority_in(scope(config), token)?;
+        return unless_expired(config, now, caller.enforcing(config.acl.enforced));
     }
     Ok(while_down(&config.acl))
 }
@@ -86,7 +129,7 @@ pub(crate) fn while_down(config: &Acl) -> Authority {
 
 /// Returns whether a request to an agent itself depends on the caller's token.
 pub(crate) fn needs_token(config: &Config, request: &Request) -> bool {
-    config.acl.is_on() && Need::of(request).under(config.acl.enforced) != Need::Nothing
+    config.acl.is_on() && Need::of(request).under(&config.acl) != Need::Nothing
 }
 
 /// Returns the permissions of the token that an agent knows without any server: for the agent itself, and for seeing all
@@ -116,10 +159,25 @@ const fn is_about_tokens(request: &acl::Request) -> bool {
     !matches!(request, acl::Request::Permit(_) | acl::Request::Replication)
 }
 
-/// Sends a request about tokens to the datacenter that stores them, whatever datacenter it names.
+/// Sends a request about tokens to the datacenter that stores them, whatever datacenter it names, and fills in what it leaves to the agent
+/// that was asked.
 pub(crate) fn name_authority(config: &Config, call: &mut Call) {
-    if matches!(&call.request, Request::Acl(request) if is_about_tokens(request)) && config.acl.is_on() {
+    let Request::Acl(request) = &mut call.request else { return };
+    if is_about_tokens(request) && config.acl.is_on() {
         call.datacenter.clone_from(&config.acl.datacenter);
+    }
+    match request {
+        acl::Request::Query { query: acl::Query::Own(id), .. } if id.is_empty() => {
+            *id = call.token.clone().unwrap_or_default()
+        }
+        acl::Request::Change(change) => {
+            if let acl::Change::CreateToken(acl::TokenSpec { local_to: Some(datacenter), .. }) = &mut **change
+                && datacenter.is_empty()
+            {
+                datacenter.clone_from(&config.datacenter);
+            }
+        }
+        _ => {}
     }
 }
 
@@ -138,8 +196,12 @@ pub(crate) fn permits(authority: &Authority, permission: Permission) -> bool {
     match permission {
         Permission::ReadExec => authority.exec_access() >= Access::Read,
         Permission::WriteExec => authority.exec_access() >= Access::Write,
-        Permission::Snapshot => authority.may_manage(),
+        Permission::Snapshot => authority.acl_access() >= Access::Write,
         // Whoever does not have it gets an error before.
-        Permission::ReadAgent | Permission::WriteAgent => true,
+        Permission::ReadAgent
+        | Permission::WriteAgent
+        | Permission::ReadAcl
+        | Permission::WriteAcl
+        | Permission::ReadOperator => true,
     }
 }

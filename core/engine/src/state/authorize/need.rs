@@ -1,13 +1,14 @@
 //! The permission that each request needs.
 
 use super::catalog as changes;
-use crate::acl::{Access, Authority, Enforced};
+use crate::acl::{Access, Authority};
 use crate::api::acl::Permission;
 use crate::api::catalog::{Deregistration, Registration};
 use crate::api::{
     Request, acl, agent, catalog, coordinate, event, exec, health, keyring, kv, operator, prepared, session, snapshot,
     status, txn,
 };
+use crate::config::Acl;
 use crate::exec::layout::JobPath;
 use crate::id::SessionId;
 use crate::store::Store;
@@ -30,6 +31,10 @@ pub(crate) enum Need<'a> {
     /// An existing token. The answer leaves out what it may not read; a transaction reports each operation that it does
     /// not allow.
     Token,
+    /// Permission to give this very agent other tokens.
+    SetAgentToken,
+    /// Permission to read this key.
+    ReadKey(&'a [u8]),
     /// Permission to write this key.
     WriteKey(&'a [u8]),
     /// Permission to write every key with this prefix.
@@ -40,6 +45,8 @@ pub(crate) enum Need<'a> {
     WriteJob(&'a exec::Request),
     /// Permission to change the catalog in this way.
     Register(&'a Registration),
+    /// The same, but for its node if that exists.
+    RegisterKeepingNode(&'a Registration),
     /// Permission to remove this from the catalog.
     Deregister(&'a Deregistration),
     /// Permission to write this node.
@@ -66,6 +73,10 @@ pub(crate) enum Need<'a> {
     ReadKeyring,
     /// Permission to change the gossip encryption keys.
     WriteKeyring,
+    /// None but that the token with this ID is valid, in whichever datacenter.
+    OwnToken(&'a str),
+    /// Permission to read tokens without their secrets, policies and roles.
+    ReadAcl,
     /// Permission to manage tokens, if the token with this ID exists: everybody may learn that it does not.
     CopyToken(&'a str),
     /// Permission to manage tokens, which amounts to permission for everything.
@@ -120,9 +131,10 @@ impl<'a> Need<'a> {
     }
 
     /// Returns what is left of the need by these settings: by those of Consul 0.7, agents answer everybody.
-    pub(crate) const fn under(self, enforced: Enforced) -> Self {
+    pub(crate) const fn under(self, acl: &Acl) -> Self {
         match self {
-            Self::Ownership | Self::AgentToken | Self::ReadAgent | Self::WriteAgent if !enforced.version_8 => {
+            Self::ReadKey(_) if !acl.refuses_openly => Self::Token,
+            Self::Ownership | Self::AgentToken | Self::ReadAgent | Self::WriteAgent if !acl.enforced.version_8 => {
                 Self::Nothing
             }
             need => need,
@@ -132,7 +144,9 @@ impl<'a> Need<'a> {
     /// Returns whether the caller's permissions suffice, on the agent of the node `here`.
     pub(super) fn is_met(&self, authority: &Authority, store: &Store, here: &str) -> bool {
         match *self {
-            Self::Nothing | Self::Token | Self::AgentToken => true,
+            Self::Nothing | Self::Token | Self::AgentToken | Self::OwnToken(_) => true,
+            Self::SetAgentToken => authority.may_set_agent_tokens(here),
+            Self::ReadKey(key) => authority.may_read_key(key),
             Self::ReadAgent => authority.agent_access(here) >= Access::Read,
             Self::WriteAgent => authority.agent_access(here) >= Access::Write,
             Self::ListKeys(prefix) => authority.may_list_keys(prefix),
@@ -141,6 +155,10 @@ impl<'a> Need<'a> {
                 authority.may_write_keys_below(root.as_bytes())
             }
             Self::Register(registration) => changes::may_register(authority, store, registration),
+            Self::RegisterKeepingNode(registration) => {
+                let node = store.node(&registration.node.name).map_or(&registration.node, |node| node).clone();
+                changes::may_register(authority, store, &Registration { node, ..registration.clone() })
+            }
             Self::Deregister(what) => changes::may_deregister(authority, store, what),
             Self::WriteNode(name) => authority.may_write_node(name),
             Self::WriteSessions(node) => authority.may_write_sessions(node),
@@ -163,9 +181,62 @@ impl<'a> Need<'a> {
             Self::WriteOperator => authority.operator_access() >= Access::Write,
             Self::ReadKeyring => authority.keyring_access() >= Access::Read,
             Self::WriteKeyring => authority.keyring_access() >= Access::Write,
-            Self::CopyToken(_) | Self::Manage | Self::Ownership => authority.may_manage(),
+            Self::ReadAcl => authority.acl_access() >= Access::Read,
+            Self::CopyToken(_) | Self::Manage => authority.acl_access() >= Access::Write,
+            Self::Ownership => authority.may_manage(),
         }
     }
+
+    /// Returns the rule that a caller lacks. It names only what the request does: the caller's agent learns it.
+    pub(super) fn missing_rule(&self, authority: &Authority, here: &str) -> String {
+        match *self {
+            Self::ReadAgent => rule("agent", here, "read"),
+            Self::WriteAgent | Self::SetAgentToken => rule("agent", here, "write"),
+            Self::ReadKey(key) => rule("key", key, "read"),
+            Self::WriteKey(key) => rule("key", key, "write"),
+            Self::ListKeys(prefix) => rule("key_prefix", prefix, "list"),
+            Self::WriteKeysBelow(prefix) => rule("key_prefix", prefix, "write") + " without an exception",
+            Self::WriteJob(request) => rule("key_prefix", request.prefix(), "write"),
+            Self::Register(Registration { service: Some(service), .. })
+                if !authority.may_write_service(&service.name) =>
+            {
+                rule("service", &service.name, "write")
+            }
+            Self::Register(Registration { node, checks, .. }) => {
+                let mut services = checks.iter().map(|check| &check.service_name).filter(|name| !name.is_empty());
+                match services.find(|name| !authority.may_write_service(name)) {
+                    Some(name) => rule("service", name, "write"),
+                    None if !authority.may_write_node(&node.name) => rule("node", &node.name, "write"),
+                    None => "write for a service or node that the registration changes".to_owned(),
+                }
+            }
+            Self::RegisterKeepingNode(registration) => Self::Register(registration).missing_rule(authority, here),
+            Self::Deregister(what) => rule("node", &what.node, "write"),
+            Self::WriteNode(name) => rule("node", name, "write"),
+            Self::WriteSessions(node) => rule("session", node, "write"),
+            Self::WriteSession(_) => "session write for the session's node".to_owned(),
+            Self::FireEvent(name) => rule("event", name, "write"),
+            Self::WriteQuery { name: Some(name), .. } if !authority.may_write_query(name) => {
+                rule("query", name, "write")
+            }
+            Self::WriteQuery { .. } => "query write for the query's name".to_owned(),
+            Self::ReadOperator => r#"operator = "read""#.to_owned(),
+            Self::WriteOperator => r#"operator = "write""#.to_owned(),
+            Self::ReadKeyring => r#"keyring = "read""#.to_owned(),
+            Self::WriteKeyring => r#"keyring = "write""#.to_owned(),
+            Self::ReadAcl => r#"acl = "read""#.to_owned(),
+            Self::CopyToken(_) | Self::Manage => r#"acl = "write""#.to_owned(),
+            Self::Nothing | Self::Token | Self::AgentToken | Self::OwnToken(_) | Self::Ownership => {
+                "the policy global-management".to_owned()
+            }
+        }
+    }
+}
+
+/// Returns a rule for one name as a policy has it. A long name is cut.
+pub(crate) fn rule(kind: &str, name: impl AsRef<[u8]>, access: &str) -> String {
+    let name: String = String::from_utf8_lossy(name.as_ref()).chars().take(256).collect();
+    format!("{kind} {name:?} {{ policy = {access:?} }}")
 }
 
 /// Returns the name by which rules apply to a query; `None` if none does, as it can only be named by its ID.
@@ -180,6 +251,9 @@ fn of_agent(request: &agent::Request) -> Need<'_> {
         agent::Request::Members { .. }
         | agent::Request::Services
         | agent::Request::Checks
+        | agent::Request::Service { .. }
+        | agent::Request::ServicesNamed(_)
+        | agent::Request::ReplaceService(_)
         | agent::Request::RegisterService(_)
         | agent::Request::DeregisterService { .. }
         | agent::Request::RegisterCheck(_)
@@ -187,13 +261,14 @@ fn of_agent(request: &agent::Request) -> Need<'_> {
         | agent::Request::UpdateCheck { .. }
         | agent::Request::ServiceMaintenance { .. }
         | agent::Request::NodeMaintenance { .. } => Need::AgentToken,
+        agent::Request::SetToken { .. } => Need::SetAgentToken,
         agent::Request::StepDown | agent::Request::Redefine(_) | agent::Request::SetLogLevel(_) => Need::Ownership,
     }
 }
 
 fn of_kv(request: &kv::Request) -> Need<'_> {
     match request {
-        kv::Request::Get { .. } => Need::Token,
+        kv::Request::Get { key, .. } => Need::ReadKey(key),
         kv::Request::List { prefix, .. } | kv::Request::Keys { prefix, .. } => Need::ListKeys(prefix),
         // Acquiring and releasing a lock writes the key.
         kv::Request::Put { key, .. } | kv::Request::Delete { key, .. } => Need::WriteKey(key),
@@ -205,6 +280,7 @@ fn of_operator(request: &operator::Request) -> Need<'_> {
     match request {
         operator::Request::RaftConfiguration { .. }
         | operator::Request::AutopilotConfiguration { .. }
+        | operator::Request::Usage { .. }
         | operator::Request::AutopilotHealth => Need::ReadOperator,
         operator::Request::RemovePeer(_)
         | operator::Request::AddPeer { .. }
@@ -216,6 +292,7 @@ fn of_operator(request: &operator::Request) -> Need<'_> {
 fn of_catalog(request: &catalog::Request) -> Need<'_> {
     match request {
         catalog::Request::Register(registration) => Need::Register(registration),
+        catalog::Request::RegisterKeepingNode(registration) => Need::RegisterKeepingNode(registration),
         catalog::Request::Deregister(what) => Need::Deregister(what),
         catalog::Request::Datacenters => Need::Nothing,
         catalog::Request::Nodes { .. }
@@ -247,6 +324,12 @@ fn of_acl(request: &acl::Request) -> Need<'_> {
         acl::Request::Replication => Need::Nothing,
         acl::Request::Clone { id } => Need::CopyToken(id),
         acl::Request::Set(_) | acl::Request::Destroy { .. } | acl::Request::List { .. } => Need::Manage,
+        // The store allows it once.
+        acl::Request::Change(change) if matches!(**change, acl::Change::Bootstrap { .. }) => Need::Nothing,
+        acl::Request::Change(_) | acl::Request::Permit(Permission::WriteAcl) => Need::Manage,
+        acl::Request::Query { query: acl::Query::Own(id), .. } => Need::OwnToken(id),
+        acl::Request::Query { .. } | acl::Request::Permit(Permission::ReadAcl) => Need::ReadAcl,
+        acl::Request::Permit(Permission::ReadOperator) => Need::ReadOperator,
         acl::Request::Permit(Permission::ReadAgent) => Need::ReadAgent,
         acl::Request::Permit(Permission::WriteAgent) => Need::WriteAgent,
         // The result says whether it is allowed.

@@ -42,7 +42,7 @@ fn registered(service: &str) -> Registration {
 fn keys() -> Vec<(Request, Need<'static>)> {
     let session = || text("5c1e5ca3-6e55-4d0c-8d55-9a8d3a0c4e11");
     vec![
-        (kv::Request::Get { key: "k".into(), read: read() }.into(), Need::Token),
+        (kv::Request::Get { key: "k".into(), read: read() }.into(), Need::ReadKey(b"k")),
         (kv::Request::List { prefix: "k".into(), read: read() }.into(), Need::ListKeys(b"k")),
         (kv::Request::Keys { prefix: "k".into(), separator: "/".into(), read: read() }.into(), Need::ListKeys(b"k")),
         (put(kv::PutMode::Set).into(), Need::WriteKey(b"k")),
@@ -74,6 +74,7 @@ fn the_agent() -> Vec<(Request, Need<'static>)> {
         ),
         (agent::Request::ServiceMaintenance { id: text("s"), enable: true, reason: String::new() }, Need::AgentToken),
         (agent::Request::NodeMaintenance { enable: true, reason: String::new() }, Need::AgentToken),
+        (agent::Request::SetToken { which: acl::AgentToken::Agent, secret: text("s") }, Need::SetAgentToken),
         (agent::Request::StepDown, Need::Ownership),
         (agent::Request::Redefine(Box::default()), Need::Ownership),
         (agent::Request::SetLogLevel(text("debug")), Need::Ownership),
@@ -197,6 +198,10 @@ fn tokens() -> Vec<(Request, Need<'static>)> {
         (acl::Request::Info { id: id(), read: read() }.into(), Need::Nothing),
         (acl::Request::Resolve { id: id(), known: None, read: read() }.into(), Need::Nothing),
         (acl::Request::List { read: read() }.into(), Need::Manage),
+        (acl::Request::Change(Box::new(acl::Change::Bootstrap { secret: id() })).into(), Need::Nothing),
+        (acl::Request::Change(Box::new(acl::Change::DeleteRole(Uuid::nil()))).into(), Need::Manage),
+        (acl::Request::Query { query: acl::Query::Own(id()), read: read() }.into(), Need::OwnToken("t")),
+        (acl::Request::Query { query: acl::Query::Policies, read: read() }.into(), Need::ReadAcl),
         (acl::Request::Replication.into(), Need::Nothing),
         (acl::Request::Permit(Permission::WriteExec).into(), Need::Token),
     ]
@@ -217,7 +222,7 @@ fn requests_need_what_the_table_lists() {
     }
     let variants: BTreeSet<String> = table.iter().map(|(request, _)| variant(request)).collect();
     // As many as there are: whoever adds one finds that its line is missing here.
-    assert_eq!(variants.len(), 80, "{variants:#?}");
+    assert_eq!(variants.len(), 83, "{variants:#?}");
 }
 
 fn limited(policy: Policy) -> Authority {
@@ -290,7 +295,9 @@ fn query_update_needs_old_and_new_name() {
 fn remote_tokens_follow_down_policy() {
     let mut config = Config::new(PeerId::numbered(1), "n", "10.0.0.1:8300".parse().unwrap());
     let store = Store::default();
-    let allowed = |config: &Config, request: &Request| authorize(config, &store, Some("whatever"), request).map(drop);
+    let allowed = |config: &Config, request: &Request| {
+        authorize(config, &store, Instant::ZERO, Some("whatever"), request).map(drop).map_err(Error::without_cause)
+    };
     let (write, list) = (put(kv::PutMode::Set).into(), acl::Request::List { read: read() }.into());
     assert_eq!(allowed(&config, &write), Ok(()), "without access control");
     config.acl.datacenter = Some(text("elsewhere"));

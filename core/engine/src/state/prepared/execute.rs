@@ -48,7 +48,8 @@ pub fn find(store: &Store, query: &Query, asking: Asking<'_>, rng: &mut Rng) -> 
     let Query { service: lookup, dns_ttl, .. } = query;
     let mut instances = instances_of(store, &lookup.service);
     instances.retain(|instance| {
-        is_allowed(instance, lookup)
+        !lookup.connect
+            && is_allowed(instance, lookup)
             && has_all(&instance.node.meta, &lookup.node_meta)
             && has_all(&instance.service.meta, &lookup.service_meta)
     });

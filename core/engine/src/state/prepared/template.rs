@@ -40,6 +40,9 @@ pub fn render(query: &Query, name: &str) -> Result<Query, String> {
     for (at, tag) in service.tags.iter_mut().flatten().enumerate() {
         names.fill(tag, || format!(".Tags[{at}]"))?;
     }
+    if query.template.remove_empty_tags {
+        service.tags.iter_mut().for_each(|tags| tags.retain(|tag| !tag.is_empty()));
+    }
     for (field, meta) in [("NodeMeta", &mut service.node_meta), ("ServiceMeta", &mut service.service_meta)] {
         for (key, value) in meta {
             names.fill(value, || format!(".{field}[{key}]"))?;

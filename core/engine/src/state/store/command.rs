@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{acl, kv, layout, prepared, txn, v1};
+use crate::api::acl::Change;
 use crate::api::catalog::{Deregistration, Registration};
 use crate::api::coordinate::NodeCoordinate;
 use crate::api::kv::Key;
@@ -75,6 +76,8 @@ pub enum Command {
         /// The version.
         to: Protocol,
     },
+    /// Registers services or checks, and their node unless it exists.
+    RegisterKeepingNode(Box<Registration>),
 }
 
 impl Command {
@@ -122,7 +125,7 @@ impl fmt::Display for Command {
             Self::Kv(command) => write!(f, "kv {command}"),
             Self::ReapTombstones { up_to } => write!(f, "reap-tombstones up_to={up_to}"),
             Self::RegisterV1(_) => f.write_str("register"),
-            Self::Register(what) => {
+            Self::Register(what) | Self::RegisterKeepingNode(what) => {
                 write!(f, "register node={}", what.node.name)?;
                 if let Some(service) = &what.service {
                     write!(f, " service={}", service.id)?;
@@ -158,6 +161,18 @@ impl fmt::Display for Command {
             Self::Acl(acl::Command::Provide(token)) => write!(f, "provide-token name={:?} {}", token.name, token.kind),
             Self::Acl(acl::Command::Clone { .. }) => f.write_str("clone-token"),
             Self::Acl(acl::Command::Destroy { .. }) => f.write_str("destroy-token"),
+            Self::Acl(acl::Command::Change { change, .. }) => match &**change {
+                Change::Bootstrap { .. } => f.write_str("bootstrap-acl"),
+                Change::CreateToken(token) => write!(f, "create-token name={:?}", token.description),
+                Change::UpdateToken(token) => write!(f, "update-token {}", token.accessor),
+                Change::CloneToken { accessor, .. } => write!(f, "clone-token {accessor}"),
+                Change::DeleteToken(accessor) => write!(f, "delete-token {accessor}"),
+                Change::SetPolicy(policy) => write!(f, "set-policy name={:?}", policy.name),
+                Change::DeletePolicy(id) => write!(f, "delete-policy {id}"),
+                Change::SetRole(role) => write!(f, "set-role name={:?}", role.name),
+                Change::DeleteRole(id) => write!(f, "delete-role {id}"),
+            },
+            Self::Acl(acl::Command::Expire { until }) => write!(f, "expire-tokens until={until:?}"),
             Self::SetAutopilot { cas: None, .. } => f.write_str("set-autopilot"),
             Self::SetAutopilot { cas: Some(cas), .. } => write!(f, "set-autopilot cas={cas}"),
             Self::Restore { id, step: Step::Piece { number, bytes } } => {
@@ -183,14 +198,7 @@ mod tests {
         let set = |cas| Command::SetAutopilot { settings: Autopilot::default(), cas };
         let restore = |step| Command::Restore { id, step };
         let delete = || txn::Op::Write(kv::Command::Delete { key: key.clone(), cas: None });
-        let token = crate::api::acl::Token {
-            id: "secret".to_owned(),
-            name: "app".to_owned(),
-            kind: crate::api::acl::Kind::Client,
-            rules: String::new(),
-            create_index: Index(0),
-            modify_index: Index(0),
-        };
+        let token = crate::api::acl::Token { id: "secret".to_owned(), name: "app".to_owned(), ..Default::default() };
         let (secret, copy) = (token.id.clone(), "copy".to_owned());
         let commands: [(Command, &str); 21] = [
             (put(kv::Mode::Set).into(), r"kv put a/\xff bytes=5 flags=18446744073709551615"),

@@ -3,7 +3,7 @@
 use super::catalog::{Catalog, Name};
 use super::prepared::Queries;
 use super::{Store, acl, kv};
-use crate::api::acl::Token;
+use crate::api::acl::{Policy, Role, Token};
 use crate::api::catalog::{Check, Node, Service};
 use crate::api::coordinate::NodeCoordinate;
 use crate::api::kv::Entry;
@@ -12,6 +12,7 @@ use crate::api::prepared::Query;
 use crate::api::session::Session;
 use crate::id::Index;
 use crate::layout;
+use crate::protocol::Protocol;
 
 /// The reason why values are not the contents of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -39,6 +40,12 @@ pub struct Contents {
     pub queries: Vec<Query>,
     /// Tokens.
     pub tokens: Vec<Token>,
+    /// Policies of these tokens. The built-in one may be missing.
+    pub policies: Vec<Policy>,
+    /// Roles of these tokens.
+    pub roles: Vec<Role>,
+    /// The index at which access control was bootstrapped; 0 if the tokens are to tell.
+    pub reset_index: Index,
     /// The settings of autopilot.
     pub autopilot: Autopilot,
 }
@@ -55,6 +62,13 @@ impl Contents {
     fn try_into_store(mut self) -> Result<Store, &'static str> {
         let index = self.index;
         let mut store = Store { applied: index, autopilot: self.autopilot, ..Store::default() };
+        let needed = [
+            layout::needed(&self.sessions),
+            layout::needed(&self.checks),
+            layout::needed(&self.queries),
+            layout::needed(&self.tokens),
+        ];
+        store.protocol = needed.into_iter().max().unwrap_or_default();
         self.sessions.sort_unstable_by_key(|session| session.id);
         for session in self.sessions {
             if session.create_index > index {
@@ -89,12 +103,20 @@ impl Contents {
         if !self.queries.is_empty() {
             store.queries = Queries::with_totals(index);
         }
-        store.protocol = self.queries.iter().map(layout::needed).max().unwrap_or_default();
         self.queries.sort_unstable_by_key(|query| query.id);
         self.queries.into_iter().try_for_each(|query| store.queries.load(query, &store.sessions))?;
-        if !self.tokens.is_empty() {
+        let has_policies = !self.policies.is_empty() || !self.roles.is_empty() || self.reset_index > Index(0);
+        if has_policies || !self.tokens.is_empty() {
             store.tokens = acl::Tokens::with_totals(index, Index(0));
         }
+        if has_policies {
+            store.protocol = store.protocol.max(Protocol::V9);
+            store.tokens.load_totals(self.reset_index, index)?;
+        }
+        self.policies.sort_unstable_by_key(|policy| policy.id);
+        self.policies.into_iter().try_for_each(|policy| store.tokens.policies.load(policy, index))?;
+        self.roles.sort_unstable_by_key(|role| role.id);
+        self.roles.into_iter().try_for_each(|role| store.tokens.roles.load(role, index))?;
         self.tokens.sort_unstable_by(|a, b| a.id.cmp(&b.id));
         self.tokens.into_iter().try_for_each(|token| store.tokens.load(token))?;
         Ok(store)
@@ -116,6 +138,9 @@ impl Store {
             entries: kv.entries_after(None).map(|(_, entry)| Entry::clone(&entry)).collect(),
             queries: queries.after(None).map(|(_, query)| Query::clone(query)).collect(),
             tokens: tokens.after(None).map(|(_, token)| Token::clone(token)).collect(),
+            policies: tokens.policies.after(None).map(|policy| Policy::clone(policy)).collect(),
+            roles: tokens.roles.after(None).map(|role| Role::clone(role)).collect(),
+            reset_index: self.reset_index(),
             autopilot: autopilot.clone(),
         }
     }

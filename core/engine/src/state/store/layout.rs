@@ -51,6 +51,7 @@ pub(crate) fn version_of(bytes: &[u8]) -> Protocol {
 }
 
 structs! {
+    acl::Stamp { id, secret, time, reset_index }
     v1::Registration { node, service, checks }
     v1::Check {
         node, id, name, status, notes, output, service_id, service_name, create_index, modify_index
@@ -73,7 +74,8 @@ enums! {
         11 Prepared(command),
         12 Acl(command),
         13 Register(registration);
-        V8: 15 Upgrade { to }
+        V8: 15 Upgrade { to };
+        V9: 16 RegisterKeepingNode(registration)
     }
     kv::Command {
         0 Put { key, value, flags, mode },
@@ -92,5 +94,5 @@ enums! {
         7 Catalog(op),
     }
     prepared::Command { 0 Create(query), 1 Update(query), 2 Delete(id) }
-    acl::Command { 0 Set(token), 1 Provide(token), 2 Clone { source, id }, 3 Destroy { id } }
+    acl::Command { 0 Set(token), 1 Provide(token), 2 Clone { source, id }, 3 Destroy { id }; V9: 4 Change { change, stamp }, 5 Expire { until } }
 }

@@ -183,13 +183,11 @@ impl Store {
                 }
                 Applied { response: Ok(api::Response::Done(done)), touched: Vec::new() }
             }
-            Command::Register(registration) => {
-                let affected = self.sessions_with_critical_checks(&registration);
-                match self.catalog.register(index, *registration) {
-                    Ok(topics) => done(self.end_invalid_sessions(index, affected), topics),
-                    Err(error) => Applied { response: Err(error), touched: Vec::new() },
-                }
-            }
+            Command::Register(registration) => self.register(index, *registration),
+            Command::RegisterKeepingNode(registration) => match self.node(&registration.node.name) {
+                Some(node) => self.register(index, Registration { node: Node::clone(node), ..*registration }),
+                None => self.register(index, *registration),
+            },
             // What is not there counts as removed.
             Command::Deregister(what) => {
                 let affected = self.sessions.of_node(&Name::of(&what.node)).collect();
@@ -218,6 +216,30 @@ impl Store {
                 Applied { response: Ok(api::Response::Done(true)), touched: Vec::new() }
             }
         }
+    }
+
+    fn register(&mut self, index: Index, registration: Registration) -> Applied {
+        let mut affected = self.sessions_with_critical_checks(&registration);
+        let former = self.renamed_by(&registration.node).map(|node| node.name.clone());
+        let mut topics = match self.catalog.register(index, registration) {
+            Ok(topics) => topics,
+            Err(error) => return Applied { response: Err(error), touched: Vec::new() },
+        };
+        if let Some(node) = former {
+            affected.extend(self.sessions.of_node(&Name::of(&node)));
+            topics.extend(self.catalog.deregister(index, &api::catalog::Deregistration { node, ..Default::default() }));
+        }
+        done(self.end_invalid_sessions(index, affected), topics)
+    }
+
+    /// Returns the node that goes when this one is registered, as it has the same ID under another name. Agents are left to the pool.
+    pub(crate) fn renamed_by(&self, node: &Node) -> Option<&Arc<Node>> {
+        if self.protocol < Protocol::V9 || self.node(&node.name).is_some() || Uuid::try_parse(&node.id).is_err() {
+            return None;
+        }
+        self.nodes().find(|known| {
+            known.id.eq_ignore_ascii_case(&node.id) && self.check(&known.name, api::health::SERF_CHECK_ID).is_none()
+        })
     }
 
     fn create_session(&mut self, index: Index, session: Session) -> Applied {
@@ -392,7 +414,28 @@ impl Store {
         // Results that only a filter hides count as results: otherwise the index of a query for one service would move
         // with all others.
         let index = if self.catalog.is_vacant(&topic) { self.catalog.changed() } else { changed };
-        Some(QueryResult { index: index.max(changed).max(Index(1)), changed, reply: Ok(self.catalog.find(query)?) })
+        let mut response = self.catalog.find(query)?;
+        if let api::Response::Checks(read) = &mut response {
+            for check in &mut read.value {
+                let tags = self.service(&check.node, &check.service_id).and_then(|service| service.tags.as_ref());
+                if let Some(tags) = tags.filter(|tags| !tags.is_empty()) {
+                    Arc::make_mut(check).service_tags.clone_from(tags);
+                }
+            }
+        }
+        Some(QueryResult { index: index.max(changed).max(Index(1)), changed, reply: Ok(response) })
+    }
+
+    /// Counts what the catalog has.
+    pub(crate) fn usage(&self) -> api::operator::Usage {
+        let names: Vec<&str> =
+            self.nodes().flat_map(|node| self.services_of(&node.name)).map(|service| &*service.name).collect();
+        api::operator::Usage {
+            nodes: self.nodes().count(),
+            services: names.iter().collect::<BTreeSet<_>>().len(),
+            instances: names.len(),
+            servers: names.iter().filter(|name| **name == api::health::SERVER_SERVICE).count(),
+        }
     }
 
     /// Returns a node of the catalog. The name is compared without regard to case.

@@ -217,7 +217,7 @@ impl Store {
         self.catalog = catalog.restored(at);
         self.sessions = sessions.restored(at);
         self.queries = queries.restored(at);
-        self.tokens = tokens.restored(at);
+        self.tokens = tokens.restored(at, &self.tokens, self.protocol);
         self.autopilot = autopilot;
         self.restored_at = at;
         self.restored = Some(id);

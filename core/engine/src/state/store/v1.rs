@@ -48,9 +48,9 @@ impl From<Check> for catalog::Check {
             output,
             service_id,
             service_name,
-            definition: None,
             create_index,
             modify_index,
+            ..Self::default()
         }
     }
 }

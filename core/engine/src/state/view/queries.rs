@@ -30,7 +30,7 @@ impl View {
         call.request.name_this_agent(&self.config.name);
         let given = call.token.take().filter(|token| !token.is_empty());
         let token = own_token(&self.store, &call.request).or(given).or_else(|| self.config.acl.token.clone());
-        let authority = authorize::authority(&self.config, &self.store, token.as_deref());
+        let authority = authorize::authority(&self.config, &self.store, now, token.as_deref());
         let meta = ReadMeta { index: index_of(&self.store), ..self.read_meta(now) };
         let reply = execute(&self.config, &self.store, rng, &call, meta, authority);
         let has_found = |reply: &Reply| match reply {

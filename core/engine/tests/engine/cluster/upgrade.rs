@@ -47,7 +47,7 @@ fn last_server_puts_the_new_version_in_force() {
     let behind = vec!["n3 is at protocol 7".to_owned()];
     assert_eq!(world.ask(1, by_rack()), Err(Error::NotYet { behind }));
     upgrade(&mut world, 3);
-    assert!(world.run_until(SECOND * 5, |world| in_force(world) == [Protocol::V8; 3]), "{:?}", in_force(&world));
+    assert!(world.run_until(SECOND * 5, |world| in_force(world) == [Protocol::NEWEST; 3]), "{:?}", in_force(&world));
     let Ok(Response::QueryCreated(id)) = world.ask(2, by_rack()) else { panic!("it is not created") };
     let read = Request::Get { id: id.to_string(), read: ReadOptions::default() };
     let Ok(Response::Queries(read)) = world.ask(3, read) else { panic!("it is not read") };
@@ -67,15 +67,15 @@ fn missing_server_holds_the_others_back_until_it_is_removed() {
         crate::world::peer_id(3).0.to_string(),
     ));
     assert_eq!(world.ask(1, remove), DONE);
-    assert!(world.run_until(SECOND * 5, |world| in_force(world) == [Protocol::V8; 2]), "{:?}", in_force(&world));
+    assert!(world.run_until(SECOND * 5, |world| in_force(world) == [Protocol::NEWEST; 2]), "{:?}", in_force(&world));
     // It returns with its earlier build.
     world.restart(3);
     world.run(SECOND * 20);
     assert!(!world.members().0.contains(&3) && !world.members().1.contains(&3));
-    let too_old = ServerEvent::TooOld { name: "n3".into(), knows: Protocol::V7, needed: Protocol::V8 };
+    let too_old = ServerEvent::TooOld { name: "n3".into(), knows: Protocol::V7, needed: Protocol::NEWEST };
     assert!(world.server_events().any(|(_, event)| *event == too_old));
     upgrade(&mut world, 3);
-    assert!(world.run_until(SECOND * 60, |world| in_force(world) == [Protocol::V8; 3]), "{:?}", in_force(&world));
+    assert!(world.run_until(SECOND * 60, |world| in_force(world) == [Protocol::NEWEST; 3]), "{:?}", in_force(&world));
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn client_agent_of_the_earlier_release_goes_on() {
     world.start(earlier(client(9)));
     world.join(9, 1);
     world.run(SECOND * 3);
-    assert_eq!(in_force(&world)[..3], [Protocol::V8; 3]);
+    assert_eq!(in_force(&world)[..3], [Protocol::NEWEST; 3]);
     assert_eq!(world.put(9, "k", "v"), DONE);
     assert!(matches!(world.ask(1, by_rack()), Ok(Response::QueryCreated(_))));
     let Ok(Response::Queries(read)) = world.ask(9, Request::List { read: ReadOptions::default() }) else {
@@ -125,14 +125,14 @@ fn archive_of_a_newer_version_is_refused_and_none_changes_the_version() {
     // The new build must judge as the earlier ones do.
     upgrade(&mut world, 1);
     world.run(SECOND * 5);
-    let refused = restore(&mut world, image_of(Protocol::V8));
+    let refused = restore(&mut world, image_of(Protocol::NEWEST));
     assert!(matches!(&refused, Err(Error::MalformedImage(why)) if why.contains("protocol version 8")), "{refused:?}");
     assert_eq!(restore(&mut world, image_of(Protocol::V7)), DONE);
     for n in [2, 3] {
         upgrade(&mut world, n);
         world.run(SECOND * 5);
     }
-    assert_eq!(in_force(&world), [Protocol::V8; 3]);
+    assert_eq!(in_force(&world), [Protocol::NEWEST; 3]);
     assert_eq!(restore(&mut world, image_of(Protocol::V7)), DONE);
-    assert_eq!(in_force(&world), [Protocol::V8; 3]);
+    assert_eq!(in_force(&world), [Protocol::NEWEST; 3]);
 }

@@ -280,6 +280,7 @@ impl World {
                 let addresses = self.names.get(&name).cloned().unwrap_or_default();
                 return Some(Input::Resolved { name, addresses });
             }
+            Output::ReadFile { file, .. } => return Some(Input::FileRead { file, bytes: bytes::Bytes::new() }),
             Output::RunCheck(run) => self.check_runs.push((n, run)),
             Output::Child(action) => self.children.push((n, action)),
             Output::Notice(notice) => self.notices.push((n, notice)),

@@ -17,6 +17,11 @@ impl Belongings {
                 self.register(number, what)?;
                 Response::Done(true)
             }
+            Request::RegisterKeepingNode(what) => {
+                let node = self.node.as_deref().unwrap_or(&what.node).clone();
+                self.register(number, &Registration { node, ..Registration::clone(what) })?;
+                Response::Done(true)
+            }
             Request::Deregister(what) => {
                 self.deregister(what);
                 Response::Done(true)
@@ -36,11 +41,15 @@ impl Belongings {
     }
 
     pub(super) fn health(&self, request: &health::Request) -> Response {
+        let with_tags = |check: &Arc<Check>| {
+            let tags = self.services.get(&check.service_id).and_then(|service| service.tags.clone());
+            Arc::new(Check { service_tags: tags.unwrap_or_default(), ..Check::clone(check) })
+        };
         match request {
-            health::Request::Node { .. } => Response::Checks(read(self.checks.values().cloned().collect())),
+            health::Request::Node { .. } => Response::Checks(read(self.checks.values().map(with_tags).collect())),
             health::Request::Checks { service, .. } => {
                 let checks = self.checks.values().filter(|check| check.service_name == *service);
-                Response::Checks(read(checks.cloned().collect()))
+                Response::Checks(read(checks.map(with_tags).collect()))
             }
             health::Request::Service { name, tag, passing, .. } => {
                 let mut found = self.health_of(name, tag.as_deref());

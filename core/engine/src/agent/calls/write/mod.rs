@@ -2,6 +2,7 @@
 //!
 //! Whatever is random or depends on the time is fixed here, so that every server applies the same.
 
+mod acl_change;
 mod prepared;
 mod session;
 mod token;
@@ -22,11 +23,11 @@ use crate::api::{
     snapshot,
 };
 use crate::config::Limits;
-use crate::id::SessionId;
+use crate::id::{Index, SessionId};
 use crate::store::catalog::complete;
 use crate::store::kv::{Command as Kv, Mode};
 use crate::store::{Command, Store};
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
 
 /// A valid write.
 #[derive(Debug, PartialEq)]
@@ -48,6 +49,9 @@ pub(crate) struct WriteValidator<'a> {
     pub(crate) authority: &'a Authority,
     /// The ID for a new session, query or token.
     pub(crate) fresh: Uuid,
+    pub(crate) time_of_day: Option<Duration>,
+    /// The index by which the operator allows another bootstrap of access control, or 0.
+    pub(crate) reset_index: Index,
 }
 
 impl WriteValidator<'_> {
@@ -73,6 +77,9 @@ impl WriteValidator<'_> {
             }
             Request::Catalog(catalog::Request::Register(registration)) => {
                 Command::Register(Box::new(complete::registration(registration)?))
+            }
+            Request::Catalog(catalog::Request::RegisterKeepingNode(registration)) => {
+                Command::RegisterKeepingNode(Box::new(complete::keeping_node(registration)?))
             }
             Request::Catalog(catalog::Request::Deregister(what)) if what.node.is_empty() => {
                 return Err(Error::MissingNode);

@@ -18,7 +18,7 @@ impl WriteValidator<'_> {
     }
 
     fn begin(&self, wanted: &NewSession) -> Result<Session, Error> {
-        let NewSession { name, node, checks, lock_delay, behavior, ttl } = wanted;
+        let NewSession { name, node, checks, lock_delay, behavior, ttl, check_lists } = wanted;
         let node = node.clone().filter(|node| !node.is_empty()).ok_or(Error::MissingSessionNode)?;
         let behavior = Behavior::named(behavior).ok_or_else(|| Error::BadBehavior(behavior.clone()))?;
         let (min, max) = (self.limits.session_ttl_min, self.limits.session_ttl_max);
@@ -35,6 +35,7 @@ impl WriteValidator<'_> {
             behavior,
             ttl: ttl.clone(),
             create_index: Index(0),
+            check_lists: check_lists.clone(),
         })
     }
 }

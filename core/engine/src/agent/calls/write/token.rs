@@ -1,16 +1,21 @@
 //! Tokens, before they enter the log.
 
-use super::WriteValidator;
+use uuid::Uuid;
+
+use super::{WriteValidator, acl_change};
 use crate::acl::{MAX_RULES_BYTES, Policy};
 use crate::api::Error;
-use crate::api::acl::{ANONYMOUS, Kind, NewToken, Request, Token, is_built_in};
+use crate::api::acl::{self, ANONYMOUS, Kind, NewToken, Request, Token, is_built_in};
 use crate::id::Index;
 use crate::store::Command;
-use crate::store::acl::Command as Change;
+use crate::store::acl::{Command as Change, Stamp};
 use crate::wire;
 
 /// The most bytes that a token may be of: its rules, and as much as anybody needs for its ID and its name.
 const TOKEN_BYTES: usize = MAX_RULES_BYTES + (4 << 10);
+
+/// The most bytes of a copy, which holds the rules of all its policies and is one entry of the log.
+const COPY_BYTES: usize = 1 << 20;
 
 /// Refuses a token that is too large, wherever the request would run.
 pub(crate) fn check_token(request: &Request) -> Result<(), Error> {
@@ -26,19 +31,21 @@ pub(crate) fn check_token(request: &Request) -> Result<(), Error> {
 /// Returns whether a token of another datacenter may enter our log: servers there have checked it, if they are what they seem.
 pub(crate) fn is_storable(token: &Token) -> bool {
     let is_named = !token.id.is_empty() && !is_built_in(&token.id);
-    let is_small = token.rules.len() <= MAX_RULES_BYTES && wire::size(token) <= TOKEN_BYTES;
-    is_named && is_small && Policy::parse(&token.rules).is_ok()
+    let limit = if token.details.is_some() { COPY_BYTES } else { TOKEN_BYTES };
+    let is_small = token.rules.len() <= MAX_RULES_BYTES && wire::size(token) <= limit;
+    is_named && is_small && Policy::parse_as(&token.rules, token.syntax).is_ok()
 }
 
 /// Returns whether a request creates a token whose ID is drawn.
 pub(super) fn draws_id(request: &Request) -> bool {
     match request {
         Request::Set(wanted) => wanted.id.is_empty(),
-        Request::Clone { .. } => true,
+        Request::Clone { .. } | Request::Change(_) => true,
         Request::Destroy { .. }
         | Request::Info { .. }
         | Request::Resolve { .. }
         | Request::List { .. }
+        | Request::Query { .. }
         | Request::Permit(_)
         | Request::Replication => false,
     }
@@ -52,9 +59,27 @@ impl WriteValidator<'_> {
             Request::Clone { id } => Change::Clone { source: id.clone(), id: self.fresh.to_string() },
             Request::Destroy { id } if id == ANONYMOUS => return Err(Error::AnonymousStays),
             Request::Destroy { id } => Change::Destroy { id: id.clone() },
+            Request::Change(change) => {
+                let stamp = self.stamp(change)?;
+                Change::Change {
+                    change: Box::new(acl_change::validated(change, self.time_of_day, self.limits)?),
+                    stamp,
+                }
+            }
             other => unreachable!("{other:?} is no write"),
         };
         Ok(Command::Acl(change))
+    }
+
+    fn stamp(&self, change: &acl::Change) -> Result<Stamp, Error> {
+        let reset_index = if let acl::Change::Bootstrap { .. } = change { self.store.reset_index() } else { Index(0) };
+        if reset_index != self.reset_index {
+            // Anybody may ask, so the refusal takes no room in the log.
+            return Err(Error::Bootstrapped { reset_index });
+        }
+        // The hash tells nothing of the secret.
+        let id = Uuid::new_v5(&self.fresh, b"accessor");
+        Ok(Stamp { id, secret: self.fresh, time: self.time_of_day.unwrap_or_default(), reset_index })
     }
 
     fn token(&self, wanted: &NewToken) -> Result<Token, Error> {
@@ -69,8 +94,7 @@ impl WriteValidator<'_> {
             name: name.clone(),
             kind,
             rules: rules.clone(),
-            create_index: Index(0),
-            modify_index: Index(0),
+            ..Token::default()
         })
     }
 }

@@ -11,8 +11,13 @@ use crate::api::health::{CRITICAL, PASSING, UNKNOWN, WARNING};
 /// # Errors
 /// Fails if it lacks what it must say, or a check has a status that is none.
 pub(crate) fn registration(registration: &Registration) -> Result<Registration, Error> {
+    if registration.node.address.is_empty() { Err(Error::MissingNodeOrAddress) } else { keeping_node(registration) }
+}
+
+/// Completes a registration that needs no address, as it leaves its node as it is.
+pub(crate) fn keeping_node(registration: &Registration) -> Result<Registration, Error> {
     let mut registration = registration.clone();
-    if registration.node.name.is_empty() || registration.node.address.is_empty() {
+    if registration.node.name.is_empty() {
         return Err(Error::MissingNodeOrAddress);
     }
     registration.service.iter_mut().try_for_each(service)?;
@@ -30,6 +35,7 @@ pub(super) fn service(service: &mut Service) -> Result<(), Error> {
 
 /// Fills in the ID of a check.
 pub(super) fn check(check: &mut Check) -> Result<(), Error> {
+    check.service_tags.clear();
     if check.id.is_empty() {
         check.id.clone_from(&check.name);
     }

@@ -78,7 +78,10 @@ impl Catalog {
                 }
                 catalog::Request::Node { name, .. } => Response::NodeServices(Read::new(self.node_services(name))),
                 catalog::Request::At { address, .. } => Response::Instances(Read::new(self.instances_at(*address))),
-                catalog::Request::Register(_) | catalog::Request::Deregister(_) | catalog::Request::Datacenters => {
+                catalog::Request::Register(_)
+                | catalog::Request::RegisterKeepingNode(_)
+                | catalog::Request::Deregister(_)
+                | catalog::Request::Datacenters => {
                     return None;
                 }
             },

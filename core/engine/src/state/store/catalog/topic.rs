@@ -84,6 +84,7 @@ impl CatalogTopic {
                 catalog::Request::Service { name, .. } => Self::Service(Name::of(name)),
                 catalog::Request::Node { name, .. } => Self::Node(Name::of(name)),
                 catalog::Request::Register(_)
+                | catalog::Request::RegisterKeepingNode(_)
                 | catalog::Request::Deregister(_)
                 | catalog::Request::Datacenters
                 | catalog::Request::At { .. } => return None,

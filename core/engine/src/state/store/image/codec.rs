@@ -6,13 +6,15 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use uuid::Uuid;
 
-use crate::api::acl::{self, Token};
+use crate::api::acl::{
+    self, Grants, Link, NodeIdentity, Policy, Role, RuleSet, ServiceIdentity, Syntax, Token, TokenDetails,
+};
 use crate::api::catalog::{Check, HealthCheckDefinition, Meta, Node, Service, ServiceAddress, ServiceDetails, Weights};
 use crate::api::coordinate::NodeCoordinate;
 use crate::api::kv::Entry;
 use crate::api::operator::Autopilot;
 use crate::api::prepared::{self, Failover, Query, Template};
-use crate::api::session::{Behavior, Session, Ttl};
+use crate::api::session::{Behavior, CheckLists, Session, Ttl};
 use crate::coordinate::{Coordinate, DIMENSIONS};
 use crate::id::{Index, SessionId};
 use crate::protocol::Protocol;
@@ -145,7 +147,8 @@ structs! {
         cleanup_dead_servers, last_contact_threshold, max_trailing_logs, server_stabilization_time, create_index,
         modify_index
     }
-    Session { id, create_index, name, node, checks, lock_delay, behavior, ttl }
+    Session { id, create_index, name, node, checks, lock_delay, behavior, ttl; V9: check_lists }
+    CheckLists { node, service }
     Ttl { text, nanos }
     Delay { since, length }
     Entry { create_index, modify_index, lock_index, flags, session, key, value }
@@ -155,7 +158,8 @@ structs! {
     Weights { passing, warning }
     ServiceAddress { address, port }
     Check {
-        create_index, modify_index, node, id, name, status, notes, output, service_id, service_name | definition
+        create_index, modify_index, node, id, name, status, notes, output, service_id, service_name;
+        V9: kind, service_tags | definition
     }
     HealthCheckDefinition {
         http, tls_server_name, tls_skip_verify, header, method, body, tcp, interval, timeout,
@@ -164,13 +168,23 @@ structs! {
     NodeCoordinate { node, coordinate }
     Coordinate { vector, error, adjustment, height }
     Query { id, create_index, modify_index, name, session, token, template, service, dns_ttl }
-    Template { kind, regexp }
+    Template { kind, regexp; V9: remove_empty_tags }
     prepared::Service {
         service, failover, only_passing, near, tags;
-        V8: node_meta, service_meta, ignored_checks
+        V8: node_meta, service_meta, ignored_checks;
+        V9: connect
     }
     Failover { nearest_n, datacenters }
-    Token { create_index, modify_index, kind, id, name, rules }
+    Token { create_index, modify_index, kind, id, name, rules; V9: syntax, details }
+    Syntax { 0 }
+    TokenDetails { accessor, grants, local_to, created, expires, resolved }
+    Grants { policies, roles, services, nodes }
+    Link { id, name }
+    ServiceIdentity { name, datacenters }
+    NodeIdentity { name, datacenter }
+    RuleSet { text, syntax, datacenters }
+    Policy { id, name, description, rules, create_index, modify_index }
+    Role { id, name, description, grants, create_index, modify_index }
 }
 
 /// Implements [`Field`] for types that are encoded as another: given the conversions to and from that type.
@@ -304,10 +318,10 @@ impl<'a> Field<'a> for String {
     }
 }
 
-impl<'a> Field<'a> for Vec<String> {
+impl<'a, T: Field<'a>> Field<'a> for Vec<T> {
     fn encode(&self, out: &mut impl Output) {
         encode_count(self.len(), out);
-        self.iter().for_each(|text| text.encode(out));
+        self.iter().for_each(|item| item.encode(out));
     }
 
     fn decode(input: &mut Input<'a>) -> Result<Self, BadRow> {
@@ -355,7 +369,17 @@ macro_rules! optional {
     )+};
 }
 
-optional!(Vec<String>, Meta);
+optional!(Vec<String>, Vec<RuleSet>, Meta, String, CheckLists, Duration, Box<TokenDetails>);
+
+impl<'a, T: Field<'a>> Field<'a> for Box<T> {
+    fn encode(&self, out: &mut impl Output) {
+        T::encode(self, out);
+    }
+
+    fn decode(input: &mut Input<'a>) -> Result<Self, BadRow> {
+        T::decode(input).map(Self::new)
+    }
+}
 
 impl<'a> Field<'a> for CatalogTopic {
     fn encode(&self, out: &mut impl Output) {

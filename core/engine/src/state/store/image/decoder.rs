@@ -216,6 +216,8 @@ impl Decoder {
             | Kind::Sessions
             | Kind::NodeSessions
             | Kind::LockDelay => (Kind::Catalog..=next).contains(&last),
+            Kind::Acl => self.store.protocol >= Protocol::V9 && (Kind::Tokens..next).contains(&last),
+            Kind::Policy | Kind::Role => (Kind::Acl..=next).contains(&last),
             Kind::End => false,
         };
         if !in_order {
@@ -309,6 +311,9 @@ impl Decoder {
             Row::ServiceDetails { node, id, details } => {
                 catalog.load_details((Name::of(node), Name::of(id)), details.into_owned())?;
             }
+            Row::Acl { reset_index, policies_changed } => tokens.load_totals(reset_index, policies_changed)?,
+            Row::Policy { policy } => tokens.policies.load(policy.into_owned(), tokens.policies_changed)?,
+            Row::Role { role } => tokens.roles.load(role.into_owned(), tokens.policies_changed)?,
             Row::End { .. } => unreachable!("the end is no row among others"),
         }
         Ok(())

@@ -56,6 +56,9 @@ enum Next {
     TokenTombstones(Option<Key>),
     CheckDefinitions(Option<(Name, Name)>),
     ServiceDetails(Option<(Name, Name)>),
+    AclTotals,
+    Policies(Option<Uuid>),
+    Roles(Option<Uuid>),
     End,
     Nothing,
 }
@@ -305,7 +308,22 @@ fn other_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
                 let details = Cow::Borrowed(details);
                 (path, Row::ServiceDetails { node: &service.node, id: &service.id, details })
             });
-            piece.fill(rows, after, Next::ServiceDetails, Next::End)
+            piece.fill(rows, after, Next::ServiceDetails, Next::AclTotals)
+        }
+        Next::AclTotals if store.protocol < Protocol::V9 || tokens.changed() == Index(0) => Next::End,
+        Next::AclTotals => {
+            let totals = Row::Acl { reset_index: tokens.reset_index, policies_changed: tokens.policies_changed };
+            piece.fill_one(totals, Next::AclTotals, Next::Policies(None))
+        }
+        Next::Policies(after) => {
+            let rows = tokens.policies.after(after.as_ref());
+            let rows = rows.map(|policy| (policy.id, Row::Policy { policy: Cow::Borrowed(&**policy) }));
+            piece.fill(rows, after, Next::Policies, Next::Roles(None))
+        }
+        Next::Roles(after) => {
+            let rows = tokens.roles.after(after.as_ref());
+            let rows = rows.map(|role| (role.id, Row::Role { role: Cow::Borrowed(&**role) }));
+            piece.fill(rows, after, Next::Roles, Next::End)
         }
         other => unreachable!("{other:?} is not one of the other rows"),
     }

@@ -35,26 +35,29 @@
 //! | 2 | `Autopilot` | settings, create and modify index |
 //! | 3 | `Kv` | index of the last change of any key, floor of the tombstones |
 //! | 4 | `Restoring` | ID of the restoration in progress, log index of its last step |
-//! | 5 | `Session` | ID, create index, name, node, checks, lock delay, behavior, TTL as text and in nanoseconds |
+//! | 5 | `Session` | ID, create index, name, node, checks, lock delay, behavior, TTL as text and in nanoseconds (from protocol 9 on: lists of checks) |
 //! | 6 | `Entry` | create, modify and lock index, flags, session, key, value |
 //! | 7 | `Tombstone` | index of the deletion, key |
 //! | 8 | `Staged` | number of a staged piece, its bytes |
 //! | 9 | `Catalog` | index of the last change of the catalog, floor of its modify indexes |
 //! | 10 | `Node` | create and modify index, name, ID, address, tagged addresses, metadata |
 //! | 11 | `Service` | create and modify index, node, ID, name, address, port, override, tags, metadata |
-//! | 12 | `Check` | create and modify index, node, ID, name, status, notes, output, service's ID and name |
+//! | 12 | `Check` | create and modify index, node, ID, name, status, notes, output, service's ID and name (from protocol 9 on: type, no tags) |
 //! | 13 | `Coordinate` | node, the numbers of its coordinate |
 //! | 14 | `ModifyIndex` | index of the last change of a topic of the catalog, the topic's number and name |
 //! | 15 | `Sessions` | index at which any session was last created or destroyed |
 //! | 16 | `NodeSessions` | index at which a session of a node was last created or destroyed, the node's name in lower case |
 //! | 17 | `LockDelay` | index since when a key cannot be locked, for how long, key |
 //! | 18 | `Queries` | index at which any prepared query last changed |
-//! | 19 | `Query` | ID, create and modify index, name, session, token, template's type and expression, service, failover, passing, near, tags (from protocol 8 on: metadata of nodes and of services, ignored checks), TTL |
+//! | 19 | `Query` | ID, create and modify index, name, session, token, template's type and expression, service, failover, passing, near, tags (from protocol 8 on: metadata of nodes and of services, ignored checks), TTL; from protocol 9 on, template and service end with a flag each |
 //! | 20 | `Tokens` | index at which any token last changed, floor of their tombstones |
-//! | 21 | `Token` | create and modify index, whether it is a management token, ID, name, rules |
+//! | 21 | `Token` | create and modify index, whether it is a management token, ID, name, rules (from protocol 9 on: their version, details) |
 //! | 22 | `TokenTombstone` | index at which a token was destroyed, its ID |
 //! | 23 | `CheckDefinition` | node and ID of a check, its definition |
 //! | 24 | `ServiceDetails` | node and ID of a service, its weights and tagged addresses |
+//! | 25 | `Acl` | from protocol 9 on, with `Tokens`: reset index, index at which any policy or role last changed |
+//! | 26 | `Policy` | ID, name, description, rules with version and datacenters, create and modify index |
+//! | 27 | `Role` | ID, name, description, links and identities, create and modify index |
 //! | 255 | `End` | number of pieces and rows before, checksum of the checksums of those pieces |
 //!
 //! New kinds get the next numbers. New fields and kinds belong to a version of the [protocol](crate::protocol), and an image has them only if that

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use uuid::Uuid;
 
 use super::codec::{Appended, BadRow, Field, Input, Output, Size};
-use crate::api::acl::Token;
+use crate::api::acl::{Policy, Role, Token};
 use crate::api::catalog::{Check, HealthCheckDefinition, Node, Service, ServiceDetails};
 use crate::api::coordinate::NodeCoordinate;
 use crate::api::kv::Entry;
@@ -84,6 +84,9 @@ rows! {
     22 TokenTombstone { index: Index, id: &'a str }
     23 CheckDefinition { node: &'a str, id: &'a str, definition: Cow<'a, HealthCheckDefinition> }
     24 ServiceDetails { node: &'a str, id: &'a str, details: Cow<'a, ServiceDetails> }
+    25 Acl { reset_index: Index, policies_changed: Index }
+    26 Policy { policy: Cow<'a, Policy> }
+    27 Role { role: Cow<'a, Role> }
     255 End { pieces: u32, rows: u64, checksums: u32 }
 }
 

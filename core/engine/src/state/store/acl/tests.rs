@@ -1,23 +1,32 @@
 //! What tokens allow, and what is told of them.
 
 use super::*;
+use crate::api::acl::Request;
 use crate::api::snapshot::Step;
 use crate::api::{Read, ReadOptions, Response};
 use crate::store::image::{Decoder, Encoder};
-use crate::store::{Command as AnyCommand, image};
+use crate::store::{Applied, Command as AnyCommand, StoreChange, image};
 use uuid::Uuid;
 
 fn token(id: &str, rules: &str) -> Token {
     let kind = if rules == "management" { Kind::Management } else { Kind::Client };
     let (create_index, modify_index) = (Index(77), Index(78));
-    Token { id: id.to_owned(), name: format!("of {id}"), kind, rules: rules.to_owned(), create_index, modify_index }
+    Token {
+        id: id.to_owned(),
+        name: format!("of {id}"),
+        kind,
+        rules: rules.to_owned(),
+        create_index,
+        modify_index,
+        ..Token::default()
+    }
 }
 
-fn apply(store: &mut Store, command: Command) -> Applied {
+pub(super) fn apply(store: &mut Store, command: Command) -> Applied {
     store.apply(store.index().next(), AnyCommand::Acl(command))
 }
 
-fn set(store: &mut Store, id: &str, rules: &str) {
+pub(super) fn set(store: &mut Store, id: &str, rules: &str) {
     let response = apply(store, Command::Set(token(id, rules))).response;
     assert_eq!(response, Ok(changed(id, store.index().0)));
 }
@@ -26,13 +35,13 @@ fn changed(id: &str, index: u64) -> Response {
     Response::TokenSet { id: id.to_owned(), index: Index(index) }
 }
 
-fn destroy(store: &mut Store, id: &str) -> Vec<StoreChange> {
+pub(super) fn destroy(store: &mut Store, id: &str) -> Vec<StoreChange> {
     let applied = apply(store, Command::Destroy { id: id.to_owned() });
     assert_eq!(applied.response, Ok(Response::Done(true)));
     applied.touched
 }
 
-fn store() -> Store {
+pub(super) fn store() -> Store {
     let mut store = Store::default();
     store.note_applied(Index(1));
     store
@@ -83,7 +92,10 @@ fn token_keeps_create_index_and_leaves_tombstone() {
 fn provided_token_replaces_none() {
     let mut store = store();
     let provide = || Command::Provide(token("a", "management"));
-    assert_eq!(apply(&mut store, provide()).touched, TokenTopic::all_of("a"));
+    assert_eq!(
+        apply(&mut store, provide()).touched,
+        [TokenTopic::All, TokenTopic::One("a".to_owned())].map(TokenTopic::change)
+    );
     set(&mut store, "a", "");
     let index = store.index().0;
     let applied = apply(&mut store, provide());
@@ -167,7 +179,7 @@ fn token_with_unreadable_rules_is_stored_and_useless() {
 }
 
 /// As an image has it, and back.
-fn through_image(store: &Store, piece_bytes: usize) -> Result<Store, image::Damaged> {
+pub(super) fn through_image(store: &Store, piece_bytes: usize) -> Result<Store, image::Damaged> {
     let mut decoder = Decoder::new();
     Encoder::new(Bytes::new(), store.clone(), piece_bytes).try_for_each(|piece| decoder.feed(&piece))?;
     decoder.finish().map(|(_, store)| store)
@@ -201,13 +213,7 @@ fn restoration_replaces_tokens() {
     let mut store = store();
     set(&mut store, "own", "");
     destroy(&mut store, "a");
-    let id = Uuid::from_u128(1);
-    let pieces: Vec<Bytes> = Encoder::new(Bytes::new(), full(), 70).collect();
-    let count = u32::try_from(pieces.len()).unwrap();
-    let steps = (0..).zip(pieces).map(|(number, bytes)| Step::Piece { number, bytes });
-    for step in steps.chain([Step::Finish { pieces: count }]) {
-        store.apply(store.index().next(), AnyCommand::Restore { id, step }).response.unwrap();
-    }
+    restore(&mut store, full());
     let at = store.restored_at().0;
     assert_eq!(store.tokens().map(|token| token.id.as_str()).collect::<Vec<_>>(), ["a", "b", "c", "m"]);
     for id in ["own", "gone", "none"] {
@@ -238,4 +244,14 @@ fn inconsistent_tokens_are_rejected() {
         assert_eq!(rejected, Err("a token was destroyed at an index that cannot be"));
     }
     assert_eq!(tokens.load_tombstone("d", Index(5)), Ok(()));
+}
+
+pub(super) fn restore(store: &mut Store, image: Store) {
+    let id = Uuid::from_u128(1);
+    let pieces: Vec<Bytes> = Encoder::new(Bytes::new(), image, 70).collect();
+    let count = u32::try_from(pieces.len()).unwrap();
+    let steps = (0..).zip(pieces).map(|(number, bytes)| Step::Piece { number, bytes });
+    for step in steps.chain([Step::Finish { pieces: count }]) {
+        store.apply(store.index().next(), AnyCommand::Restore { id, step }).response.unwrap();
+    }
 }

@@ -1,4 +1,10 @@
-//! `/v1/acl/*`: ACL tokens and their rules.
+//! `/v1/acl/*`: tokens, policies and roles. This file has the routes of Consul 0.7, which name a token by its secret.
+
+mod body;
+pub(crate) mod json;
+pub(crate) mod login;
+pub(crate) mod records;
+pub(crate) mod strangers;
 
 use std::time::{Duration, SystemTime};
 
@@ -68,7 +74,7 @@ pub(crate) fn replication(form: Form<'_>) -> Parsing {
 }
 
 /// Returns the datacenter that stores the tokens. Without access control there is none, and every request is refused.
-fn datacenter(form: Form<'_>) -> Result<&str, Refusal> {
+pub(crate) fn datacenter(form: Form<'_>) -> Result<&str, Refusal> {
     form.acl_datacenter.ok_or_else(|| Refusal::of(&Error::AclDisabled))
 }
 
@@ -102,7 +108,10 @@ pub(crate) struct ReplicationJson {
     enabled: bool,
     running: bool,
     source_datacenter: String,
+    replication_type: &'static str,
     replicated_index: u64,
+    replicated_role_index: u64,
+    replicated_token_index: u64,
     last_success: String,
     last_error: String,
 }
@@ -117,7 +126,11 @@ impl ReplicationJson {
             enabled: status.source.is_some(),
             running: status.source.is_some(),
             source_datacenter: status.source.clone().unwrap_or_default(),
+            replication_type: if status.source.is_some() { "tokens" } else { "" },
+            // Copies of tokens have the rules of their policies and roles.
             replicated_index: status.index.0,
+            replicated_role_index: status.index.0,
+            replicated_token_index: status.index.0,
             last_success: time(status.succeeded),
             last_error: time(status.failed),
         }

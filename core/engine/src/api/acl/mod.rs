@@ -1,11 +1,25 @@
-//! Access control tokens (`http-api.txt`, "ACL").
+//! Access control tokens (`http-api.txt`, "ACL"), policies and roles.
+//!
+//! There is one table of tokens, and two ways to it. Requests of Consul 0.7 name a token by its secret and give it rules of its own.
+//! [`Change`] and [`Query`] name it by its accessor, and give it policies, roles and identities. The former see those as one text of rules.
+
+mod records;
+mod requests;
 
 use std::fmt;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+pub use records::{
+    ANONYMOUS_ACCESSOR, GLOBAL_MANAGEMENT, Grants, Link, NodeIdentity, Policy, Records, Role, RuleSet, ServiceIdentity,
+    TokenDetails,
+};
+pub use requests::{AgentToken, Change, Query, TokenSpec};
 
 use super::ReadOptions;
+pub use crate::acl::Syntax;
 use crate::id::Index;
 use crate::time::Duration;
 
@@ -19,7 +33,7 @@ pub fn is_built_in(id: &str) -> bool {
 }
 
 /// An access control token.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
     /// The secret that identifies the token.
     pub id: String,
@@ -33,14 +47,44 @@ pub struct Token {
     pub create_index: Index,
     /// The index at which the token last changed, set by the store.
     pub modify_index: Index,
+    /// The version of the rules.
+    pub syntax: Syntax,
+    /// What tokens have had since Consul 1.4; `None` if it was written without.
+    pub details: Option<Box<TokenDetails>>,
 }
 
 impl Token {
+    /// Returns the ID that is no secret. A token that was written without one has it from its create index, which gives nothing away.
+    #[must_use]
+    pub fn accessor(&self) -> Uuid {
+        match &self.details {
+            Some(details) => details.accessor,
+            None if self.id == ANONYMOUS => ANONYMOUS_ACCESSOR,
+            None => Uuid::new_v5(&ANONYMOUS_ACCESSOR, &self.create_index.0.to_be_bytes()),
+        }
+    }
+
+    /// Returns the time of day at which the token expires.
+    #[must_use]
+    pub fn expires(&self) -> Option<Duration> {
+        self.details.as_ref()?.expires
+    }
+
+    /// Returns the token's name in logs: its description and the beginning of its accessor.
+    #[must_use]
+    pub fn label(&self) -> String {
+        let name: String = self.name.chars().take(64).collect();
+        format!("{name:?} ({:08x})", self.accessor().as_fields().0)
+    }
+
     /// Returns a hash of what the token allows. Agents of different builds may differ in it.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         (self.kind, &self.rules).hash(&mut hasher);
+        if self.details.is_some() || self.syntax != Syntax::TOKEN {
+            (self.syntax, &self.details).hash(&mut hasher);
+        }
         hasher.finish()
     }
 }
@@ -129,6 +173,15 @@ pub enum Request {
     Permit(Permission),
     /// Reads how far a datacenter has copied the tokens of the one that keeps them.
     Replication,
+    /// Changes a token, a policy or a role.
+    Change(Box<Change>),
+    /// Reads tokens, policies or roles.
+    Query {
+        /// What is read.
+        query: Query,
+        /// Consistency and blocking.
+        read: ReadOptions,
+    },
 }
 
 /// The state of the copies of another datacenter's tokens.
@@ -157,4 +210,10 @@ pub enum Permission {
     ReadAgent,
     /// Permission to have it reload its configuration.
     WriteAgent,
+    /// Permission to read tokens, policies and roles.
+    ReadAcl,
+    /// Permission to change them.
+    WriteAcl,
+    /// Permission to read what operators may know.
+    ReadOperator,
 }

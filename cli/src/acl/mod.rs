@@ -1,0 +1,135 @@
+//! `lictor acl`: tokens, policies and roles.
+
+mod api;
+mod grants;
+mod policy;
+mod print;
+mod role;
+mod token;
+
+use std::process::ExitCode;
+
+use clap::Subcommand;
+use lictor_core::acl::{MAX_RULES_BYTES, Policy, Syntax, translate};
+use serde_json::json;
+
+use crate::error::{self, CommandError};
+use crate::{help, kv, text};
+use api::{Api, Common, Kind};
+
+/// Manages tokens, policies and roles
+#[derive(Debug, clap::Args)]
+#[command(
+    disable_help_flag = true,
+    disable_help_subcommand = true,
+    long_about = "Manages access control: tokens, and the policies and roles that say what they may do.\n\n    $ lictor acl bootstrap\n    \
+                  $ lictor acl policy create -name=app -rules=@app.hcl\n    $ lictor acl token create -policy-name=app"
+)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Option<Commands>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Commands {
+    /// Creates the first management token
+    Bootstrap {
+        #[command(flatten)]
+        common: Common,
+        /// File with the secret that the token is to have, or - for standard input. [default: a new secret]
+        file: Option<String>,
+    },
+    /// Manages policies: rules with a name
+    Policy {
+        #[command(subcommand)]
+        command: Option<policy::Commands>,
+    },
+    /// Manages roles: policies and identities with a name
+    Role {
+        #[command(subcommand)]
+        command: Option<role::Commands>,
+    },
+    /// Gives the agent another token
+    SetAgentToken {
+        #[command(flatten)]
+        common: Common,
+        /// Which one: default, agent, recovery or replication.
+        #[arg(value_name = "TYPE")]
+        which: String,
+        /// The secret, @FILE, or - for standard input. An empty one takes the token away.
+        #[arg(value_name = "TOKEN")]
+        secret: String,
+    },
+    /// Manages tokens
+    Token {
+        #[command(subcommand)]
+        command: Option<token::Commands>,
+    },
+    /// Writes the rules of a token of Consul 0.7 as those of a policy
+    TranslateRules {
+        #[command(flatten)]
+        common: Common,
+        /// The argument is the accessor of a token that has the rules.
+        #[arg(long)]
+        token_accessor: bool,
+        /// The argument is the secret of a token that has the rules.
+        #[arg(long, conflicts_with = "token_accessor")]
+        token_secret: bool,
+        /// The rules, @FILE, or - for standard input.
+        rules: String,
+    },
+}
+
+/// What a command prints, or its error.
+type Outcome = Result<String, CommandError>;
+
+pub(crate) fn run(args: Args) -> ExitCode {
+    error::status(execute(args.command).map(|text| say!("{}", text.trim_end())))
+}
+
+fn execute(command: Option<Commands>) -> Outcome {
+    let missing = |path: &[&str]| help::after("A subcommand must be specified", path);
+    match command.ok_or_else(|| missing(&["acl"]))? {
+        Commands::Policy { command } => policy::run(command.ok_or_else(|| missing(&["acl", "policy"]))?),
+        Commands::Role { command } => role::run(command.ok_or_else(|| missing(&["acl", "role"]))?),
+        Commands::Token { command } => token::run(command.ok_or_else(|| missing(&["acl", "token"]))?),
+        Commands::Bootstrap { common, file } => {
+            let secret = file.map(|file| argument(if file == "-" { file } else { format!("@{file}") })).transpose()?;
+            let body = json!({ "BootstrapSecret": secret.unwrap_or_default().trim() });
+            Api::new(common, Kind::Token)?.write("acl/bootstrap", &body, "Failed ACL bootstrapping")
+        }
+        Commands::SetAgentToken { common, which, secret } => {
+            let name = match &*which {
+                "master" | "recovery" => "agent_master",
+                "default" | "agent" | "replication" => &which,
+                _ => {
+                    return Err(CommandError(
+                        "Unknown token type: there are default, agent, recovery and replication".to_owned(),
+                    ));
+                }
+            };
+            let body = json!({ "Token": argument(secret)?.trim() });
+            Api::new(common, Kind::Token)?.put(
+                &format!("agent/token/{name}"),
+                &body,
+                &format!("Failed to set ACL token {which:?}"),
+            )?;
+            Ok(format!("ACL token {which:?} set successfully"))
+        }
+        Commands::TranslateRules { common, token_accessor, token_secret, rules } if token_accessor || token_secret => {
+            Api::new(common, Kind::Token)?.rules_of(argument(rules)?.trim(), token_secret)
+        }
+        Commands::TranslateRules { rules, .. } => translated(&argument(rules)?),
+    }
+}
+
+fn translated(rules: &str) -> Outcome {
+    let translated = Policy::check_words(rules).and_then(|()| translate(rules, Syntax::TOKEN));
+    translated.map_err(|why| CommandError(format!("Error translating rules: {why}")))
+}
+
+/// Returns the text that an argument stands for: itself, a file behind `@`, or standard input for `-`.
+fn argument(given: String) -> Outcome {
+    // A file may be in UTF-16.
+    text::decoded(&kv::put::value(given.into(), 2 * MAX_RULES_BYTES as u64 + 2)?).map_err(CommandError::error)
+}

@@ -1,0 +1,82 @@
+//! `lictor acl policy`.
+
+use serde_json::{Value, json};
+
+use super::api::{Api, Common, Kind, One, set};
+use super::{Outcome, argument};
+use crate::error::CommandError;
+
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum Commands {
+    /// Creates a policy
+    Create {
+        #[command(flatten)]
+        common: Common,
+        /// Name of the policy.
+        #[arg(long, value_name = "name")]
+        name: String,
+        #[command(flatten)]
+        content: Content,
+        /// Take the rules of the token of Consul 0.7 with this accessor.
+        #[arg(long, value_name = "id", conflicts_with = "rules")]
+        from_token: Option<String>,
+        /// -from-token is a secret.
+        #[arg(long, requires = "from_token")]
+        token_secret: bool,
+    },
+    /// Deletes a policy
+    Delete(One),
+    /// Lists all policies
+    List(Common),
+    /// Shows a policy with its rules
+    Read(One),
+    /// Changes a policy
+    Update {
+        #[command(flatten)]
+        one: One,
+        #[command(flatten)]
+        content: Content,
+        /// Drop all that is not given, but for the name.
+        #[arg(long)]
+        no_merge: bool,
+    },
+}
+
+/// What a policy has besides its name.
+#[derive(Debug, clap::Args)]
+pub(super) struct Content {
+    /// A text for people.
+    #[arg(long, value_name = "text")]
+    description: Option<String>,
+    /// The rules, @FILE, or - for standard input.
+    #[arg(long, value_name = "rules")]
+    rules: Option<String>,
+    /// A datacenter in which the policy holds. May be repeated. [default: all]
+    #[arg(long, value_name = "name")]
+    valid_datacenter: Vec<String>,
+}
+
+impl Content {
+    fn over(self, mut policy: Value) -> Result<Value, CommandError> {
+        set(&mut policy, "Description", self.description);
+        set(&mut policy, "Rules", self.rules.map(argument).transpose()?);
+        set(&mut policy, "Datacenters", Some(self.valid_datacenter).filter(|names| !names.is_empty()));
+        Ok(policy)
+    }
+}
+
+pub(super) fn run(command: Commands) -> Outcome {
+    match command {
+        Commands::Create { common, name, content, from_token, token_secret } => {
+            let api = Api::new(common, Kind::Policy)?;
+            let rules = from_token.map(|token| api.rules_of(argument(token)?.trim(), token_secret)).transpose()?;
+            api.create(&content.over(json!({ "Name": name, "Rules": rules }))?)
+        }
+        Commands::Delete(one) => one.find(Kind::Policy).and_then(|(api, id)| api.delete(&id)),
+        Commands::List(common) => Api::new(common, Kind::Policy)?.list(),
+        Commands::Read(one) => one.find(Kind::Policy).and_then(|(api, id)| api.read(&id)),
+        Commands::Update { one, content, no_merge } => {
+            one.update(Kind::Policy, no_merge, |_, policy| content.over(policy))
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! `lictor acl role`.
+
+use serde_json::json;
+
+use super::Outcome;
+use super::api::{Api, Common, Kind, One};
+use super::grants::Grants;
+
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum Commands {
+    /// Creates a role
+    Create {
+        #[command(flatten)]
+        common: Common,
+        /// Name of the role.
+        #[arg(long, value_name = "name")]
+        name: String,
+        #[command(flatten)]
+        grants: Grants,
+    },
+    /// Deletes a role
+    Delete(One),
+    /// Lists all roles
+    List(Common),
+    /// Shows a role
+    Read(One),
+    /// Adds to a role, or replaces it
+    Update {
+        #[command(flatten)]
+        one: One,
+        #[command(flatten)]
+        grants: Grants,
+        /// Drop all that is not given, but for the name.
+        #[arg(long)]
+        no_merge: bool,
+    },
+}
+
+pub(super) fn run(command: Commands) -> Outcome {
+    match command {
+        Commands::Create { common, name, grants } => {
+            let (api, mut role) = (Api::new(common, Kind::Role)?, json!({ "Name": name }));
+            grants.add_to(&api, &mut role)?;
+            api.create(&role)
+        }
+        Commands::Delete(one) => one.find(Kind::Role).and_then(|(api, id)| api.delete(&id)),
+        Commands::List(common) => Api::new(common, Kind::Role)?.list(),
+        Commands::Read(one) => one.find(Kind::Role).and_then(|(api, id)| api.read(&id)),
+        Commands::Update { one, grants, no_merge } => {
+            one.update(Kind::Role, no_merge, |api, mut role| grants.add_to(api, &mut role).map(|()| role))
+        }
+    }
+}

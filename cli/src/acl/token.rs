@@ -1,0 +1,167 @@
+//! `lictor acl token`.
+
+use serde_json::{Value, json};
+
+use super::Outcome;
+use super::api::{Api, Common, Kind};
+use super::grants::{Grants, extend, links};
+use crate::error::CommandError;
+
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum Commands {
+    /// Creates a token that may do what another one may
+    Clone {
+        #[command(flatten)]
+        token: Existing,
+        /// A text for people. [default: that of the other token]
+        #[arg(long, value_name = "text")]
+        description: Option<String>,
+    },
+    /// Creates a token
+    Create {
+        #[command(flatten)]
+        common: Common,
+        #[command(flatten)]
+        rights: Rights,
+        /// The accessor, a UUID. [default: a new one]
+        #[arg(long, value_name = "uuid")]
+        accessor: Option<String>,
+        /// The secret, a UUID. [default: a new one]
+        #[arg(long, value_name = "uuid")]
+        secret: Option<String>,
+        /// Make it valid in this datacenter alone.
+        #[arg(long)]
+        local: bool,
+        /// Time after which it expires, from 1m to 24h. [default: never]
+        #[arg(long, value_name = "duration")]
+        expires_ttl: Option<String>,
+    },
+    /// Deletes a token
+    Delete(Existing),
+    /// Lists all tokens
+    List(Common),
+    /// Shows a token
+    Read {
+        #[command(flatten)]
+        token: Existing,
+        /// Show the token with which this command runs.
+        #[arg(long = "self")]
+        own: bool,
+    },
+    /// Changes a token. Any policy, role or identity that is given replaces all that it has
+    Update {
+        #[command(flatten)]
+        token: Existing,
+        #[command(flatten)]
+        rights: Rights,
+        /// Keep its policies.
+        #[arg(long)]
+        merge_policies: bool,
+        /// Keep its roles.
+        #[arg(long)]
+        merge_roles: bool,
+        /// Keep its service identities.
+        #[arg(long)]
+        merge_service_identities: bool,
+        /// Keep its node identities.
+        #[arg(long)]
+        merge_node_identities: bool,
+        /// Drop the rules that a token of Consul 0.7 has of its own.
+        #[arg(long)]
+        upgrade_legacy: bool,
+    },
+}
+
+/// Options of a command about one token.
+#[derive(Debug, clap::Args)]
+pub(super) struct Existing {
+    #[command(flatten)]
+    common: Common,
+    /// Its accessor, a beginning that no other has, or `anonymous`.
+    #[arg(long, alias = "accessor-id", value_name = "id")]
+    id: Option<String>,
+}
+
+impl Existing {
+    /// Connects, and finds the accessor.
+    fn find(self) -> Result<(Api, String), CommandError> {
+        let id = self.id.ok_or_else(|| CommandError("Must specify the -id parameter".to_owned()))?;
+        let api = Api::new(self.common, Kind::Token)?;
+        api.whole_id(Kind::Token, &id).map(|id| (api, id))
+    }
+}
+
+/// What a token may do.
+#[derive(Debug, clap::Args)]
+pub(super) struct Rights {
+    #[command(flatten)]
+    grants: Grants,
+    /// ID of a role. May be repeated.
+    #[arg(long, value_name = "id")]
+    role_id: Vec<String>,
+    /// Name of a role. May be repeated.
+    #[arg(long, value_name = "name")]
+    role_name: Vec<String>,
+}
+
+impl Rights {
+    fn is_empty(&self) -> bool {
+        self.grants.is_empty() && self.role_id.is_empty() && self.role_name.is_empty()
+    }
+
+    fn over(self, api: &Api, mut token: Value) -> Result<Value, CommandError> {
+        extend(&mut token, "Roles", links(api, Kind::Role, &self.role_id, &self.role_name)?);
+        self.grants.add_to(api, &mut token).map(|()| token)
+    }
+}
+
+pub(super) fn run(command: Commands) -> Outcome {
+    match command {
+        Commands::Clone { token, description } => {
+            let (api, id) = token.find()?;
+            api.write(&format!("acl/token/{id}/clone"), &json!({ "Description": description }), "Error cloning token")
+        }
+        Commands::Create { rights, .. } if rights.is_empty() => Err(CommandError(
+            "A token needs -policy-name, -policy-id, -role-name, -role-id, -service-identity or -node-identity"
+                .to_owned(),
+        )),
+        Commands::Create { common, rights, accessor, secret, local, expires_ttl } => {
+            let api = Api::new(common, Kind::Token)?;
+            let token =
+                json!({ "AccessorID": accessor, "SecretID": secret, "Local": local, "ExpirationTTL": expires_ttl });
+            api.create(&rights.over(&api, token)?)
+        }
+        Commands::Delete(token) => token.find().and_then(|(api, id)| api.delete(&id)),
+        Commands::List(common) => Api::new(common, Kind::Token)?.list(),
+        Commands::Read { token, own: true } => Api::new(token.common, Kind::Token)?.read("self"),
+        Commands::Read { token, own: false } => token.find().and_then(|(api, id)| api.read(&id)),
+        Commands::Update {
+            token,
+            rights,
+            merge_policies,
+            merge_roles,
+            merge_service_identities,
+            merge_node_identities,
+            upgrade_legacy,
+        } => {
+            let (api, id) = token.find()?;
+            let mut token = api.fetch(&id)?;
+            if token["Rules"].take().is_string() && !upgrade_legacy {
+                return Err(CommandError(
+                    "This token has rules of its own, which it would lose: -upgrade-legacy allows that".to_owned(),
+                ));
+            }
+            for (list, is_kept) in [
+                ("Policies", merge_policies),
+                ("Roles", merge_roles),
+                ("ServiceIdentities", merge_service_identities),
+                ("NodeIdentities", merge_node_identities),
+            ] {
+                if !is_kept && !rights.is_empty() {
+                    token[list] = Value::Null;
+                }
+            }
+            api.update(&id, &rights.over(&api, token)?)
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Changes of tokens, policies and roles, before they enter the log. Errors have Consul's words.
+
+use std::collections::BTreeMap;
+
+use uuid::Uuid;
+
+use crate::acl::Policy;
+use crate::api::Error;
+use crate::api::acl::{Change, Grants, ServiceIdentity, TokenSpec};
+use crate::config::Limits;
+use crate::duration;
+use crate::time::Duration;
+
+/// IDs below this one are kept for what is built in.
+const FIRST_ID: u128 = 0x100;
+
+const ALLOWED: &str = "Only alphanumeric characters, '-' and '_' are allowed";
+
+/// Returns a change as it enters the log, or what is wrong with it whatever the store holds.
+pub(super) fn validated(change: &Change, time_of_day: Option<Duration>, limits: &Limits) -> Result<Change, Error> {
+    let mut change = change.clone();
+    let checked = match &mut change {
+        Change::Bootstrap { secret } => check_id(secret, "SecretID"),
+        Change::CreateToken(token) => check_new(token, time_of_day, limits)
+            .and_then(|()| normalize(&mut token.grants, "token", token.local_to.is_some())),
+        Change::UpdateToken(token) => normalize(&mut token.grants, "token", token.local_to.is_some()),
+        Change::SetPolicy(policy) => check_name(&policy.name, "Policy", 128)
+            .and_then(|()| Policy::parse_as(&policy.rules.text, policy.rules.syntax).map(drop).map_err(|bad| bad.0)),
+        Change::SetRole(role) if !role.grants.roles.is_empty() => Err("Invalid Role: a role has no roles".to_owned()),
+        Change::SetRole(role) => {
+            check_name(&role.name, "Role", 256).and_then(|()| normalize(&mut role.grants, "role", false))
+        }
+        Change::CloneToken { .. } | Change::DeleteToken(_) | Change::DeletePolicy(_) | Change::DeleteRole(_) => Ok(()),
+    };
+    checked.map(|()| change).map_err(Error::Invalid)
+}
+
+fn check_new(token: &TokenSpec, time_of_day: Option<Duration>, limits: &Limits) -> Result<(), String> {
+    if !token.accessor.is_nil() {
+        check_id(&token.accessor.to_string(), "AccessorID")?;
+    }
+    check_id(&token.secret, "SecretID")?;
+    let lifetime = match (token.expires, token.ttl, time_of_day) {
+        (None, None, _) => return Ok(()),
+        (Some(_), Some(_), _) => return Err("Token Expiration TTL and Expiration Time cannot both be set".to_owned()),
+        (_, _, None) => return Err("The leader does not know the time of day, so no token can expire".to_owned()),
+        (None, Some(ttl), _) => ttl,
+        (Some(expires), None, Some(time)) => {
+            expires.checked_sub(time).ok_or("ExpirationTime cannot be before CreateTime")?
+        }
+    };
+    match lifetime.max(limits.token_ttl_min).min(limits.token_ttl_max) {
+        bound if bound == lifetime => Ok(()),
+        bound => {
+            let side = if lifetime < bound { "less" } else { "more" };
+            Err(format!(
+                "ExpirationTime cannot be {side} than {} in the future (was {})",
+                duration::format(bound),
+                duration::format(lifetime)
+            ))
+        }
+    }
+}
+
+/// Checks an ID that a client has chosen, if it has.
+fn check_id(id: &str, field: &str) -> Result<(), String> {
+    match Uuid::try_parse(id).ok().filter(|_| id.len() == 36) {
+        None if !id.is_empty() => Err(format!("Invalid Token: {field} is not a valid UUID")),
+        Some(id) if id.as_u128() < FIRST_ID => {
+            Err("Invalid Token: UUIDs with the prefix \"00000000-0000-0000-0000-0000000000\" are reserved".to_owned())
+        }
+        _ => Ok(()),
+    }
+}
+
+fn check_name(name: &str, kind: &str, longest: usize) -> Result<(), String> {
+    match name {
+        "" => Err(format!("Invalid {kind}: no Name is set")),
+        name if is_name(name, longest, "-_") => Ok(()),
+        _ => Err(format!("Invalid {kind}: invalid Name. {ALLOWED}")),
+    }
+}
+
+fn is_name(name: &str, longest: usize, signs: &str) -> bool {
+    name.len() <= longest && name.chars().all(|c| c.is_ascii_alphanumeric() || signs.contains(c))
+}
+
+/// Checks the identities of a token or role, and leaves one for each service and node.
+fn normalize(grants: &mut Grants, owner: &str, is_local: bool) -> Result<(), String> {
+    let check = |kind: &str, name: &str, signs| match name {
+        "" => Err(format!("{kind} identity is missing the {} name field on this {owner}", kind.to_lowercase())),
+        name if is_name(name, 256, signs) => Ok(()),
+        name => Err(format!("{kind} identity {name:?} has an invalid name. {ALLOWED}")),
+    };
+    let mut services: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for ServiceIdentity { name, datacenters } in std::mem::take(&mut grants.services) {
+        check("Service", &name, "-_")?;
+        if is_local && !datacenters.is_empty() {
+            return Err(format!("Service identity {name:?} cannot specify a list of datacenters on a local token"));
+        }
+        let all = services.entry(name).or_insert_with(|| datacenters.clone());
+        // An empty list stands for all datacenters.
+        if all.is_empty() || datacenters.is_empty() {
+            all.clear()
+        } else {
+            all.extend(datacenters)
+        }
+        all.sort_unstable();
+        all.dedup();
+    }
+    grants.services = services.into_iter().map(|(name, datacenters)| ServiceIdentity { name, datacenters }).collect();
+    for node in &grants.nodes {
+        // A node is often named as its host is.
+        check("Node", &node.name, "-_.")?;
+        if node.datacenter.is_empty() {
+            return Err(format!("Node identity is missing the datacenter field on this {owner}"));
+        }
+    }
+    grants.nodes.sort_by(|a, b| (&a.name, &a.datacenter).cmp(&(&b.name, &b.datacenter)));
+    grants.nodes.dedup();
+    Ok(())
+}

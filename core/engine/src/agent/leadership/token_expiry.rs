@@ -1,0 +1,40 @@
+//! Removes tokens that have expired. They allow nothing from that moment on, whether or not there is a leader: see `authorize/`.
+
+use crate::config::Config;
+use crate::store::{Command, Store, acl};
+use crate::time::{Duration, Instant};
+
+/// Shortest time between two commands.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Longest time for which the task sleeps. A token from an archive may expire at any time.
+const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
+
+/// The leader's task.
+#[derive(Debug, Default)]
+pub(super) struct TokenExpiry {
+    /// The time of the next command, on the agent's clock and as a time of day.
+    due: Option<(Instant, Duration)>,
+    not_before: Instant,
+}
+
+impl TokenExpiry {
+    /// Looks at the store after a batch. Copies of another datacenter's tokens go when the originals do.
+    pub(super) fn observe(&mut self, now: Instant, config: &Config, store: &Store) {
+        let next = store.next_expiry().filter(|_| crate::authorize::keeps_tokens(config));
+        self.due = next.zip(config.time_of_day(now)).map(|(expires, time)| {
+            let wait = expires.saturating_sub(time).min(LONGEST_SLEEP).max(self.not_before.since(now));
+            (now + wait, time + wait)
+        });
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        self.due.map(|(due, _)| due)
+    }
+
+    pub(super) fn poll_command(&mut self, now: Instant) -> Option<Command> {
+        let (_, until) = self.due.take_if(|(due, _)| *due <= now)?;
+        self.not_before = now + PAUSE;
+        Some(Command::Acl(acl::Command::Expire { until }))
+    }
+}

@@ -1,0 +1,267 @@
+//! Changes of tokens, policies and roles. What depends on the tables is judged here, as another change may be before it in the log.
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::{TokenTopic, Tokens};
+use crate::api::acl::{
+    ANONYMOUS, Change, GLOBAL_MANAGEMENT, Grants, Policy, Records, Role, Token, TokenDetails, TokenSpec,
+};
+use crate::api::{Error, Read, ReadMeta, Reply, Response};
+use crate::id::Index;
+use crate::protocol::Protocol;
+use crate::store::{Applied, Store};
+use crate::time::Duration;
+
+/// Most tokens that one command removes.
+const EXPIRED_AT_ONCE: usize = 1024;
+
+/// A change of the tables, which was validated as far as that is possible without them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Command {
+    /// Creates or replaces a token. The store sets its indexes. One without details keeps its accessor, its times and its datacenter.
+    Set(Token),
+    /// Creates a token unless its ID exists. The store sets its indexes.
+    Provide(Token),
+    /// Creates a copy of a token with another ID.
+    Clone {
+        /// The ID of the token to copy.
+        source: String,
+        /// The ID of the copy.
+        id: String,
+    },
+    /// Destroys a token.
+    Destroy {
+        /// The token's ID.
+        id: String,
+    },
+    /// Changes a token, a policy or a role.
+    Change {
+        /// The change as its client wants it.
+        change: Box<Change>,
+        /// What the leader adds.
+        stamp: Stamp,
+    },
+    /// Destroys the first of the tokens that have expired.
+    Expire {
+        /// The leader's time of day.
+        until: Duration,
+    },
+}
+
+/// The part of a change that is random, or known to the leader alone.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stamp {
+    /// The ID or accessor of what is created without one.
+    pub id: Uuid,
+    /// The secret of a token that is created without one.
+    pub secret: Uuid,
+    /// The time of day.
+    pub time: Duration,
+    /// The [reset index](Store::reset_index) at which a bootstrap is allowed.
+    pub reset_index: Index,
+}
+
+impl Store {
+    /// Applies a change of tokens, policies or roles.
+    pub(in crate::state::store) fn change_tokens(&mut self, index: Index, command: Command) -> Applied {
+        if self.protocol >= Protocol::V9 {
+            // This change may remove the token that shows it.
+            self.tokens.reset_index = self.reset_index();
+        }
+        let mut writer = Writer { tables: &mut self.tokens, index, touched: Vec::new() };
+        let response = writer.apply(command);
+        let all = (!writer.touched.is_empty()).then_some(TokenTopic::All);
+        Applied { response, touched: all.into_iter().chain(writer.touched).map(TokenTopic::change).collect() }
+    }
+}
+
+/// The tables while one command is applied.
+struct Writer<'a> {
+    tables: &'a mut Tokens,
+    index: Index,
+    touched: Vec<TokenTopic>,
+}
+
+impl Writer<'_> {
+    fn apply(&mut self, command: Command) -> Reply {
+        let token = match command {
+            Command::Set(mut token) => {
+                let before = self.tables.get(&token.id).and_then(|row| row.token.details.clone());
+                let kept = before
+                    .map(|before| Box::new(TokenDetails { grants: Grants::default(), resolved: None, ..*before }));
+                token.details = token.details.or(kept);
+                token
+            }
+            Command::Provide(token) => match self.tables.get(&token.id) {
+                Some(row) => return Ok(Response::TokenSet { id: token.id, index: row.token.modify_index }),
+                None => token,
+            },
+            Command::Clone { source, id } => {
+                let mut token =
+                    Token { id, ..Token::clone(&self.tables.get(&source).ok_or(Error::NoTokenToClone)?.token) };
+                if let Some(details) = &mut token.details {
+                    details.accessor = Uuid::new_v5(&details.accessor, &self.index.0.to_be_bytes());
+                }
+                token
+            }
+            Command::Destroy { id } => return self.destroy([id]),
+            Command::Change { change, stamp } => return self.change(*change, stamp),
+            Command::Expire { until } => {
+                let expired = self.tables.expiries.iter().take_while(|(time, _)| *time <= until).take(EXPIRED_AT_ONCE);
+                return self.destroy(expired.map(|(_, id)| id.clone()).collect::<Vec<_>>());
+            }
+        };
+        Ok(Response::TokenSet { id: self.set(token).id, index: self.index })
+    }
+
+    fn change(&mut self, change: Change, stamp: Stamp) -> Reply {
+        let value = match change {
+            Change::Bootstrap { secret } => Records::Tokens(vec![self.bootstrap(secret, stamp)?]),
+            Change::CreateToken(spec) => Records::Tokens(vec![self.create_token(spec, stamp)?]),
+            Change::UpdateToken(spec) => Records::Tokens(vec![self.update_token(spec)?]),
+            Change::CloneToken { accessor, description } => {
+                Records::Tokens(vec![self.clone_token(accessor, description, stamp)?])
+            }
+            Change::DeleteToken(accessor) => {
+                let id = self.tables.by_accessor(accessor).map(|token| token.id.clone());
+                if id.as_deref() == Some(ANONYMOUS) {
+                    return invalid("Delete operation not permitted on the anonymous token");
+                }
+                return self.destroy(id);
+            }
+            Change::SetPolicy(policy) => {
+                self.check_built_in(&policy)?;
+                let policy = self.tables.policies.set(self.index, stamp.id, policy)?;
+                self.note_policies(true);
+                Records::Policies(vec![policy])
+            }
+            Change::DeletePolicy(id) if id == GLOBAL_MANAGEMENT => {
+                return invalid("Delete operation not permitted on the builtin global-management policy");
+            }
+            Change::DeletePolicy(id) => {
+                let existed = self.tables.policies.remove(id);
+                self.note_policies(existed);
+                return Ok(Response::Done(true));
+            }
+            Change::SetRole(role) => {
+                let role = Role { grants: self.stored_grants(role.grants)?, ..role };
+                let role = self.tables.roles.set(self.index, stamp.id, role)?;
+                self.note_policies(true);
+                Records::Roles(vec![self.tables.shown_role(&role)])
+            }
+            Change::DeleteRole(id) => {
+                let existed = self.tables.roles.remove(id);
+                self.note_policies(existed);
+                return Ok(Response::Done(true));
+            }
+        };
+        let meta = ReadMeta { index: self.index, known_leader: true, ..ReadMeta::default() };
+        Ok(Response::AclRecords(Read { meta, value }))
+    }
+
+    fn bootstrap(&mut self, secret: String, stamp: Stamp) -> Result<Token, Error> {
+        let reset_index = self.tables.reset_index;
+        if reset_index != stamp.reset_index {
+            return Err(Error::Bootstrapped { reset_index });
+        }
+        let grants = Grants { policies: vec![GLOBAL_MANAGEMENT.into()], ..Grants::default() };
+        let description = "Bootstrap Token (Global Management)".to_owned();
+        let token = self.create_token(TokenSpec { secret, description, grants, ..TokenSpec::default() }, stamp)?;
+        self.tables.reset_index = self.index;
+        Ok(token)
+    }
+
+    fn create_token(&mut self, spec: TokenSpec, stamp: Stamp) -> Result<Token, Error> {
+        let TokenSpec { accessor, secret, description: name, grants, local_to, expires, ttl } = spec;
+        let accessor = if accessor.is_nil() { stamp.id } else { accessor };
+        let id = if secret.is_empty() { stamp.secret.to_string() } else { secret };
+        // Accessors are shown to those who may see no secrets, so none may be one.
+        let is_used = |id: &str| {
+            self.tables.get(id).is_some() || id.parse().is_ok_and(|id| self.tables.by_accessor(id).is_some())
+        };
+        if is_used(&accessor.to_string()) {
+            return invalid("Invalid Token: AccessorID is already in use");
+        }
+        if is_used(&id) || id.parse() == Ok(accessor) {
+            return invalid("Invalid Token: SecretID is already in use");
+        }
+        let (grants, expires) =
+            (self.stored_grants(grants)?, expires.or(ttl.map(|ttl| stamp.time.saturating_add(ttl))));
+        let details = TokenDetails { accessor, grants, local_to, created: stamp.time, expires, resolved: None };
+        Ok(self.set(Token { id, name, details: Some(Box::new(details)), ..Token::default() }))
+    }
+
+    fn update_token(&mut self, spec: TokenSpec) -> Result<Token, Error> {
+        let accessor = spec.accessor;
+        let Some(before) = self.tables.by_accessor(accessor) else {
+            return invalid(format!("Cannot find token \"{accessor}\""));
+        };
+        let (id, before) = (before.id.clone(), before.details.clone().unwrap_or_default());
+        if !spec.secret.is_empty() && spec.secret != id {
+            return invalid("Changing a tokens SecretID is not permitted");
+        }
+        if spec.local_to.is_some() != before.local_to.is_some() {
+            return invalid(format!("cannot toggle local mode of {accessor}"));
+        }
+        if spec.ttl.is_some() || spec.expires.is_some_and(|time| Some(time) != before.expires) {
+            return invalid(format!("Cannot change expiration time of {accessor}"));
+        }
+        let details = TokenDetails { accessor, grants: self.stored_grants(spec.grants)?, resolved: None, ..*before };
+        Ok(self.set(Token { id, name: spec.description, details: Some(Box::new(details)), ..Token::default() }))
+    }
+
+    fn clone_token(&mut self, accessor: Uuid, description: String, stamp: Stamp) -> Result<Token, Error> {
+        let source = self.tables.by_accessor(accessor).ok_or(Error::NoSuchAclRecord)?.clone();
+        let details = TokenDetails { accessor: stamp.id, created: stamp.time, ..*source.details.unwrap_or_default() };
+        let name = if description.is_empty() { source.name } else { description };
+        Ok(self.set(Token { id: stamp.secret.to_string(), name, details: Some(Box::new(details)), ..source }))
+    }
+
+    /// Refuses any change of the built-in policy but that of its name and description.
+    fn check_built_in(&self, policy: &Policy) -> Result<(), Error> {
+        let Some(before) = self.tables.policies.get(policy.id).filter(|_| policy.id == GLOBAL_MANAGEMENT) else {
+            return Ok(());
+        };
+        if !policy.rules.datacenters.is_empty() {
+            return invalid("Changing the Datacenters of the builtin global-management policy is not permitted");
+        }
+        if policy.rules != before.record.rules {
+            return invalid("Changing the Rules for the builtin global-management policy is not permitted");
+        }
+        Ok(())
+    }
+
+    fn stored_grants(&self, grants: Grants) -> Result<Grants, Error> {
+        let Tokens { policies, roles, .. } = &*self.tables;
+        Ok(Grants {
+            policies: policies.stored_links(&grants.policies)?,
+            roles: roles.stored_links(&grants.roles)?,
+            ..grants
+        })
+    }
+
+    /// Stores a token, and returns it as clients see it.
+    fn set(&mut self, token: Token) -> Token {
+        self.touched.push(TokenTopic::One(token.id.clone()));
+        let token = self.tables.set(self.index, token);
+        self.tables.shown_token(&token)
+    }
+
+    fn destroy(&mut self, ids: impl IntoIterator<Item = String>) -> Reply {
+        self.touched.extend(ids.into_iter().filter(|id| self.tables.remove(self.index, id)).map(TokenTopic::One));
+        Ok(Response::Done(true))
+    }
+
+    /// Records a change of policies or roles, if there was one. It changes what tokens allow, too.
+    fn note_policies(&mut self, have_changed: bool) {
+        if have_changed {
+            (self.tables.changed, self.tables.policies_changed) = (self.index, self.index);
+            self.touched.push(TokenTopic::Policies);
+        }
+    }
+}
+
+fn invalid<T>(why: impl Into<String>) -> Result<T, Error> {
+    Err(Error::Invalid(why.into()))
+}

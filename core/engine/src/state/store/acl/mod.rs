@@ -1,0 +1,279 @@
+//! The tables of access control: tokens, policies and roles.
+//!
+//! Every server parses a token's rules when it stores the token, so that a lookup costs nothing more. No token with
+//! invalid rules enters the log. Another version of the program may have written one all the same, as it took for valid what this
+//! one does not: the store has such a token as any other server's does, but it allows nothing. If it has rules for things that are
+//! unknown here, those count as absent.
+//!
+//! A destroyed token leaves a tombstone, as a key does, so that only its own watchers are woken.
+//!
+//! | file | subject |
+//! |---|---|
+//! | `named.rs` | policies and roles |
+//! | `rules.rs` | what a token allows |
+//! | `change.rs` | commands |
+//! | `query.rs` | reads |
+
+mod change;
+mod named;
+mod query;
+mod rules;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use imbl::{OrdMap, OrdSet};
+use uuid::Uuid;
+
+pub use change::{Command, Stamp};
+pub use query::TokenTopic;
+use rules::TokenRow;
+pub(crate) use rules::{Scope, authority_of, flaw_of};
+
+use super::Store;
+use super::table::after;
+use super::tombstone::Tombstones;
+use crate::acl::Authority;
+use crate::api::Error;
+use crate::api::acl::{ANONYMOUS, Kind, Policy, Role, Token, is_built_in};
+use crate::id::Index;
+use crate::protocol::Protocol;
+use crate::time::Duration;
+
+/// The tokens by their secrets, with their policies and roles. Invariants:
+///
+/// - no existing token has a tombstone;
+/// - for each token, `1 <= create_index <= modify_index <= changed`; no other index is beyond `changed`;
+/// - `accessors` has all tokens, `expiries` those that expire, `useless` those whose rules cannot be read, and `misunderstood` those of
+///   which some rules count as absent;
+/// - before [`Protocol::V9`] there are no policies, roles or details, and their indexes are 0.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Tokens {
+    rows: OrdMap<String, TokenRow>,
+    accessors: OrdSet<(Uuid, String)>,
+    expiries: OrdSet<(Duration, String)>,
+    useless: OrdMap<String, Index>,
+    misunderstood: OrdMap<String, Arc<Token>>,
+    tombstones: Tombstones,
+    pub(super) policies: named::Table<Policy>,
+    pub(super) roles: named::Table<Role>,
+    /// The index of the last change of any token, policy or role.
+    changed: Index,
+    /// The index of the last change of any policy or role.
+    pub(super) policies_changed: Index,
+    /// [`Store::reset_index`], or 0 as long as the tokens tell it.
+    pub(super) reset_index: Index,
+}
+
+impl Tokens {
+    /// Returns the index of the last change of any token; 0 if there never was one.
+    pub(super) fn changed(&self) -> Index {
+        self.changed
+    }
+
+    /// Returns the last index at which the result of a query may have changed.
+    pub(super) fn changed_at(&self, topic: &TokenTopic) -> Index {
+        match topic {
+            TokenTopic::All => self.changed,
+            TokenTopic::Policies => self.policies_changed,
+            TokenTopic::One(id) => match self.rows.get(id) {
+                Some(row) => row.token.modify_index,
+                None => self.tombstones.of(id.as_bytes()),
+            },
+        }
+    }
+
+    /// Returns the tombstones of destroyed tokens.
+    pub(super) fn tombstones(&self) -> &Tombstones {
+        &self.tombstones
+    }
+
+    /// Reaps the tombstones up to and including this index.
+    pub(super) fn reap_tombstones(&mut self, up_to: Index) {
+        self.tombstones.reap(up_to);
+    }
+
+    /// Returns the tokens after this ID, by ID; without one, all tokens. Finds the first in O(log n).
+    pub(super) fn after(&self, id: Option<&String>) -> impl Iterator<Item = (&String, &Arc<Token>)> {
+        after(&self.rows, id).map(|(id, row)| (id, &row.token))
+    }
+
+    fn get(&self, id: &str) -> Option<&TokenRow> {
+        self.rows.get(id)
+    }
+
+    fn by_accessor(&self, accessor: Uuid) -> Option<&Token> {
+        let (_, id) = self.accessors.get_next(&(accessor, String::new())).filter(|(found, _)| *found == accessor)?;
+        self.get(id).map(|row| &*row.token)
+    }
+
+    fn set(&mut self, index: Index, mut token: Token) -> Arc<Token> {
+        token.create_index = self.get(&token.id).map_or(index, |row| row.token.create_index);
+        token.modify_index = index;
+        self.tombstones.remove(&key_of(&token.id));
+        self.changed = index;
+        let token = Arc::new(token);
+        self.add(Arc::clone(&token));
+        token
+    }
+
+    fn add(&mut self, token: Arc<Token>) {
+        let row = TokenRow::of(token);
+        let token = &row.token;
+        self.take(&token.id);
+        self.accessors.insert((token.accessor(), token.id.clone()));
+        self.expiries.extend(token.expires().map(|time| (time, token.id.clone())));
+        if row.is_useless() {
+            self.useless.insert(token.id.clone(), token.modify_index);
+        }
+        if row.is_misunderstood() {
+            self.misunderstood.insert(token.id.clone(), Arc::clone(token));
+        }
+        self.rows.insert(token.id.clone(), row);
+    }
+
+    /// Takes a token out without a tombstone, and returns whether it existed.
+    fn take(&mut self, id: &str) -> bool {
+        let Some(TokenRow { token, .. }) = self.rows.remove(id) else { return false };
+        self.accessors.remove(&(token.accessor(), id.to_owned()));
+        if let Some(time) = token.expires() {
+            self.expiries.remove(&(time, id.to_owned()));
+        }
+        self.useless.remove(id);
+        self.misunderstood.remove(id);
+        true
+    }
+
+    /// Removes a token, and returns whether it existed.
+    fn remove(&mut self, index: Index, id: &str) -> bool {
+        let existed = self.take(id);
+        if existed {
+            self.tombstones.insert(key_of(id), index);
+            self.changed = index;
+        }
+        existed
+    }
+
+    /// Returns [`Store::reset_index`]. Only who has a management token makes or destroys others, so any of them shows that there was one.
+    fn bootstrapped_at(&self) -> Index {
+        if self.reset_index > Index(0) {
+            return self.reset_index;
+        }
+        let made = self
+            .rows
+            .values()
+            .map(|row| &row.token)
+            .find(|token| token.id != ANONYMOUS || token.kind == Kind::Management);
+        made.map(|token| token.create_index).or(self.tombstones.newest()).unwrap_or(self.tombstones.floor())
+    }
+
+    /// Returns the tokens after a restoration at `index`, which changes all of them. An image without tokens does not let a stranger
+    /// bootstrap a cluster that had some `before`.
+    pub(super) fn restored(self, index: Index, before: &Self, in_force: Protocol) -> Self {
+        let reset_index =
+            if in_force >= Protocol::V9 { self.bootstrapped_at().max(before.bootstrapped_at()) } else { Index(0) };
+        Self { tombstones: Tombstones::default(), changed: index, reset_index, ..self }
+    }
+
+    /// Returns an empty table with the totals of an image, whose rows follow.
+    pub(super) fn with_totals(changed: Index, floor: Index) -> Self {
+        Self { tombstones: Tombstones::above(floor), changed, ..Self::default() }
+    }
+
+    /// Adds a token from an image. Tokens must come by ID.
+    pub(super) fn load(&mut self, token: Token) -> Result<(), &'static str> {
+        if self.rows.get_max().is_some_and(|(last, _)| *last >= token.id) {
+            return Err("tokens do not come in their order");
+        }
+        let (created, modified) = (token.create_index, token.modify_index);
+        if created == Index(0) || created > modified || modified > self.changed {
+            return Err("a token was written at an index that cannot be");
+        }
+        self.add(Arc::new(token));
+        Ok(())
+    }
+
+    /// Adds the totals that images have from [`Protocol::V9`] on.
+    pub(super) fn load_totals(&mut self, reset_index: Index, policies_changed: Index) -> Result<(), &'static str> {
+        if reset_index.max(policies_changed) > self.changed {
+            return Err("access control was changed at an index that cannot be");
+        }
+        (self.reset_index, self.policies_changed) = (reset_index, policies_changed);
+        Ok(())
+    }
+
+    /// Adds a tombstone from an image. All tokens must be loaded before.
+    pub(super) fn load_tombstone(&mut self, id: &str, index: Index) -> Result<(), &'static str> {
+        if self.rows.contains_key(id) {
+            return Err("a token is both there and destroyed");
+        }
+        if index <= self.tombstones.floor() || index > self.changed {
+            return Err("a token was destroyed at an index that cannot be");
+        }
+        self.tombstones.insert(key_of(id), index);
+        Ok(())
+    }
+}
+
+fn key_of(id: &str) -> Bytes {
+    Bytes::copy_from_slice(id.as_bytes())
+}
+
+impl Store {
+    /// Returns the permissions of a token, without the rules that hold in some datacenters only, and whether or not it has expired. No
+    /// token, or an empty one, stands for the anonymous token. If that does not exist, the default policy decides everything.
+    ///
+    /// Fails with [`Error::UnknownToken`] or [`Error::RootToken`].
+    pub fn authority(&self, token: Option<&str>, allow_by_default: bool) -> Result<Authority, Error> {
+        self.authority_in(Scope { datacenter: "", keeps_tokens: true, allows_by_default: allow_by_default }, token)
+    }
+
+    /// Returns the permissions of a token in a datacenter, as [`authority`](Self::authority) does.
+    pub(crate) fn authority_in(&self, scope: Scope<'_>, token: Option<&str>) -> Result<Authority, Error> {
+        let id = token.filter(|id| !id.is_empty()).unwrap_or(ANONYMOUS);
+        match self.tokens.get(id) {
+            _ if is_built_in(id) => Err(Error::RootToken),
+            Some(row) => self.tokens.authority(row, scope),
+            None if id == ANONYMOUS => Ok(Authority::combined(Vec::new(), scope.allows_by_default)),
+            None => Err(Error::UnknownToken),
+        }
+    }
+
+    /// Returns the index that an operator must name to bootstrap access control again; 0 if there never was a management token.
+    #[must_use]
+    pub fn reset_index(&self) -> Index {
+        self.tokens.bootstrapped_at()
+    }
+
+    /// Returns the time of day at which the next token expires.
+    pub(crate) fn next_expiry(&self) -> Option<Duration> {
+        self.tokens.expiries.get_min().map(|(time, _)| *time)
+    }
+
+    /// Returns the token with this ID.
+    #[must_use]
+    pub fn token(&self, id: &str) -> Option<&Arc<Token>> {
+        self.tokens.get(id).map(|row| &row.token)
+    }
+
+    /// Returns all tokens by ID.
+    pub fn tokens(&self) -> impl Iterator<Item = &Arc<Token>> {
+        self.tokens.after(None).map(|(_, token)| token)
+    }
+
+    /// Returns the IDs of the tokens that allow nothing, as their rules cannot be read, each with the index of its last change.
+    #[must_use]
+    pub fn useless_tokens(&self) -> &OrdMap<String, Index> {
+        &self.tokens.useless
+    }
+
+    /// Returns the tokens with rules for things that are unknown here, which count as absent, and the index of the last change of any token.
+    pub(crate) fn misunderstood_tokens(&self) -> (Index, impl Iterator<Item = &Token>) {
+        (self.tokens.changed(), self.tokens.misunderstood.values().map(Arc::as_ref))
+    }
+}
+
+#[cfg(test)]
+mod policy_tests;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,195 @@
+//! The tables of policies and roles: records with an ID and a unique name.
+
+use std::sync::{Arc, LazyLock};
+
+use imbl::OrdMap;
+use uuid::Uuid;
+
+use super::rules::Parsed;
+use crate::api::Error;
+use crate::api::acl::{GLOBAL_MANAGEMENT, Link, Policy, Role};
+use crate::id::Index;
+use crate::store::table::after;
+
+/// A policy or a role.
+pub(in crate::state::store) trait Named: Clone + 'static {
+    /// Its kind in errors.
+    const KIND: &'static str;
+
+    /// Returns its ID and its name.
+    fn names(&self) -> (Uuid, &str);
+
+    /// Returns what the store sets: the ID, the create index and the modify index.
+    fn stamps(&mut self) -> (&mut Uuid, &mut Index, &mut Index);
+
+    /// Parses the rules that it has by itself.
+    fn parse(&self) -> Arc<[Parsed]>;
+
+    /// Returns the row that is there without being stored.
+    fn built_in() -> Option<&'static Row<Self>> {
+        None
+    }
+}
+
+impl Named for Policy {
+    const KIND: &'static str = "Policy";
+
+    fn names(&self) -> (Uuid, &str) {
+        (self.id, &self.name)
+    }
+
+    fn stamps(&mut self) -> (&mut Uuid, &mut Index, &mut Index) {
+        (&mut self.id, &mut self.create_index, &mut self.modify_index)
+    }
+
+    fn parse(&self) -> Arc<[Parsed]> {
+        // In an archive of Consul the built-in policy has Consul's text, which lacks `exec`.
+        [if self.id == GLOBAL_MANAGEMENT { Parsed::everything() } else { Parsed::of(self.rules.clone()) }].into()
+    }
+
+    fn built_in() -> Option<&'static Row<Self>> {
+        static ROW: LazyLock<Row<Policy>> = LazyLock::new(|| Row::of(Policy::global_management()));
+        Some(&ROW)
+    }
+}
+
+impl Named for Role {
+    const KIND: &'static str = "Role";
+
+    fn names(&self) -> (Uuid, &str) {
+        (self.id, &self.name)
+    }
+
+    fn stamps(&mut self) -> (&mut Uuid, &mut Index, &mut Index) {
+        (&mut self.id, &mut self.create_index, &mut self.modify_index)
+    }
+
+    fn parse(&self) -> Arc<[Parsed]> {
+        self.grants.identity_rules().map(Parsed::of).collect()
+    }
+}
+
+/// A record with its parsed rules.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::state::store) struct Row<T> {
+    pub(super) record: Arc<T>,
+    pub(super) rules: Arc<[Parsed]>,
+}
+
+impl<T: Named> Row<T> {
+    fn of(record: T) -> Self {
+        Self { rules: record.parse(), record: Arc::new(record) }
+    }
+}
+
+/// Records by ID. Invariant: `ids` has the name of each row in small letters, and no other.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::state::store) struct Table<T: Named> {
+    rows: OrdMap<Uuid, Row<T>>,
+    ids: OrdMap<String, Uuid>,
+}
+
+impl<T: Named> Table<T> {
+    /// Returns the built-in row, unless a stored one has taken its place.
+    fn built_in(&self) -> Option<&Row<T>> {
+        T::built_in().filter(|row| !self.rows.contains_key(&row.record.names().0))
+    }
+
+    pub(super) fn get(&self, id: Uuid) -> Option<&Row<T>> {
+        self.rows.get(&id).or_else(|| T::built_in().filter(|row| row.record.names().0 == id))
+    }
+
+    fn named(&self, name: &str) -> Option<&Row<T>> {
+        let stored = self.ids.get(&name.to_ascii_lowercase()).and_then(|id| self.rows.get(id));
+        stored.or_else(|| self.built_in().filter(|row| row.record.names().1.eq_ignore_ascii_case(name)))
+    }
+
+    /// Returns the record that a link leads to.
+    pub(super) fn find(&self, link: &Link) -> Option<&Arc<T>> {
+        if link.id.is_nil() { self.named(&link.name) } else { self.get(link.id) }.map(|row| &row.record)
+    }
+
+    /// Returns all records by ID.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Arc<T>> {
+        self.built_in().into_iter().chain(self.rows.values()).map(|row| &row.record)
+    }
+
+    /// Returns the stored records after this ID; without one, all.
+    pub(in crate::state::store) fn after(&self, id: Option<&Uuid>) -> impl Iterator<Item = &Arc<T>> {
+        after(&self.rows, id).map(|(_, row)| &row.record)
+    }
+
+    /// Returns a client's links as they are stored: by ID, each once. Fails if one leads nowhere.
+    pub(super) fn stored_links(&self, links: &[Link]) -> Result<Vec<Link>, Error> {
+        let mut stored = Vec::new();
+        for link in links {
+            let Some(record) = self.find(link) else {
+                let kind = T::KIND.to_ascii_lowercase();
+                return Err(Error::Invalid(match link.id.is_nil() {
+                    true => format!("No such ACL {kind} with name {:?}", link.name),
+                    false => format!("No such {kind} with ID: {}", link.id),
+                }));
+            };
+            let link = Link::from(record.names().0);
+            if !stored.contains(&link) {
+                stored.push(link);
+            }
+        }
+        Ok(stored)
+    }
+
+    /// Returns stored links as clients see them: with the present names, and without those to what was deleted.
+    pub(super) fn shown_links(&self, links: &[Link]) -> Vec<Link> {
+        let found = links.iter().filter_map(|link| self.get(link.id)).map(|row| row.record.names());
+        found.map(|(id, name)| Link { id, name: name.to_owned() }).collect()
+    }
+
+    /// Replaces a record, or creates it as `fresh` if its ID is nil. Returns it as it is stored.
+    pub(super) fn set(&mut self, index: Index, fresh: Uuid, mut record: T) -> Result<Arc<T>, Error> {
+        let ((given, name), kind) = (record.names(), T::KIND);
+        let (id, created) = match self.get(given) {
+            _ if given.is_nil() => (fresh, index),
+            Some(before) => (given, *T::clone(&before.record).stamps().1),
+            None => return Err(Error::Invalid(format!("cannot find {} {given}", kind.to_ascii_lowercase()))),
+        };
+        if self.named(name).is_some_and(|other| other.record.names().0 != id) {
+            return Err(Error::Invalid(format!("Invalid {kind}: A {kind} with Name {name:?} already exists")));
+        }
+        let stamps = record.stamps();
+        (*stamps.0, *stamps.1, *stamps.2) = (id, created, index);
+        let row = Row::of(record);
+        self.remove(id);
+        Ok(self.insert(row))
+    }
+
+    fn insert(&mut self, row: Row<T>) -> Arc<T> {
+        let record = Arc::clone(&row.record);
+        let (id, name) = record.names();
+        self.ids.insert(name.to_ascii_lowercase(), id);
+        self.rows.insert(id, row);
+        record
+    }
+
+    /// Removes a record, and returns whether it was stored. Links to it stay: no other record ever gets its ID.
+    pub(super) fn remove(&mut self, id: Uuid) -> bool {
+        let Some(row) = self.rows.remove(&id) else { return false };
+        self.ids.remove(&row.record.names().1.to_ascii_lowercase());
+        true
+    }
+
+    /// Adds a record from an image in which none has changed after `changed`. Records must come by ID.
+    pub(in crate::state::store) fn load(&mut self, mut record: T, changed: Index) -> Result<(), &'static str> {
+        let (&mut id, &mut created, &mut modified) = record.stamps();
+        if self.rows.get_max().map_or(id.is_nil(), |(last, _)| *last >= id) {
+            return Err("policies or roles do not come in their order");
+        }
+        if created == Index(0) || created > modified || modified > changed {
+            return Err("a policy or role was written at an index that cannot be");
+        }
+        if self.ids.contains_key(&record.names().1.to_ascii_lowercase()) {
+            return Err("two policies or roles have one name");
+        }
+        self.insert(Row::of(record));
+        Ok(())
+    }
+}

@@ -1,0 +1,119 @@
+//! Reads of tokens, policies and roles.
+
+use std::sync::Arc;
+
+use uuid::Uuid;
+
+use super::Tokens;
+use crate::api::acl::{GLOBAL_MANAGEMENT, Grants, Kind, Link, Query, Records, Request, Role, Token};
+use crate::api::{Read, Response};
+use crate::id::Index;
+use crate::store::{QueryResult, Store, StoreChange, Topic};
+
+/// The part of access control that a query reads.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TokenTopic {
+    /// All tokens, and all that they are linked to.
+    All,
+    /// The token with this ID.
+    One(String),
+    /// All policies and roles.
+    Policies,
+}
+
+impl TokenTopic {
+    /// Returns the topic of a query; `None` if the request is a write, or reads no token.
+    #[must_use]
+    pub fn of(request: &Request) -> Option<Self> {
+        match request {
+            Request::Info { id, .. } | Request::Resolve { id, .. } | Request::Query { query: Query::Own(id), .. } => {
+                Some(Self::One(id.clone()))
+            }
+            Request::List { .. } | Request::Query { query: Query::Token(_) | Query::Tokens { .. }, .. } => {
+                Some(Self::All)
+            }
+            Request::Query { .. } => Some(Self::Policies),
+            Request::Set(_)
+            | Request::Clone { .. }
+            | Request::Destroy { .. }
+            | Request::Change(_)
+            | Request::Permit(_)
+            | Request::Replication => None,
+        }
+    }
+
+    pub(super) const fn change(self) -> StoreChange {
+        StoreChange::Topic(Topic::Tokens(self))
+    }
+}
+
+impl Store {
+    /// Returns the answer to a query of tokens, policies or roles; `None` for any other request.
+    pub(in crate::state::store) fn query_tokens(&self, request: &Request) -> Option<QueryResult> {
+        let (tables, topic) = (&self.tokens, TokenTopic::of(request)?);
+        let changed = tables.changed_at(&topic).max(self.restored_at);
+        let is_vacant = matches!(&topic, TokenTopic::One(id) if tables.get(id).is_none());
+        let index = if is_vacant { tables.changed() } else { changed };
+        let response = match (request, &topic) {
+            (Request::Query { query, .. }, _) => Response::AclRecords(Read::new(tables.find(query))),
+            (_, TokenTopic::One(id)) => match (request, tables.get(id).map(|row| tables.resolved(row))) {
+                (Request::Resolve { known, .. }, Some(token)) if *known == Some(token.fingerprint()) => {
+                    Response::TokenUnchanged
+                }
+                (_, token) => Response::Tokens(Read::new(token.into_iter().collect())),
+            },
+            _ => Response::Tokens(Read::new(tables.rows.values().map(|row| tables.resolved(row)).collect())),
+        };
+        Some(QueryResult { index: index.max(changed).max(Index(1)), changed, reply: Ok(response) })
+    }
+}
+
+impl Tokens {
+    fn find(&self, query: &Query) -> Records {
+        let has = |links: &[Link], id: &Option<Uuid>| id.is_none_or(|id| links.iter().any(|link| link.id == id));
+        let one =
+            |token: Option<&Token>| Records::Tokens(token.map(|token| self.shown_token(token)).into_iter().collect());
+        match query {
+            Query::Own(secret) => one(self.get(secret).map(|row| &*row.token)),
+            Query::Token(accessor) => one(self.by_accessor(*accessor)),
+            Query::Tokens { policy, role } => {
+                let all = self.accessors.iter().filter_map(|(_, id)| self.get(id));
+                let all = all.map(|row| Token { id: String::new(), ..self.shown_token(&row.token) });
+                let fits = |grants: &Grants| has(&grants.policies, policy) && has(&grants.roles, role);
+                Records::Tokens(all.filter(|token| token.details.iter().all(|details| fits(&details.grants))).collect())
+            }
+            Query::Policy(link) => Records::Policies(self.policies.find(link).into_iter().map(Arc::clone).collect()),
+            Query::Policies => Records::Policies(self.policies.all().map(Arc::clone).collect()),
+            Query::Role(link) => {
+                Records::Roles(self.roles.find(link).into_iter().map(|role| self.shown_role(role)).collect())
+            }
+            Query::Roles { policy } => {
+                let all = self.roles.all().map(|role| self.shown_role(role));
+                Records::Roles(all.filter(|role| has(&role.grants.policies, policy)).collect())
+            }
+        }
+    }
+
+    /// Returns a token as [`Records`] has it. The type `management` shows as the policy that allows the same.
+    pub(super) fn shown_token(&self, token: &Token) -> Token {
+        let mut details = token.details.clone().unwrap_or_default();
+        details.accessor = token.accessor();
+        if token.kind == Kind::Management {
+            details.grants.policies = vec![GLOBAL_MANAGEMENT.into()];
+        }
+        details.grants = self.shown_grants(&details.grants);
+        Token { details: Some(details), ..token.clone() }
+    }
+
+    pub(super) fn shown_role(&self, role: &Role) -> Role {
+        Role { grants: self.shown_grants(&role.grants), ..role.clone() }
+    }
+
+    fn shown_grants(&self, grants: &Grants) -> Grants {
+        Grants {
+            policies: self.policies.shown_links(&grants.policies),
+            roles: self.roles.shown_links(&grants.roles),
+            ..grants.clone()
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! The service mesh, namespaces, partitions and peering: refused by the answers by which clients recognize a Consul without them.
+
+use lictor_core::api::Response;
+use lictor_core::api::catalog::{Filter, Request};
+use warp::http::{HeaderMap, HeaderName, StatusCode};
+
+use crate::api_call::{Form, Parsing, Shape, required};
+use crate::params::Params;
+use crate::reply::{self, Refusal};
+
+const NO_PEERING: &str = "peering must be enabled to use this endpoint";
+
+/// The parameter and the header that name a part of an enterprise's cluster, and what such parts are called.
+static SCOPES: [(&str, HeaderName, &str); 2] = [
+    ("ns", HeaderName::from_static("x-consul-namespace"), "Namespaces"),
+    ("partition", HeaderName::from_static("x-consul-partition"), "Partitions"),
+];
+
+/// Refuses a request that is meant for a namespace, a partition or a peer: it must not act on this cluster's own data.
+pub(crate) fn check_scope(params: &Params<'_>, headers: &HeaderMap) -> Result<(), Refusal> {
+    let is_other = |name: &[u8]| !matches!(name, b"" | b"default");
+    for (param, header, what) in &SCOPES {
+        if params.first(param).is_some_and(is_other)
+            || headers.get(header).is_some_and(|name| is_other(name.as_bytes()))
+        {
+            return Err(Refusal::bad_request(format!(
+                "Bad request: Invalid query parameter: {param:?} - {what} are a Consul Enterprise feature"
+            )));
+        }
+    }
+    if params.text("peer").is_some() { Err(Refusal::bad_request(NO_PEERING)) } else { Ok(()) }
+}
+
+pub(crate) fn mesh(_: Form<'_>) -> Parsing {
+    Err(Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "Connect must be enabled in order to use this endpoint").into())
+}
+
+pub(crate) fn peering(_: Form<'_>) -> Parsing {
+    Err(Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, NO_PEERING).into())
+}
+
+/// Parses a request for the instances of a service that are in the mesh. It blocks as one for all instances does, and finds none.
+pub(crate) fn mesh_instances(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    let shape = Shape::Own(|reply, target| match reply {
+        Ok(Response::Instances(read)) => Some(reply::read(&read.meta, &[(); 0], target)),
+        _ => None,
+    });
+    let (read, name) = (form.params.read_options()?, required(form.name, "Missing service name")?);
+    form.call(Request::Service { name, tag: None, filter: Filter::default(), read }, shape)
+}
