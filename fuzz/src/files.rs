@@ -90,6 +90,7 @@ pub(crate) fn command_seeds() -> Vec<Vec<u8>> {
         rules: rules.into(),
         create_index: Index(0),
         modify_index: Index(0),
+        ..Token::default()
     };
     let commands = [
         put("a/b", Mode::Set),

@@ -78,6 +78,7 @@ impl Form<'_> {
 pub(crate) type Parsing = Result<Parsed, Unparsed>;
 
 /// Parsed request.
+#[expect(clippy::large_enum_variant, reason = "nearly all are calls, and a box would cost each an allocation")]
 pub(crate) enum Parsed {
     /// Call to the agent.
     Call(ApiCall),

@@ -434,7 +434,12 @@ mod tests {
 
     fn question(index: u64) -> Question {
         let read = ReadOptions { consistency: Consistency::Default, index: Index(index), wait: None };
-        let own = Own { datacenter: String::new(), tls: TlsSettings::default(), translates_addresses: false };
+        let own = Own {
+            datacenter: String::new(),
+            tls: TlsSettings::default(),
+            translates_addresses: false,
+            connections_per_client: None,
+        };
         Question {
             call: Call::new(Catalog::Nodes { filter: Default::default(), read }),
             shape: Shape::Read,

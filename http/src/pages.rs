@@ -138,6 +138,8 @@ mod tests {
 
     #[test]
     fn endpoints_that_change_something_by_get_are_known() {
+        use lictor_core::api::agent;
+
         let changes = |request: Request| changes_something(&request);
         assert!(
             changes(agent::Request::Leave.into()) && changes(agent::Request::DeregisterCheck { id: "c".into() }.into())

@@ -209,6 +209,7 @@ mod tests {
             lock_delay: Duration::from_secs(5),
             behavior: "delete".into(),
             ttl: Ttl { text: "1m30s".into(), nanos: 90_000_000_000 },
+            check_lists: None,
         };
         assert_eq!(
             read(

@@ -325,6 +325,7 @@ fn renewed(id: SessionId) -> Session {
         behavior: Behavior::Delete,
         ttl: Ttl::default(),
         create_index: Index(0),
+        check_lists: None,
     }
 }
 

@@ -33,6 +33,7 @@ fn store() -> Store {
         behavior: Behavior::Release,
         ttl: Ttl::default(),
         create_index: Index(0),
+        check_lists: None,
     };
     apply(&mut store, Command::CreateSession(Box::new(session)));
     for n in 0..KEYS {

@@ -81,7 +81,9 @@ fn instance(service: &Service, checks: &[Check], datacenter: &str) -> Value {
     json!({ "AggregatedStatus": worst(checks.iter()), "Service": LocalServiceJson::new(service, datacenter), "Checks": shown.collect::<Vec<_>>() })
 }
 
-fn worst<'c>(checks: impl Iterator<Item = &'c Check> + Clone) -> &'static str {
-    let is_there = |word: &&str| checks.clone().any(|check| check.status == *word || check.kind == *word);
-    [MAINTENANCE, CRITICAL, WARNING].into_iter().find(is_there).unwrap_or(PASSING)
+/// Returns the one word that stands for all these checks.
+fn worst<'c>(checks: impl Iterator<Item = &'c Check>) -> &'static str {
+    const WORST_FIRST: [&str; 3] = [MAINTENANCE, CRITICAL, WARNING];
+    let rank = |check: &Check| WORST_FIRST.iter().position(|word| check.status == *word || check.kind == *word);
+    checks.filter_map(rank).min().map_or(PASSING, |rank| WORST_FIRST[rank])
 }

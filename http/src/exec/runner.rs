@@ -179,6 +179,7 @@ mod tests {
             behavior: session::Behavior::Delete,
             ttl: Ttl::default(),
             create_index: Index(0),
+            check_lists: None,
         }
     }
 

@@ -109,15 +109,15 @@ impl Filter {
             Response::Nodes(read) => read.value.retain(|node| chooses(Value::Node(node, datacenter))),
             Response::Instances(read) => read.value.retain(|instance| chooses(Value::Instance(instance, datacenter))),
             Response::NodeServices(read) => {
-                read.value.iter_mut().for_each(|node| node.services.retain(|service| chooses(Value::Service(service))))
+                read.value.iter_mut().for_each(|node| node.services.retain(|service| chooses(Value::Service(service))));
             }
             Response::Checks(read) => read.value.retain(|check| chooses(Value::Check(check, None))),
             Response::HealthOf(read) => read.value.retain(|instance| chooses(Value::Health(instance, datacenter))),
             Response::Executed(read) => {
-                read.value.instances.retain(|instance| chooses(Value::Health(instance, datacenter)))
+                read.value.instances.retain(|instance| chooses(Value::Health(instance, datacenter)));
             }
             Response::NodeCoordinates(read) => {
-                read.value.retain(|it| chooses(Value::List(std::slice::from_ref(&it.node))))
+                read.value.retain(|it| chooses(Value::List(std::slice::from_ref(&it.node))));
             }
             Response::LocalServices(services) => services.retain(|service| chooses(Value::Service(service))),
             Response::LocalChecks(checks) => checks.retain(|check| chooses(Value::Check(check, None))),

@@ -21,7 +21,7 @@ fn query() -> Query {
         name: "geo-".into(),
         session: "s".into(),
         token: "t".into(),
-        template: Template { kind: "name_prefix_match".into(), regexp: "^(.*)$".into() },
+        template: Template { kind: "name_prefix_match".into(), regexp: "^(.*)$".into(), remove_empty_tags: false },
         service: prepared::Service {
             service: "web".into(),
             failover: Failover { nearest_n: 2, datacenters: Some(vec!["dc2".into()]) },

@@ -23,6 +23,7 @@ fn session() -> Session {
         behavior: Behavior::Delete,
         ttl: Ttl { text: "1m30s".into(), nanos: 90_000_000_000 },
         create_index: Index(8),
+        check_lists: None,
     }
 }
 

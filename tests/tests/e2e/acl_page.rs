@@ -22,13 +22,16 @@ fn access_control_is_switched_on_without_locking_anybody_out() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let start = |config: &Value, server: Option<&Agent>| {
-        let options = server.map_or_else(|| server_of(1, NAMES[0], path), |server| joining(client(NAMES[1], path), server));
+        let options =
+            server.map_or_else(|| server_of(1, NAMES[0], path), |server| joining(client(NAMES[1], path), server));
         Agent::start(&configured(path, options, config))
     };
-    let writes = |agent: &Agent, token: &str| until("the application writes", || {
-        let status = ask(agent, token, "PUT", "/v1/kv/app/a", "").status;
-        (status == 200).then_some(())
-    });
+    let writes = |agent: &Agent, token: &str| {
+        until("the application writes", || {
+            let status = ask(agent, token, "PUT", "/v1/kv/app/a", "").status;
+            (status == 200).then_some(())
+        })
+    };
     let restarted = |[server, client]: [Agent; 2], config: &str, token: &str| {
         // The catalog shows by the metadata that an agent may register its node.
         let mut config: Value = serde_json::from_str(config).unwrap();

@@ -71,7 +71,10 @@ fn read_of_a_service_blocks_on_its_hash() {
         assert_eq!(agent.ask("PUT", "/v1/agent/service/register", body.as_bytes()).status, 200);
     };
     register("web", 80);
-    let target = format!("/v1/agent/service/web?hash={}", agent.get("/v1/agent/service/web").header("x-consul-contenthash").unwrap());
+    let target = format!(
+        "/v1/agent/service/web?hash={}",
+        agent.get("/v1/agent/service/web").header("x-consul-contenthash").unwrap()
+    );
     let mut blocked = block(&agent, &target);
     register("db", 1);
     register("web", 80);

@@ -4,10 +4,9 @@
 mod acl;
 mod acl_page;
 mod acl_rules;
-mod ages;
-mod clients;
 mod agent;
 mod checks;
+mod clients;
 mod cluster;
 mod commands;
 mod configuration;

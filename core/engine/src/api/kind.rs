@@ -157,7 +157,7 @@ impl Request {
         match self {
             _ if version >= Protocol::V9 => {}
             Self::Catalog(catalog::Request::Register(what)) => {
-                what.checks.iter_mut().for_each(|check| check.kind.clear())
+                what.checks.iter_mut().for_each(|check| check.kind.clear());
             }
             Self::Session(session::Request::Create(session)) => session.check_lists = None,
             Self::Txn(txn) => {

@@ -81,6 +81,7 @@ fn contents() -> Contents {
         behavior: Behavior::Delete,
         ttl: Ttl { text: "10s".into(), nanos: 10_000_000_000 },
         create_index: at,
+        check_lists: None,
     };
     let token = Token {
         id: "secret".into(),
@@ -89,6 +90,7 @@ fn contents() -> Contents {
         rules: "key \"a\" { policy = \"read\" }".into(),
         create_index: at,
         modify_index: at,
+        ..Token::default()
     };
     Contents {
         index: Index(9),
@@ -101,6 +103,9 @@ fn contents() -> Contents {
         queries: vec![query],
         tokens: vec![token],
         autopilot: Autopilot { cleanup_dead_servers: false, create_index: at, modify_index: at, ..Default::default() },
+        policies: Vec::new(),
+        reset_index: Index(0),
+        roles: Vec::new(),
     }
 }
 

@@ -120,7 +120,7 @@ fn of_template(templated: TemplatedPolicy, contents: &mut Contents, left_out: &m
     let mut text = String::new();
     match &*template_name {
         "builtin/service" if !name.is_empty() => {
-            grants.services.push(ServiceIdentity { name, ..ServiceIdentity::default() })
+            grants.services.push(ServiceIdentity { name, ..ServiceIdentity::default() });
         }
         "builtin/node" if !name.is_empty() => grants.nodes.push(NodeIdentity { name, ..NodeIdentity::default() }),
         "builtin/dns" => text

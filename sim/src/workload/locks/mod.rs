@@ -266,6 +266,7 @@ impl LockClient {
             lock_delay: Duration::from_millis(lock_delay_ms),
             behavior: if ephemeral { "delete" } else { "release" }.to_owned(),
             ttl: Ttl { text, nanos: i64::try_from(ttl_s * 1_000_000_000).expect("plans are checked") },
+            check_lists: None,
         }
     }
 

@@ -210,7 +210,7 @@ fn query(rng: &mut Rng, names: &Names, known: &Belongings) -> Query {
     Query {
         name: names.queries[chosen].clone(),
         session: if rng.one_in(3) { session(rng, known) } else { String::new() },
-        template: Template { kind: kind.to_owned(), regexp: String::new() },
+        template: Template { kind: kind.to_owned(), regexp: String::new(), remove_empty_tags: false },
         service: prepared::Service {
             service: if is_template { FULL_NAME.to_owned() } else { rng.pick(&names.services).clone() },
             only_passing: rng.one_in(2),

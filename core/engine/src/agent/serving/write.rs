@@ -11,9 +11,8 @@ use crate::agent::leadership::Leadership;
 use crate::agent::raft_view::RaftView;
 use crate::api::{Error, Request, Response, acl, coordinate, operator};
 use crate::error::Busy;
-use crate::id::{PeerId, Ticket};
+use crate::id::{Index, PeerId, Ticket};
 use crate::io::Output;
-use crate::protocol::Protocol;
 use crate::raft::{Change, ChangeError, Entry, Position};
 
 impl Agent {
@@ -38,7 +37,7 @@ impl Agent {
                     && open.reset_index.is_none()
                     && self.store.reset_index() > Index(0) =>
             {
-                self.read_reset_file(ticket)
+                self.read_reset_file(ticket);
             }
             _ => self.propose(ticket, authority),
         }

@@ -207,7 +207,7 @@ fn permission_errors_take_precedence() {
 #[test]
 fn query_list_is_filtered_and_redacted() {
     let request = Request::Prepared(prepared::Request::List { read: read() });
-    let template = Template { kind: "name_prefix_match".to_owned(), regexp: String::new() };
+    let template = Template { kind: "name_prefix_match".to_owned(), regexp: String::new(), remove_empty_tags: false };
     let for_all = Arc::new(Query { template, ..Query::default() });
     let all = vec![query("prod-a", "secret"), query("prod-b", ""), query("test", "secret"), query("", ""), for_all];
     let left = vec![query("prod-a", "<hidden>"), query("prod-b", "")];

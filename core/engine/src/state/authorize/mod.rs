@@ -168,7 +168,7 @@ pub(crate) fn name_authority(config: &Config, call: &mut Call) {
     }
     match request {
         acl::Request::Query { query: acl::Query::Own(id), .. } if id.is_empty() => {
-            *id = call.token.clone().unwrap_or_default()
+            *id = call.token.clone().unwrap_or_default();
         }
         acl::Request::Change(change) => {
             if let acl::Change::CreateToken(acl::TokenSpec { local_to: Some(datacenter), .. }) = &mut **change

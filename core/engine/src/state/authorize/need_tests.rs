@@ -157,7 +157,7 @@ fn the_catalog() -> Vec<(Request, Need<'static>)> {
 
 fn queries() -> Vec<(Request, Need<'static>)> {
     let named = |name: &str| Box::new(Query { name: text(name), ..Query::default() });
-    let template = Template { kind: text("name_prefix_match"), regexp: String::new() };
+    let template = Template { kind: text("name_prefix_match"), regexp: String::new(), remove_empty_tags: false };
     let for_all = Box::new(Query { template, ..Query::default() });
     let update = |query| prepared::Request::Update { id: text("i"), query };
     let execute = prepared::Request::Execute {

@@ -49,7 +49,7 @@ fn store() -> Store {
 /// Keeps a query of this name for `web`.
 fn keep(store: &mut Store, name: &str, service: prepared::Service, template: &str) -> Uuid {
     let id = Uuid::from_u128(u128::from(store.index().0));
-    let template = Template { kind: template.to_owned(), regexp: String::new() };
+    let template = Template { kind: template.to_owned(), regexp: String::new(), remove_empty_tags: false };
     let query = Query { id, name: name.to_owned(), template, service, ..Query::default() };
     let applied = store.apply(store.index().next(), Command::Prepared(Change::Create(Box::new(query))));
     applied.response.expect("it can be kept");

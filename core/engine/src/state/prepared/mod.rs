@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn invalid_template_is_rejected() {
         let template = |kind: &str, regexp: &str, service: &str| Query {
-            template: Template { kind: kind.to_owned(), regexp: regexp.to_owned() },
+            template: Template { kind: kind.to_owned(), regexp: regexp.to_owned(), remove_empty_tags: false },
             ..query(service)
         };
         assert_eq!(check(&template("name_prefix_match", "^(.*)$", "${match(1)}")), Ok(()));

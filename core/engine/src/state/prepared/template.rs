@@ -135,7 +135,8 @@ mod tests {
     use crate::api::prepared::{Failover, Service, Template};
 
     fn template(name: &str, regexp: &str, service: Service) -> Query {
-        let template = Template { kind: NAME_PREFIX_MATCH.to_owned(), regexp: regexp.to_owned() };
+        let template =
+            Template { kind: NAME_PREFIX_MATCH.to_owned(), regexp: regexp.to_owned(), remove_empty_tags: false };
         Query { name: name.to_owned(), template, service, ..Query::default() }
     }
 

@@ -32,7 +32,7 @@ fn query(id: u128, name: &str) -> Query {
 
 fn template(id: u128, name: &str) -> Query {
     let kind = "name_prefix_match".to_owned();
-    Query { template: Template { kind, regexp: String::new() }, ..query(id, name) }
+    Query { template: Template { kind, regexp: String::new(), remove_empty_tags: false }, ..query(id, name) }
 }
 
 fn apply(store: &mut Store, command: Command) -> Applied {

@@ -42,7 +42,7 @@ fn command() -> impl Strategy<Value = Command> {
             let (id, name) = (id.to_owned(), "n".to_owned());
             let kind = if manages { Kind::Management } else { Kind::Client };
             let rules = "key \"a\" { policy = \"read\" }".to_owned();
-            Command::Acl(Change::Set(Token { id, name, kind, rules, create_index: Index(0), modify_index: Index(0) }))
+            Command::Acl(Change::Set(Token { id, name, kind, rules, create_index: Index(0), modify_index: Index(0), ..Token::default() }))
         }),
         1 => select(&["a", "b", "c"][..]).prop_map(|id| Command::Acl(Change::Destroy { id: id.to_owned() })),
         1 => any::<(bool, u32, u64)>().prop_map(|(cleanup_dead_servers, nanos, max_trailing_logs)| {

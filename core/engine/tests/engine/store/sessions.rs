@@ -185,6 +185,7 @@ fn take(store: &mut Store, model: &mut Model, step: Step) -> Vec<StoreChange> {
                 behavior: if delete { Behavior::Delete } else { Behavior::Release },
                 ttl: Ttl::default(),
                 create_index: at,
+                check_lists: None,
             };
             let expected = model.examine(&session).map(|()| Response::SessionCreated(session.id));
             if expected.is_ok() {

@@ -67,7 +67,15 @@ fn written(rules: &Rules) -> String {
 fn token(id: &str, rules: Option<&Rules>) -> Token {
     let kind = if rules.is_some() { Kind::Client } else { Kind::Management };
     let rules = rules.map(written).unwrap_or_default();
-    Token { id: id.to_owned(), name: String::new(), kind, rules, create_index: Index(0), modify_index: Index(0) }
+    Token {
+        id: id.to_owned(),
+        name: String::new(),
+        kind,
+        rules,
+        create_index: Index(0),
+        modify_index: Index(0),
+        ..Token::default()
+    }
 }
 
 /// Returns the expected access of a token to a key.

@@ -29,6 +29,7 @@ impl Belongings {
                     behavior: Behavior::named(&wanted.behavior).expect("users name one that there is"),
                     ttl: wanted.ttl.clone(),
                     create_index: number,
+                    check_lists: None,
                 };
                 self.supports(&session)?;
                 self.sessions.insert(session.id, Arc::new(session));

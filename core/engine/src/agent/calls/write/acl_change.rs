@@ -101,9 +101,9 @@ fn normalize(grants: &mut Grants, owner: &str, is_local: bool) -> Result<(), Str
         let all = services.entry(name).or_insert_with(|| datacenters.clone());
         // An empty list stands for all datacenters.
         if all.is_empty() || datacenters.is_empty() {
-            all.clear()
+            all.clear();
         } else {
-            all.extend(datacenters)
+            all.extend(datacenters);
         }
         all.sort_unstable();
         all.dedup();

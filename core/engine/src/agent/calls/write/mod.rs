@@ -152,6 +152,8 @@ mod tests {
             lock_delays: &lock_delays,
             authority: &Authority::everything(),
             fresh: Uuid::nil(),
+            reset_index: Index(0),
+            time_of_day: None,
         };
         let command = validator.validate(&catalog::Request::Deregister(what).into());
         assert_eq!(command, Err(Error::MissingNode));

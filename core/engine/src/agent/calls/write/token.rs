@@ -121,6 +121,8 @@ mod tests {
             lock_delays: &lock_delays,
             authority: &Authority::everything(),
             fresh,
+            reset_index: Index(0),
+            time_of_day: None,
         };
         validator.acl(request)
     }

@@ -105,7 +105,11 @@ fn query_and_token_rows() -> Vec<Row<'static>> {
         name: "geo-".to_owned(),
         session: Uuid::from_u128(4).to_string(),
         token: "t".to_owned(),
-        template: Template { kind: "name_prefix_match".to_owned(), regexp: "^geo-(.*)$".to_owned() },
+        template: Template {
+            kind: "name_prefix_match".to_owned(),
+            regexp: "^geo-(.*)$".to_owned(),
+            remove_empty_tags: false,
+        },
         service: prepared::Service {
             service: "${match(1)}".to_owned(),
             failover: Failover { nearest_n: -3, datacenters: Some(vec!["dc2".to_owned()]) },
@@ -125,6 +129,7 @@ fn query_and_token_rows() -> Vec<Row<'static>> {
         rules: "key \"\" { policy = \"read\" }".to_owned(),
         create_index: Index(5),
         modify_index: Index(6),
+        ..Token::default()
     };
     let other = Token { kind: TokenKind::Management, name: String::new(), rules: String::new(), ..token.clone() };
     vec![
