@@ -168,12 +168,13 @@ impl Watcher {
         self.committed_configurations.last().map_or(Index(0), |(at, _)| *at)
     }
 
-    /// Returns all configurations that may be in force somewhere: the latest committed one, and those of all servers
-    /// that may return.
+    /// Returns all configurations that may be in force somewhere: the latest committed one, those of all servers
+    /// that may return, and one that an operator has named and no log may have yet.
     pub(crate) fn all_in_force(&self) -> impl Iterator<Item = &Configuration> + '_ {
         let mine = self.servers.iter().filter(|server| !server.lost).filter_map(super::mirror::Server::in_force);
         let recent = mine.filter(|(at, _)| *at >= self.members_index()).map(|(_, members)| &**members);
-        self.members().into_iter().chain(recent)
+        let named = self.forced.iter().filter(|_| self.members_index() <= self.forced_after);
+        self.members().into_iter().chain(recent).chain(named)
     }
 
     /// Returns whether a server's disk is lost.

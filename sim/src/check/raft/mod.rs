@@ -44,6 +44,8 @@ pub(crate) struct Watcher {
     committed_configurations: Vec<Named>,
     /// Members that an operator has named to all servers.
     forced: Option<Configuration>,
+    /// Index of the latest committed configuration at that moment.
+    forced_after: Index,
     leaders: BTreeMap<Term, usize>,
     /// Votes by term: voter and candidate.
     votes: BTreeMap<Term, BTreeMap<usize, usize>>,
@@ -69,6 +71,7 @@ impl Watcher {
             committed: Vec::new(),
             committed_configurations: Vec::new(),
             forced: None,
+            forced_after: Index(0),
             leaders: BTreeMap::new(),
             votes: BTreeMap::new(),
             changes: Members::default(),
@@ -95,7 +98,7 @@ impl Watcher {
 
     /// Records the members that the operator names to all servers.
     pub(crate) fn force(&mut self, members: Configuration) {
-        self.forced = Some(members);
+        (self.forced, self.forced_after) = (Some(members), self.members_index());
     }
 
     /// Returns the highest committed index.

@@ -332,6 +332,13 @@ fn membership_changes_one_vote_at_a_time() {
 }
 
 #[test]
+fn members_that_an_operator_names_may_be_in_force_before_any_log_has_them() {
+    let mut watcher = led();
+    watcher.force(members([1]));
+    assert!(watcher.all_in_force().any(|in_force| *in_force == members([1])));
+}
+
+#[test]
 fn overlapping_membership_changes_are_detected() {
     let mut watcher = led();
     let mut log = log(&[2, 2]);
