@@ -280,8 +280,8 @@ mod tests {
     fn later_kinds_are_read_or_refused_by_name() {
         let read = check(&json!({"AliasService": "db", "grpc": "h:1/s", "grpc_use_tls": true})).unwrap().later;
         assert_eq!((&*read.alias_service, &*read.grpc, read.grpc_use_tls), ("db", "h:1/s", true));
-        let refused = service(&json!({"Name": "s", "Check": {"UDP": "h:1"}})).unwrap_err();
-        assert!(refused.contains("no UDP checks"), "{refused}");
+        let refused = service(&json!({"Name": "s", "Check": {"OSService": "w"}})).unwrap_err();
+        assert!(refused.contains("no OSService checks"), "{refused}");
     }
 
     #[test]

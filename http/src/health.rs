@@ -49,7 +49,7 @@ pub(crate) fn instances<'i>(instances: &'i [Instance], datacenter: &'i str) -> V
 pub(crate) struct InstanceJson<'i> {
     node: NodeJson<'i>,
     service: ServiceJson<'i>,
-    checks: ChecksJson<'i>,
+    checks: Option<ChecksJson<'i>>,
 }
 
 impl<'i> InstanceJson<'i> {
@@ -57,7 +57,12 @@ impl<'i> InstanceJson<'i> {
         Self {
             node: NodeJson::new(&instance.node, datacenter),
             service: ServiceJson::from(&*instance.service),
-            checks: ChecksJson(&instance.checks, Some(&instance.service)),
+            checks: Some(ChecksJson(&instance.checks, Some(&instance.service))),
         }
+    }
+
+    /// Returns the instance with `null` for no checks, as prepared queries show it.
+    pub(crate) fn without_empty_list(self) -> Self {
+        Self { checks: self.checks.filter(|checks| !checks.0.is_empty()), ..self }
     }
 }

@@ -420,7 +420,7 @@ mod tests {
     fn settings_are_shown_as_consul_shows_them() {
         assert_eq!(
             text(&AutopilotJson::from(&Autopilot::default())),
-            "{\"CleanupDeadServers\":true,\"LastContactThreshold\":\"200ms\",\"MaxTrailingLogs\":250,\
+            "{\"CleanupDeadServers\":true,\"LastContactThreshold\":\"200ms\",\"MaxTrailingLogs\":250,\"MinQuorum\":0,\
              \"ServerStabilizationTime\":\"10s\",\"RedundancyZoneTag\":\"\",\"DisableUpgradeMigration\":false,\
              \"UpgradeVersionTag\":\"\",\"CreateIndex\":0,\"ModifyIndex\":0}"
         );

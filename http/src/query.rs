@@ -238,14 +238,14 @@ pub(crate) fn executed(read: &Read<ExecutedQuery>, target: Target<'_>) -> HttpRe
     let ExecutedQuery { service, instances, dns_ttl, datacenter, failovers } = &read.value;
     let json = ExecutedJson {
         service,
-        nodes: health::instances(instances, datacenter),
+        nodes: health::instances(instances, datacenter).into_iter().map(InstanceJson::without_empty_list).collect(),
         dns: DnsJson { ttl: dns_ttl },
         datacenter,
         failovers: *failovers,
         meta: reply::MetaJson::from(&read.meta),
     };
     let mut response = reply::json(&json, target);
-    reply::set_contact(&mut response, &read.meta);
+    reply::set_meta(&mut response, &read.meta);
     response
 }
 

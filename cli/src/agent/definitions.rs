@@ -99,7 +99,9 @@ mod tests {
             remarks("checks", &json!([{ "id": "mem", "args": ["/bin/true"], "interval": "10s" }])),
             Ok(Vec::new())
         );
-        assert!(remarks("check", &json!({ "name": "x", "udp": "h:1" })).unwrap_err().contains("no UDP checks"));
+        assert!(
+            remarks("check", &json!({ "name": "x", "os_service": "w" })).unwrap_err().contains("no OSService checks")
+        );
     }
 
     #[test]

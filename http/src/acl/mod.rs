@@ -249,14 +249,15 @@ mod tests {
         let shown = |status: &Replication| serde_json::to_value(ReplicationJson::new(status, now)).unwrap();
         let off = json!({
             "Enabled": false, "Running": false, "SourceDatacenter": "", "ReplicatedIndex": 0, "LastSuccess": NEVER,
-            "LastError": NEVER
+            "LastError": NEVER, "ReplicationType": "", "ReplicatedTokenIndex": 0, "ReplicatedRoleIndex": 0
         });
         assert_eq!(shown(&Replication::default()), off);
         let (source, succeeded) = (Some("dc1".to_owned()), Some(Duration::from_secs(60)));
         let status = Replication { source, index: Index(7), succeeded, failed: None };
         let on = json!({
             "Enabled": true, "Running": true, "SourceDatacenter": "dc1", "ReplicatedIndex": 7,
-            "LastSuccess": "2016-11-24T15:06:40Z", "LastError": NEVER
+            "LastSuccess": "2016-11-24T15:06:40Z", "LastError": NEVER, "ReplicationType": "tokens",
+            "ReplicatedTokenIndex": 7, "ReplicatedRoleIndex": 7
         });
         assert_eq!(shown(&status), on);
     }

@@ -199,8 +199,14 @@ impl Keys {
     /// Returns the first key of an object that promises clients what there is not.
     fn promise<'v>(&self, value: &'v Value) -> Option<&'v str> {
         let mut fields = value.as_object()?.iter();
+        // Consul takes any other word for a kind, and treats the service as a usual one.
+        let is_of_mesh = |kind: &str| kind.ends_with("-proxy") || kind.ends_with("-gateway");
+        let promises = |key: &str, value: &Value| key != "kind" || value.as_str().is_none_or(is_of_mesh);
         fields
-            .find(|(key, value)| self.refused_to_clients.contains(&&*plain(key)) && asks(value))
+            .find(|(key, value)| {
+                let key = plain(key);
+                self.refused_to_clients.contains(&&*key) && asks(value) && promises(&key, value)
+            })
             .map(|(key, _)| &**key)
     }
 }

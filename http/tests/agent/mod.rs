@@ -186,7 +186,7 @@ async fn registrations_are_listed_by_id() {
     let check = Check { node: "n".into(), id: "c".into(), output: "o".into(), ..Check::default() };
     assert_eq!(
         body_of(Response::LocalChecks(vec![check]), "/v1/agent/checks").await,
-        r#"{"c":{"Node":"n","CheckID":"c","Name":"","Status":"","Notes":"","Output":"o","ServiceID":"","ServiceName":"","CreateIndex":0,"ModifyIndex":0}}"#
+        r#"{"c":{"Node":"n","CheckID":"c","Name":"","Status":"","Notes":"","Output":"o","ServiceID":"","ServiceName":"","ServiceTags":[],"Type":"","CreateIndex":0,"ModifyIndex":0}}"#
     );
     assert_eq!(body_of(Response::LocalChecks(vec![]), "/v1/agent/checks").await, "{}");
     let member = Member {

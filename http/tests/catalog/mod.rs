@@ -76,7 +76,7 @@ fn check() -> Check {
 
 const NODE: &str = r#"{"ID":"","Node":"n","Address":"10.0.0.1","Datacenter":"dc1","TaggedAddresses":null,"Meta":{},"CreateIndex":2,"ModifyIndex":3}"#;
 const SERVICE: &str = r#"{"ID":"s1","Service":"s","Tags":null,"Meta":{},"Address":"","Port":80,"Weights":{"Passing":1,"Warning":1},"EnableTagOverride":false,"CreateIndex":3,"ModifyIndex":4}"#;
-const CHECK: &str = r#"{"Node":"n","CheckID":"c","Name":"c name","Status":"passing","Notes":"","Output":"","ServiceID":"","ServiceName":"","CreateIndex":5,"ModifyIndex":6}"#;
+const CHECK: &str = r#"{"Node":"n","CheckID":"c","Name":"c name","Status":"passing","Notes":"","Output":"","ServiceID":"","ServiceName":"","ServiceTags":[],"Type":"","CreateIndex":5,"ModifyIndex":6}"#;
 
 #[tokio::test]
 async fn a_registration_is_read_from_the_body() {

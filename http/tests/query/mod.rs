@@ -39,9 +39,9 @@ const BODY: &str = r#"{"Name": "geo-", "Session": "s", "Token": "t", "Template":
     "Service": {"Service": "web", "Failover": {"NearestN": 2, "Datacenters": ["dc2"]}, "OnlyPassing": true, "Near": "_agent",
         "Tags": ["a", "!b"]}, "DNS": {"TTL": "10s"}}"#;
 
-const SHOWN: &str = r#"{"ID":"00000000-0000-0000-0000-000000000007","Name":"geo-","Session":"s","Token":"t","Template":{"Type":"name_prefix_match","Regexp":"^(.*)$"},"Service":{"Service":"web","Failover":{"NearestN":2,"Datacenters":["dc2"]},"OnlyPassing":true,"Near":"_agent","Tags":["a","!b"]},"DNS":{"TTL":"10s"},"CreateIndex":3,"ModifyIndex":4}"#;
+const SHOWN: &str = r#"{"ID":"00000000-0000-0000-0000-000000000007","Name":"geo-","Session":"s","Token":"t","Template":{"Type":"name_prefix_match","Regexp":"^(.*)$","RemoveEmptyTags":false},"Service":{"Service":"web","Failover":{"NearestN":2,"Datacenters":["dc2"]},"OnlyPassing":true,"Near":"_agent","Tags":["a","!b"],"NodeMeta":{},"ServiceMeta":{},"IgnoreCheckIDs":null,"Connect":false},"DNS":{"TTL":"10s"},"CreateIndex":3,"ModifyIndex":4}"#;
 
-const EMPTY: &str = r#"{"ID":"00000000-0000-0000-0000-000000000000","Name":"","Session":"","Token":"","Template":{"Type":"","Regexp":""},"Service":{"Service":"","Failover":{"NearestN":0,"Datacenters":null},"OnlyPassing":false,"Near":"","Tags":null},"DNS":{"TTL":""},"CreateIndex":0,"ModifyIndex":0}"#;
+const EMPTY: &str = r#"{"ID":"00000000-0000-0000-0000-000000000000","Name":"","Session":"","Token":"","Template":{"Type":"","Regexp":"","RemoveEmptyTags":false},"Service":{"Service":"","Failover":{"NearestN":0,"Datacenters":null},"OnlyPassing":false,"Near":"","Tags":null,"NodeMeta":{},"ServiceMeta":{},"IgnoreCheckIDs":null,"Connect":false},"DNS":{"TTL":""},"CreateIndex":0,"ModifyIndex":0}"#;
 
 fn kept() -> Query {
     Query { id: Uuid::from_u128(7), create_index: Index(3), modify_index: Index(4), ..query() }
@@ -156,8 +156,8 @@ async fn executed_query_names_its_datacenter() {
     assert_eq!(head, r#"{"Service":"web","#);
     assert!(nodes.starts_with(r#"[{"Node":{"ID":"","Node":"n","Address":"","Datacenter":"dc1","#), "{nodes}");
     let tail = r#""DNS":{"TTL":"10s"},"Datacenter":"dc1","Failovers":0,"Index":0,"LastContact":0,"KnownLeader":true}"#;
-    assert!(nodes.ends_with(&format!(r#""Checks":[]}}],{tail}"#)), "{nodes}");
-    assert_eq!((answer.header("x-consul-knownleader"), answer.header("x-consul-index")), (Some("true"), None));
+    assert!(nodes.ends_with(&format!(r#""Checks":null}}],{tail}"#)), "{nodes}");
+    assert_eq!((answer.header("x-consul-knownleader"), answer.header("x-consul-index")), (Some("true"), Some("9")));
     let server = Server::start(move |_| ready(Ok(Response::Executed(read(found(vec![]))))));
     assert!(server.client().get("/v1/query/web/execute").await.text().contains(r#""Nodes":[],"#));
 }

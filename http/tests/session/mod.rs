@@ -27,7 +27,7 @@ fn session() -> Session {
     }
 }
 
-const SHOWN: &str = r#"[{"ID":"adf4238a-882b-9ddc-4a9d-5b6758e4159e","Name":"s","Node":"n","Checks":["serfHealth"],"LockDelay":15000000000,"Behavior":"delete","TTL":"1m30s","CreateIndex":8,"ModifyIndex":8}]"#;
+const SHOWN: &str = r#"[{"ID":"adf4238a-882b-9ddc-4a9d-5b6758e4159e","Name":"s","Node":"n","Checks":["serfHealth"],"NodeChecks":["serfHealth"],"ServiceChecks":null,"LockDelay":15000000000,"Behavior":"delete","TTL":"1m30s","CreateIndex":8,"ModifyIndex":8}]"#;
 
 #[tokio::test]
 async fn a_session_is_created_from_a_body_or_without_one() {

@@ -223,8 +223,11 @@ impl Model {
 
     fn set_autopilot(&mut self, settings: &Autopilot, cas: Option<Index>) {
         let before = self.autopilot(self.applied);
-        if cas.is_none_or(|cas| cas == before.modify_index) {
-            let create_index = if before.modify_index == Index(0) { self.applied } else { before.create_index };
+        // The defaults have the index 1 in later versions.
+        let (is_first, has_index) = (before.modify_index == Index(0), self.in_force >= Protocol::V9);
+        if cas.is_none_or(|cas| cas == before.modify_index || is_first && has_index && cas == Index(1)) {
+            let first = if has_index { Index(1) } else { self.applied };
+            let create_index = if is_first { first } else { before.create_index };
             self.autopilot.push(Autopilot { create_index, modify_index: self.applied, ..settings.clone() });
         }
     }

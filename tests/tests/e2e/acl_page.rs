@@ -30,7 +30,7 @@ fn access_control_is_switched_on_without_locking_anybody_out() {
         until("the application writes", || {
             let status = ask(agent, token, "PUT", "/v1/kv/app/a", "").status;
             (status == 200).then_some(())
-        })
+        });
     };
     let restarted = |[server, client]: [Agent; 2], config: &str, token: &str| {
         // The catalog shows by the metadata that an agent may register its node.

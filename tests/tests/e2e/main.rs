@@ -5,6 +5,7 @@ mod acl;
 mod acl_page;
 mod acl_rules;
 mod agent;
+mod ages;
 mod checks;
 mod clients;
 mod cluster;

@@ -138,10 +138,8 @@ impl Agent {
         let was_ready = self.leadership.is_ready();
         let protocol_of = |id| self.peers.knows(self.cx.now, self.cx.config.raft.election_timeout, id);
         let raft = RaftView::of(&self.raft);
-        if let Some(upgrade) =
-            self.leadership.observe(&self.cx, &raft, &self.store, &protocol_of, self.storage.is_full())
-        {
-            self.propose_command(&upgrade);
+        for command in self.leadership.observe(&self.cx, &raft, &self.store, &protocol_of, self.storage.is_full()) {
+            self.propose_command(&command);
         }
         if self.leadership.is_ready() && !was_ready {
             access::report_lockout(&mut self.cx, &self.store);

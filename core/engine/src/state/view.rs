@@ -213,7 +213,7 @@ impl View {
                 Some(Response::RaftConfiguration(self.raft_configuration()))
             }
             Request::Operator(operator::Request::AutopilotConfiguration { .. }) => {
-                Some(Response::Autopilot(self.store.autopilot().clone()))
+                Some(Response::Autopilot(self.store.shown_autopilot()))
             }
             Request::Snapshot(snapshot::Request::Save { .. }) => {
                 Some(Response::Snapshot(Read { meta: meta(), value: self.image() }))
@@ -333,7 +333,7 @@ impl View {
         let Status { role, term, commit, applied, last, durable, .. } = self.status;
         let snapshot = self.statistics.snapshot.unwrap_or_default();
         section(&[
-            ("state", role.to_owned()),
+            ("state", role[..1].to_ascii_uppercase() + &role[1..]),
             ("term", term.to_string()),
             ("commit_index", commit.to_string()),
             ("applied_index", applied.to_string()),

@@ -161,7 +161,9 @@ fn converted_archive_is_one_of_lictor() {
     file.rewind().unwrap();
     let mut decoder = snapshot::Decoder::new();
     let meta = super::super::read(&file, LIMIT, |piece| decoder.feed(piece).map_err(|error| error.to_string()));
-    assert_eq!((meta.unwrap().index, decoder.finish().unwrap().store.contents()), (9, contents()));
+    // Its token shows that access control was bootstrapped.
+    let contents = Contents { reset_index: contents().tokens[0].create_index, ..contents() };
+    assert_eq!((meta.unwrap().index, decoder.finish().unwrap().store.contents()), (9, contents));
 }
 
 /// Returns a record with indexes.

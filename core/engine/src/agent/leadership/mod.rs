@@ -96,8 +96,8 @@ impl Leadership {
     }
 
     /// Updates lock delays and tasks from the store. `protocol_of` returns the newest version of the protocol that a
-    /// server knows, if it was heard lately. Returns an upgrade that is due, which cannot wait for the next batch: the
-    /// clients of a new cluster wait for it.
+    /// server knows, if it was heard lately. Returns an upgrade and built-in tokens that are due, which cannot wait for
+    /// the next batch: the clients of a new cluster wait for them.
     pub(super) fn observe(
         &mut self,
         cx: &Context,
@@ -105,11 +105,12 @@ impl Leadership {
         store: &Store,
         protocol_of: &dyn Fn(PeerId) -> Option<Protocol>,
         is_disk_full: bool,
-    ) -> Option<Command> {
+    ) -> Vec<Command> {
         self.lock_delays.observe(cx.now, store);
-        let tasks = self.tasks.as_mut()?;
+        let Some(tasks) = &mut self.tasks else { return Vec::new() };
         tasks.observe(cx, raft, store, protocol_of, is_disk_full);
-        tasks.upgrade.poll_command(cx.now)
+        let tokens = std::iter::from_fn(|| tasks.bootstrap_tokens.poll_command(cx.now));
+        tasks.upgrade.poll_command(cx.now).into_iter().chain(tokens).collect()
     }
 
     /// Returns whether this server leads and serves calls. Until then, clients know of no leader.

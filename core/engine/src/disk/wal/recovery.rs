@@ -460,9 +460,9 @@ mod tests {
         let renamed = Files::from([(segment_name(1), files[&segment_name(2)].clone())]);
         assert_eq!(problem(&renamed).problem, Problem::Renamed(2));
         let mut newer = files;
-        SegmentHeader { version: 9, number: 1, first_seq: WriteSeq(1) }
+        SegmentHeader { version: 99, number: 1, first_seq: WriteSeq(1) }
             .encode(&mut newer.get_mut(&segment_name(1)).unwrap()[..HEADER_BYTES]);
-        assert_eq!(problem(&newer).problem, Problem::Version(9));
+        assert_eq!(problem(&newer).problem, Problem::Version(99));
         assert_eq!(Recovery::new().segment("raft/notes", b"").unwrap_err().problem, Problem::Name);
     }
 

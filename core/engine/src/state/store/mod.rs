@@ -174,9 +174,10 @@ impl Store {
             Command::RegisterV1(_) => unreachable!("it was upgraded"),
             Command::Kv(command) => self.kv.apply(index, command, &self.sessions),
             Command::SetAutopilot { mut settings, cas } => {
-                let done = cas.is_none_or(|cas| cas == self.autopilot.modify_index);
+                let shown = self.shown_autopilot();
+                let done = cas.is_none_or(|cas| cas == self.autopilot.modify_index || cas == shown.modify_index);
                 if done {
-                    let created = self.autopilot.create_index;
+                    let created = shown.create_index;
                     settings.create_index = if created == Index(0) { index } else { created };
                     settings.modify_index = index;
                     self.autopilot = settings;
@@ -221,7 +222,7 @@ impl Store {
     fn register(&mut self, index: Index, registration: Registration) -> Applied {
         let mut affected = self.sessions_with_critical_checks(&registration);
         let former = self.renamed_by(&registration.node).map(|node| node.name.clone());
-        let mut topics = match self.catalog.register(index, registration) {
+        let mut topics = match self.catalog.register(index, registration, self.protocol) {
             Ok(topics) => topics,
             Err(error) => return Applied { response: Err(error), touched: Vec::new() },
         };
@@ -536,6 +537,17 @@ impl Store {
     #[must_use]
     pub fn autopilot(&self) -> &Autopilot {
         &self.autopilot
+    }
+
+    /// Returns them as clients see them. From [`Protocol::V9`] on the defaults are as old as the cluster: clients take 0 for no index.
+    pub(crate) fn shown_autopilot(&self) -> Autopilot {
+        let first = Index(u64::from(self.protocol >= Protocol::V9));
+        let Autopilot { create_index, modify_index, .. } = self.autopilot;
+        Autopilot {
+            create_index: create_index.max(first),
+            modify_index: modify_index.max(first),
+            ..self.autopilot.clone()
+        }
     }
 
     /// Returns whether a read of the keys that begin with `prefix` goes through at least so many rows. Some may have been deleted.

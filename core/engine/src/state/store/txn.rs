@@ -23,6 +23,7 @@ use crate::api::kv::{Entry, Key};
 use crate::api::txn::{self, CatalogOp, CatalogVerb, KvOp, OpError, OpResult, Outcome, Verb};
 use crate::api::{Error, Response};
 use crate::id::{Index, SessionId, UuidError};
+use crate::protocol::Protocol;
 
 /// The maximum size of a transaction's results in bytes. An operation that would exceed it fails.
 const MAX_RESULT_BYTES: usize = 32 << 20;
@@ -172,6 +173,7 @@ impl Store {
 struct Draft<'a> {
     table: Table,
     catalog: Catalog,
+    in_force: Protocol,
     sessions: &'a Sessions,
     index: Index,
     changes: Vec<StoreChange>,
@@ -184,6 +186,7 @@ impl<'a> Draft<'a> {
         Self {
             table: store.kv.clone(),
             catalog: store.catalog.clone(),
+            in_force: store.protocol,
             sessions: &store.sessions,
             index,
             changes: Vec::new(),
@@ -247,7 +250,7 @@ impl<'a> Draft<'a> {
             },
             Op::Refused(what) => Err(what),
             Op::Catalog(CatalogOp { verb, record }) => {
-                match self.catalog.operate(self.index, &verb, &record, &mut self.topics)? {
+                match self.catalog.operate(self.index, &verb, &record, self.in_force, &mut self.topics)? {
                     Some(record) => self.results.push(OpResult::Catalog(record)),
                     None => Ok(()),
                 }

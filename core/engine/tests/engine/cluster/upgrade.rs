@@ -126,7 +126,8 @@ fn archive_of_a_newer_version_is_refused_and_none_changes_the_version() {
     upgrade(&mut world, 1);
     world.run(SECOND * 5);
     let refused = restore(&mut world, image_of(Protocol::NEWEST));
-    assert!(matches!(&refused, Err(Error::MalformedImage(why)) if why.contains("protocol version 8")), "{refused:?}");
+    let newest = format!("protocol version {}", Protocol::NEWEST);
+    assert!(matches!(&refused, Err(Error::MalformedImage(why)) if why.contains(&newest)), "{refused:?}");
     assert_eq!(restore(&mut world, image_of(Protocol::V7)), DONE);
     for n in [2, 3] {
         upgrade(&mut world, n);

@@ -28,8 +28,8 @@ fn agent_without_services_registers_its_node() {
     let bench = Bench::new();
     let node = bench.node().expect("it is there").node;
     assert_eq!(node.address, "10.0.0.1");
-    let kinds: Vec<_> = node.tagged_addresses.iter().flatten().collect();
-    assert_eq!(kinds, [(&"lan".to_owned(), &"10.0.0.1".to_owned()), (&"wan".to_owned(), &"10.0.0.1".to_owned())]);
+    let kinds = ["lan", "lan_ipv4", "wan", "wan_ipv4"].map(|kind| (kind.to_owned(), "10.0.0.1".to_owned()));
+    assert_eq!(node.tagged_addresses, Some(kinds.into()));
     assert_eq!(writes(&bench.asked), 1);
     assert!(bench.local.is_in_sync());
 }

@@ -268,7 +268,12 @@ impl Bench {
             .map(|service| bare(service))
             .collect();
         assert_eq!(mine, theirs);
-        let bare = |check: &Check| Check { create_index: Index(0), modify_index: Index(0), ..check.clone() };
+        let bare = |check: &Check| Check {
+            create_index: Index(0),
+            modify_index: Index(0),
+            service_tags: Vec::new(),
+            ..check.clone()
+        };
         let mine: Vec<_> = self.local.checks().map(bare).collect();
         let theirs: Vec<_> =
             self.catalog_checks().iter().filter(|check| check.id != "serfHealth").map(|check| bare(check)).collect();

@@ -13,6 +13,7 @@ use lictor_core::api::snapshot::Step as Restoring;
 use lictor_core::api::{Read, ReadOptions, Request, Response, health};
 use lictor_core::coordinate::Coordinate;
 use lictor_core::id::{Index, Ticket};
+use lictor_core::protocol::Protocol;
 use lictor_core::store::image::{Decoder, Encoder};
 use lictor_core::store::{Command, QueryResult, Store, StoreQuery};
 use lictor_core::watch::{Interest, Watches};
@@ -184,7 +185,7 @@ struct Trial {
 impl Trial {
     fn new() -> Self {
         let (mut store, model, queries) = (Store::default(), Model::default(), queries());
-        store.note_applied(Index(1));
+        store.apply(Index(1), Command::Upgrade { to: Protocol::NEWEST });
         let mut watches = Watches::default();
         for (n, request) in queries.iter().enumerate() {
             watches.add(Ticket(n as u64), Interest::of(query(request)).expect("a read waits for something"));

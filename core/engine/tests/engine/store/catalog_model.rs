@@ -159,9 +159,17 @@ impl Model {
 
     fn checks_where(&self, filter: &Filter, which: impl Fn(&Check) -> bool) -> Response {
         let found = self.checks.values().filter(|check| which(check) && self.has_meta(&check.node, &filter.node_meta));
-        Response::Checks(Read::new(
-            self.near(filter, found.cloned().map(Arc::new).collect(), |check| check.node.clone()),
-        ))
+        Response::Checks(Read::new(self.near(
+            filter,
+            found.map(|check| Arc::new(self.listed(check))).collect(),
+            |check| check.node.clone(),
+        )))
+    }
+
+    /// Returns a check as lists of checks have it.
+    fn listed(&self, check: &Check) -> Check {
+        let service = self.services.get(&(small(&check.node), small(&check.service_id)));
+        Check { service_tags: service.and_then(|service| service.tags.clone()).unwrap_or_default(), ..check.clone() }
     }
 
     /// Returns the expected result of a query.
@@ -254,8 +262,9 @@ impl Model {
             about.metas = checks.iter().map(|check| self.nodes[&small(&check.node)].meta.clone()).collect();
             about.checks = checks;
         };
-        let checks =
-            |which: &dyn Fn(&Check) -> bool| self.checks.values().filter(|check| which(check)).cloned().collect();
+        let checks = |which: &dyn Fn(&Check) -> bool| {
+            self.checks.values().filter(|check| which(check)).map(|check| self.listed(check)).collect()
+        };
         match query {
             StoreQuery::Catalog(catalog::Request::Nodes { .. }) => {
                 about.nodes = self.nodes.values().map(plain).collect();

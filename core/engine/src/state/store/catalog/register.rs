@@ -10,6 +10,7 @@ use crate::api::catalog::{Check, Deregistration, Node, Registration, Service};
 use crate::api::coordinate::NodeCoordinate;
 use crate::api::health::CRITICAL;
 use crate::id::Index;
+use crate::protocol::Protocol;
 
 /// The topics that a command has changed.
 pub(in crate::state::store) type Topics = BTreeSet<CatalogTopic>;
@@ -25,10 +26,11 @@ impl Catalog {
         &mut self,
         index: Index,
         registration: Registration,
+        in_force: Protocol,
     ) -> Result<Topics, Error> {
         let mut next = self.clone();
         let mut topics = Topics::new();
-        next.apply_registration(index, registration, &mut topics)?;
+        next.apply_registration(index, registration, in_force, &mut topics)?;
         if !topics.is_empty() {
             *self = next;
             self.set_modify_indexes(index, &topics);
@@ -82,6 +84,7 @@ impl Catalog {
         &mut self,
         index: Index,
         registration: Registration,
+        in_force: Protocol,
         topics: &mut Topics,
     ) -> Result<(), Error> {
         let Registration { node, service, checks } = registration;
@@ -91,7 +94,7 @@ impl Catalog {
         }
         self.register_node(index, name.clone(), node, topics);
         if let Some(service) = service {
-            self.register_service(index, &name, service, topics)?;
+            self.register_service(index, &name, service, in_force, topics)?;
         }
         for check in checks {
             self.register_check(index, &name, check, topics)?;
@@ -128,6 +131,7 @@ impl Catalog {
         index: Index,
         node: &Name,
         mut service: Service,
+        in_force: Protocol,
         topics: &mut Topics,
     ) -> Result<(), Error> {
         let id = Name::of(&service.id);
@@ -145,6 +149,11 @@ impl Catalog {
         service.modify_index = index;
         if previous.is_none_or(|previous| (&previous.name, &previous.tags) != (&service.name, &service.tags)) {
             topics.insert(CatalogTopic::ServiceNames);
+        }
+        // Lists of checks show the tags of their services.
+        let tags = |service: &Service| service.tags.clone().unwrap_or_default();
+        if in_force >= Protocol::V9 && previous.is_some_and(|previous| tags(previous) != tags(&service)) {
+            row.check_ids_of(&id).for_each(|check| self.add_check_topics(node, &row.checks[check], topics));
         }
         add_service_topics(node, &Name::of(&service.name), topics);
         if let Some(previous) = self.insert_service((node.clone(), id), service) {

@@ -9,6 +9,7 @@ use crate::api::Error;
 use crate::api::catalog::{Check, Node, Service};
 use crate::api::txn::{CatalogVerb, Record};
 use crate::id::Index;
+use crate::protocol::Protocol;
 
 impl Catalog {
     /// Carries out an operation of a transaction, and returns the record after it; `None` if it was deleted. Adds the
@@ -21,6 +22,7 @@ impl Catalog {
         index: Index,
         verb: &CatalogVerb,
         record: &Record,
+        in_force: Protocol,
         topics: &mut Topics,
     ) -> Result<Option<Record>, String> {
         let found = self.find_record(record);
@@ -35,7 +37,7 @@ impl Catalog {
                 Err(format!("failed to delete {record}, index is stale"))
             }
             CatalogVerb::Set | CatalogVerb::Cas => {
-                self.set_record(index, record, topics).map_err(|why| why.to_string())?;
+                self.set_record(index, record, in_force, topics).map_err(|why| why.to_string())?;
                 Ok(self.find_record(record))
             }
             CatalogVerb::Delete | CatalogVerb::DeleteCas => {
@@ -55,14 +57,20 @@ impl Catalog {
         }
     }
 
-    fn set_record(&mut self, index: Index, record: &Record, topics: &mut Topics) -> Result<(), Error> {
+    fn set_record(
+        &mut self,
+        index: Index,
+        record: &Record,
+        in_force: Protocol,
+        topics: &mut Topics,
+    ) -> Result<(), Error> {
         match record {
             Record::Node(node) => {
                 self.register_node(index, Name::of(&node.name), Node::clone(node), topics);
                 Ok(())
             }
             Record::Service(service) => {
-                self.register_service(index, &Name::of(&service.node), Service::clone(service), topics)
+                self.register_service(index, &Name::of(&service.node), Service::clone(service), in_force, topics)
             }
             Record::Check(check) => self.register_check(index, &Name::of(&check.node), Check::clone(check), topics),
         }

@@ -1,0 +1,109 @@
+//! Where Consul 0.7.2 and 1.10 contradict each other: one table, which is played against an agent and stands in `docs/guide/consul.md`.
+
+use lictor_tests::Agent;
+use serde_json::json;
+
+const PAGE: &str = include_str!("../../../docs/guide/consul.md");
+
+/// What decides a contradiction. The first of these that has a say does.
+#[derive(Clone, Copy)]
+enum Source {
+    /// The documents that define the API.
+    Documents,
+    /// Consul 0.7.2, where its clients depend on what it does.
+    OldClients,
+    /// Consul 1.10.
+    Today,
+}
+
+/// A contradiction, and a request that shows how it is decided.
+struct Row {
+    subject: &'static str,
+    lictor: &'static str,
+    /// What the release does that Lictor does not follow.
+    other: &'static str,
+    source: Source,
+    /// Method, target and body, separated by blanks.
+    request: &'static str,
+    /// Status of the answer, and a text that it has.
+    answer: (u16, &'static str),
+}
+
+#[rustfmt::skip]
+const TABLE: &[Row] = &[
+    Row {
+        subject: "`GET` on `agent/check/pass`, `warn`, `fail`, `agent/join`, `agent/force-leave`", lictor: "works, as `PUT` does",
+        other: "1.10: 405", source: Source::Documents,
+        request: "GET /v1/agent/check/pass/ttl?token=root", answer: (200, ""),
+    },
+    Row {
+        subject: "`Checks` of a session", lictor: "replaces `serfHealth`, as `NodeChecks` does",
+        other: "1.10: adds to it", source: Source::Documents,
+        request: r#"PUT /v1/session/create?token=root {"Node": "far", "Checks": ["disk"]}"#, answer: (200, "ID"),
+    },
+    Row {
+        subject: "`?passing=false`", lictor: "only passing instances: the parameter is there",
+        other: "1.10: all instances", source: Source::Documents,
+        request: "GET /v1/health/service/web?passing=false&token=root", answer: (200, "[]"),
+    },
+    Row {
+        subject: "fields of a body that nobody knows", lictor: "taken, and logged once",
+        other: "1.10: 400", source: Source::OldClients,
+        request: r#"PUT /v1/agent/service/register?token=root {"Name": "db", "Colour": "red"}"#, answer: (200, ""),
+    },
+    Row {
+        subject: "`force-leave` of an unknown node", lictor: "200, as the node is gone",
+        other: "1.10: 500", source: Source::OldClients,
+        request: "PUT /v1/agent/force-leave/nobody?token=root", answer: (200, ""),
+    },
+    Row {
+        subject: "the same with `?prune`", lictor: "500, with the name",
+        other: "0.7.2: 200", source: Source::Today,
+        request: "PUT /v1/agent/force-leave/nobody?prune&token=root", answer: (500, "No node found with name 'nobody'"),
+    },
+    Row {
+        subject: "several `?tag=`", lictor: "an instance must have all",
+        other: "0.7.2: the first counts", source: Source::Today,
+        request: "GET /v1/catalog/service/web?tag=blue&tag=green&token=root", answer: (200, "[]"),
+    },
+    Row {
+        subject: "a key that may not be read", lictor: "403 with the `acl` object; 404 with `acl_datacenter`",
+        other: "0.7.2: 404", source: Source::Today,
+        request: "GET /v1/kv/secret", answer: (403, "Permission denied"),
+    },
+];
+
+#[test]
+fn each_contradiction_is_decided_as_the_table_says() {
+    let acl = r#"-hcl=acl { enabled = true default_policy = "deny" tokens { initial_management = "root" } }"#;
+    let agent = Agent::start(&["-dev", acl]);
+    agent.wait_for_leader();
+    let far = json!({
+        "Node": "far", "Address": "192.0.2.1", "Service": { "Service": "web", "Tags": ["blue"] },
+        "Checks": [{ "Name": "disk", "Status": "passing" }, { "Name": "page", "ServiceID": "web", "Status": "critical" }],
+    });
+    agent.put("/v1/catalog/register?token=root", far.to_string().as_bytes());
+    let check = br#"{"Name": "ttl", "TTL": "1h"}"#;
+    assert_eq!(agent.ask("PUT", "/v1/agent/check/register?token=root", check).status, 200);
+    for Row { subject, request, answer: (status, text), .. } in TABLE {
+        let mut words = request.splitn(3, ' ');
+        let [method, target, body] = [(); 3].map(|()| words.next().unwrap_or_default());
+        let answer = agent.ask(method, target, body.as_bytes());
+        let has_text = if *text == "[]" { answer.json() == json!([]) } else { answer.text().contains(text) };
+        assert!(answer.status == *status && has_text, "{subject}: {} {}", answer.status, answer.text());
+    }
+}
+
+#[test]
+fn page_has_the_table() {
+    let line = |Row { subject, lictor, other, source, .. }: &Row| {
+        let source = match source {
+            Source::Documents => "documents",
+            Source::OldClients => "0.7.2",
+            Source::Today => "1.10",
+        };
+        format!("| {subject} | {lictor} | {other} | {source} |\n")
+    };
+    let table: String = TABLE.iter().map(line).collect();
+    assert!(PAGE.contains(&format!("|---|\n{table}\n")), "docs/guide/consul.md lacks this table:\n{table}");
+}
