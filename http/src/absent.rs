@@ -2,9 +2,9 @@
 
 use lictor_core::api::Response;
 use lictor_core::api::catalog::{Filter, Request};
-use warp::http::{HeaderMap, HeaderName, StatusCode};
+use warp::http::{HeaderMap, HeaderName, Method, StatusCode};
 
-use crate::api_call::{Form, Parsing, Shape, required};
+use crate::api_call::{Form, Parsing, Shape, required, text};
 use crate::params::Params;
 use crate::reply::{self, Refusal};
 
@@ -37,6 +37,19 @@ pub(crate) fn mesh(_: Form<'_>) -> Parsing {
 
 pub(crate) fn peering(_: Form<'_>) -> Parsing {
     Err(Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, NO_PEERING).into())
+}
+
+/// Parses a read of the configuration entries of the mesh, which finds none.
+pub(crate) fn mesh_configuration(form: Form<'_>) -> Parsing {
+    if form.method != Method::GET {
+        return mesh(form);
+    }
+    if let Some((kind, name)) = text(form.name).split_once('/') {
+        return Err(
+            Refusal::new(StatusCode::NOT_FOUND, format!("Config entry not found for {kind:?} / {name:?}")).into()
+        );
+    }
+    mesh_instances(form)
 }
 
 /// Parses a request for the instances of a service that are in the mesh. It blocks as one for all instances does, and finds none.

@@ -80,11 +80,15 @@ impl Tokens {
 /// newer protocol.
 fn older(token: records::TokenV1, is_by_lictor: bool) -> Token {
     let records::TokenV1 { id, name, kind, rules, create_index, modify_index } = token;
-    let means_the_same = is_by_lictor || Rules::parse(&rules) == Rules::parse_as(&rules, Syntax::CONSUL_TOKEN);
-    let syntax = if means_the_same { Syntax::TOKEN } else { Syntax::CONSUL_TOKEN };
+    let syntax = if is_by_lictor || mean_the_same(&rules) { Syntax::TOKEN } else { Syntax::CONSUL_TOKEN };
     let (kind, create_index, modify_index) =
         (Kind::parse(&kind).unwrap_or_default(), Index(create_index), Index(modify_index));
     Token { id, name, kind, rules, create_index, modify_index, syntax, details: None }
+}
+
+/// Returns whether a token's own rules mean to Consul what they mean here.
+fn mean_the_same(rules: &str) -> bool {
+    Rules::parse(rules) == Rules::parse_as(rules, Syntax::CONSUL_TOKEN)
 }
 
 fn uuid(id: &str) -> Result<Uuid, Error> {
@@ -154,22 +158,11 @@ pub(super) fn records(contents: &Contents) -> Vec<(u8, Value<'_>)> {
         all.push((kind, Value::Map(fields)));
     };
     for token in &contents.tokens {
-        let (kind, fields) = match token.details.as_deref() {
-            details if needs_later(token) || is_later && details.is_some() && token.rules.is_empty() => {
-                (records::TOKEN, later_fields(token))
-            }
-            _ => {
-                let kind = Value::Owned(token.kind.to_string());
-                (
-                    records::TOKEN_V1,
-                    vec![
-                        ("ID", (&token.id).into()),
-                        ("Name", (&token.name).into()),
-                        ("Type", kind),
-                        ("Rules", (&token.rules).into()),
-                    ],
-                )
-            }
+        // Only the older form is read back with Lictor's version of the rules.
+        let (kind, fields) = if needs_later(token) || is_later && mean_the_same(&token.rules) {
+            (records::TOKEN, later_fields(token))
+        } else {
+            (records::TOKEN_V1, older_fields(token))
         };
         add(kind, fields, token.create_index, token.modify_index);
     }
@@ -194,6 +187,11 @@ pub(super) fn records(contents: &Contents) -> Vec<(u8, Value<'_>)> {
 }
 
 type Fields<'a> = Vec<(&'a str, Value<'a>)>;
+
+fn older_fields(token: &Token) -> Fields<'_> {
+    let kind = Value::Owned(token.kind.to_string());
+    vec![("ID", (&token.id).into()), ("Name", (&token.name).into()), ("Type", kind), ("Rules", (&token.rules).into())]
+}
 
 fn later_fields(token: &Token) -> Fields<'_> {
     let mut details = token.details.clone().unwrap_or_default();

@@ -417,12 +417,7 @@ impl Store {
         let index = if self.catalog.is_vacant(&topic) { self.catalog.changed() } else { changed };
         let mut response = self.catalog.find(query)?;
         if let api::Response::Checks(read) = &mut response {
-            for check in &mut read.value {
-                let tags = self.service(&check.node, &check.service_id).and_then(|service| service.tags.as_ref());
-                if let Some(tags) = tags.filter(|tags| !tags.is_empty()) {
-                    Arc::make_mut(check).service_tags.clone_from(tags);
-                }
-            }
+            read.value.iter_mut().for_each(|check| self.catalog.add_service_tags(check));
         }
         Some(QueryResult { index: index.max(changed).max(Index(1)), changed, reply: Ok(response) })
     }

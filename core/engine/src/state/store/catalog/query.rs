@@ -22,6 +22,14 @@ impl Catalog {
         self.modify_indexes.of(topic)
     }
 
+    /// Gives a check that is read the tags that its service has.
+    pub(in crate::state::store) fn add_service_tags(&self, check: &mut Arc<Check>) {
+        let tags = self.service(&check.node, &check.service_id).and_then(|service| service.tags.as_ref());
+        if let Some(tags) = tags.filter(|tags| !tags.is_empty()) {
+            Arc::make_mut(check).service_tags.clone_from(tags);
+        }
+    }
+
     /// Returns whether a topic has no results. The lists of everything count as results even if they are empty.
     pub(in crate::state::store) fn is_vacant(&self, topic: &CatalogTopic) -> bool {
         match topic {

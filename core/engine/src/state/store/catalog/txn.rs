@@ -53,7 +53,11 @@ impl Catalog {
         match record {
             Record::Node(node) => self.find_node(node).cloned().map(Record::Node),
             Record::Service(service) => self.service(&service.node, &service.id).cloned().map(Record::Service),
-            Record::Check(check) => self.check(&check.node, &check.id).cloned().map(Record::Check),
+            Record::Check(check) => {
+                let mut found = Arc::clone(self.check(&check.node, &check.id)?);
+                self.add_service_tags(&mut found);
+                Some(Record::Check(found))
+            }
         }
     }
 
