@@ -32,7 +32,7 @@ def within(what, read, wanted):
 
 
 def command(*arguments, stdin=b""):
-    done = subprocess.run([PROGRAM, *map(str, arguments)], input=stdin, capture_output=True, timeout=TIMEOUT)
+    done = subprocess.run([PROGRAM, *map(str, arguments)], input=stdin, capture_output=True, timeout=TIMEOUT, check=False)
     return done.returncode, (done.stdout + done.stderr).decode()
 
 

@@ -448,7 +448,9 @@ fn service_is_synced_with_its_token_or_the_agents() {
             _ => None,
         })
         .collect();
-    assert!(refused.contains(&&Error::PermissionDenied) && refused.contains(&&Error::UnknownToken), "{refused:?}");
+    let names_rule =
+        |error: &&Error| matches!(error, Error::Lacks { rule, .. } if rule.starts_with(r#"service "other""#));
+    assert!(refused.iter().any(names_rule) && refused.contains(&&Error::UnknownToken), "{refused:?}");
     assert!(refused.len() <= 10, "it is not tried all the time: {}", refused.len());
 
     // Tokens of registrations survive a restart.
