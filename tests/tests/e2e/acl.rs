@@ -276,7 +276,7 @@ fn tokens_survive_a_restart_and_travel_in_snapshots() {
     let one = alone(first.path(), ROOT);
     wait_for_tokens(&one);
     assert_eq!(ask(&one, &own, "GET", "/v1/kv/a?raw", "").text(), "1");
-    assert_eq!(one.get("/v1/kv/a").status, 404);
+    assert_eq!(refused(&one, "", "GET", "/v1/kv/a"), "Permission denied");
 
     for token in ["", &own] {
         assert_eq!(refused(&one, token, "GET", "/v1/snapshot"), "Permission denied");

@@ -13,7 +13,7 @@ use lictor_client::client::{self, Client};
 use lictor_client::lock_client::{Error, Lock, LockClient, Semaphore, Terms};
 use lictor_tests::agent::{Process, Signal};
 use lictor_tests::cluster::{client as client_options, joining, leader, server_of, wait_for_members, wait_for_voters};
-use lictor_tests::wait::until_within;
+use lictor_tests::wait::{TIMEOUT, until_within};
 use lictor_tests::{Agent, binary, until};
 use rustix::process::{Pid, kill_process_group};
 use serde_json::json;
@@ -241,15 +241,23 @@ fn a_semaphore_has_as_many_holders_as_it_is_told() {
     let agent = Agent::dev();
     agent.wait_for_leader();
     let (inside, most, turns) = (Cell::new(0), Cell::new(0), Cell::new(0));
+    let deadline = Instant::now() + TIMEOUT;
     let contender = async |client: &Client| {
         let semaphore = Semaphore::new(client, "slots", 2, Terms::default());
         for _ in 0..3 {
             let mut held = semaphore.acquire(std::future::pending()).await.unwrap().unwrap();
             inside.set(inside.get() + 1);
             most.set(most.get().max(inside.get()));
-            tokio::select! {
-                () = held.lost() => panic!("lost a place for no reason"),
-                () = tokio::time::sleep(Duration::from_millis(30)) => {}
+            // The first one stays until it has company, however slow the others are.
+            loop {
+                tokio::select! {
+                    () = held.lost() => panic!("lost a place for no reason"),
+                    () = tokio::time::sleep(Duration::from_millis(30)) => {}
+                }
+                if most.get() > 1 {
+                    break;
+                }
+                assert!(Instant::now() < deadline, "nobody gets the second place");
             }
             inside.set(inside.get() - 1);
             turns.set(turns.get() + 1);
