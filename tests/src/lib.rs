@@ -5,6 +5,7 @@
 
 pub mod agent;
 pub mod binary;
+pub mod browser;
 pub mod client;
 pub mod cluster;
 pub mod http;

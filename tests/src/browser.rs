@@ -1,0 +1,197 @@
+//! Headless Chromium in a network of its own, which has no way out. `tests/browser/driver.js` drives it by `playwright-core`.
+//!
+//! It needs `chromium` and `node` on the `PATH`, the packages `playwright-core` and `axe-core` on the `NODE_PATH`, and the right to
+//! make network namespaces. `.ci/run` installs all of them.
+//!
+//! ```no_run
+//! let Some(browser) = lictor_tests::browser::Browser::start() else { return };
+//! let tab = browser.open("file:///tmp/report.html");
+//! tab.wait_for_text("h1", "Seed 7");
+//! tab.assert_sound();
+//! ```
+
+use std::cell::RefCell;
+use std::env;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::path::Path;
+use std::process::{Child, ChildStdout, Command, Stdio};
+
+use serde_json::{Value, json};
+
+use crate::netns::{Namespace, Net};
+use crate::wait::TIMEOUT;
+
+/// A running browser. It ends when it is dropped, and its network with it.
+#[derive(Debug)]
+pub struct Browser {
+    driver: RefCell<(Child, BufReader<ChildStdout>)>,
+    net: Net,
+}
+
+impl Browser {
+    /// Starts a browser. Prints the reason and returns `None` if there can be none here.
+    #[must_use]
+    pub fn start() -> Option<Self> {
+        Self::try_start().inspect_err(|why| println!("skipped, as no browser can be started here: {why}")).ok()
+    }
+
+    fn try_start() -> Result<Self, String> {
+        let path = env::var_os("PATH").unwrap_or_default();
+        let chromium = env::split_paths(&path).map(|folder| folder.join("chromium")).find(|file| file.is_file());
+        let chromium = chromium.ok_or("chromium is not installed")?;
+        let packages = "require.resolve('playwright-core'), require.resolve('axe-core')";
+        if !Command::new("node").args(["-e", packages]).output().is_ok_and(|output| output.status.success()) {
+            return Err("node is not installed, or playwright-core and axe-core are not on the NODE_PATH".to_owned());
+        }
+        let net = Net::new(1)?;
+        let mut command = net.node(0).command("node");
+        command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/browser/driver.js"));
+        command.arg(chromium).arg(TIMEOUT.as_millis().to_string()).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut driver = command.spawn().map_err(|error| format!("node: {error}"))?;
+        let answers = BufReader::new(driver.stdout.take().expect("a pipe"));
+        Ok(Self { driver: RefCell::new((driver, answers)), net })
+    }
+
+    /// Returns the browser's network, in which servers for it must be started.
+    #[must_use]
+    pub fn namespace(&self) -> &Namespace {
+        self.net.node(0)
+    }
+
+    /// Opens a page in a tab that shares nothing with others.
+    #[must_use]
+    pub fn open(&self, url: &str) -> Tab<'_> {
+        self.open_with(url, &json!({}))
+    }
+
+    /// Opens a page with options of Playwright's `newContext`, such as `viewport`, `colorScheme` and `javaScriptEnabled`.
+    #[must_use]
+    pub fn open_with(&self, url: &str, options: &Value) -> Tab<'_> {
+        let tab = Tab { browser: self, number: self.command(&json!(["open", options])) };
+        tab.go(url);
+        tab
+    }
+
+    /// Has the driver carry out a command, and returns the result. Panics if it fails.
+    #[track_caller]
+    fn command(&self, command: &Value) -> Value {
+        self.try_command(command).unwrap_or_else(|error| panic!("{command}: {error}"))
+    }
+
+    fn try_command(&self, command: &Value) -> Result<Value, String> {
+        let (driver, answers) = &mut *self.driver.borrow_mut();
+        let mut line = String::new();
+        let commands = driver.stdin.as_mut().expect("a pipe");
+        writeln!(commands, "{command}").and_then(|()| answers.read_line(&mut line)).map_err(|e| e.to_string())?;
+        let mut answer: Value = serde_json::from_str(&line).map_err(|_| "the browser's driver has ended")?;
+        match answer["error"].as_str() {
+            Some(error) => Err(error.to_owned()),
+            None => Ok(answer["value"].take()),
+        }
+    }
+}
+
+impl Drop for Browser {
+    fn drop(&mut self) {
+        // This closes the driver's input, at whose end it closes the browser.
+        let _ = self.driver.get_mut().0.wait();
+    }
+}
+
+/// A tab with a page. Selectors are Playwright's; methods wait for their element, and panic if it does not come.
+#[derive(Debug)]
+pub struct Tab<'b> {
+    browser: &'b Browser,
+    number: Value,
+}
+
+impl Tab<'_> {
+    /// Calls a method of Playwright's `Page` with a list of arguments. Returns its result if that is plain data.
+    #[track_caller]
+    pub fn call(&self, method: &str, arguments: &Value) -> Value {
+        self.browser.command(&json!(["page", self.number, method, arguments]))
+    }
+
+    /// Loads a page.
+    #[track_caller]
+    pub fn go(&self, url: &str) {
+        self.call("goto", &json!([url]));
+    }
+
+    /// Clicks on an element.
+    #[track_caller]
+    pub fn click(&self, selector: &str) {
+        self.call("click", &json!([selector]));
+    }
+
+    /// Replaces the text of a field.
+    #[track_caller]
+    pub fn fill(&self, selector: &str, text: &str) {
+        self.call("fill", &json!([selector, text]));
+    }
+
+    /// Presses a key, such as `Enter`, in an element.
+    #[track_caller]
+    pub fn press(&self, selector: &str, key: &str) {
+        self.call("press", &json!([selector, key]));
+    }
+
+    /// Returns the value of an expression of JavaScript.
+    #[track_caller]
+    pub fn evaluate(&self, expression: &str) -> Value {
+        self.call("evaluate", &json!([expression]))
+    }
+
+    /// Returns the text that an element shows.
+    #[track_caller]
+    #[must_use]
+    pub fn text(&self, selector: &str) -> String {
+        self.call("innerText", &json!([selector])).as_str().unwrap_or_default().to_owned()
+    }
+
+    /// Waits until a visible element has `text` within its own, whatever the case.
+    ///
+    /// # Panics
+    /// If none does in time; with the text of the page.
+    #[track_caller]
+    pub fn wait_for_text(&self, selector: &str, text: &str) {
+        let wanted = format!("{selector}:has-text({}):visible", json!(text));
+        if let Err(error) = self.browser.try_command(&json!(["page", self.number, "waitForSelector", [wanted]])) {
+            panic!("{error}\n-- the page shows:\n{}", self.text("body"));
+        }
+    }
+
+    /// Returns the URLs of the requests that are not yet answered in full.
+    #[must_use]
+    pub fn open_requests(&self) -> Vec<String> {
+        self.list("requests")
+    }
+
+    /// Checks that no script has failed so far, that nothing was refused by a security policy, and that `axe-core` finds
+    /// nothing that keeps people from using the page.
+    ///
+    /// # Panics
+    /// With what was found.
+    #[track_caller]
+    pub fn assert_sound(&self) {
+        let found = [self.list("violations"), self.list("errors")].concat();
+        assert!(found.is_empty(), "{}:\n{}", self.call("url", &json!([])), found.join("\n"));
+    }
+
+    /// Writes what the window shows to a PNG file.
+    #[track_caller]
+    pub fn screenshot(&self, file: &Path) {
+        self.call("screenshot", &json!([{ "path": file }]));
+    }
+
+    fn list(&self, command: &str) -> Vec<String> {
+        serde_json::from_value(self.browser.command(&json!([command, self.number]))).expect("a list of texts")
+    }
+}
+
+impl Drop for Tab<'_> {
+    fn drop(&mut self) {
+        // If the browser has failed, the test has said so already.
+        let _ = self.browser.try_command(&json!(["close", self.number]));
+    }
+}
