@@ -40,6 +40,7 @@ use crate::remarks::Remarks;
 use crate::reply::{self, HttpResponse, Refusal};
 use crate::routes::{self, Found, Route};
 use crate::snapshot;
+use crate::ui::{self, Ui, Visit};
 use crate::{absent, reads};
 
 /// Header that carries a token.
@@ -138,6 +139,18 @@ fn forbidden(why: &'static str) -> HttpResponse {
     reply::plain(StatusCode::FORBIDDEN, why)
 }
 
+/// Has the web UI answer a request for a decoded path.
+async fn visit(ui: &Ui, head: &Head, path: &[u8], body: Body<'_>) -> Result<HttpResponse, HttpResponse> {
+    let Head { method, headers, token, client, .. } = head;
+    let form = match *method {
+        Method::POST => body::read(body, head.announced, ui.form_limits, &head.memory).await?,
+        _ => Bytes::new(),
+    };
+    Ok(ui
+        .serve(Visit { method, path, query: head.query(), headers, token: token.as_deref(), client, form: &form })
+        .await)
+}
+
 /// Handler of all requests.
 pub(crate) struct Handler {
     pub(crate) call: Backend,
@@ -159,6 +172,7 @@ pub(crate) struct Handler {
     remote_scripts: bool,
     remarks: Remarks,
     strangers: Strangers,
+    ui: Option<Ui>,
 }
 
 /// Request that its endpoint answers by itself, and what that takes.
@@ -215,6 +229,7 @@ pub(crate) fn service(
         header
     });
     let lists = Lists::new(Arc::clone(&call), memory.clone());
+    let ui = Ui::new(&call, &memory, options);
     let handler = Arc::new(Handler {
         call,
         lists,
@@ -233,6 +248,7 @@ pub(crate) fn service(
         remote_scripts: options.remote_scripts,
         remarks: Remarks::default(),
         strangers: Strangers::default(),
+        ui,
     });
     let filter = warp::ext::get::<Arc<Head>>().and(warp::body::stream()).then(move |head: Arc<Head>, body| {
         let handler = Arc::clone(&handler);
@@ -299,8 +315,8 @@ impl Handler {
         match head.sender {
             Sender::Page => return Err(forbidden(FOREIGN_PAGE)),
             Sender::ForeignName => return Err(forbidden(FOREIGN_NAME)),
-            Sender::Browser if head.method != Method::GET => return Err(forbidden(FOREIGN_PAGE)),
-            Sender::User | Sender::Browser => {}
+            Sender::Browser | Sender::Link if head.method != Method::GET => return Err(forbidden(FOREIGN_PAGE)),
+            Sender::User | Sender::Browser | Sender::Link => {}
         }
         let path = head.uri.path();
         let Some(decoded) = path::decode(path).filter(|_| path != "*") else {
@@ -308,6 +324,13 @@ impl Handler {
         };
         if let Some(clean) = path::clean(&decoded) {
             return Ok(reply::moved(&head.method, &clean, head.query()));
+        }
+        match &self.ui {
+            Some(ui) if ui::is_meant(&decoded, &head.headers) => {
+                return Box::pin(visit(ui, head, &decoded, body)).await;
+            }
+            _ if head.sender == Sender::Link => return Err(forbidden(FOREIGN_PAGE)),
+            _ => {}
         }
         let (route, name) = match routes::find(&head.method, &decoded) {
             Found::Route(route, name) => (route, name),

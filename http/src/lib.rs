@@ -12,7 +12,7 @@
 //! | `handler` | handling of a request from its head to its response |
 //! | `api_call` | what parsers of requests get, and what they return |
 //! | [`path`] | decoding and cleaning of paths |
-//! | `pages` | web pages, which are kept out |
+//! | `pages` | web pages of other sites, which are kept out |
 //! | `params` | query strings, consistency, `index` and `wait` |
 //! | `body` | reading of request bodies within a limit |
 //! | `memory` | memory for bodies and unread answers, over all connections |
@@ -28,6 +28,7 @@
 //! | [`exec`] | remote execution, and the code that the command line shares with it |
 //! | `snapshot` | saving and restoring of the whole state |
 //! | [`archive`] | format of a snapshot |
+//! | `ui` | the web UI |
 //! | `json` | JSON in Go's layout |
 //! | [`spelling`] | suggestions for misspelt words |
 //! | `respond`, `reply` | status codes, headers and bodies of responses |
@@ -84,9 +85,10 @@ mod snapshot;
 pub mod spelling;
 mod status;
 mod txn;
+mod ui;
 
 pub use hooks::Hooks;
 pub use listener::{Connector, Listener, listen, listen_unix, within_process};
-pub use options::{Options, TlsSettings};
+pub use options::{Options, TlsSettings, UiOptions};
 pub use reference::reference;
 pub use server::Server;

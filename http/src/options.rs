@@ -39,6 +39,8 @@ pub struct Options {
     pub remote_exec: bool,
     /// Directory for snapshots that are not yet verified. It needs as much space as the archive.
     pub spool: PathBuf,
+    /// The web UI; `None` for none.
+    pub ui: Option<UiOptions>,
 }
 
 impl Default for Options {
@@ -60,8 +62,20 @@ impl Default for Options {
             translates_addresses: false,
             remote_exec: false,
             spool: std::env::temp_dir(),
+            ui: None,
         }
     }
+}
+
+/// What the web UI knows of its agent.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UiOptions {
+    /// Name of the agent's node.
+    pub node: String,
+    /// Domain of the names in DNS.
+    pub domain: String,
+    /// Whether the agent is a server.
+    pub is_server: bool,
 }
 
 /// TLS settings of an agent, with the names of Consul's configuration keys.

@@ -15,6 +15,9 @@ use warp::http::uri::Authority;
 /// Says whose page has made a browser send a request. Browsers add it where they trust the connection.
 const SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
+/// Says what a browser does with the answer.
+const DESTINATION: HeaderName = HeaderName::from_static("sec-fetch-dest");
+
 /// Headers of browsers. Few programs send any of them.
 static OF_BROWSERS: [HeaderName; 4] = [SITE, ORIGIN, REFERER, ACCEPT_LANGUAGE];
 
@@ -26,6 +29,8 @@ pub(crate) enum Sender {
     /// A browser that does not tell whether its user wanted this, or says that a page of another site did. It may read, as no
     /// such page sees the answer.
     Browser,
+    /// A browser that follows a link from another site's page, which does not see the answer. It may open the web UI.
+    Link,
     /// Another site's page.
     Page,
     /// A page that may have given this agent a name of its own.
@@ -45,8 +50,9 @@ pub(crate) fn sender(headers: &HeaderMap, names: &[String]) -> Sender {
         page.is_some_and(|page| Some(&page) == host.as_ref() || has_name(&page, names))
     };
     let site = text(&SITE);
+    let has_own_name = host.as_ref().is_some_and(|host| is_address(host.host()) || has_name(host, names));
     if matches!(site, Some("cross-site" | "same-site")) {
-        return Sender::Page;
+        return if has_own_name && text(&DESTINATION) == Some("document") { Sender::Link } else { Sender::Page };
     }
     let pages = || [ORIGIN, REFERER].into_iter().filter_map(|name| text(&name));
     let (is_own_page, is_foreign_page) = (pages().any(is_this_host), pages().any(|page| !is_this_host(page)));
@@ -54,7 +60,7 @@ pub(crate) fn sender(headers: &HeaderMap, names: &[String]) -> Sender {
         || is_own_page
         || headers.contains_key(ACCEPT_LANGUAGE)
             && text(&USER_AGENT).is_some_and(|agent| agent.starts_with("Mozilla/"));
-    if is_browser && !host.as_ref().is_some_and(|host| is_address(host.host()) || has_name(host, names)) {
+    if is_browser && !has_own_name {
         return Sender::ForeignName;
     }
     let is_wanted = site.is_some() || is_own_page;

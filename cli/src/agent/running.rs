@@ -101,6 +101,11 @@ impl Running {
             allowed_hosts: plan.allowed_hosts.clone(),
             tls: plan.tls.shown(),
             remote_exec: config.exec.enabled,
+            ui: given.ui.unwrap_or(config.settings.dev_mode).then(|| lictor_http::UiOptions {
+                node: config.settings.node_name.clone(),
+                domain: config.settings.domain.clone(),
+                is_server: config.server,
+            }),
             ..Default::default()
         };
         if let Some(directory) = &plan.data_dir {

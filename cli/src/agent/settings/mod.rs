@@ -112,6 +112,8 @@ settings! {
         serf_wan_port as "ports.serf_wan": i32 = 8302, in ..=65535, "-serf-wan-port=<port>";
     }
     "HTTP" {
+        /// Serves the web UI at `/ui/`.
+        ui as "ui_config.enabled" | "ui": bool, default "only with `-dev`", "-ui";
         /// Host names by which web browsers may reach the API, besides `localhost` and the node's name.
         http_allowed_hosts: Vec<String>;
         /// Headers that the API adds to each answer.

@@ -27,7 +27,13 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
         "ports.proxy_min_port", "ports.sidecar_max_port", "ports.sidecar_min_port", "primary_gateways", "primary_gateways_interval",
         "tls.grpc", "xds",
     ], &["grpc-port=", "grpc-tls-port=", "primary-gateway="]),
-    because("there is no web UI", &["ui", "ui_config", "ui_content_path", "ui_dir"], &["ui", "ui-content-path=", "ui-dir="]),
+    because("the web UI is built in, at /ui/", &[
+        "ui_config.content_path", "ui_config.dir", "ui_content_path", "ui_dir",
+    ], &["ui-content-path=", "ui-dir="]),
+    because("the web UI asks no other hosts", &[
+        "ui_config.dashboard_url_templates", "ui_config.hcp_enabled", "ui_config.metrics_provider", "ui_config.metrics_provider_files",
+        "ui_config.metrics_provider_options_json", "ui_config.metrics_proxy",
+    ], &[]),
     because("no metrics are sent", &[
         "dogstatsd_addr", "statsd_addr", "statsite_addr", "telemetry", "dogstatsd_tags", "statsite_prefix",
     ], &[]),
@@ -201,7 +207,7 @@ mod tests {
             ("auto_config", json!(null)),
             ("http_config.block_endpoints", json!([])),
             ("tls_cipher_suites", json!("")),
-            ("ui", json!(true)),
+            ("ui_dir", json!("/ui")),
         ] {
             assert_eq!(refuse_promise(key, &value), Ok(()), "{key}");
         }

@@ -1,0 +1,221 @@
+//! Tokens, policies and roles. No secret is shown, whatever the visitor may read: people look at a screen together.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use lictor_core::api::acl::{self, Grants, Kind, Link, Policy, Query, Role, Token};
+use maud::{Markup, html};
+use uuid::Uuid;
+
+use super::place::{Page, Place, Records};
+use super::reader::{Failure, Reader};
+use super::widgets::{
+    Content, Paged, ROWS, Row, Search, clip, fact, heading, link, list, more, name, nothing, search_field, tags, time,
+};
+
+/// Most bytes of rules that are shown.
+const RULES_BYTES: usize = 128 << 10;
+
+/// Any record, as a list shows it.
+struct Summary {
+    records: Records,
+    id: Uuid,
+    name: String,
+    note: String,
+}
+
+impl Summary {
+    fn row(&self, to: Place) -> Row {
+        Row { note: self.note.clone(), ..Row::new(to, &self.name) }
+    }
+
+    const fn page(&self) -> Page {
+        Page::Access(self.records, Some(self.id))
+    }
+}
+
+/// Returns the list of one kind of records, beside one of them.
+pub(super) async fn page(reader: &Reader<'_>, records: Records, opened: Option<Uuid>) -> Result<Content, Failure> {
+    let (place, search) = (reader.place, Search::of(reader.place));
+    if !reader.visitor.ui.has_access_control {
+        return Ok(Content::new("Access control is off", &html! { p.lead { "Everybody may do everything." } }));
+    }
+    let all = reader.records(match records {
+        Records::Tokens => Query::Tokens { policy: None, role: None },
+        Records::Policies => Query::Policies,
+        Records::Roles => Query::Roles { policy: None },
+    });
+    let all = all.await?;
+    let beside = match opened {
+        Some(id) => record(reader, &all, id).await?,
+        None => Content::new(title(records), &html! { p.lead { (explanation(records)) } }),
+    };
+    let mut found = summaries(&all);
+    found.retain(|one| [&one.name, &one.note, &one.id.to_string()].iter().any(|text| search.matches(text)));
+    let paged = Paged::list(place, &found);
+    let rows =
+        paged.rows.iter().map(|one| Row { is_current: opened == Some(one.id), ..one.row(place.beside(one.page())) });
+    let list = html! {
+        nav.tabs aria-label="Access control" {
+            @for kind in Records::ALL {
+                a href=(place.to(Page::Access(kind, None))) aria-current=[(kind == records).then_some("true")] { (title(kind)) }
+            }
+        }
+        (search_field(place, "Filter by name or ID"))
+        @if found.is_empty() { (nothing(place, records.name())) }
+        (list(&rows.collect::<Vec<_>>()))
+        (paged.links)
+    };
+    Ok(beside.beside(records.name(), &list, opened.is_some()))
+}
+
+/// Returns what people call a token.
+pub(super) fn name_of(token: &Token) -> String {
+    if token.name.is_empty() { token.accessor().to_string() } else { token.name.clone() }
+}
+
+const fn title(records: Records) -> &'static str {
+    match records {
+        Records::Tokens => "Tokens",
+        Records::Policies => "Policies",
+        Records::Roles => "Roles",
+    }
+}
+
+const fn explanation(records: Records) -> &'static str {
+    match records {
+        Records::Tokens => {
+            "A token has the rules of its policies, roles and identities. Its secret is never shown here."
+        }
+        Records::Policies => "A policy is a set of rules with a name, for any number of tokens and roles.",
+        Records::Roles => "A role gives the same policies and identities to any number of tokens.",
+    }
+}
+
+/// Returns records by name.
+fn summaries(all: &acl::Records) -> Vec<Summary> {
+    let linked = |grants: &Grants| {
+        grants.policies.iter().chain(&grants.roles).map(|link| &*link.name).collect::<Vec<_>>().join(", ")
+    };
+    let of_token = |token: &Token| {
+        let note = token.details.as_ref().map(|details| linked(&details.grants)).unwrap_or_default();
+        Summary { records: Records::Tokens, id: token.accessor(), name: name_of(token), note }
+    };
+    let of_policy = |policy: &Arc<Policy>| Summary {
+        records: Records::Policies,
+        id: policy.id,
+        name: policy.name.clone(),
+        note: policy.description.clone(),
+    };
+    let of_role = |role: &Role| Summary {
+        records: Records::Roles,
+        id: role.id,
+        name: role.name.clone(),
+        note: linked(&role.grants),
+    };
+    let mut summaries: Vec<_> = match all {
+        acl::Records::Tokens(tokens) => tokens.iter().map(of_token).collect(),
+        acl::Records::Policies(policies) => policies.iter().map(of_policy).collect(),
+        acl::Records::Roles(roles) => roles.iter().map(of_role).collect(),
+    };
+    summaries.sort_by_cached_key(|summary| summary.name.to_lowercase());
+    summaries
+}
+
+/// Returns one of `all` records, with those that link to it.
+async fn record(reader: &Reader<'_>, all: &acl::Records, id: Uuid) -> Result<Content, Failure> {
+    let place = reader.place;
+    let (found, missing, users) = match all {
+        acl::Records::Tokens(tokens) => {
+            (tokens.iter().find(|one| one.accessor() == id).map(|one| token(place, one)), "token", Vec::new())
+        }
+        acl::Records::Policies(policies) => {
+            let users = vec![Query::Roles { policy: Some(id) }, Query::Tokens { policy: Some(id), role: None }];
+            (policies.iter().find(|one| one.id == id).map(|one| policy(one)), "policy", users)
+        }
+        acl::Records::Roles(roles) => {
+            let users = vec![Query::Tokens { policy: None, role: Some(id) }];
+            (roles.iter().find(|one| one.id == id).map(|one| role(place, one)), "role", users)
+        }
+    };
+    let Some(mut content) = found else { return Ok(Content::missing(missing)) };
+    for query in users {
+        let users = summaries(&reader.records(query).await?);
+        let Some(first) = users.first() else { continue };
+        let rows: Vec<_> = users.iter().take(ROWS).map(|user| user.row(place.to(user.page()))).collect();
+        let title = format!("{} that have it", title(first.records));
+        content.body = html! { (content.body) (heading(&title, users.len())) (list(&rows)) (more(users.len(), ROWS)) };
+    }
+    Ok(content)
+}
+
+fn token(place: &Place, token: &Token) -> Content {
+    let time_of_day =
+        |since_1970: Duration| SystemTime::UNIX_EPOCH.checked_add(since_1970).map(time).unwrap_or_default();
+    let body = html! {
+        dl {
+            (fact("Accessor", html! { code { (token.accessor().to_string()) } }))
+            @if token.kind == Kind::Management { (fact("Type", "management: it may do everything")) }
+            @if let Some(details) = &token.details {
+                (fact("Valid in", name(details.local_to.as_deref().map_or("all datacenters", |only| if only.is_empty() { "its own datacenter" } else { only }))))
+                @if !details.created.is_zero() { (fact("Created", time_of_day(details.created))) }
+                (fact("Expires", details.expires.map_or_else(|| html! { "never" }, time_of_day)))
+                (grants(place, &details.grants))
+            }
+        }
+        (rules(&token.rules))
+    };
+    Content::new(&name_of(token), &body)
+}
+
+fn policy(policy: &Policy) -> Content {
+    let datacenters = &policy.rules.datacenters;
+    let valid = fact(
+        "Valid in",
+        if datacenters.is_empty() {
+            html! { "all datacenters" }
+        } else {
+            tags(datacenters)
+        },
+    );
+    Content::new(
+        &policy.name,
+        &html! { (described(policy.id, &policy.description, &valid)) (rules(&policy.rules.text)) },
+    )
+}
+
+fn role(place: &Place, role: &Role) -> Content {
+    Content::new(&role.name, &described(role.id, &role.description, &grants(place, &role.grants)))
+}
+
+fn described(id: Uuid, description: &str, facts: &Markup) -> Markup {
+    html! {
+        @if !description.is_empty() { p.lead { (name(description)) } }
+        dl { (fact("ID", html! { code { (id.to_string()) } })) (facts) }
+    }
+}
+
+fn grants(place: &Place, grants: &Grants) -> Markup {
+    let links = |records: Records, links: &[Link]| {
+        let all = html! {
+            @for (position, one) in links.iter().take(ROWS).enumerate() {
+                @if position > 0 { ", " }
+                (link(&place.to(Page::Access(records, Some(one.id))), &one.name))
+            }
+            (more(links.len(), ROWS))
+        };
+        html! { @if !links.is_empty() { (fact(title(records), all)) } }
+    };
+    let services: Vec<_> = grants.services.iter().map(|service| &service.name).collect();
+    let nodes: Vec<_> = grants.nodes.iter().map(|node| format!("{} in {}", node.name, node.datacenter)).collect();
+    html! {
+        (links(Records::Policies, &grants.policies))
+        (links(Records::Roles, &grants.roles))
+        @if !services.is_empty() { (fact("Acts for the services", tags(&services))) }
+        @if !nodes.is_empty() { (fact("Acts for the nodes", tags(&nodes))) }
+    }
+}
+
+fn rules(text: &str) -> Markup {
+    html! { @if !text.trim().is_empty() { h2 { "Rules" } pre { (clip(text.trim(), RULES_BYTES)) } } }
+}

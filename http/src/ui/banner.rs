@@ -1,0 +1,201 @@
+//! The line on top of each page: whether writes work, and whether the next loss of a server stops them.
+
+use std::net::SocketAddr;
+use std::time::{Duration, SystemTime};
+
+use lictor_core::api::agent::{Member, MemberStatus};
+use lictor_core::api::operator::{Health, ServerHealth};
+use maud::{Markup, html};
+
+use super::health::Status;
+use super::place::Page;
+use super::reader::{Reader, Visitor};
+use super::widgets::{link, more, name, time};
+
+/// Time without contact after which a server is called silent, and not slow.
+const SILENT: Duration = Duration::from_millis(200);
+
+/// Most servers that the line names.
+const NAMED: usize = 3;
+
+/// Source of the banners for one request.
+pub(super) struct Banner<'b> {
+    visitor: Visitor<'b>,
+    /// Whether the token may ask autopilot, as far as is known. Each refusal would take the leader's time.
+    may_ask_autopilot: bool,
+}
+
+/// What the banner says.
+#[derive(Debug, PartialEq, Eq)]
+struct Verdict {
+    status: Status,
+    finding: String,
+    consequence: String,
+}
+
+impl<'b> Banner<'b> {
+    pub(super) const fn new(visitor: Visitor<'b>) -> Self {
+        Self { visitor, may_ask_autopilot: true }
+    }
+
+    pub(super) async fn render(&mut self) -> Markup {
+        let reader = Reader::new(self.visitor);
+        let (Verdict { status, finding, consequence }, culprits) = self.judge(&reader).await;
+        html! {
+            p.banner.(status.class()) {
+                span.icon.(status.class()) aria-hidden="true" {} " " strong { (finding) } " " (consequence)
+                @for culprit in culprits.iter().take(NAMED) {
+                    " " a href=(reader.place.to(Page::Servers)) { (culprit) }
+                }
+                (more(culprits.len(), NAMED))
+                @if culprits.is_empty() && status == Status::Critical {
+                    " " (link(&reader.place.to(Page::Servers), "Servers"))
+                }
+            }
+        }
+    }
+
+    /// Returns the verdict, and the servers that are to blame.
+    async fn judge(&mut self, reader: &Reader<'_>) -> (Verdict, Vec<Markup>) {
+        let (finding, consequence) = match reader.leader().await {
+            Err(_) if !self.visitor.is_local() => {
+                ("This datacenter is out of reach.", "It may work for its own agents.")
+            }
+            Err(_) => ("No server answers.", "Writes fail, and so do reads."),
+            Ok(None) => ("There is no leader.", "Writes fail; this page shows what a server last knew."),
+            Ok(Some(_)) if !self.may_ask_autopilot => return by_gossip(reader).await,
+            Ok(Some(_)) => match reader.server_health().await {
+                Ok(health) => return by_autopilot(&health),
+                Err(failure) if failure.is_refusal() => {
+                    self.may_ask_autopilot = false;
+                    return by_gossip(reader).await;
+                }
+                Err(_) => ("The leader does not answer.", "Writes wait for it, or for a new one."),
+            },
+        };
+        let failed = servers_in_pool(reader).await.into_iter().filter(|server| server.status == MemberStatus::Failed);
+        let culprits = failed.map(|server| silent(&server)).collect();
+        (
+            Verdict { status: Status::Critical, finding: finding.to_owned(), consequence: consequence.to_owned() },
+            culprits,
+        )
+    }
+}
+
+fn by_autopilot(health: &Health) -> (Verdict, Vec<Markup>) {
+    let unhealthy: Vec<_> = health.servers.iter().filter(|server| !server.healthy).collect();
+    let culprits =
+        unhealthy.iter().map(|server| html! { (name(&server_name(server))) ", " (ailment(server)) }).collect();
+    let voters = health.servers.iter().filter(|server| server.voter).count();
+    let lost = unhealthy.iter().filter(|server| server.voter).count();
+    let mut verdict = Verdict::of(health.servers.len(), unhealthy.len(), voters, lost);
+    if unhealthy.iter().any(|server| server.leader) {
+        (verdict.status, verdict.consequence) = (Status::Critical, "Writes may fail.".to_owned());
+    }
+    (verdict, culprits)
+}
+
+/// Judges by what needs no `operator` rule: the voters' addresses, and the members that the token may read.
+async fn by_gossip(reader: &Reader<'_>) -> (Verdict, Vec<Markup>) {
+    let (voters, servers) = tokio::join!(reader.voters(), servers_in_pool(reader));
+    let member_at = |address: &SocketAddr| {
+        let there = servers.iter().filter(|server| raft_address(server) == Some(*address));
+        // A server may have taken the address of one that has failed.
+        there.min_by_key(|server| server.status != MemberStatus::Alive)
+    };
+    let members = voters.ok().and_then(|voters| voters.iter().map(member_at).collect::<Option<Vec<_>>>());
+    let Some(members) = members.filter(|members| !members.is_empty()) else {
+        let consequence = "To see whether the next loss stops writes, a token needs operator = \"read\".".to_owned();
+        return (
+            Verdict { status: Status::Unchecked, finding: "There is a leader.".to_owned(), consequence },
+            Vec::new(),
+        );
+    };
+    let lost: Vec<_> =
+        members.iter().filter(|member| member.status != MemberStatus::Alive).map(|m| silent(m)).collect();
+    (Verdict::of(members.len(), lost.len(), members.len(), lost.len()), lost)
+}
+
+impl Verdict {
+    /// Judges a cluster with a leader, in which `unhealthy` of all `servers` and `lost` of the `voters` are of no use.
+    fn of(servers: usize, unhealthy: usize, voters: usize, lost: usize) -> Self {
+        let finding = match (servers, unhealthy) {
+            (1, 0) => "There is one server.".to_owned(),
+            (1, _) => "The only server is not healthy.".to_owned(),
+            (2, 0) => "Both servers are healthy.".to_owned(),
+            (_, 0) => format!("All {servers} servers are healthy."),
+            (_, 1) => format!("1 of {servers} servers is not healthy."),
+            _ => format!("{unhealthy} of {servers} servers are not healthy."),
+        };
+        let tolerance = voters.saturating_sub(lost).checked_sub(voters / 2 + 1);
+        let (status, consequence) = match (tolerance, unhealthy) {
+            (None, _) => (Status::Critical, "Too few are left for writes.".to_owned()),
+            (Some(0), 0) if servers == 1 => (Status::Unchecked, "Writes work; its loss stops them.".to_owned()),
+            (Some(0), 0) => (Status::Warning, "Writes work; the next loss stops them.".to_owned()),
+            (Some(0), _) => (Status::Critical, "Writes work; the next loss stops them.".to_owned()),
+            (Some(spare), 0) => (Status::Passing, format!("Writes survive the loss of {spare}.")),
+            (Some(spare), _) => (Status::Warning, format!("Writes work, and survive the loss of {spare} more.")),
+        };
+        Self { status, finding, consequence }
+    }
+}
+
+/// Returns the servers in the agent's own pool, if the page is about that.
+async fn servers_in_pool(reader: &Reader<'_>) -> Vec<Member> {
+    if !reader.visitor.is_local() {
+        return Vec::new();
+    }
+    reader.members(false).await.unwrap_or_default().into_iter().filter(is_server).collect()
+}
+
+fn silent(server: &Member) -> Markup {
+    html! { (name(&server.name)) " is silent" }
+}
+
+pub(super) fn is_server(member: &Member) -> bool {
+    member.tags.get("role").is_some_and(|role| role == "consul")
+}
+
+/// Returns the address by which Raft knows a server.
+pub(super) fn raft_address(server: &Member) -> Option<SocketAddr> {
+    Some(SocketAddr::new(server.address, server.tags.get("port")?.parse().ok()?))
+}
+
+fn server_name(server: &ServerHealth) -> String {
+    server.node.clone().unwrap_or_else(|| server.address.to_string())
+}
+
+/// Says why autopilot calls a server unhealthy, and since when.
+pub(super) fn ailment(server: &ServerHealth) -> Markup {
+    let what = match server {
+        ServerHealth { leader: true, .. } => "in trouble with its disk",
+        // A new leader knows no index of a server that has not answered it.
+        _ if server.dead || server.last_contact >= SILENT || server.last_index.0 == 0 => "silent",
+        _ => "lagging",
+    };
+    let since = SystemTime::now().checked_sub(server.stable_for).unwrap_or(SystemTime::UNIX_EPOCH);
+    html! { (what) " since " (time(since)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn verdict_follows_the_quorum_of_voters() {
+        for (servers, unhealthy, voters, lost, status, consequence) in [
+            (1, 0, 1, 0, Status::Unchecked, "Writes work; its loss stops them."),
+            (2, 0, 2, 0, Status::Warning, "Writes work; the next loss stops them."),
+            (3, 0, 3, 0, Status::Passing, "Writes survive the loss of 1."),
+            (3, 0, 2, 0, Status::Warning, "Writes work; the next loss stops them."),
+            (3, 1, 3, 1, Status::Critical, "Writes work; the next loss stops them."),
+            (3, 2, 3, 2, Status::Critical, "Too few are left for writes."),
+            (4, 1, 3, 0, Status::Warning, "Writes work, and survive the loss of 1 more."),
+            (4, 1, 4, 1, Status::Critical, "Writes work; the next loss stops them."),
+            (5, 1, 5, 1, Status::Warning, "Writes work, and survive the loss of 1 more."),
+        ] {
+            let verdict = Verdict::of(servers, unhealthy, voters, lost);
+            assert_eq!((verdict.status, &*verdict.consequence), (status, consequence), "{verdict:?}");
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Makes the page for a place.
+
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use lictor_core::api::acl::{Query, Records};
+use maud::Markup;
+use tokio::time::Instant;
+
+use super::editor::Draft;
+use super::place::Page;
+use super::reader::{Failure, POLL, Reader, Sources, Visitor};
+use super::widgets::Content;
+use super::{access, find, frame, keys, locks, nodes, servers, services};
+
+/// A page is not made again for this many times as long as it took. So a tab takes less than 1 % of a core, however busy the
+/// cluster is.
+const REST_FACTOR: u32 = 150;
+
+/// Bounds of that time.
+const SHORTEST_REST: Duration = Duration::from_millis(250);
+pub(super) const LONGEST_REST: Duration = Duration::from_secs(10);
+
+/// A page without its frame and banner.
+pub(super) struct Rendered {
+    /// The bar with the sections, the search and the token.
+    pub(super) bar: Markup,
+    pub(super) content: Content,
+    pub(super) sources: Sources,
+    /// Time for which it is not to be made again.
+    pub(super) rest: Duration,
+}
+
+/// Makes a page. `draft` is what its editor could not save.
+pub(super) async fn render(visitor: Visitor<'_>, draft: Option<&Draft>) -> Rendered {
+    let _turn = visitor.ui.renderings.acquire().await;
+    let (start, reader) = (Instant::now(), Reader::new(visitor));
+    let (content, token, datacenters) =
+        tokio::join!(content(&reader, draft), token_name(&reader), reader.datacenters());
+    let content = match (content, &token) {
+        // A draft is never thrown away.
+        (Ok(content), _) if draft.is_some() => content,
+        (_, Err(failure @ Failure::UnknownToken)) => Content::failed(failure),
+        (content, _) => content.unwrap_or_else(|failure| Content::failed(&failure)),
+    };
+    let bar = frame::bar(visitor, &token, &datacenters.unwrap_or_default());
+    let sources = reader.into_sources();
+    // To wait for a server that does not answer is no work.
+    let rest = if sources.has_failed { POLL } else { start.elapsed() * REST_FACTOR };
+    Rendered { bar, content, sources, rest: rest.clamp(SHORTEST_REST, LONGEST_REST) }
+}
+
+async fn content(reader: &Reader<'_>, draft: Option<&Draft>) -> Result<Content, Failure> {
+    let page = match &reader.place.page {
+        Page::Services(name) => services::page(reader, name.as_deref()).boxed(),
+        Page::Nodes(name) => nodes::page(reader, name.as_deref()).boxed(),
+        Page::Folder(prefix) => keys::folder(reader, prefix, draft).map(Ok).boxed(),
+        Page::Key(key) => keys::key(reader, key, draft).map(Ok).boxed(),
+        Page::Locks(id) => locks::page(reader, *id).boxed(),
+        Page::Servers => servers::page(reader).map(Ok).boxed(),
+        Page::Access(records, id) => access::page(reader, *records, *id).boxed(),
+        Page::Find => find::page(reader).boxed(),
+        Page::Unknown => return Ok(Content::missing("page")),
+    };
+    page.await
+}
+
+/// Returns what people call the visitor's token; `None` without one.
+async fn token_name(reader: &Reader<'_>) -> Result<Option<String>, Failure> {
+    if !reader.visitor.ui.has_access_control || reader.visitor.token.is_empty() {
+        return Ok(None);
+    }
+    match reader.records(Query::Own(String::new())).await? {
+        Records::Tokens(tokens) if !tokens.is_empty() => Ok(Some(access::name_of(&tokens[0]))),
+        _ => Err(Failure::UnknownToken),
+    }
+}

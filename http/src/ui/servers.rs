@@ -1,0 +1,189 @@
+//! The servers as Raft and autopilot see them, the datacenters, and the members of the gossip pool.
+
+use std::net::SocketAddr;
+
+use lictor_core::api::agent::{Member, MemberStatus};
+use lictor_core::api::operator::{Autopilot, Health};
+use lictor_core::config::BUILD_TAG;
+use lictor_core::duration;
+use maud::{Markup, html};
+
+use super::banner::{ailment, is_server, raft_address};
+use super::health::Status;
+use super::place::{Page, Place};
+use super::reader::{Failure, Reader};
+use super::widgets::{
+    Content, Paged, ROWS, Row, Search, heading, link, list, name, nothing, number, search_field, table, unread,
+};
+
+/// Returns the page. It shows whatever can be had: it is needed most when calls fail.
+pub(super) async fn page(reader: &Reader<'_>) -> Content {
+    reader.poll();
+    let pool = async { if reader.visitor.is_local() { reader.members(false).await } else { Ok(Vec::new()) } };
+    let (pool, wan, datacenters) = tokio::join!(pool, reader.members(true), reader.datacenters());
+    let servers = servers(reader, pool.as_deref().unwrap_or_default()).await;
+    let body = html! {
+        (servers)
+        @if let Ok(names) = datacenters && names.len() > 1 { (datacenter_list(reader, names, pool.as_deref().unwrap_or_default(), &wan.unwrap_or_default())) }
+        @match pool {
+            _ if !reader.visitor.is_local() => {
+                h2 { "Members" }
+                p.empty { "Only the agents of " (reader.place.datacenter) " know the members of its pool." }
+            },
+            Ok(pool) => (members(reader.place, pool)),
+            Err(failure) => { h2 { "Members" } (unread(&failure)) },
+        }
+    };
+    Content::new("Servers", &body)
+}
+
+async fn servers(reader: &Reader<'_>, pool: &[Member]) -> Markup {
+    let place = reader.place;
+    let has_leader = matches!(reader.leader().await, Ok(Some(_)));
+    if has_leader && let (Ok(health), settings) = tokio::join!(reader.server_health(), reader.autopilot()) {
+        return html! { (health_table(place, &health)) @if let Ok(settings) = settings { (autopilot(&settings)) } };
+    }
+    let servers = match reader.raft_servers().await {
+        Ok(servers) => servers,
+        Err(Failure::Denied) => {
+            return html! { p.empty { "To see votes, lag and autopilot's opinion, a token needs " code { "operator = \"read\"" } "." } };
+        }
+        Err(failure) => return unread(&failure),
+    };
+    let rows = html! {
+        @for server in servers.iter().take(ROWS) {
+            @let member = pool.iter().filter(|member| raft_address(member) == Some(server.address)).min_by_key(|member| member.status as u8);
+            @let (status, state) = member.map_or((Status::Unchecked, "unknown"), state_of);
+            tr {
+                td { (status.icon()) " " (server_link(place, server.node.as_deref(), server.address)) }
+                td { (role(false, server.voter)) }
+                td { (state) }
+                td.num { (server.address.to_string()) }
+            }
+        }
+    };
+    html! {
+        p.lead { "No leader answers. These are the servers that one of them last knew; a majority of the voters elects a leader." }
+        (table("Servers", &["Server", "Role", "In gossip", "Address"], &rows))
+    }
+}
+
+fn health_table(place: &Place, health: &Health) -> Markup {
+    let newest = health.servers.iter().map(|server| server.last_index.0).max().unwrap_or(0);
+    let mut servers: Vec<_> = health.servers.iter().take(ROWS).collect();
+    servers.sort_by_key(|server| (server.healthy, &server.node));
+    let rows = html! {
+        @for server in servers {
+            tr data-key=(server.id.0.to_string()) {
+                td {
+                    (if server.healthy { Status::Passing } else { Status::Critical }.icon())
+                    " " (server_link(place, server.node.as_deref(), server.address))
+                }
+                td { @if server.leader { strong { (role(true, true)) } } @else { (role(false, server.voter)) } }
+                td { @if server.healthy { "healthy" } @else { span.ailing { (ailment(server)) } } }
+                td.num {
+                    @match usize::try_from(newest - server.last_index.0).unwrap_or(usize::MAX) {
+                        // A new leader knows nothing of a server that has not answered it.
+                        _ if server.last_index.0 == 0 => "unknown",
+                        0 => "none",
+                        1 => "1 entry",
+                        lag => { (number(lag)) " entries" },
+                    }
+                }
+                td.num { @if server.last_term.0 > 0 { (server.last_term.0) } }
+                td.num { (server.address.to_string()) }
+            }
+        }
+    };
+    table("Servers", &["Server", "Role", "Autopilot's opinion", "Lag", "Term", "Address"], &rows)
+}
+
+fn server_link(place: &Place, node: Option<&str>, address: SocketAddr) -> Markup {
+    node.map_or_else(|| html! { (address.ip().to_string()) }, |node| link(&place.node(node), node))
+}
+
+const fn role(is_leader: bool, is_voter: bool) -> &'static str {
+    match (is_leader, is_voter) {
+        (true, _) => "leader",
+        (false, true) => "voter",
+        (false, false) => "no vote yet",
+    }
+}
+
+fn autopilot(settings: &Autopilot) -> Markup {
+    html! {
+        p.soft {
+            "A server is healthy within " (duration::format(settings.last_contact_threshold)) " and "
+            (settings.max_trailing_logs) " entries of the leader. A new one gets its vote after "
+            (duration::format(settings.server_stabilization_time)) ". "
+            @if settings.cleanup_dead_servers { "A dead one is removed once another can replace it." } @else { "Dead ones stay." }
+        }
+    }
+}
+
+/// Returns the datacenters, with their servers as far as the agent's pools have them.
+fn datacenter_list(reader: &Reader<'_>, mut names: Vec<String>, pool: &[Member], wan: &[Member]) -> Markup {
+    let place = reader.place;
+    names.sort();
+    let rows = names.iter().take(ROWS).map(|datacenter| {
+        // The agent's own pool notices a failure much sooner.
+        let known = if *datacenter == place.datacenter && reader.visitor.is_local() { pool } else { wan };
+        let is_there =
+            |member: &Member| member.tags.get("dc") == Some(datacenter) && member.status != MemberStatus::Left;
+        let servers = known.iter().filter(|member| is_server(member) && is_there(member));
+        let (all, alive) =
+            (servers.clone().count(), servers.filter(|server| server.status == MemberStatus::Alive).count());
+        let status = match all {
+            0 => Status::Unchecked,
+            _ if alive == all => Status::Passing,
+            _ if 2 * alive > all => Status::Warning,
+            _ => Status::Critical,
+        };
+        Row {
+            is_current: *datacenter == place.datacenter,
+            icon: status.icon(),
+            figure: if all == 0 { String::new() } else { format!("{alive} of {all} servers alive") },
+            ..Row::new(Place::new(datacenter, Page::Servers), datacenter)
+        }
+    });
+    html! { (heading("Datacenters", names.len())) (list(&rows.collect::<Vec<_>>())) }
+}
+
+const fn state_of(member: &Member) -> (Status, &'static str) {
+    match member.status {
+        MemberStatus::Alive => (Status::Passing, "alive"),
+        MemberStatus::Failed => (Status::Critical, "failed"),
+        MemberStatus::Leaving => (Status::Warning, "leaving"),
+        MemberStatus::Left => (Status::Unchecked, "left"),
+        MemberStatus::None => (Status::Unchecked, "unknown"),
+    }
+}
+
+fn members(place: &Place, mut members: Vec<Member>) -> Markup {
+    let search = Search::of(place);
+    members.retain(|member| search.matches(&member.name) || search.matches(&member.address.to_string()));
+    members.sort_by_key(|member| (member.status == MemberStatus::Left, state_of(member).0, !is_server(member)));
+    let paged = Paged::list(place, &members);
+    let rows = html! {
+        @for member in paged.rows {
+            @let (status, state) = state_of(member);
+            tr data-key=(name(&member.name)) {
+                td { (status.icon()) " " (link(&place.node(&member.name), &member.name)) }
+                td.num { (SocketAddr::new(member.address, member.port).to_string()) }
+                td { @if is_server(member) { "server" } @else { "client" } }
+                td { (state) }
+                td.num { (name(member.tags.get(BUILD_TAG).map_or("", String::as_str))) }
+            }
+        }
+    };
+    html! {
+        (heading("Members", members.len()))
+        (search_field(place, "Filter by name or address"))
+        @if members.is_empty() {
+            (nothing(place, "members"))
+        } @else {
+            (table("Members", &["Member", "Address", "Type", "State", "Version"], &rows))
+        }
+        (paged.links)
+    }
+}

@@ -1,0 +1,299 @@
+//! Pieces that pages share. Whatever users can make long or numerous is cut here, so that the size of a page is bounded.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::time::SystemTime;
+
+use maud::{Markup, Render, html};
+use warp::http::StatusCode;
+
+use super::clock::Moment;
+use super::place::Place;
+use super::reader::Failure;
+
+/// Rows on one page of a list.
+pub(super) const ROWS: usize = 50;
+
+/// Most bytes of a name that are shown.
+const NAME_BYTES: usize = 512;
+
+/// Most tags, and most pairs of metadata, that are shown.
+const MAX_TAGS: usize = 32;
+
+/// The main part of a page, or one of its panes.
+pub(super) struct Content {
+    pub(super) title: String,
+    pub(super) status: StatusCode,
+    pub(super) body: Markup,
+}
+
+impl Content {
+    /// Returns content under a heading, which is its title as well.
+    pub(super) fn new(title: &str, body: &Markup) -> Self {
+        let title = name(title).into_owned();
+        let body = html! { h1 tabindex="-1" { (title) } (body) };
+        Self { title, status: StatusCode::OK, body }
+    }
+
+    /// Returns the content for a `thing` that is not there.
+    pub(super) fn missing(thing: &str) -> Self {
+        let body = html! { p.soft { "It does not exist, or your token may not read it." } };
+        Self { status: StatusCode::NOT_FOUND, ..Self::new(&format!("No such {thing}"), &body) }
+    }
+
+    /// Returns the content in place of what could not be read.
+    pub(super) fn failed(failure: &Failure) -> Self {
+        let (title, advice) = match failure {
+            Failure::UnknownToken => ("Your token is refused", "It may have expired, or have been deleted."),
+            Failure::Denied => ("Not allowed", "Sign in with a token that may read this."),
+            Failure::Other(..) => ("No answer", "This page keeps trying."),
+        };
+        Self { status: failure.status(), ..Self::new(title, &html! { (unread(failure)) p.soft { (advice) } }) }
+    }
+
+    /// Puts this beside a list. A narrow screen leaves the list out if one of its rows `is_opened`.
+    pub(super) fn beside(self, label: &str, list: &Markup, is_opened: bool) -> Self {
+        let body = html! {
+            div.panes.opened[is_opened] {
+                section.master aria-label={ "List of " (label) } data-key=(label) { (list) }
+                div.detail { (self.body) }
+            }
+        };
+        Self { body, ..self }
+    }
+}
+
+/// Says why something cannot be shown.
+pub(super) fn unread(failure: &Failure) -> Markup {
+    html! { p.notice.warn { "This cannot be shown: " (failure.to_string()) "." } }
+}
+
+/// Search in a list, without regard to case.
+#[derive(Clone)]
+pub(super) struct Search(String);
+
+impl Search {
+    pub(super) fn of(place: &Place) -> Self {
+        Self(place.search.to_lowercase())
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn matches(&self, text: &str) -> bool {
+        self.is_empty() || text.to_lowercase().contains(&self.0)
+    }
+}
+
+/// Returns the field that searches the list of a page.
+pub(super) fn search_field(place: &Place, label: &str) -> Markup {
+    let (path, odd_name) = place.path();
+    html! {
+        form.filter #filter role="search" aria-label=(label) action=(path) {
+            @if let Some(name) = odd_name { input type="hidden" name="name" value=(String::from_utf8_lossy(name)); }
+            input type="search" name="q" value=(place.search) placeholder=(label) aria-label=(label) autocomplete="off";
+        }
+    }
+}
+
+/// Says that a list of `things` is empty.
+pub(super) fn nothing(place: &Place, things: &str) -> Markup {
+    html! {
+        p.empty {
+            "No " (things) @if place.search.is_empty() { " to show." } @else { " match “" (place.search) "”." }
+        }
+    }
+}
+
+/// One page of rows, and the links to the others.
+pub(super) struct Paged<'r, T> {
+    pub(super) rows: &'r [T],
+    pub(super) links: Markup,
+}
+
+impl<'r, T> Paged<'r, T> {
+    /// Returns the page of the list that a place names.
+    pub(super) fn list(place: &Place, rows: &'r [T]) -> Self {
+        Self::new(rows, place.list_page, "Pages of the list", &|list_page| Place { list_page, ..place.clone() })
+    }
+
+    /// Returns the page that it names of what stands beside the list.
+    pub(super) fn detail(place: &Place, rows: &'r [T]) -> Self {
+        Self::new(rows, place.detail_page, "Pages", &|detail_page| Place { detail_page, ..place.clone() })
+    }
+
+    fn new(rows: &'r [T], page: usize, label: &str, place_of: &dyn Fn(usize) -> Place) -> Self {
+        let last = rows.len().saturating_sub(1) / ROWS;
+        // The list may have shrunk since the link was made.
+        let page = page.min(last);
+        let (start, end) = (page * ROWS, rows.len().min((page + 1) * ROWS));
+        let links = html! {
+            @if last > 0 {
+                nav.pager aria-label=(label) {
+                    span.num { (number(start + 1)) "–" (number(end)) " of " (number(rows.len())) }
+                    @if page > 0 { a rel="prev" href=(place_of(page - 1)) { "Previous" } }
+                    @if page < last { a rel="next" href=(place_of(page + 1)) { "Next" } }
+                }
+            }
+        };
+        Self { rows: &rows[start..end], links }
+    }
+}
+
+/// Row of a list, which is a link.
+pub(super) struct Row {
+    pub(super) to: Place,
+    pub(super) is_current: bool,
+    pub(super) icon: Markup,
+    pub(super) name: String,
+    /// Short text at the end of the line.
+    pub(super) figure: String,
+    /// Whether the figure stands out.
+    pub(super) is_alarming: bool,
+    /// Second line; empty for none.
+    pub(super) note: String,
+}
+
+impl Row {
+    pub(super) fn new(to: Place, text: &str) -> Self {
+        let (figure, note) = Default::default();
+        Self { to, is_current: false, is_alarming: false, icon: html! {}, name: name(text).into_owned(), figure, note }
+    }
+}
+
+impl Render for Row {
+    fn render(&self) -> Markup {
+        let url = self.to.to_string();
+        html! {
+            li data-key=(url) {
+                a href=(url) aria-current=[self.is_current.then_some("true")] {
+                    (self.icon) span.name { (self.name) } " " span.num.alarm[self.is_alarming] { (self.figure) }
+                    @if !self.note.is_empty() { " " small { (name(&self.note)) } }
+                }
+            }
+        }
+    }
+}
+
+/// Returns a list, or nothing if there are no rows.
+pub(super) fn list(rows: &[Row]) -> Markup {
+    html! { @if !rows.is_empty() { ul.list { @for row in rows { (row) } } } }
+}
+
+/// Returns a heading with the number of things under it.
+pub(super) fn heading(title: &str, count: usize) -> Markup {
+    html! { h2 { (title) " " span.num { (number(count)) } } }
+}
+
+/// Returns a table that scrolls by itself on a narrow screen.
+pub(super) fn table(label: &str, titles: &[&str], rows: &Markup) -> Markup {
+    html! {
+        div.table role="group" aria-label=(label) tabindex="0" {
+            table { thead { tr { @for title in titles { th scope="col" { (title) } } } } tbody { (rows) } }
+        }
+    }
+}
+
+/// Returns a term with its value, for a `dl`.
+pub(super) fn fact(term: &str, value: impl Render) -> Markup {
+    html! { dt { (name(term)) } dd { (value) } }
+}
+
+/// Returns the first pairs of metadata, for a `dl`.
+pub(super) fn metadata(meta: &BTreeMap<String, String>) -> Markup {
+    html! { @for (key, value) in meta.iter().filter(|(_, value)| !value.is_empty()).take(MAX_TAGS) { (fact(key, name(value))) } }
+}
+
+/// Returns the first tags.
+pub(super) fn tags<T: AsRef<str>>(tags: &[T]) -> Markup {
+    html! {
+        @for tag in tags.iter().take(MAX_TAGS) { " " span.tag { (clip(tag.as_ref(), 128)) } }
+        (more(tags.len(), MAX_TAGS))
+    }
+}
+
+/// Says how many things were left out.
+pub(super) fn more(total: usize, shown: usize) -> Markup {
+    html! { @if total > shown { " " span.soft { "and " (number(total - shown)) " more" } } }
+}
+
+/// Returns a link that is named by text from users.
+pub(super) fn link(to: &Place, text: &str) -> Markup {
+    html! { a href=(to) { (name(text)) } }
+}
+
+/// Returns a button that asks again before it submits a form.
+pub(super) fn confirmed(place: &Place, action: &str, consequence: &str, fields: &Markup) -> Markup {
+    html! {
+        details.confirm {
+            summary { (action) "…" }
+            form method="post" action=(place) { (fields) p { (consequence) } button.danger { (action) } }
+        }
+    }
+}
+
+/// Returns a time in UTC, which the script shows in the reader's zone.
+pub(super) fn time(time: SystemTime) -> Markup {
+    // The formatter takes the years from 1970 to 9999 only.
+    let last = SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(253_402_300_799);
+    let text = humantime::format_rfc3339_seconds(time.clamp(SystemTime::UNIX_EPOCH, last)).to_string();
+    html! { time datetime=(text) { (text.replace('T', " ").replace('Z', " UTC")) } }
+}
+
+/// Returns the time of a change, as far as it is known.
+pub(super) fn moment(moment: Option<Moment>) -> Markup {
+    html! {
+        @match moment {
+            Some(Moment::At(at)) => (time(at)),
+            Some(Moment::Before(at)) => { "before " (time(at)) },
+            None => "unknown",
+        }
+    }
+}
+
+/// Writes a number with commas between thousands.
+pub(super) fn number(number: usize) -> String {
+    match number {
+        ..1000 => number.to_string(),
+        _ => format!("{},{:03}", self::number(number / 1000), number % 1000),
+    }
+}
+
+/// Writes a number of things whose plural ends with an s.
+pub(super) fn count(count: usize, thing: &str) -> String {
+    format!("{} {thing}{}", number(count), if count == 1 { "" } else { "s" })
+}
+
+/// Cuts a name that is longer than any sensible one.
+pub(super) fn name(text: &str) -> Cow<'_, str> {
+    clip(text, NAME_BYTES)
+}
+
+/// Cuts a text to at most `bytes`, and marks the cut.
+pub(super) fn clip(text: &str, bytes: usize) -> Cow<'_, str> {
+    if text.len() <= bytes { text.into() } else { format!("{}…", &text[..text.floor_char_boundary(bytes)]).into() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::place::Page;
+    use super::*;
+
+    #[test]
+    fn page_beyond_the_end_is_the_last_one() {
+        let rows: Vec<_> = (0..=2 * ROWS).collect();
+        let place = |list_page| Place { list_page, ..Place::new("dc1", Page::Servers) };
+        assert_eq!(Paged::list(&place(1), &rows).rows, &rows[ROWS..2 * ROWS]);
+        let last = Paged::list(&place(usize::MAX), &rows);
+        assert_eq!(last.rows, [2 * ROWS]);
+        assert!(last.links.0.contains("servers?page=2") && !last.links.0.contains("Next"), "{}", last.links.0);
+        assert_eq!(Paged::list(&place(3), &rows[..0]).links.0, "");
+    }
+
+    #[test]
+    fn texts_are_cut_between_characters_and_numbers_grouped() {
+        assert_eq!((&*clip("aéb", 2), &*clip("aéb", 4)), ("a…", "aéb"));
+        assert_eq!([0, 999, 1000, 12_003_040].map(number), ["0", "999", "1,000", "12,003,040"]);
+    }
+}
