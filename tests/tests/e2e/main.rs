@@ -29,5 +29,7 @@ mod resolvers;
 mod security_page;
 mod start_page;
 mod tls;
+mod ui;
+mod ui_browser;
 mod upgrade;
 mod wan;

@@ -1,0 +1,215 @@
+//! The web UI as its requests see it, without a browser.
+
+use std::time::Duration;
+
+use lictor_tests::agent::server_options;
+use lictor_tests::{Agent, Answer, Http, until};
+use serde_json::{Value, json};
+
+pub(crate) const ROOT: &str = "5e1f5e1f-0000-4000-8000-000000000001";
+
+/// The option that denies everything to those without a token.
+pub(crate) const GUARDED: &str = r#"-hcl=acl { enabled = true default_policy = "deny" tokens { initial_management = "5e1f5e1f-0000-4000-8000-000000000001" } }"#;
+
+/// A name that is HTML, and a path as well.
+pub(crate) const HOSTILE: &str = "\"><img src=x onerror=alert(1)>/../<script>alert(2)</script>";
+
+/// Writes with the management token, which an agent without access control ignores.
+pub(crate) fn write(agent: &Agent, path: &str, body: &Value) -> Value {
+    let answer = agent.ask("PUT", &format!("{path}?token={ROOT}"), body.to_string().as_bytes());
+    assert_eq!(answer.status, 200, "{path}: {}", answer.text());
+    answer.json()
+}
+
+/// Registers an instance on a node without an agent. It has a check unless `status` is empty.
+pub(crate) fn register(agent: &Agent, service: &str, node: &str, status: &str, output: &str) {
+    let id = format!("{service}-{node}");
+    let check = json!({ "CheckID": id, "Name": "ready", "ServiceID": id, "Status": status, "Output": output });
+    let body = json!({
+        "Node": node,
+        "Address": format!("10.0.1.{}", node.trim_start_matches('c').parse().unwrap_or(9)),
+        "Service": { "ID": id, "Service": service, "Port": 8080, "Tags": ["v2"] },
+        "Checks": if status.is_empty() { json!([]) } else { json!([check]) },
+    });
+    write(agent, "/v1/catalog/register", &body);
+}
+
+/// Gives a [`GUARDED`] agent things that are public and things that are classified. Returns a token that reads the former.
+pub(crate) fn guard(agent: &Agent) -> Value {
+    until("the token is valid", || (agent.get(&format!("/v1/acl/tokens?token={ROOT}")).status == 200).then_some(()));
+    register(agent, "web", "c1", "passing", "");
+    register(agent, "classified", "c1", "critical", "classified output");
+    register(agent, "web", "classified-node", "critical", "classified output");
+    let session = write(agent, "/v1/session/create", &json!({ "Name": "classified", "Node": "c1", "Checks": [] }));
+    agent.put(&format!("/v1/kv/classified?token={ROOT}&acquire={}", session["ID"].as_str().unwrap()), b"classified");
+    agent.put(&format!("/v1/kv/public/motd?token={ROOT}"), b"hello");
+    let rules =
+        r#"service "web" { policy = "read" } node "c1" { policy = "read" } key_prefix "public/" { policy = "read" }"#;
+    write(agent, "/v1/acl/policy", &json!({ "Name": "read-web", "Rules": rules }));
+    write(agent, "/v1/acl/role", &json!({ "Name": "support", "Policies": [{ "Name": "read-web" }] }));
+    write(agent, "/v1/acl/token", &json!({ "Description": "on call", "Roles": [{ "Name": "support" }] }))
+}
+
+/// Sends a request with further header lines.
+fn send(agent: &Agent, request: &str, headers: &[&str], body: &str) -> Http {
+    let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
+    let head = format!("{request} HTTP/1.1\r\nHost: {}\r\n{headers}Content-Length: {}", agent.address(), body.len());
+    let mut http = agent.http();
+    http.write(format!("{head}\r\n\r\n{body}").as_bytes()).unwrap();
+    http
+}
+
+fn ask(agent: &Agent, request: &str, headers: &[&str], body: &str) -> Answer {
+    send(agent, request, headers, body).read().unwrap()
+}
+
+fn dev() -> Agent {
+    let agent = Agent::dev();
+    until("the agent is in the catalog", || agent.get("/v1/catalog/services").text().contains("consul").then_some(()));
+    agent
+}
+
+#[test]
+fn ui_is_served_only_where_it_is_asked_for() {
+    let directory = tempfile::tempdir().unwrap();
+    let server =
+        |name: &str, option: &str| [server_options(&directory.path().join(name)), vec![option.to_owned()]].concat();
+    for (options, is_served) in [
+        (server("a", "-node=a"), false),
+        (server("b", "-ui"), true),
+        (server("c", "-hcl=ui = true"), true),
+        (server("d", "-hcl=ui_config { enabled = true }"), true),
+        (vec!["-dev".to_owned()], true),
+        (vec!["-dev".to_owned(), "-ui=false".to_owned()], false),
+    ] {
+        let agent = Agent::start(&options);
+        assert_eq!(agent.get("/ui/lictor.js").status, if is_served { 200 } else { 404 }, "{options:?}");
+        let root = ask(&agent, "GET /", &["Accept: text/html,*/*"], "");
+        assert_eq!(root.header("location"), is_served.then_some("/ui/dc1/services"), "{options:?}");
+        assert_eq!(agent.get("/").status, 200, "programs are not led there");
+    }
+}
+
+#[test]
+fn pages_have_nothing_that_the_token_may_not_read() {
+    let agent = Agent::start(&["-dev", "-node=classified-server", GUARDED]);
+    let token = guard(&agent);
+    let secret = token["SecretID"].as_str().unwrap();
+    let (reader, root) = (format!("X-Consul-Token: {secret}"), format!("X-Consul-Token: {ROOT}"));
+    let main = |page: &str, headers: &[&str]| {
+        let answer = ask(&agent, &format!("GET /ui/dc1/{page}"), headers, "");
+        assert!(!answer.text().contains(secret) && !answer.text().contains(ROOT), "{page} shows a secret");
+        answer.text().split("<footer").next().unwrap().to_owned()
+    };
+    for page in ["services", "services/web", "nodes", "nodes/c1", "kv/", "kv/?q=cl", "locks", "servers", "find?q=cl"] {
+        assert!(main(page, &[&root]).contains("classified"), "{page}");
+        for headers in [&[&*reader][..], &[], &["X-Consul-Token: unknown"]] {
+            assert!(!main(page, headers).contains("classified"), "{page} with {headers:?}");
+        }
+    }
+    let own = format!("acls/tokens/{}", token["AccessorID"].as_str().unwrap());
+    assert!(main(&own, &[&root]).contains("support") && !main(&own, &[&reader]).contains("support"));
+    assert!(!main(&format!("services?token={ROOT}"), &[]).contains("classified"), "a token in the URL counts");
+
+    let index = agent.get(&format!("/v1/kv/public/motd?token={ROOT}")).index();
+    for form in [format!("index={index}&flags=0&crlf=0&value=x"), format!("index={index}&do=delete")] {
+        assert_eq!(ask(&agent, "POST /ui/dc1/kv/public/motd/edit", &[&reader], &form).status, 403, "{form}");
+    }
+    let session = agent.get(&format!("/v1/session/list?token={ROOT}")).json()[0]["ID"].as_str().unwrap().to_owned();
+    let end = |token: &str| ask(&agent, &format!("POST /ui/dc1/locks/{session}"), &[token], "do=end").status;
+    assert_eq!((end(&reader), end(&root)), (403, 303));
+    assert_eq!(agent.get(&format!("/v1/session/list?token={ROOT}")).json(), json!([]));
+    assert_eq!(agent.get(&format!("/v1/kv/public/motd?raw&token={ROOT}")).text(), "hello");
+}
+
+#[test]
+fn other_sites_can_link_to_pages_and_do_nothing_else() {
+    let agent = dev();
+    let link = ["Sec-Fetch-Site: cross-site", "Sec-Fetch-Dest: document"];
+    let page = ask(&agent, "GET /ui/dc1/services", &link, "");
+    assert_eq!(page.status, 200);
+    let policy = page.header("content-security-policy").unwrap();
+    assert!(policy.starts_with("default-src 'none'") && !policy.contains("unsafe"), "{policy}");
+    let form = "key=a&index=0&flags=0&crlf=0&value=x";
+    for (request, headers) in [
+        ("GET /v1/agent/leave", &link[..]),
+        ("GET /ui/dc1/services", &["Sec-Fetch-Site: cross-site", "Sec-Fetch-Dest: iframe"]),
+        ("POST /ui/dc1/kv/", &link),
+        ("POST /ui/dc1/kv/", &["Origin: http://other.example"]),
+    ] {
+        assert_eq!(ask(&agent, request, headers, form).status, 403, "{request} with {headers:?}");
+    }
+    assert_eq!(agent.get("/v1/kv/a").status, 404);
+}
+
+#[test]
+fn forms_change_only_what_their_user_has_seen() {
+    let agent = dev();
+    agent.put("/v1/kv/a", b"theirs");
+    for (page, form, status) in [
+        ("kv/", "key=a&index=0&flags=0&crlf=0&value=mine", 409),
+        ("kv/a/edit", "index=1&flags=0&crlf=0&value=mine", 409),
+        ("kv/a/edit", "index=1&do=delete", 409),
+        ("kv/a/edit", "value=mine", 400),
+        ("kv/a/edit", "index=1&flags=0&crlf=0&value=%FF", 400),
+        ("services", "do=delete", 400),
+    ] {
+        assert_eq!(ask(&agent, &format!("POST /ui/dc1/{page}"), &[], form).status, status, "{form}");
+    }
+    assert_eq!(agent.get("/v1/kv/a?raw").text(), "theirs");
+    let large = format!("key=b&index=0&flags=0&crlf=0&value={}", "x".repeat(600 << 10));
+    let refused = ask(&agent, "POST /ui/dc1/kv/", &[], &large);
+    assert!(refused.status == 413 && refused.text().contains(&"x".repeat(600 << 10)), "the draft is lost");
+
+    // No URL of the API leads to this key.
+    let odd = ask(&agent, "POST /ui/dc1/kv/", &[], "key=b//../c&index=0&flags=0&crlf=0&value=odd");
+    assert!(agent.get(odd.header("location").unwrap()).text().contains("odd</textarea>"));
+}
+
+#[test]
+fn tab_waits_until_its_own_page_changes() {
+    let agent = dev();
+    register(&agent, "web", "c1", "passing", "");
+    let page = agent.get("/ui/dc1/services/web");
+    let cursor = page.text().split("data-cursor=\"").nth(1).unwrap().split('"').next().unwrap();
+    let mut waiting = send(&agent, "GET /ui/dc1/services/web", &[&format!("X-Lictor-Seen: {cursor}")], "");
+    agent.put("/v1/kv/unrelated", b"x");
+    assert!(waiting.is_silent(Duration::from_millis(500)));
+    register(&agent, "web", "c1", "critical", "it broke");
+    let update = waiting.read().unwrap();
+    assert!(update.text().contains("it broke") && !update.text().contains("id=\"banner\""), "{}", update.text());
+}
+
+#[test]
+fn changes_have_a_time() {
+    let agent = dev();
+    // One that comes before the agent's first sample has only a time before which it happened.
+    until("a change has a time", || {
+        agent.put("/v1/kv/a", b"x");
+        let index = agent.get("/v1/kv/a").index();
+        agent.put("/v1/kv/a", index.to_string().as_bytes());
+        agent.get("/ui/dc1/kv/a/edit").text().contains(", <time").then_some(())
+    });
+}
+
+#[test]
+fn long_lists_are_paged_with_what_fails_first() {
+    let agent = dev();
+    (0..120).for_each(|number| register(&agent, &format!("svc{number:03}"), "c1", "passing", ""));
+    register(&agent, "svc119", "c2", "passing", "");
+    register(&agent, "svc120", "c2", "critical", "a symptom");
+    let node_check = json!({ "Name": "disk", "Status": "critical", "Output": "disk is full" });
+    write(&agent, "/v1/catalog/register", &json!({ "Node": "c2", "Address": "10.0.1.2", "Check": node_check }));
+    let names = |query: &str| {
+        let page = agent.get(&format!("/ui/dc1/services?{query}"));
+        let list = page.text().split("</section>").next().unwrap();
+        list.split("<span class=\"name\">")
+            .skip(1)
+            .map(|row| row.split('<').next().unwrap().to_owned())
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(names("")[..3], ["svc120", "svc119", "consul"]);
+    assert_eq!((names("").len(), names("page=3").len()), (50, 22));
+    assert_eq!(names("q=SVC11").len(), 10);
+    assert_eq!(agent.get("/ui/dc1/services").text().matches("<small>c2: disk is full</small>").count(), 2);
+}

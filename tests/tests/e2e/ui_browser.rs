@@ -1,0 +1,255 @@
+//! The web UI in a browser. With `LICTOR_WRITE=1`, these tests write the screenshots of `docs/guide/ui.md`.
+
+use std::path::Path;
+
+use lictor_tests::agent::Signal;
+use lictor_tests::browser::{Browser, Tab};
+use lictor_tests::cluster::{joining, leader, server_of, wait_for_voters};
+use lictor_tests::{Agent, until};
+use serde_json::{Value, json};
+
+use crate::ui::{GUARDED, HOSTILE, ROOT, register, write};
+
+const REFUSED: &str = "Get \"http://10.0.1.4:8080/health\": dial tcp 10.0.1.4:8080: connect: connection refused";
+
+fn url(agent: &Agent, path: &str) -> String {
+    format!("http://{}{path}", agent.address())
+}
+
+fn picture(tab: &Tab<'_>, name: &str) {
+    if std::env::var_os("LICTOR_WRITE").is_some() {
+        tab.screenshot(&Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../docs/guide/ui/{name}.png")));
+    }
+}
+
+fn window(width: u32, height: u32, scheme: &str) -> Value {
+    json!({ "viewport": { "width": width, "height": height }, "colorScheme": scheme })
+}
+
+/// Clicks on a link, waits for the page with this heading, and checks it.
+#[track_caller]
+fn visit(tab: &Tab<'_>, link: &str, heading: &str) {
+    tab.click(link);
+    tab.wait_for_text("h1", heading);
+    tab.assert_sound();
+}
+
+/// Registers the services of a shop, and has one of them hold a lock.
+fn open_shop(agent: &Agent) {
+    for (service, node, status, output) in [
+        ("api", "c2", "passing", "HTTP GET http://10.0.1.2:8080/health: 200 OK"),
+        ("api", "c4", "passing", "HTTP GET http://10.0.1.4:8080/health: 200 OK"),
+        ("cache", "c2", "passing", ""),
+        ("legacy", "c4", "", ""),
+        ("pay", "c2", "passing", "HTTP GET http://10.0.1.2:8080/health: 200 OK"),
+        ("pay", "c4", "passing", "HTTP GET http://10.0.1.4:8080/health: 200 OK"),
+        ("search", "c2", "warning", "the index takes 93 % of its disk"),
+    ] {
+        register(agent, service, node, status, output);
+    }
+    let session = write(agent, "/v1/session/create", &json!({ "Name": "pay-c2", "Node": "c2", "Checks": [] }));
+    agent.put(&format!("/v1/kv/pay/leader?acquire={}", session["ID"].as_str().unwrap()), b"c2");
+}
+
+#[test]
+fn pages_follow_a_cluster_whose_checks_and_servers_fail() {
+    let Some(browser) = Browser::start() else { return };
+    let directory = tempfile::tempdir().unwrap();
+    // In a network of its own, every port is free: an agent can come back at its address.
+    let options = |number: usize| {
+        let own = [format!("-bind=127.0.0.{number}"), format!("-http-port=850{number}")];
+        let common = ["-ui", "-server-port=8300", "-serf-lan-port=8301"].map(String::from);
+        [&server_of(3, &format!("s{number}"), directory.path())[..], &own, &common].concat()
+    };
+    let start = |options: Vec<String>| Agent::start_in(browser.namespace(), &options);
+    let s1 = start(options(1));
+    let (s2, s3) = (start(joining(options(2), &s1)), start(joining(options(3), &s1)));
+    wait_for_voters(&s1, &[&s1, &s2, &s3]);
+    open_shop(&s1);
+
+    let tab = browser.open_with(&url(&s1, "/"), &window(1180, 620, "light"));
+    tab.evaluate("window.isTheSameLoad = true");
+    tab.wait_for_text("#banner", "All 3 servers are healthy. Writes survive the loss of 1.");
+    tab.wait_for_text(".master li", "c2: the index takes 93 % of its disk");
+    tab.assert_sound();
+    visit(&tab, "nav >> text=Nodes", "Nodes");
+    visit(&tab, ".master a:has-text('c2')", "c2");
+    visit(&tab, "nav >> text=Locks", "Locks");
+    tab.wait_for_text("tr", "pay-c2 on c2");
+    visit(&tab, "td >> text=pay-c2", "pay-c2");
+    visit(&tab, "td >> text=pay/leader", "pay/leader");
+    tab.wait_for_text("dd", "pay-c2 on c2");
+    visit(&tab, "nav >> text=Servers", "Servers");
+    tab.wait_for_text("tr", "leader");
+    tab.press("body", "/");
+    tab.fill("#find input:focus", "PAY");
+    tab.press(":focus", "Enter");
+    tab.wait_for_text("main a", "pay/leader");
+    tab.assert_sound();
+    visit(&tab, "main a:has(:text-is('pay'))", "pay");
+
+    tab.click(".below > details > summary >> nth=0");
+    register(&s1, "pay", "c4", "critical", REFUSED);
+    tab.wait_for_text("pre", REFUSED);
+    tab.wait_for_text(".master li:first-child", "c4: connection refused");
+    tab.wait_for_text("details[open] summary:focus", "1 passing check");
+    tab.click("summary:focus");
+
+    // The leader goes first, unless the tab is connected to it.
+    let mut others = vec![s2, s3];
+    drop(others.remove(leader(&s1, &others).unwrap_or(0)));
+    tab.wait_for_text("#banner", "1 of 3 servers is not healthy. Writes work; the next loss stops them.");
+    tab.wait_for_text("#banner", "silent since");
+    tab.wait_for_text(".master li", "the node does not answer");
+    tab.assert_sound();
+    picture(&tab, "services");
+    let phone = browser.open_with(&url(&s1, "/ui/dc1/services"), &window(390, 620, "dark"));
+    phone.assert_sound();
+    assert_eq!(phone.evaluate("document.documentElement.scrollWidth"), 390);
+    picture(&phone, "phone");
+    drop(phone);
+
+    drop(others);
+    tab.wait_for_text("#banner", "There is no leader. Writes fail");
+    visit(&tab, "nav >> text=Servers", "Servers");
+    tab.wait_for_text("main", "No leader answers.");
+    visit(&tab, "nav >> text=Services", "Services");
+    tab.wait_for_text("pre", REFUSED);
+
+    s1.end(Signal::KILL);
+    tab.wait_for_text("#connection", "Reconnecting");
+    let s1 = start(options(1));
+    let _others = [2, 3].map(|number| start(joining(options(number), &s1)));
+    tab.wait_for_text("#banner", "All 3 servers are healthy.");
+    assert_eq!(tab.text("#connection"), "");
+    assert_eq!(tab.evaluate("window.isTheSameLoad"), true);
+}
+
+#[test]
+fn editor_shows_a_conflict_and_overwrites_nothing() {
+    let Some(browser) = Browser::start() else { return };
+    // Browsers say less about their requests to an address that is not the machine's own.
+    let agent = Agent::start_in(browser.namespace(), &["-dev", "-node=s1", "-client=10.77.0.1"]);
+    agent.wait_for_leader();
+    let stored = || agent.get("/v1/kv/shop/pay/limits?raw").text().to_owned();
+    let value = |tab: &Tab<'_>| tab.call("inputValue", &json!(["#value"]));
+    for key in ["shop/pay/currencies", "shop/pay/providers/first", "shop/search/url"] {
+        agent.put(&format!("/v1/kv/{key}"), b"x");
+    }
+    let tab = browser.open_with(&url(&agent, "/ui/dc1/kv/"), &window(1180, 640, "light"));
+    tab.assert_sound();
+    tab.fill("#key", "shop/pay/limits");
+    tab.fill("#value", "\nretries = 3\n");
+    tab.click("button:text('Create')");
+    tab.wait_for_text("#flash", "The key is saved.");
+    assert_eq!(stored(), "\nretries = 3\n");
+
+    // An editor without a draft follows the key.
+    agent.put("/v1/kv/shop/pay/limits?flags=7", b"retries = 3\r\ntimeout = \"2s\"");
+    tab.wait_for_text(".lead", "flags 7");
+    assert_eq!(value(&tab), "retries = 3\ntimeout = \"2s\"");
+
+    let (mine, theirs) = ("retries = 3\ntimeout = \"5s\"", "retries = 3\r\ntimeout = \"10s\"");
+    tab.fill("#value", mine);
+    agent.put("/v1/kv/shop/pay/limits?flags=7", theirs.as_bytes());
+    tab.wait_for_text("#outdated", "Somebody has changed this key");
+    tab.press("#value", "Control+Enter");
+    tab.wait_for_text("#theirs mark", "10s");
+    assert_eq!((value(&tab), stored()), (json!(mine), theirs.to_owned()));
+    tab.assert_sound();
+    picture(&tab, "conflict");
+    tab.click("text=Replace their value with mine");
+    tab.wait_for_text("#flash", "The key is saved.");
+    assert_eq!(stored(), mine.replace('\n', "\r\n"));
+    assert_eq!(agent.get("/v1/kv/shop/pay/limits").json()[0]["Flags"], 7);
+
+    tab.click("summary:has-text('Delete this key')");
+    tab.click("button.danger");
+    tab.wait_for_text("#flash", "The key is deleted.");
+    assert_eq!(agent.get("/v1/kv/shop/pay/limits").status, 404);
+    tab.fill("#filter input", "FIRST");
+    tab.wait_for_text(".master li:only-child", "providers/first");
+    tab.press("#filter input", "ArrowDown");
+    tab.press(":focus", "Enter");
+    tab.wait_for_text("h1:focus", "shop/pay/providers/first");
+    tab.call("goBack", &json!([]));
+    tab.wait_for_text(".master li:only-child", "providers/first");
+
+    register(&agent, HOSTILE, HOSTILE, "critical", HOSTILE);
+    visit(&tab, "nav >> text=Services", "Services");
+    visit(&tab, ".master li:first-child a", HOSTILE);
+    assert_eq!((tab.text("h1"), tab.text("pre")), (HOSTILE.to_owned(), HOSTILE.to_owned()));
+    assert_eq!(tab.evaluate("document.querySelectorAll('img, body script').length"), 0);
+
+    let wait_for_requests =
+        |count| until("so many requests wait", || (tab.open_requests().len() == count).then_some(()));
+    let set_hidden = |is_hidden: bool| {
+        let hide = format!("Object.defineProperty(document, 'hidden', {{ value: {is_hidden}, configurable: true }})");
+        tab.evaluate(&format!("{hide}; document.dispatchEvent(new Event('visibilitychange'))"));
+    };
+    wait_for_requests(1);
+    set_hidden(true);
+    wait_for_requests(0);
+    register(&agent, HOSTILE, HOSTILE, "critical", "while nobody looked");
+    set_hidden(false);
+    tab.wait_for_text("pre", "while nobody looked");
+    wait_for_requests(1);
+
+    let plain =
+        browser.open_with(&url(&agent, "/ui/dc1/kv/shop/search/url/edit"), &json!({ "javaScriptEnabled": false }));
+    plain.fill("#value", "one\ntwo");
+    plain.click("button:text('Save')");
+    plain.wait_for_text("#flash", "The key is saved.");
+    assert_eq!(agent.get("/v1/kv/shop/search/url?raw").text(), "one\ntwo");
+}
+
+#[test]
+fn token_stays_in_the_tab_and_decides_what_is_shown() {
+    let Some(browser) = Browser::start() else { return };
+    let agent = Agent::start_in(browser.namespace(), &["-dev", GUARDED]);
+    let reader = crate::ui::guard(&agent);
+    let tab = browser.open_with(&url(&agent, "/ui/"), &window(1180, 620, "dark"));
+    let sign_in = |secret: &str| {
+        tab.click("#token");
+        tab.fill("#secret", secret);
+        tab.press("#secret", "Enter");
+    };
+    tab.wait_for_text("main", "No services to show.");
+    sign_in("not-a-token");
+    tab.wait_for_text("#refusal", "the cluster does not know this token");
+    tab.assert_sound();
+    assert_eq!(tab.evaluate("sessionStorage.length"), 0);
+    tab.click("#cancel");
+
+    sign_in(reader["SecretID"].as_str().unwrap());
+    tab.wait_for_text(".master li:only-child", "web");
+    tab.go(&url(&agent, "/ui/dc1/kv/public/motd/edit"));
+    tab.wait_for_text("#token", "on call");
+    tab.fill("#value", "changed");
+    tab.click("button:text('Save')");
+    tab.wait_for_text(".notice", "Not saved: your token does not allow it.");
+    assert_eq!(tab.evaluate("[document.cookie, localStorage.length]"), json!(["", 0]));
+    let accessor = reader["AccessorID"].as_str().unwrap();
+
+    // The draft outlives the change of tokens.
+    sign_in(ROOT);
+    tab.wait_for_text("#token:not(:has-text('on call'))", "Token");
+    tab.click("button:text('Save')");
+    tab.wait_for_text("#flash", "The key is saved.");
+    visit(&tab, "nav >> text=Access", "Tokens");
+    visit(&tab, ".master >> text=on call", "on call");
+    visit(&tab, "dd >> text=support", "support");
+    visit(&tab, "dd >> text=read-web", "read-web");
+    tab.wait_for_text("pre", "service \"web\"");
+
+    sign_in(reader["SecretID"].as_str().unwrap());
+    tab.wait_for_text("h1", "Not allowed");
+    visit(&tab, "nav >> text=Services", "Services");
+    assert_eq!(agent.ask("DELETE", &format!("/v1/acl/token/{accessor}?token={ROOT}"), b"").status, 200);
+    tab.wait_for_text("h1", "Your token is refused");
+    tab.assert_sound();
+    tab.click("#token");
+    tab.click("#sign-out");
+    tab.wait_for_text("#token", "Sign in");
+    assert_eq!(tab.evaluate("sessionStorage.length"), 0);
+}
