@@ -2,7 +2,7 @@
 //! runs a little too fast or too slow. Both are counted in [`Instant`]s: `world` and `local` in the names tell them
 //! apart.
 
-use lictor_core::time::Instant;
+use lictor_core::time::{Duration, Instant};
 
 const MILLION: u128 = 1_000_000;
 
@@ -37,6 +37,11 @@ impl Clock {
         let passed = divide(ahead * MILLION + self.rate - 1, self.rate);
         let world = u128::from(self.world_start.as_nanos()) + passed;
         Instant::from_nanos(u64::try_from(world).unwrap_or(u64::MAX))
+    }
+
+    /// Returns how long a local duration lasts in the world, at the clock's present rate.
+    pub(crate) fn lasts(&self, local: Duration) -> Duration {
+        Duration::from_nanos(u64::try_from(divide(local.as_nanos() * MILLION, self.rate)).unwrap_or(u64::MAX))
     }
 
     /// Changes the rate of the clock from now on. The clock does not jump.

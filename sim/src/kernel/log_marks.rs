@@ -76,11 +76,11 @@ impl LogMarks {
         }
     }
 
-    /// Returns the first write that the mark should cover, if the agent has run since this time.
-    fn overdue(&self, now: Instant, runs_since: Instant) -> Option<WriteSeq> {
+    /// Returns the first write that the mark should cover, if the agent has run since this time and has `latest` for it.
+    fn overdue(&self, now: Instant, runs_since: Instant, latest: Duration) -> Option<WriteSeq> {
         let since = self.excused_until.max(runs_since);
         let (seq, at) = self.unmarked.front().filter(|_| self.pending.is_empty())?;
-        ((*at).max(since) + LATEST < now).then_some(*seq)
+        ((*at).max(since) + latest < now).then_some(*seq)
     }
 }
 
@@ -88,7 +88,9 @@ impl World {
     /// Checks that the mark of a host's log is not far behind. To be called before its process stops, too.
     pub(super) fn check_log_mark(&self, host: usize) -> CheckOutcome {
         let target = &self.hosts[host];
-        let overdue = target.log_marks.overdue(self.now, target.paused_until.max(target.stalled_until));
+        // An agent can only go by its own clock.
+        let latest = target.clock.lasts(LATEST).max(LATEST);
+        let overdue = target.log_marks.overdue(self.now, target.paused_until.max(target.stalled_until), latest);
         match overdue.filter(|_| target.agent.is_some()) {
             Some(seq) => Err(format!(
                 "server {} has known for more than {LATEST:?} that its write {seq} is durable, and has not renewed the mark of its log: \
