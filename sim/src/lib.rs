@@ -10,17 +10,22 @@
 //! runtime, whose clock it advances. So everything that asks the operating system for time or random numbers gets madsim's.
 //! Without madsim the trace is the same. Each mode verifies the other (see [`Kernel`](run::Kernel)).
 //!
+//! A plan that fails can be [shrunk](shrink), and its [event log](event_log) [explained](explain) by a story and a picture.
+//!
 //! Programs run plans with a [`Simulation`], to which they can add workloads and checkers of their own: see the examples.
 
 pub mod check;
 pub mod coverage;
+pub mod event_log;
 pub mod experiment;
+pub mod explain;
 pub mod fault;
 mod kernel;
 mod newcomer;
 pub mod plan;
 pub mod run;
 pub mod scenario;
+pub mod shrink;
 pub mod stats;
 pub mod swarm;
 pub mod wan;

@@ -4,23 +4,26 @@
 #[macro_use]
 #[path = "../../cli/src/out.rs"]
 mod out;
+mod hunt;
 mod mutants;
 
-use std::fs::File;
-use std::io::Read as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::str::FromStr;
 use std::time::Instant;
 
 use clap::{Args, Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
-use lictor_sim::Plan;
 use lictor_sim::coverage::{missing, unreached};
 use lictor_sim::experiment::Experiment;
-use lictor_sim::run::{Kernel, Report, run};
+use lictor_sim::explain::Explanation;
+use lictor_sim::fault::catalog;
+use lictor_sim::run::{Failure, Kernel, run};
 use lictor_sim::scenario::{self, ScenarioName, Size};
-use lictor_sim::swarm::{self, Options, swarm};
+use lictor_sim::swarm::{Options, swarm};
+use lictor_sim::{Plan, Simulation};
+
+use hunt::Case;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -39,9 +42,13 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run one seed, or a plan from a file
-    Run(RunArgs),
+    Run(hunt::RunArgs),
     /// Run many seeds, and summarize what they exercised
     Swarm(SwarmArgs),
+    /// Find a small plan that fails in the same way, and save it
+    Shrink(hunt::ShrinkArgs),
+    /// Tell what led to a failure, and write a page on which the run can be explored
+    Explain(hunt::ExplainArgs),
     /// Print the plan of a seed as JSON, to be edited and run with `run --plan`
     Plan {
         /// Seed of the plan
@@ -53,6 +60,12 @@ enum Command {
     },
     /// List the scenarios
     Scenarios,
+    /// List the faults of a plan, with their fields and defaults
+    Faults {
+        /// Print the page of the documents
+        #[arg(long)]
+        markdown: bool,
+    },
     /// Measure the speed of the simulator: five servers and five clients under faults, on one core
     Bench {
         /// Number of runs
@@ -67,27 +80,6 @@ enum Command {
     /// Repeat a measurement from a paper in virtual time
     #[command(subcommand)]
     Experiment(Experiment),
-}
-
-#[derive(Debug, Args)]
-struct RunArgs {
-    /// Seed to run
-    #[arg(long, required_unless_present = "plan", conflicts_with = "plan")]
-    seed: Option<u64>,
-    /// Plan to run, as printed by `lictor-sim plan`
-    #[arg(long)]
-    plan: Option<PathBuf>,
-    /// Scenario: see `lictor-sim scenarios`
-    #[arg(long, default_value = scenario::DEFAULT)]
-    scenario: ScenarioName,
-    #[command(flatten)]
-    size: SizeArgs,
-    /// Print the event log
-    #[arg(long, short)]
-    verbose: bool,
-    /// Run the seed again, with and without madsim, and compare the traces
-    #[arg(long)]
-    check_determinism: bool,
 }
 
 #[derive(Debug, Args)]
@@ -132,30 +124,42 @@ struct SwarmArgs {
     /// Stop after this many failures
     #[arg(long, default_value_t = 5)]
     most_failures: usize,
+    /// Report the first failure as it is, without shrinking it
+    #[arg(long)]
+    no_shrink: bool,
+    /// File for the shrunk plan of the first failure [default: SCENARIO-SEED.min.json in this directory]
+    #[arg(long, short, value_name = "FILE", conflicts_with = "no_shrink")]
+    output: Option<PathBuf>,
+    /// Draw the first failure
+    #[arg(long, value_name = "FILE.svg")]
+    picture: Option<PathBuf>,
 }
 
 fn main() -> ExitCode {
-    out::status(execute(Cli::parse().command))
+    out::status(execute(Cli::parse().command).unwrap_or_else(|why| {
+        complain!("error: {why}");
+        ExitCode::from(2)
+    }))
 }
 
-fn execute(command: Command) -> ExitCode {
+fn execute(command: Command) -> Result<ExitCode, String> {
     match command {
-        Command::Run(args) => run_one(&args),
-        Command::Swarm(args) => run_swarms(&args),
-        Command::Plan { seed, scenario } => {
-            say!("{}", plan_text(&Plan::draw_sized(seed, scenario, Size::default())));
-            ExitCode::SUCCESS
-        }
+        Command::Run(args) => return hunt::run(&args),
+        Command::Swarm(args) => return run_swarms(&args),
+        Command::Shrink(args) => return hunt::shrink(&args),
+        Command::Explain(args) => return hunt::explain(&args),
+        Command::Plan { seed, scenario } => say!("{}", plan_text(&Plan::draw_sized(seed, scenario, Size::default()))),
         Command::Scenarios => {
             for scenario in scenario::SCENARIOS {
                 say!("{:<10} {}", scenario.name, scenario.about);
             }
-            ExitCode::SUCCESS
         }
-        Command::Bench { runs, multiplier } => bench(runs, multiplier),
-        Command::Mutants(args) => mutants::run(&args),
-        Command::Experiment(experiment) => conduct(&experiment),
+        Command::Faults { markdown } => show!("{}", if markdown { catalog::markdown() } else { catalog::text() }),
+        Command::Bench { runs, multiplier } => return Ok(bench(runs, multiplier)),
+        Command::Mutants(args) => return Ok(mutants::run(&args)),
+        Command::Experiment(experiment) => show!("{}", experiment.conduct()?),
     }
+    Ok(ExitCode::SUCCESS)
 }
 
 fn parse_seeds(text: &str) -> Result<std::ops::Range<u64>, String> {
@@ -169,112 +173,9 @@ fn plan_text(plan: &Plan) -> String {
     serde_json::to_string_pretty(plan).expect("a plan is plain data")
 }
 
-/// Most bytes of a plan that are read. What is longer ends too early, and is no plan.
-const LONGEST_PLAN: u64 = 16 << 20;
-
-fn read_plan(path: &Path) -> Result<Plan, String> {
-    let mut text = String::new();
-    File::open(path)
-        .and_then(|file| file.take(LONGEST_PLAN).read_to_string(&mut text))
-        .map_err(|why| format!("cannot read {}: {why}", path.display()))?;
-    let plan: Plan = serde_json::from_str(&text).map_err(|why| format!("{} is not a plan: {why}", path.display()))?;
-    plan.check().map_err(|why| format!("{}: {why}", path.display()))?;
-    Ok(plan)
-}
-
-fn run_one(args: &RunArgs) -> ExitCode {
-    let plan = match (&args.plan, args.seed) {
-        (Some(path), _) => read_plan(path),
-        (None, Some(seed)) => Ok(Plan::draw_sized(seed, args.scenario, args.size.get())),
-        (None, None) => Err("give a --seed or a --plan".to_owned()),
-    };
-    let plan = match plan {
-        Ok(plan) => plan,
-        Err(why) => {
-            complain!("error: {why}");
-            return ExitCode::from(2);
-        }
-    };
-    say!("{}", summary_of(&plan));
-    let begin = Instant::now();
-    let mut report = run(&plan, Kernel::default(), args.verbose);
-    let wall = begin.elapsed();
-    if args.check_determinism {
-        report = swarm::with_determinism(&plan, report);
-    }
-    for line in &report.event_log {
-        say!("{line}");
-    }
-    say!("{}", report.stats);
-    say!("speed       {:.0} simulated seconds per second", report.stats.simulated.as_secs_f64() / wall.as_secs_f64());
-    say!("trace       {}", report.trace);
-    match &report.failure {
-        None => {
-            say!("passed");
-            ExitCode::SUCCESS
-        }
-        Some(_) => {
-            let how = args
-                .plan
-                .as_ref()
-                .map_or_else(|| replay(&plan), |path| format!("lictor-sim run --plan {}", path.display()));
-            print_failure(&plan, &report, &how);
-            ExitCode::FAILURE
-        }
-    }
-}
-
-fn summary_of(plan: &Plan) -> String {
-    format!(
-        "seed {}: {} servers, {} client agents, {} clients, {} keys, raft multiplier {}, {} faults in {} s",
-        plan.seed,
-        plan.servers(),
-        plan.hosts.len() - plan.servers(),
-        plan.clients.len(),
-        plan.keys,
-        plan.raft_multiplier,
-        plan.faults.len(),
-        plan.fault_ms / 1_000
-    )
-}
-
-fn replay(plan: &Plan) -> String {
-    let mut command = format!("lictor-sim run --seed {}", plan.seed);
-    if plan.scenario.to_string() != scenario::DEFAULT {
-        command += &format!(" --scenario {}", plan.scenario);
-    }
-    let drawn = Plan::draw_sized(plan.seed, plan.scenario, Size::default()).hosts.len();
-    let services = plan.pool.as_ref().map_or(0, |pool| pool.services);
-    if (drawn, 0) != (plan.hosts.len(), services) {
-        command += &format!(" --agents {} --services {services}", plan.hosts.len() - plan.servers());
-    }
-    command + " --verbose"
-}
-
-/// Prints the violation, the events before it, and the command that replays it. The run is repeated for its event log.
-fn print_failure(plan: &Plan, report: &Report, how: &str) {
-    let Some(failure) = &report.failure else { return };
-    complain!("\nFAILED {}", summary_of(plan));
-    complain!("{failure}");
-    let before = plan
-        .faults
-        .iter()
-        .filter(|scheduled| u128::from(scheduled.at_ms) <= u128::from(failure.at.as_nanos()) / 1_000_000);
-    let before: Vec<_> = before.collect();
-    complain!("last faults of {} before it:", before.len());
-    for scheduled in before.iter().rev().take(8).rev() {
-        complain!("  {:>8} ms {:?}", scheduled.at_ms, scheduled.fault);
-    }
-    let event_log = if report.event_log.is_empty() {
-        run(plan, Kernel::default(), true).event_log
-    } else {
-        report.event_log.clone()
-    };
-    complain!("last events:");
-    for line in event_log.iter().rev().take(40).rev() {
-        complain!("  {line}");
-    }
-    complain!("replay: {how}");
+/// Returns the default number of parallel runs.
+fn processors() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// One scenario, or all of them.
@@ -294,13 +195,13 @@ impl FromStr for Scenarios {
     }
 }
 
-fn run_swarms(args: &SwarmArgs) -> ExitCode {
-    let mut status = ExitCode::SUCCESS;
+fn run_swarms(args: &SwarmArgs) -> Result<ExitCode, String> {
+    let (mut status, mut has_failure) = (ExitCode::SUCCESS, false);
     for scenario in &args.scenario.0 {
         if args.scenario.0.len() > 1 {
             say!("scenario {scenario}");
         }
-        if !run_swarm(args, *scenario) {
+        if !run_swarm(args, *scenario, &mut has_failure)? {
             status = ExitCode::FAILURE;
         }
     }
@@ -311,12 +212,12 @@ fn run_swarms(args: &SwarmArgs) -> ExitCode {
             status = ExitCode::FAILURE;
         }
     }
-    status
+    Ok(status)
 }
 
-/// Runs the seeds of one scenario. Returns whether they have passed.
-fn run_swarm(args: &SwarmArgs, scenario: ScenarioName) -> bool {
-    let jobs = args.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
+/// Runs the seeds of one scenario. Returns whether they have passed. `has_failure` says whether one was reported before.
+fn run_swarm(args: &SwarmArgs, scenario: ScenarioName, has_failure: &mut bool) -> Result<bool, String> {
+    let jobs = args.jobs.unwrap_or_else(processors);
     let options = Options {
         seeds: args.seeds.clone(),
         jobs,
@@ -342,21 +243,39 @@ fn run_swarm(args: &SwarmArgs, scenario: ScenarioName) -> bool {
     say!("{} runs of seeds {}..{} with {jobs} jobs", summary.stats.runs, args.seeds.start, args.seeds.end);
     say!("{}", summary.stats);
     say!("speed       {speed:.0} simulated seconds per second, in {:.1} s", wall.as_secs_f64());
-    for report in &summary.failures {
-        let plan = Plan::draw_sized(report.seed, scenario, args.size.get());
-        print_failure(&plan, report, &replay(&plan));
+    for (seed, failure) in summary.failures.iter().filter_map(|report| Some((report.seed, report.failure.as_ref()?))) {
+        let case = Case::drawn(seed, scenario, args.size.get());
+        match std::mem::replace(has_failure, true) {
+            false => report_first(args, &case, failure)?,
+            true => case.report(failure, None)?,
+        }
     }
     let missing = if args.all_exercised { missing(scenario, &summary.stats) } else { Vec::new() };
     if summary.failures.is_empty() && missing.is_empty() {
         say!("passed");
-        true
+        Ok(true)
     } else if summary.failures.is_empty() {
         say!("not exercised: {}", missing.join(", "));
-        false
+        Ok(false)
     } else {
         let seeds: Vec<String> = summary.failures.iter().map(|report| report.seed.to_string()).collect();
         say!("{} failed: seeds {}", seeds.len(), seeds.join(", "));
-        false
+        Ok(false)
+    }
+}
+
+/// Reports the first failure of a swarm: as it was found, and then shrunk.
+fn report_first(args: &SwarmArgs, case: &Case, failure: &Failure) -> Result<(), String> {
+    let picture = args.picture.as_deref();
+    // Whoever interrupts the shrinking has a report and a picture all the same.
+    case.report(failure, picture)?;
+    if args.no_shrink {
+        return Ok(());
+    }
+    say!("");
+    match case.shrink(args.jobs.unwrap_or_else(processors), hunt::SHRINK_SECONDS, args.output.as_deref())? {
+        Some((smallest, failure)) => smallest.report(&failure, picture),
+        None => Ok(()),
     }
 }
 
@@ -370,7 +289,7 @@ fn bench(runs: u64, multiplier: u32) -> ExitCode {
         simulated += report.stats.simulated.as_secs_f64();
         events += report.stats.events;
         if report.failure.is_some() {
-            print_failure(&plan, &report, &replay(&plan));
+            complain!("{}\n{}", plan.summary(), Explanation::of(Simulation::new(plan)).story());
             return ExitCode::FAILURE;
         }
     }
@@ -385,17 +304,4 @@ fn bench(runs: u64, multiplier: u32) -> ExitCode {
 fn computing_time() -> f64 {
     let used = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     used.tv_sec as f64 + used.tv_nsec as f64 / 1e9
-}
-
-fn conduct(experiment: &Experiment) -> ExitCode {
-    match experiment.conduct() {
-        Ok(text) => {
-            show!("{text}");
-            ExitCode::SUCCESS
-        }
-        Err(why) => {
-            complain!("error: {why}");
-            ExitCode::from(2)
-        }
-    }
 }

@@ -255,6 +255,34 @@ impl Plan {
         self.hosts.iter().filter(|host| !host.client).count()
     }
 
+    /// Describes the plan in one line.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        format!("seed {} of {}: {}, raft multiplier {}", self.seed, self.scenario, self.size(), self.raft_multiplier)
+    }
+
+    /// Says how much there is of all that can be [shrunk](crate::shrink), in all datacenters together.
+    #[must_use]
+    pub fn size(&self) -> String {
+        let all = || [self].into_iter().chain(self.wan.iter().flat_map(|wan| &wan.others));
+        let count = |thing: &str, of: fn(&Self) -> usize| match all().map(of).sum::<usize>() {
+            0 => None,
+            1 => Some(format!("1 {thing}")),
+            count => Some(format!("{count} {thing}s")),
+        };
+        let seconds = self.fault_ms.div_ceil(1_000);
+        let faults = count("fault", |plan| plan.faults.len()).map(|faults| format!("{faults} in {seconds} s"));
+        let parts = [
+            faults.or_else(|| Some("no faults".to_owned())),
+            count("server", Self::servers),
+            count("client agent", |plan| plan.hosts.len() - plan.servers()),
+            count("client", |plan| plan.clients.len()),
+            count("key", |plan| if plan.clients.is_empty() { 0 } else { plan.keys }),
+            count("other workload", |plan| plan.workloads.keys().filter(|key| plan.has(key)).count()),
+        ];
+        parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+    }
+
     /// Returns whether nothing goes wrong: there are no faults, and the network loses and damages nothing.
     #[must_use]
     pub fn is_flawless(&self) -> bool {

@@ -9,6 +9,7 @@ use std::thread;
 use lictor_core::time::{Duration, Instant};
 
 use crate::check::{CheckOutcome, Checker};
+use crate::event_log::{Level, Recording};
 use crate::kernel::World;
 use crate::kernel::abroad::datacenter_name;
 use crate::kernel::trace::{Mark, Trace};
@@ -62,6 +63,8 @@ pub struct Report {
     pub failure: Option<Failure>,
     /// Everything that happened, line by line, if that was requested.
     pub event_log: Vec<String>,
+    /// Events as data, as far as they were [recorded](Simulation::recording).
+    pub recording: Recording,
 }
 
 /// Violation of a guarantee.
@@ -94,6 +97,7 @@ pub struct Simulation {
     plan: Plan,
     kernel: Kernel,
     with_event_log: bool,
+    level: Option<Level>,
     workloads: Vec<Box<dyn Workload>>,
     checkers: Vec<Box<dyn Checker>>,
 }
@@ -103,7 +107,7 @@ impl Simulation {
     #[must_use]
     pub fn new(plan: Plan) -> Self {
         let (workloads, checkers) = (Vec::new(), Vec::new());
-        Self { plan, kernel: Kernel::default(), with_event_log: false, workloads, checkers }
+        Self { plan, kernel: Kernel::default(), with_event_log: false, level: None, workloads, checkers }
     }
 
     /// Chooses the source of time.
@@ -116,6 +120,18 @@ impl Simulation {
     #[must_use]
     pub fn with_event_log(self, with_event_log: bool) -> Self {
         Self { with_event_log, ..self }
+    }
+
+    /// Records the events of this level and those below it, for [`Report::recording`].
+    #[must_use]
+    pub fn recording(self, level: Level) -> Self {
+        Self { level: Some(level), ..self }
+    }
+
+    /// Returns the plan.
+    #[must_use]
+    pub const fn plan(&self) -> &Plan {
+        &self.plan
     }
 
     /// Adds a workload.
@@ -137,9 +153,12 @@ impl Simulation {
     /// # Panics
     /// If the system gives out no thread.
     #[must_use]
-    pub fn run(self) -> Report {
+    pub fn run(mut self) -> Report {
         capture_panics();
-        let seed = self.plan.seed;
+        let (seed, with_event_log) = (self.plan.seed, self.with_event_log);
+        if with_event_log {
+            self.level = Some(Level::All);
+        }
         let thread = thread::Builder::new().name(THREAD.to_owned());
         let body = move || match self.kernel {
             #[cfg(madsim)]
@@ -153,7 +172,11 @@ impl Simulation {
             Kernel::Plain => self.run_here(|_| {}),
         };
         let handle = thread.spawn(body).expect("the system gives out a thread");
-        handle.join().unwrap_or_else(|_| failed(seed, "the simulator itself panicked"))
+        let mut report = handle.join().unwrap_or_else(|_| failed(seed, "the simulator itself panicked"));
+        if with_event_log {
+            report.event_log = report.recording.events.iter().map(ToString::to_string).collect();
+        }
+        report
     }
 
     fn run_here(self, advance: impl FnMut(Duration)) -> Report {
@@ -161,7 +184,7 @@ impl Simulation {
             return self.run_datacenters(advance);
         }
         let seed = self.plan.seed;
-        let mut world = match World::new(&self.plan, self.with_event_log, self.workloads, self.checkers) {
+        let mut world = match World::new(&self.plan, self.level, self.workloads, self.checkers) {
             Ok(world) => world,
             Err(why) => return failed(seed, &why),
         };
@@ -173,7 +196,8 @@ impl Simulation {
             trace: world.trace,
             stats: std::mem::take(&mut world.stats),
             failure,
-            event_log: world.event_log.take().unwrap_or_default(),
+            event_log: Vec::new(),
+            recording: world.take_recording(),
         }
     }
 }
@@ -181,10 +205,10 @@ impl Simulation {
 impl Simulation {
     /// Carries out a plan with several datacenters. What a program adds takes place in the first.
     fn run_datacenters(self, mut advance: impl FnMut(Duration)) -> Report {
-        let Self { plan, with_event_log, workloads, checkers, .. } = self;
+        let Self { plan, level, workloads, checkers, .. } = self;
         let wan = plan.wan.clone().expect("there are several datacenters");
-        let mut worlds = vec![World::new(&plan, with_event_log, workloads, checkers)];
-        worlds.extend(wan.others.iter().map(|plan| World::new(plan, with_event_log, Vec::new(), Vec::new())));
+        let mut worlds = vec![World::new(&plan, level, workloads, checkers)];
+        worlds.extend(wan.others.iter().map(|plan| World::new(plan, level, Vec::new(), Vec::new())));
         let worlds = match worlds.into_iter().collect::<Result<Vec<_>, _>>() {
             Ok(worlds) => worlds,
             Err(why) => return failed(plan.seed, &why),
@@ -201,27 +225,34 @@ impl Simulation {
             all.worlds.iter_mut().try_for_each(World::check_end)
         }));
         let finder = all.worlds.iter().map(World::finder).find(|finder| *finder != World::UNKNOWN_FINDER);
-        let failure = failure_of(outcome, finder.unwrap_or("Datacenters"), all.now);
+        let failure = failure_of(outcome, finder.unwrap_or("Datacenters"), all.now).map(|failure| {
+            let is_named =
+                |(number, _): &(usize, &World)| failure.what.starts_with(&format!("{}:", datacenter_name(*number)));
+            let what = match all.worlds.iter().enumerate().find(is_named) {
+                Some((_, world)) => world.readable(&failure.what),
+                None => failure.what.clone(),
+            };
+            Failure { what, ..failure }
+        });
         let mut report = Report {
             seed: plan.seed,
             trace: Trace::default(),
             stats: Stats::default(),
             failure,
             event_log: Vec::new(),
+            recording: Recording::default(),
         };
         for (number, world) in all.worlds.iter_mut().enumerate() {
             world.finish_stats();
             report.stats += &world.stats;
             report.trace.event(world.trace.events(), Mark::Workload, number as u64);
             report.trace.word(world.trace.hash());
-            let lines = world.event_log.take().unwrap_or_default();
-            report.event_log.extend(lines.into_iter().map(|line| format!("{line}  [{}]", datacenter_name(number))));
+            report.recording.merge(world.take_recording());
         }
         report.stats.runs = 1;
-        // All lines begin with their times.
-        report
-            .event_log
-            .sort_by_key(|line| line.split('s').next().and_then(|at| at.trim().parse::<f64>().ok()).map(f64::to_bits));
+        if level.is_some() {
+            report.recording.merge(wan.cuts_until(all.now, all.healed));
+        }
         report
     }
 }
@@ -239,6 +270,7 @@ fn failed(seed: u64, why: &str) -> Report {
         stats: Stats { runs: 1, ..Stats::default() },
         failure: Some(Failure { at: Instant::ZERO, found_by: "simulator", what: why.to_owned() }),
         event_log: Vec::new(),
+        recording: Recording::default(),
     }
 }
 
@@ -254,6 +286,7 @@ fn run_guarded(world: &mut World, mut advance: impl FnMut(Duration)) -> Option<F
         world.check_end()
     }));
     failure_of(outcome, world.finder(), world.now())
+        .map(|failure| Failure { what: world.readable(&failure.what), ..failure })
 }
 
 /// Returns what a run has failed of, if it has.

@@ -7,8 +7,9 @@ use std::ops::AddAssign;
 use lictor_core::api::Consistency;
 use lictor_core::api::kv::{PutMode, Request};
 use lictor_core::raft::MessageKind;
-use lictor_core::time::Duration;
+use lictor_core::time::{Duration, Instant};
 
+use crate::event_log::text::span;
 use crate::kernel::history::{Op, Outcome, read_options};
 
 /// Counts with their names.
@@ -100,6 +101,10 @@ pub struct Stats {
     pub undecided: u64,
     /// Operations by kind and outcome.
     pub(crate) operations: [[u64; ENDS.len()]; KINDS.len()],
+    /// Longest time in which no running server took itself for the leader. Of many runs, the longest of all.
+    pub longest_without_leader: Duration,
+    /// Longest time that a client waited for a write on keys that succeeded. Of many runs, the longest of all.
+    pub longest_write: Duration,
     /// Number of events.
     pub events: u64,
     /// Virtual time.
@@ -219,8 +224,11 @@ counts! {
 }
 
 impl Stats {
-    /// Counts a completed operation.
-    pub(crate) fn count(&mut self, op: &Op, outcome: &Outcome) {
+    /// Counts an operation that is complete at this time.
+    pub(crate) fn count(&mut self, op: &Op, now: Instant, outcome: &Outcome) {
+        if let Outcome::Answer(lictor_core::api::Response::Done(true)) = outcome {
+            self.longest_write = self.longest_write.max(now.since(op.invoked));
+        }
         let end = match outcome {
             Outcome::Answer(lictor_core::api::Response::Done(false)) => 1,
             Outcome::Answer(_) => 0,
@@ -321,6 +329,8 @@ impl AddAssign<&Self> for Stats {
                 *sum += count;
             }
         }
+        self.longest_without_leader = self.longest_without_leader.max(other.longest_without_leader);
+        self.longest_write = self.longest_write.max(other.longest_write);
         self.events += other.events;
         self.simulated += other.simulated;
     }
@@ -386,6 +396,8 @@ impl fmt::Display for Stats {
                 writeln!(f, "  {kind:<20} {}", ends.join(", "))?;
             }
         }
+        let (without_leader, write) = (span(self.longest_without_leader), span(self.longest_write));
+        writeln!(f, "waits       at most {without_leader} without a leader, and {write} for a write")?;
         write!(f, "time        {:.0} simulated seconds, {} events", self.simulated.as_secs_f64(), self.events)
     }
 }

@@ -18,6 +18,9 @@ use lictor_core::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use crate::check::{CheckOutcome, ensure};
+use crate::event_log::name;
+use crate::event_log::text::span;
+use crate::event_log::{Event, Kind, Part, Recording};
 use crate::kernel::World;
 use crate::kernel::abroad::{Destination, Parcel, REFUSED_AFTER, datacenter_at, datacenter_name, outer_ip};
 use crate::kernel::rng::{RngExt as _, Stream, stream};
@@ -73,6 +76,19 @@ impl WanPlan {
         }
         Self { others, latency_ms: (latency / 2, latency), loss_ppm: *rng.pick(&[0, 1_000, 20_000]), cuts }
     }
+
+    /// Returns the cuts that have begun by `now`, as events. None lasts beyond `healed`.
+    pub(crate) fn cuts_until(&self, now: Instant, healed: Instant) -> Recording {
+        let event = |cut: &Cut| {
+            let at = Instant::from_millis(cut.at_ms);
+            let until = (at + Duration::from_millis(cut.ms)).min(healed);
+            let (from, to) = (datacenter_name(cut.from), datacenter_name(cut.to));
+            let text = format!("nothing from {from} reaches {to}, for {}", span(until.since(at)));
+            Event { at, datacenter: None, hosts: Vec::new(), kind: Kind::Fault { until }, part: Part::None, text }
+        };
+        let events = self.cuts.iter().map(event).filter(|event| event.at <= now && event.at < healed).collect();
+        Recording { events, hosts: Vec::new() }
+    }
 }
 
 /// All datacenters.
@@ -87,7 +103,7 @@ pub(crate) struct Datacenters {
     newcomer: Option<Newcomer>,
     pub(crate) now: Instant,
     /// When all faults have ended, in all datacenters.
-    healed: Instant,
+    pub(crate) healed: Instant,
     /// Since when all datacenters are done but for each other.
     done_since: Option<Instant>,
     next_check: Instant,
@@ -328,7 +344,8 @@ impl Datacenters {
                 let (blocked, _) = agent.open_calls();
                 ensure!(
                     blocked == 0,
-                    "agent {host} of {} still has {blocked} blocked queries",
+                    "{} of {} still has {blocked} blocked queries",
+                    name(host),
                     datacenter_name(number)
                 );
             }

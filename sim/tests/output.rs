@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 fn printing() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_lictor-sim"));
     // More than a pipe holds.
-    command.args(["run", "--seed", "1", "--verbose"]).stderr(Stdio::piped());
+    command.args(["run", "--seed", "1", "-vv"]).stderr(Stdio::piped());
     command
 }
 

@@ -4,6 +4,7 @@
 use lictor_core::time::{Duration, Instant};
 
 use super::{CheckOutcome, Checker, ensure};
+use crate::event_log::name;
 use crate::kernel::{Phase, World};
 use crate::plan::Plan;
 
@@ -67,8 +68,9 @@ impl Budget {
             for (what, count, most) in counts {
                 ensure!(
                     count <= most,
-                    "in a calm cluster, host {host} did {count} {what} in {seconds} s with {changes} changes and {calls} \
-                     calls; its budget is {most}"
+                    "in a calm cluster, {} did {count} {what} in {seconds} s with {changes} changes and {calls} \
+                     calls; its budget is {most}",
+                    name(host)
                 );
             }
         }

@@ -39,12 +39,11 @@ impl Checker for Catalog {
 /// Checks that raft's members are the existing servers, each at its address and with a vote.
 fn members_are_the_servers(world: &World) -> CheckOutcome {
     let Some(members) = world.record.raft.members() else { return Err("there are no members".to_owned()) };
-    for (host, target) in world.servers() {
+    for (_, target) in world.servers() {
         let id = world.plan.peer(target.server);
         ensure!(
             members.is_voter(id) && members.address(id) == Some(target.address()),
-            "server {} on host {host}, at {}, is no voter there among {members}",
-            target.server,
+            "{id}, at {}, is no voter there among {members}",
             target.address()
         );
     }

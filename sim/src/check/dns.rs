@@ -15,6 +15,7 @@ use lictor_core::store::Store;
 use lictor_core::time::{Duration, Instant};
 
 use super::{CheckOutcome, Checker, ensure};
+use crate::event_log;
 use crate::kernel::World;
 
 /// Steps between two questions.
@@ -68,7 +69,11 @@ impl Checker for Dns {
         let question = question(&format!("{name}.service.consul"));
         let Some(answer) = ask(&question)? else { return Ok(()) };
         let (addresses, expected) = (addresses(&answer), healthy(store, name, options.only_passing));
-        ensure!(addresses == expected, "host {host} answers {addresses:?} for {name}, and {expected:?} are healthy");
+        ensure!(
+            addresses == expected,
+            "{} answers {addresses:?} for {name}, and {expected:?} are healthy",
+            event_log::name(host)
+        );
         let ttl = answer.answers.first().map(|record| record.ttl);
         let known = TTL_OF.iter().find(|(known, _)| *known == name).map_or(OTHER_TTL, |(_, ttl)| *ttl);
         ensure!(ttl.is_none_or(|ttl| ttl == known), "answers for {name} count for {ttl:?} s, and not for {known} s");
@@ -84,7 +89,11 @@ impl Checker for Dns {
         let of_node = node.address.parse().into_iter().collect();
         for (target, expected) in [(question.name, expected), (format!("{}.node.consul", node.name), of_node)] {
             let Some(addresses) = behind_aliases(&options, &target, ask)? else { continue };
-            ensure!(addresses == expected, "host {host} finds {addresses:?} behind {target}, and not {expected:?}");
+            ensure!(
+                addresses == expected,
+                "{} finds {addresses:?} behind {target}, and not {expected:?}",
+                event_log::name(host)
+            );
         }
         Ok(())
     }

@@ -5,6 +5,7 @@ use lictor_core::rpc::{Body, Envelope};
 use lictor_core::time::Instant;
 
 use super::{CheckOutcome, Checker, ensure};
+use crate::event_log::name;
 use crate::kernel::{Phase, World};
 
 /// Watches who asks for votes.
@@ -26,7 +27,8 @@ impl Checker for Elections {
         };
         ensure!(
             world.now() < since + world.settling_time(),
-            "server {server}, which has no vote, starts an election in term {} in the liveness phase",
+            "{}, which has no vote, starts an election in term {} in the liveness phase",
+            name(server),
             message.term
         );
         Ok(())

@@ -12,6 +12,8 @@ use lictor_core::rpc::{Body, Envelope};
 use lictor_core::time::{Duration, Instant};
 
 use super::{CheckOutcome, Checker, ensure};
+use crate::event_log;
+use crate::event_log::name;
 use crate::fault::Severity;
 use crate::fault::network::{LONGEST_MILD_MS, Partition};
 use crate::kernel::{Answer, OpenCall, World};
@@ -134,7 +136,8 @@ impl Checker for FastPaths {
         };
         ensure!(
             steps <= MOST_SINGLE_STEPS,
-            "server {server} refuses one position after the other, {steps} so far, down to {prev}: its leader ignores the hints"
+            "{} refuses one position after the other, {steps} so far, down to {prev}: its leader ignores the hints",
+            name(server)
         );
         self.refused.insert(server, (prev, steps));
         Ok(())
@@ -149,10 +152,10 @@ impl Checker for FastPaths {
         let has_led = self.led.filter(|(_, since)| *since <= call.invoked && call.call.datacenter.is_none());
         ensure!(
             self.severity > Severity::Mild || !is_lost || has_led.is_none() || world.hosts[call.host].config.server,
-            "host {} answers {error:?} to a call of {:?}, and host {:?} has led all the time",
-            call.host,
+            "{} answers {error:?} to a call of {:?}, and {} has led all the time",
+            name(call.host),
             call.invoked,
-            has_led.map(|(host, _)| host)
+            has_led.map(|(host, _)| name(host).to_string()).unwrap_or_default()
         );
         Ok(())
     }
@@ -171,7 +174,8 @@ impl Checker for FastPaths {
         });
         ensure!(
             self.severity > Severity::Mild || was_cut || !runs,
-            "host {host} takes {name} for failed, which never paused for long"
+            "{} takes {name} for failed, which never paused for long",
+            event_log::name(host)
         );
         Ok(())
     }

@@ -9,6 +9,7 @@ use lictor_core::io::{Notice, PoolEvent};
 use lictor_core::time::Duration;
 
 use super::{CheckOutcome, Checker, ensure};
+use crate::event_log;
 use crate::kernel::World;
 
 /// Checks in the end that all agents see each other.
@@ -36,7 +37,8 @@ impl Checker for Pool {
         let twin = others.find(|member| member.tags.get(ID_TAG) == Some(id));
         ensure!(
             twin.is_none(),
-            "host {host} takes in {name}, which has the ID of {}",
+            "{} takes in {name}, which has the ID of {}",
+            event_log::name(host),
             twin.map_or("", |twin| twin.name.as_str())
         );
         Ok(())

@@ -11,6 +11,8 @@ use lictor_core::keyring::{format_key, parse_key};
 use lictor_core::time::{Duration, Instant};
 
 use super::{CheckOutcome, Checker, ensure};
+use crate::event_log;
+use crate::event_log::name;
 use crate::kernel::{Answer, OpenCall, World};
 
 /// Time after which a command whose outcome is unknown has no effect any more.
@@ -70,9 +72,10 @@ impl Keyrings {
             for (one, [sender, receiver]) in [(changed, [ours, theirs]), (other, [theirs, ours])] {
                 ensure!(
                     sender.first().is_none_or(|primary| receiver.contains(primary)),
-                    "host {one} encrypts with {}, which host {} has not: {}",
+                    "{} encrypts with {}, which {} has not: {}",
+                    name(one),
                     format_key(&sender[0]),
-                    if one == changed { other } else { changed },
+                    name(if one == changed { other } else { changed }),
                     self.show()
                 );
             }
@@ -82,7 +85,8 @@ impl Keyrings {
 
     fn show(&self) -> String {
         let ring = |ring: &[Key]| ring.iter().map(format_key).collect::<Vec<_>>().join(" ");
-        let shown = self.hosts.iter().map(|(host, history)| format!("{host}: {}", ring(history.at(Instant::NEVER))));
+        let shown =
+            self.hosts.iter().map(|(host, history)| format!("{}: {}", name(*host), ring(history.at(Instant::NEVER))));
         shown.collect::<Vec<_>>().join(", ")
     }
 
@@ -95,8 +99,16 @@ impl Keyrings {
             world.host_count()
         );
         for (host, history) in &self.hosts {
-            ensure!(history.active >= begin, "{request:?} is done, and host {host} has not done anything meanwhile");
-            ensure!(history.was(begin, |keys| is_done(request, keys)), "{request:?} is done, and not on host {host}");
+            ensure!(
+                history.active >= begin,
+                "{request:?} is done, and {} has not done anything meanwhile",
+                name(*host)
+            );
+            ensure!(
+                history.was(begin, |keys| is_done(request, keys)),
+                "{request:?} is done, and not on {}",
+                name(*host)
+            );
         }
         Ok(())
     }
@@ -111,7 +123,8 @@ impl Keyrings {
             let [before, after] = [begin, world.now()].map(|time| is_done(request, history.at(time)));
             ensure!(
                 is_named || before || !after,
-                "{request:?} has failed, and was not taken back on host {host}, which is not named"
+                "{request:?} has failed, and was not taken back on {}, which is not named",
+                event_log::name(*host)
             );
         }
         Ok(())

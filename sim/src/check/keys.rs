@@ -1,11 +1,13 @@
 //! Operations on keys, whichever workload sends them: reads against the committed log, blocking queries, and in the end the
 //! order of all operations, from the clients' histories alone.
 
+use lictor_core::api::Response;
 use lictor_core::id::{CallId, Index};
 use lictor_core::time::{Duration, Instant};
 
-use super::linear::{self, Finding};
-use super::{CheckOutcome, Checker, ensure, watch};
+use super::linear::{self, Finding, Violation};
+use super::{CheckOutcome, Checker, watch};
+use crate::event_log::Part;
 use crate::kernel::history::{OpId, Outcome, describe};
 use crate::kernel::{Answer, OpenCall, Phase, World};
 use crate::plan::Plan;
@@ -29,7 +31,7 @@ impl Keys {
     }
 
     /// Checks that no client waits in vain.
-    fn check_waiting_clients(world: &World, since: Instant) -> CheckOutcome {
+    fn check_waiting_clients(world: &mut World, since: Instant) -> CheckOutcome {
         // A server that is not a member receives no changes.
         if world.is_operated || world.has_client_agents() {
             return Ok(());
@@ -38,10 +40,24 @@ impl Keys {
         let cuts_are_long = world.plan.has("lockers");
         let bound = if cuts_are_long { LIVENESS_BOUND + LONG_TIMEOUT } else { LIVENESS_BOUND };
         // Other datacenters, and the network to them, may still have their faults.
-        for op in world.open_calls().filter(|(_, call)| call.abroad.is_none()).filter_map(|(_, call)| call.op) {
-            let op = &world.record.history[op];
-            watch::still_open_without_faults(op, world.now(), since, bound, &world.record.model, committed)?;
-        }
+        let mut waiting = world.open_calls().filter(|(_, call)| call.abroad.is_none()).filter_map(|(_, call)| call.op);
+        let checked = waiting.try_for_each(|id| {
+            let (op, model) = (&world.record.history[id], &world.record.model);
+            watch::still_open_without_faults(op, world.now(), since, bound, model, committed).map_err(|why| (id, why))
+        });
+        drop(waiting);
+        checked.map_err(|(id, why)| {
+            world.blame_operation(id, None);
+            why
+        })
+    }
+
+    /// Checks the response to an operation against the committed log.
+    fn check_response(world: &mut World, id: OpId, response: &Response) -> CheckOutcome {
+        let (now, record) = (world.now(), &mut world.record);
+        let op = &record.history[id];
+        record.reads.answered(op, response, &record.model)?;
+        world.stats.wakes += u64::from(watch::answered(op, now, response, &record.model)?);
         Ok(())
     }
 }
@@ -63,7 +79,8 @@ impl Checker for Keys {
         self.blocked[host].retain(|(id, _)| world.open_call(*id).is_some());
         let applied = world.agent(host).map_or_else(Default::default, |agent| agent.store().index());
         for (_, op) in &self.blocked[host] {
-            watch::still_open(&world.record.history[*op], applied, &world.record.model)?;
+            watch::still_open(&world.record.history[*op], applied, &world.record.model)
+                .inspect_err(|_| world.blame_operation(*op, None))?;
         }
         Ok(())
     }
@@ -71,15 +88,12 @@ impl Checker for Keys {
     fn handle_answer(&mut self, world: &mut World, _: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
         let Some(id) = call.op else { return Ok(()) };
         let now = world.now();
-        if let Answer::Reply(Ok(response)) = answer {
-            let record = &mut world.record;
-            let op = &record.history[id];
-            record.reads.answered(op, response, &record.model)?;
-            world.stats.wakes += u64::from(watch::answered(op, now, response, &record.model)?);
-        }
         let outcome = answer.clone().outcome();
+        if let Outcome::Answer(response) = &outcome {
+            Self::check_response(world, id, response).inspect_err(|_| world.blame_operation(id, Some(&outcome)))?;
+        }
         let op = &mut world.record.history[id];
-        world.stats.count(op, &outcome);
+        world.stats.count(op, now, &outcome);
         op.end = Some((now, outcome));
         Ok(())
     }
@@ -94,18 +108,26 @@ impl Checker for Keys {
     fn check_end(&mut self, world: &mut World) -> CheckOutcome {
         let record = &world.record;
         for (id, op) in record.history.iter().enumerate() {
-            if let Some((_, Outcome::Refused(error))) = &op.end {
-                ensure!(
-                    !op.is_write() || !record.model.has_written(id),
+            if let Some((_, Outcome::Refused(error))) = &op.end
+                && op.is_write()
+                && record.model.has_written(id)
+            {
+                let why = format!(
                     "#{id} {} was refused ({error}), which says that nothing was done, and took place all the same",
                     describe(&op.request)
                 );
+                world.blame_operation(id, None);
+                return Err(why);
             }
         }
         match linear::check(&record.history) {
             Finding::Linearizable => {}
             Finding::Undecided => world.stats.undecided += 1,
-            Finding::Violated(why) => return Err(why),
+            Finding::Violated(Violation { what, operations }) => {
+                let parts = std::iter::once(Part::Violation).chain(std::iter::repeat(Part::Evidence));
+                operations.into_iter().rev().zip(parts).for_each(|(op, part)| world.mark_operation(op, part));
+                return Err(what);
+            }
         }
         Ok(())
     }

@@ -8,6 +8,8 @@ use lictor_core::id::{CallId, Term};
 use lictor_core::time::Instant;
 
 use super::{CheckOutcome, Checker, ensure};
+use crate::event_log::name;
+use crate::event_log::text::span;
 use crate::kernel::host::server_of;
 use crate::kernel::{Answer, OpenCall, World};
 
@@ -32,11 +34,11 @@ impl Checker for Leases {
             // Whoever is alone by the operator's word knows nothing of the others.
             ensure!(
                 until <= now || until == Instant::NEVER,
-                "server {} leads term {term}, and the lease of server {} for term {} lasts for another {:?}",
-                world.hosts[host].server,
-                world.hosts[other].server,
+                "{} leads term {term}, and the lease of {} for term {} lasts for another {}",
+                name(host),
+                name(other),
                 former.raft_status().term,
-                until.since(now)
+                span(until.since(now))
             );
         }
         Ok(())

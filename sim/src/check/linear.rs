@@ -15,6 +15,8 @@
 //! Keys are independent of each other, so each is checked alone. A response about several keys counts for each of them.
 //! `model.rs` and `lock.rs` check the keys of locks.
 
+mod witness;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -23,7 +25,7 @@ use lictor_core::api::{Consistency, Response};
 use lictor_core::id::Index;
 use lictor_core::time::Instant;
 
-use crate::kernel::history::{Op, OpId, Outcome, describe, describe_outcome, entries_of, read_options, writer_of};
+use crate::kernel::history::{Op, OpId, Outcome, entries_of, read_options, writer_of};
 use crate::workload::locks::LOCKS;
 
 /// Limit on the number of configurations. Beyond it, the search gives up.
@@ -35,9 +37,18 @@ pub(crate) enum Finding {
     /// There is such an order.
     Linearizable,
     /// There is none, with an explanation.
-    Violated(String),
+    Violated(Violation),
     /// Too many concurrent operations to decide.
     Undecided,
+}
+
+/// Reason why a history is not linearizable.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Violation {
+    /// Description.
+    pub(crate) what: String,
+    /// Operations that contradict each other, by the times of their ends.
+    pub(crate) operations: Vec<OpId>,
 }
 
 /// Effect of an operation on one key, or its observation.
@@ -57,6 +68,8 @@ struct Step {
     start: Instant,
     /// [`Instant::NEVER`] if the end is unknown.
     end: Instant,
+    /// Whether it is a write of which only its time is assumed: it takes place then or not at all, with a value that nobody reads.
+    is_vague: bool,
 }
 
 /// Value of the key.
@@ -110,49 +123,36 @@ pub(crate) fn check(history: &[Op]) -> Finding {
 fn check_key(history: &[Op], key: &Bytes) -> Finding {
     let observed = match indexes(history, key) {
         Ok(observed) => observed,
-        Err(why) => return Finding::Violated(why),
+        Err(violation) => return Finding::Violated(violation),
     };
     let steps: Vec<Step> = history.iter().enumerate().filter_map(|(id, op)| step(id, op, key)).collect();
-    let mut search = Search {
-        observed: &observed,
-        steps: &steps,
-        slots: Vec::new(),
-        configurations: vec![Configuration {
-            state: State::Absent,
-            created: None,
-            modified: Index(0),
-            linearized: 0,
-            deletes_used: 0,
-        }],
-        unknown_puts: false,
-        unknown_deletes: 0,
-    };
-    match search.run() {
+    match Search::new(&observed, &steps).run() {
         Ok(()) => Finding::Linearizable,
         Err(Stuck::TooMany) => Finding::Undecided,
-        Err(Stuck::At(op)) => Finding::Violated(explain(history, key, &steps, op)),
+        Err(Stuck::At(op)) => Finding::Violated(witness::explain(history, key, &observed, &steps, op)),
     }
 }
 
 /// Returns each value's create and modify index, from reads of any kind.
-fn indexes(history: &[Op], key: &Bytes) -> Result<BTreeMap<OpId, (Index, Index)>, String> {
+fn indexes(history: &[Op], key: &Bytes) -> Result<BTreeMap<OpId, (Index, Index)>, Violation> {
     let mut observed: BTreeMap<OpId, (Index, Index)> = BTreeMap::new();
     for (id, op) in history.iter().enumerate() {
         let Some((_, Outcome::Answer(response))) = &op.end else { continue };
         for entry in entries_of(response).into_iter().flatten().filter(|entry| entry.key == *key) {
             let key = String::from_utf8_lossy(key);
+            let wrong = |what| Err(Violation { what, operations: vec![id] });
             let writer = writer_of(&entry.value).filter(|writer| *writer < history.len());
             let Some(writer) = writer else {
-                return Err(format!("#{id} read a value of key {key:?} that nobody wrote: {:?}", entry.value));
+                return wrong(format!("#{id} read a value of key {key:?} that nobody wrote: {:?}", entry.value));
             };
             let request = &history[writer].request;
             if !matches!(request, Request::Put { value, key: own, .. } if *value == entry.value && *own == entry.key) {
-                return Err(format!("#{id} read a value of key {key:?} that #{writer} did not write there"));
+                return wrong(format!("#{id} read a value of key {key:?} that #{writer} did not write there"));
             }
             let indexes = (entry.create_index, entry.modify_index);
             if *observed.entry(writer).or_insert(indexes) != indexes {
                 let other = observed[&writer];
-                return Err(format!(
+                return wrong(format!(
                     "key {key:?} = #{writer} was read with indexes {other:?} and, by #{id}, {indexes:?}"
                 ));
             }
@@ -186,7 +186,7 @@ fn step(id: OpId, op: &Op, key: &Bytes) -> Option<Step> {
         }
     };
     let end = answered.map_or(Instant::NEVER, |(at, _)| at);
-    Some(Step { op: id, act, done, start: op.invoked, end })
+    Some(Step { op: id, act, done, start: op.invoked, end, is_vague: false })
 }
 
 /// Reason why a search ended early.
@@ -208,7 +208,20 @@ struct Search<'a> {
     unknown_deletes: u32,
 }
 
-impl Search<'_> {
+impl<'a> Search<'a> {
+    fn new(observed: &'a BTreeMap<OpId, (Index, Index)>, steps: &'a [Step]) -> Self {
+        let start =
+            Configuration { state: State::Absent, created: None, modified: Index(0), linearized: 0, deletes_used: 0 };
+        Self {
+            observed,
+            steps,
+            slots: Vec::new(),
+            configurations: vec![start],
+            unknown_puts: false,
+            unknown_deletes: 0,
+        }
+    }
+
     fn run(&mut self) -> Result<(), Stuck> {
         // At the same time, invocations come first: it is then unknown whether one operation ended before the other one
         // began.
@@ -262,6 +275,9 @@ impl Search<'_> {
         let mut seen: BTreeSet<Configuration> = self.configurations.iter().copied().collect();
         let mut open: Vec<Configuration> = std::mem::take(&mut self.configurations);
         let mut over = Vec::new();
+        if self.steps[step].is_vague {
+            over.extend(open.iter().filter(|configuration| configuration.linearized & bit == 0));
+        }
         while let Some(configuration) = open.pop() {
             if configuration.linearized & bit != 0 {
                 over.push(Configuration { linearized: configuration.linearized & !bit, ..configuration });
@@ -321,6 +337,8 @@ impl Search<'_> {
         match step.act {
             Act::Read(_) => None,
             _ if step.done == Some(false) => None,
+            Act::Put { .. } if step.is_vague => Some(Configuration { state: State::Unread, ..from }),
+            Act::Delete { .. } if step.is_vague => Some(Configuration { state: State::Absent, created: None, ..from }),
             Act::Put { expected } => {
                 if expected.is_some_and(|expected| !self.is_modified_at(from.state, expected)) {
                     return None;
@@ -378,33 +396,6 @@ impl Search<'_> {
             State::Unread => false,
         }
     }
-}
-
-fn explain(history: &[Op], key: &Bytes, steps: &[Step], stuck: OpId) -> String {
-    let at = steps.iter().find(|step| step.op == stuck).map_or(Instant::ZERO, |step| step.end);
-    let mut near: Vec<&Step> = steps.iter().filter(|step| step.start <= at).collect();
-    near.sort_by_key(|step| (step.start, step.op));
-    let line = |step: &&Step| {
-        let op = &history[step.op];
-        let end = match &op.end {
-            Some((at, outcome)) => format!("{at}: {}", describe_outcome(outcome)),
-            None => "no answer".to_owned(),
-        };
-        format!(
-            "    #{} client {} at server {}, {} {} -> {end}",
-            step.op,
-            op.client,
-            op.host,
-            op.invoked,
-            describe(&op.request)
-        )
-    };
-    let lines: Vec<String> = near.iter().rev().take(25).rev().map(line).collect();
-    format!(
-        "linearizability: no order of the operations on key {:?} explains #{stuck}; the last of them:\n{}",
-        String::from_utf8_lossy(key),
-        lines.join("\n")
-    )
 }
 
 #[cfg(test)]

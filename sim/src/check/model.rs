@@ -35,7 +35,7 @@ pub(crate) struct Version {
 /// Row of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Row {
-    pub(super) value: Bytes,
+    pub(crate) value: Bytes,
     pub(super) flags: u64,
     pub(super) created: Index,
     pub(super) locked: u64,

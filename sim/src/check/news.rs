@@ -14,6 +14,7 @@ use lictor_core::time::{Duration, Instant};
 
 use super::catalog::checks_agree;
 use super::{CheckOutcome, Checker, ensure};
+use crate::event_log;
 use crate::fault::Severity;
 use crate::kernel::World;
 use crate::plan::Plan;
@@ -78,9 +79,10 @@ impl News {
             ensure!(
                 self.late < MOST_LATE || self.late * 4 <= self.judged,
                 "{GOSSIP_ROUNDS} gossip intervals after others had heard of it, {} of {} agents did not know who had joined or was gone, \
-                 host {host} the last: it sees {name} as {status:?}",
+                 {host} the last: it sees {name} as {status:?}",
                 self.late,
-                self.judged
+                self.judged,
+                host = event_log::name(host)
             );
         }
         Ok(())

@@ -7,6 +7,7 @@ use lictor_core::io::{Notice, PoolEvent};
 use lictor_core::time::{Duration, Instant};
 
 use super::{CheckOutcome, Checker, ensure};
+use crate::event_log;
 use crate::kernel::World;
 use crate::plan::Plan;
 
@@ -70,7 +71,11 @@ impl Checker for Relay {
             && !is_done
             && teller.live != pool.live()
         {
-            ensure!(pool.broadcasts().members.is_about(name), "host {host} tells nobody that {name} has come or gone");
+            ensure!(
+                pool.broadcasts().members.is_about(name),
+                "{} tells nobody that {name} has come or gone",
+                event_log::name(host)
+            );
         }
         if is_done || !pool.broadcasts().events.is_empty() {
             teller.told_event = world.now();
@@ -78,7 +83,8 @@ impl Checker for Relay {
         if teller.has_event && world.plan.faults.is_empty() {
             ensure!(
                 world.now().since(teller.told_event) <= REPORTED_WITHIN,
-                "host {host} tells nobody of a user event"
+                "{} tells nobody of a user event",
+                event_log::name(host)
             );
         }
         teller.changed.clear();

@@ -1,13 +1,15 @@
 //! Times of sessions and lock delays in the committed log: no session ends early or lives too long, whoever leads, and no
 //! lock is free before its delay is over.
 
+use lictor_core::id::Index;
 use lictor_core::time::Duration;
 
 use super::lock::delay_is_over;
-use super::model::SessionEvent;
+use super::model::{Model, SessionEvent};
 use super::session::End;
 use super::{CheckOutcome, Checker};
-use crate::kernel::World;
+use crate::event_log::Kind;
+use crate::kernel::{World, log_event};
 
 /// Time until a session ends, in addition to clock drift and changes of the leader.
 const SLACK: Duration = Duration::from_secs(4);
@@ -21,9 +23,9 @@ impl SessionLog {
         if !world.record.model.has_session_events() {
             return Ok(());
         }
-        let counts = &mut world.stats.sessions;
-        let record = &mut world.record;
-        for (index, event) in record.model.take_session_events() {
+        for (index, event) in world.record.model.take_session_events() {
+            log_event!(world, Kind::Session, "at index {index}, {}", describe(&world.record.model, index, &event));
+            let (counts, record) = (&mut world.stats.sessions, &mut world.record);
             let at = record.committed_at(index);
             match event {
                 SessionEvent::Created(id) => {
@@ -49,6 +51,33 @@ impl SessionLog {
             }
         }
         Ok(())
+    }
+}
+
+/// Describes what the entry of this index has done.
+fn describe(model: &Model, index: Index, event: &SessionEvent) -> String {
+    let text = String::from_utf8_lossy;
+    match event {
+        SessionEvent::Created(id) => {
+            let ttl = model.sessions.record(*id).and_then(|created| created.session.ttl.duration());
+            format!(
+                "session {id} is created, {}",
+                ttl.map_or("without a TTL".into(), |ttl| format!("with a TTL of {ttl:?}"))
+            )
+        }
+        SessionEvent::Ended(id, why, _) => {
+            let how = match why {
+                End::Destroyed => "is destroyed",
+                End::Expired => "expires",
+                End::Invalidated => "is invalidated",
+            };
+            let delays = model.delays_at(index).filter(|(_, delay)| delay.since == index);
+            let delays =
+                delays.map(|(key, delay)| format!("; a lock delay of {:?} begins for {:?}", delay.length, text(key)));
+            format!("session {id} {how}{}", delays.collect::<String>())
+        }
+        SessionEvent::Locked(key, _) => format!("{:?} is locked", text(key)),
+        SessionEvent::Freed(key, _) => format!("the lock delay of {:?} ends", text(key)),
     }
 }
 

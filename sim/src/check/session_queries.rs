@@ -10,6 +10,7 @@ use lictor_core::time::Duration;
 
 use super::session::DRIFT_PERCENT;
 use super::{CheckOutcome, Checker, ensure};
+use crate::event_log::name;
 use crate::kernel::{Answer, OpenCall, World};
 
 /// Longest time without an answer after a change, without faults.
@@ -67,8 +68,9 @@ impl Checker for SessionQueries {
             let may_block = !is_stale(call) && liveness.is_none_or(|at| world.now().since(since(at)) <= BOUND);
             ensure!(
                 may_block,
-                "missed wake-up: a query for sessions with index {index} is blocked on server {host} despite the \
-                 change of index {change}"
+                "missed wake-up: a query for sessions with index {index} is blocked on {} despite the \
+                 change of index {change}",
+                name(host)
             );
         }
         Ok(())

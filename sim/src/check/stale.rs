@@ -8,6 +8,7 @@ use lictor_core::api::{Consistency, Response};
 use lictor_core::id::Index;
 
 use super::model::Model;
+use crate::event_log::name;
 use crate::kernel::history::{Op, entries_of, index_of, read_options};
 
 /// Indexes that reads have shown so far.
@@ -88,8 +89,8 @@ fn explain(stale: bool, op: &Op, low: Index, found: Option<Index>) -> String {
     let mode = if stale { "stale" } else { "default or consistent" };
     match found {
         Some(index) if stale => format!(
-            "server {} went back in time: a stale read shows index {index}, an earlier one showed {low}",
-            op.host
+            "{} went back in time: a stale read shows index {index}, an earlier one showed {low}",
+            name(op.host)
         ),
         Some(index) => format!(
             "a {mode} read shows the state of index {index}; when it began, clients had already seen index {low}"

@@ -11,6 +11,7 @@ use lictor_core::rpc::{Body, Envelope};
 use lictor_core::time::{Duration, Instant};
 
 use super::{CheckOutcome, Checker, ensure, snapshot};
+use crate::event_log::name;
 use crate::kernel::World;
 use crate::kernel::history::{Outcome, describe_outcome, entries_of};
 use crate::kernel::host::{persisted, recover};
@@ -75,19 +76,21 @@ impl Checker for Stores {
         for (host, target) in wanted {
             ensure!(
                 target.agent.as_ref().map(Agent::store) == first,
-                "the store of host {host} is not that of the others"
+                "the store of {} is not that of the others",
+                name(host)
             );
             let token = target.config.acl.master_token.clone();
             let call = Call { token, ..Call::new(Request::List { prefix: Bytes::new(), read: read.clone() }) };
             let local = target.clock.local(world.now());
             let Some(Ok(response)) = target.view.as_ref().and_then(|view| view.answer(local, &call)) else {
-                return Err(format!("server {host} does not answer a stale read at once"));
+                return Err(format!("{} does not answer a stale read at once", name(host)));
             };
             let model = &world.record.model;
             let (entries, applied) = (entries_of(&response).map_or(&[][..], Vec::as_slice), model.applied());
             ensure!(
                 model.is_replaced() || model.find(|_| true, entries, applied, applied).is_some(),
-                "the store of server {host} is not what the log says: {}",
+                "the store of {} is not what the log says: {}",
+                name(host),
                 describe_outcome(&Outcome::Answer(response.clone()))
             );
         }
@@ -107,7 +110,7 @@ fn check_store(world: &World, host: usize) -> CheckOutcome {
     let Some(agent) = world.agent(host) else { return Ok(()) };
     let server = world.hosts[host].server;
     snapshot::equals_model(agent.store(), &world.record.model)
-        .map_err(|why| format!("the store of server {server} at {}: {why}", agent.store().index()))
+        .map_err(|why| format!("the store of {} at {}: {why}", name(server), agent.store().index()))
 }
 
 /// Checks that a power loss now would lose nothing.
@@ -117,6 +120,6 @@ fn check_disk(world: &World, host: usize) -> CheckOutcome {
         return Ok(());
     }
     let left = recover(&mut target.disk.durable());
-    let left = left.map_err(|why| format!("after a power loss now, server {} would refuse: {why}", target.server))?;
+    let left = left.map_err(|why| format!("after a power loss now, {} would refuse: {why}", name(target.server)))?;
     world.record.raft.check_power_loss(target.server, &persisted(&left))
 }

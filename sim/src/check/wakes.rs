@@ -9,6 +9,7 @@ use lictor_core::id::{CallId, Index};
 use lictor_core::store::{Store, StoreQuery};
 
 use super::{CheckOutcome, Checker, ensure};
+use crate::event_log::name;
 use crate::kernel::{OpenCall, World};
 
 /// Watches stale queries that are blocked on servers.
@@ -81,8 +82,9 @@ impl Checker for Wakes {
             let Some((changed, body)) = shown(store, &blocked.request) else { continue };
             ensure!(
                 body == blocked.shown,
-                "missed wake-up: {:?} is blocked on host {host}, where its result has changed at {changed}",
-                blocked.request
+                "missed wake-up: {:?} is blocked on {host}, where its result has changed at {changed}",
+                blocked.request,
+                host = name(host)
             );
         }
         Ok(())

@@ -11,6 +11,7 @@ use lictor_core::time::{Duration, Instant};
 
 use super::model::Model;
 use super::{CheckOutcome, ensure};
+use crate::event_log::name;
 use crate::kernel::history::{Op, index_of, read_options};
 
 /// Greatest difference between a clock and the world's, in percent: two for each clock, and one for rounding.
@@ -47,9 +48,10 @@ pub(crate) fn still_open(op: &Op, applied: Index, model: &Model) -> CheckOutcome
     let change = model.changed(|key| op.concerns(key), read.index, applied);
     match change {
         Some(change) => Err(format!(
-            "missed wake-up: a stale query with index {} is blocked on server {}, which has applied the change of \
+            "missed wake-up: a stale query with index {} is blocked on {}, which has applied the change of \
              index {change}",
-            read.index, op.host
+            read.index,
+            name(op.host)
         )),
         None => Ok(()),
     }
@@ -72,17 +74,17 @@ pub(crate) fn still_open_without_faults(
     {
         ensure!(
             now.since(since.max(committed(change))) <= bound,
-            "missed wake-up: a query with index {} is blocked on server {} without faults, although index {change} \
+            "missed wake-up: a query with index {} is blocked on {} without faults, although index {change} \
              changed what it reads",
             read.index,
-            op.host
+            name(op.host)
         );
     }
     let limit = op.blocks().unwrap_or_default() * 9 / 8 + bound;
     ensure!(
         now.since(since) <= limit,
-        "a read has had no answer from server {} for {:?}, most of it without faults",
-        op.host,
+        "a read has had no answer from {} for {:?}, most of it without faults",
+        name(op.host),
         now.since(op.invoked)
     );
     Ok(())

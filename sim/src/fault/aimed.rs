@@ -13,6 +13,7 @@ use super::machines::{Crash, Pause, PowerCut};
 use super::network::{Cut, Partition};
 use super::{Common, Fault, Frame, Target, fault, of_kind};
 use crate::check::CheckOutcome;
+use crate::event_log::name;
 use crate::kernel::World;
 use crate::kernel::rng::RngExt as _;
 
@@ -48,6 +49,19 @@ const MOMENTS: [Moment; 7] = [
 ];
 
 impl Moment {
+    /// Says what the agent does.
+    const fn describe(self) -> &'static str {
+        match self {
+            Self::Campaigns => "asks for votes",
+            Self::Leads => "has become the leader",
+            Self::Writes => "hands a write to its disk",
+            Self::Confirms => "has confirmed a write",
+            Self::WritesFile => "writes a file",
+            Self::SendsSnapshot => "begins to send a snapshot",
+            Self::InstalledSnapshot => "has installed a snapshot",
+        }
+    }
+
     /// Returns the moment that an output shows, if it is one.
     pub(crate) fn of(output: &Output) -> Option<Self> {
         Some(match output {
@@ -81,15 +95,15 @@ fault! {
     /// An agent is hit when it does something, or shortly after.
     Aimed("aimed", "aimed strike", Nothing) {
         /// What it does.
-        moment: Moment,
+        moment: Moment = Moment::Leads,
         /// What happens then.
-        blow: Blow,
+        blow: Blow = Blow::Crash,
         /// Whether the leader is hit, whoever does it.
-        hits_leader: bool,
+        hits_leader: bool = false,
         /// Time until the blow falls, in microseconds.
-        after_us: u64,
+        after_us: u64 = 0,
         /// How long the blow lasts.
-        ms: u64,
+        ms: u64 = 1_000,
     }
 }
 
@@ -134,7 +148,7 @@ impl World {
             let blow = aimed.blow_on(host);
             self.schedule(
                 Duration::from_micros(aimed.after_us),
-                format!("{blow:?}, as {host} {moment:?}"),
+                format!("a strike falls, as {} {}", name(host), moment.describe()),
                 move |world| blow.begin(world),
             );
         }

@@ -7,9 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{Common, Fault, Frame, Target, fault, of_kind};
 use crate::check::CheckOutcome;
-use crate::kernel::World;
+use crate::event_log::name;
 use crate::kernel::disk::{BitFlip, LostFile, ZeroedEnd};
 use crate::kernel::rng::RngExt as _;
+use crate::kernel::{World, log_fault};
 
 /// Longest time for which a full disk is no trouble, in milliseconds: another server leads meanwhile.
 const LONGEST_MILD_MS: u64 = 8_000;
@@ -18,11 +19,11 @@ fault! {
     /// A disk takes many times longer for each sync.
     SlowDisk("slow_disk", "slow disk", Nothing) {
         /// The host.
-        target: Target,
+        target: Target = Target::Leader,
         /// Factor of the slowdown.
-        factor: u32,
+        factor: u32 = 100,
         /// Duration.
-        ms: u64,
+        ms: u64 = 1_000,
     }
 }
 
@@ -37,11 +38,16 @@ impl Fault for SlowDisk {
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let host = world.resolve(self.target);
+        log_fault!(world, [host], self.ms, "the disk of {} is {} times slower", world.title(host), self.factor);
         world.hosts[host].disk_factor = self.factor;
-        world.schedule(Duration::from_millis(self.ms), format!("the disk of {host} is quick again"), move |world| {
-            world.hosts[host].disk_factor = 1;
-            Ok(())
-        });
+        world.schedule(
+            Duration::from_millis(self.ms),
+            format!("the disk of {} is quick again", name(host)),
+            move |world| {
+                world.hosts[host].disk_factor = 1;
+                Ok(())
+            },
+        );
         Ok(())
     }
 }
@@ -50,11 +56,11 @@ fault! {
     /// A disk takes many times longer for file tasks, which are beside the log.
     SlowFileTasks("slow_jobs", "slow file tasks", Nothing) {
         /// The host.
-        target: Target,
+        target: Target = Target::Leader,
         /// Factor of the slowdown.
-        factor: u32,
+        factor: u32 = 100,
         /// Duration.
-        ms: u64,
+        ms: u64 = 1_000,
     }
 }
 
@@ -69,11 +75,16 @@ impl Fault for SlowFileTasks {
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let host = world.resolve(self.target);
+        log_fault!(world, [host], self.ms, "file tasks of {} are {} times slower", world.title(host), self.factor);
         world.hosts[host].job_factor = self.factor;
-        world.schedule(Duration::from_millis(self.ms), format!("file tasks of {host} are quick again"), move |world| {
-            world.hosts[host].job_factor = 1;
-            Ok(())
-        });
+        world.schedule(
+            Duration::from_millis(self.ms),
+            format!("file tasks of {} are quick again", name(host)),
+            move |world| {
+                world.hosts[host].job_factor = 1;
+                Ok(())
+            },
+        );
         Ok(())
     }
 }
@@ -82,11 +93,11 @@ fault! {
     /// A disk is full.
     FullDisk("full_disk", "full disk", Nothing) {
         /// The host.
-        target: Target,
+        target: Target = Target::Leader,
         /// Bytes that still fit.
-        spare: u64,
+        spare: u64 = 0,
         /// Duration.
-        ms: u64,
+        ms: u64 = 1_000,
     }
 }
 
@@ -110,11 +121,16 @@ impl Fault for FullDisk {
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let host = world.resolve(self.target);
+        log_fault!(world, [host], self.ms, "the disk of {} has room for {} bytes", world.title(host), self.spare);
         world.hosts[host].disk.limit(Some(self.spare));
-        world.schedule(Duration::from_millis(self.ms), format!("the disk of {host} has space again"), move |world| {
-            world.hosts[host].disk.limit(None);
-            Ok(())
-        });
+        world.schedule(
+            Duration::from_millis(self.ms),
+            format!("the disk of {} has space again", name(host)),
+            move |world| {
+                world.hosts[host].disk.limit(None);
+                Ok(())
+            },
+        );
         Ok(())
     }
 }
@@ -123,7 +139,7 @@ fault! {
     /// The next sync of a disk fails. The process stops, and unsynced changes are lost in part.
     FailedSync("failed_sync", "failed sync", Nothing) {
         /// The host.
-        target: Target,
+        target: Target = Target::Leader,
     }
 }
 
@@ -138,6 +154,7 @@ impl Fault for FailedSync {
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let host = world.resolve(self.target);
+        log_fault!(world, [host], 0, "the next sync of {} will fail", world.title(host));
         world.hosts[host].disk.fail_next_sync();
         Ok(())
     }
@@ -148,11 +165,11 @@ fault! {
     /// Skipped if it could take a quorum's disks.
     LyingSyncs("lying_syncs", "lying syncs", Members) {
         /// The host.
-        target: Target,
+        target: Target = Target::Leader,
         /// Time until the power loss.
-        ms: u64,
+        ms: u64 = 1_000,
         /// Time until the operator has replaced the disk.
-        wipe_ms: u64,
+        wipe_ms: u64 = 1_000,
     }
 }
 
@@ -172,7 +189,8 @@ impl Fault for LyingSyncs {
             return Ok(());
         }
         world.hosts[host].disk.lie();
-        world.schedule(Duration::from_millis(self.ms), format!("the disk of {host} has lied"), move |world| {
+        log_fault!(world, [host], self.ms, "the disk of {} confirms syncs that it does not do", world.title(host));
+        world.schedule(Duration::from_millis(self.ms), format!("the disk of {} has lied", name(host)), move |world| {
             world.expose_lies(host, replace)
         });
         Ok(())
@@ -183,11 +201,11 @@ fault! {
     /// A machine gets an empty disk, and returns as another server. Skipped if it could take a quorum's disks.
     Wipe("wipe", "wipe", Members) {
         /// The host.
-        target: Target,
+        target: Target = Target::Leader,
         /// Downtime.
-        down_ms: u64,
+        down_ms: u64 = 1_000,
         /// Whether it also returns at another address.
-        moves: bool,
+        moves: bool = false,
     }
 }
 
@@ -234,13 +252,13 @@ fault! {
     /// could take a quorum's disks.
     BitRot("rot", "bit rot", Members) {
         /// The host.
-        target: Target,
+        target: Target = Target::Leader,
         /// Kind of the damaged file.
-        file: FileKind,
+        file: FileKind = FileKind::Log,
         /// Time until the operator replaces the disk.
-        wipe_ms: u64,
+        wipe_ms: u64 = 1_000,
         /// Whether the machine then also gets another address.
-        moves: bool,
+        moves: bool = false,
     }
 }
 
@@ -265,13 +283,13 @@ fault! {
     /// could take a quorum's disks.
     LostFiles("lost_files", "lost files", Members) {
         /// The host.
-        target: Target,
+        target: Target = Target::Leader,
         /// Kind of the lost file.
-        file: FileKind,
+        file: FileKind = FileKind::Log,
         /// Time until the operator replaces the disk, if the server does not join again by itself.
-        wipe_ms: u64,
+        wipe_ms: u64 = 1_000,
         /// Whether the machine then also gets another address.
-        moves: bool,
+        moves: bool = false,
     }
 }
 
@@ -314,11 +332,11 @@ fault! {
     /// moment must be missed. Skipped if it could take a quorum's disks.
     ZeroedLog("zeroed_log", "zeroed log", Members) {
         /// The host.
-        target: Target,
+        target: Target = Target::Leader,
         /// What is lost.
-        end: LogPart,
+        end: LogPart = LogPart::Tenth,
         /// Time until the operator replaces the disk, if the server does not join again by itself.
-        wipe_ms: u64,
+        wipe_ms: u64 = 1_000,
     }
 }
 
@@ -343,9 +361,9 @@ fault! {
     /// on who is a member.
     LostEnds("lost_ends", "lost ends", Recovery) {
         /// What the other logs lose.
-        end: LogPart,
+        end: LogPart = LogPart::Tenth,
         /// Time until the last one is back.
-        down_ms: u64,
+        down_ms: u64 = 1_000,
     }
 }
 

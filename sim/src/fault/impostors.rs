@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Common, Fault, Frame, Target, fault, of_kind};
 use crate::check::CheckOutcome;
-use crate::kernel::World;
 use crate::kernel::rng::RngExt as _;
+use crate::kernel::{World, log_fault};
 
 /// Gossip address of all impostors.
 pub(crate) const IMPOSTOR: ([u8; 4], u16) = ([192, 0, 2, 7], 8301);
@@ -36,11 +36,11 @@ fault! {
     /// is gone at once. Skipped if the cluster could not do without the member.
     Impostor("impostor", "impostor", Pool) {
         /// The member.
-        target: Target,
+        target: Target = Target::Leader,
         /// What they have in common.
-        likeness: Likeness,
+        likeness: Likeness = Likeness::Name,
         /// By how much the impostor's incarnation exceeds the member's.
-        newer_by: u64,
+        newer_by: u64 = 1,
     }
 }
 
@@ -75,6 +75,8 @@ impl Fault for Impostor {
         let mut packer = Packer::new(cluster_tag("lan:dc1"), packet::MAX_STREAM_BYTES);
         packer.push(&packet::encode(&claim));
         let bytes = packer.finish();
+        let what = if self.likeness == Likeness::Id { "ID" } else { "name" };
+        log_fault!(world, [host], 0, "an impostor appears with the {what} of {}", world.title(host));
         for to in 0..world.host_count() {
             if world.hosts[to].agent.is_some() {
                 world.feed(to, Input::Datagram { from: SocketAddr::from(IMPOSTOR), bytes: bytes.clone() });

@@ -5,8 +5,8 @@ use lictor_core::time::Duration;
 
 use super::{Common, Fault, Frame, Target, fault, of_kind};
 use crate::check::CheckOutcome;
-use crate::kernel::World;
 use crate::kernel::rng::RngExt as _;
+use crate::kernel::{World, log_fault};
 
 /// Longest pause of a host that nobody takes for failed, in milliseconds.
 const LONGEST_MILD_MS: u64 = 3_000;
@@ -15,9 +15,9 @@ fault! {
     /// A process dies, and is restarted later. Its machine goes on.
     Crash("crash", "crash", Nothing) {
         /// The host.
-        target: Target,
+        target: Target = Target::Leader,
         /// Downtime.
-        down_ms: u64,
+        down_ms: u64 = 1_000,
     }
 }
 
@@ -39,9 +39,9 @@ fault! {
     /// A machine loses power, and some of its unsynced data.
     PowerCut("power_cut", "power cut", Nothing) {
         /// The host.
-        target: Target,
+        target: Target = Target::Leader,
         /// Downtime.
-        down_ms: u64,
+        down_ms: u64 = 1_000,
     }
 }
 
@@ -61,6 +61,7 @@ impl Fault for PowerCut {
 
 fn take_down(world: &mut World, target: Target, down_ms: u64, power: bool) -> CheckOutcome {
     let host = world.resolve(target);
+    log_fault!(world, [host], 0, "{} {}", world.title(host), if power { "loses power" } else { "crashes" });
     world.stop_host(host, power)?;
     world.start_after(Duration::from_millis(down_ms), host);
     Ok(())
@@ -70,7 +71,7 @@ fault! {
     /// All machines lose power at the same time, and return one after the other.
     PowerLoss("power_loss", "power loss", Nothing) {
         /// Time until the last one is back.
-        down_ms: u64,
+        down_ms: u64 = 1_000,
     }
 }
 
@@ -92,9 +93,9 @@ fault! {
     /// A host is paused: nothing runs, messages wait, and its clock goes on.
     Pause("pause", "pause", Nothing) {
         /// The host.
-        target: Target,
+        target: Target = Target::Leader,
         /// Duration.
-        ms: u64,
+        ms: u64 = 1_000,
     }
 }
 
@@ -128,9 +129,9 @@ fault! {
     /// An agent's thread is stalled, while other threads answer reads from its last view.
     Stall("stall", "stall", Nothing) {
         /// The host.
-        target: Target,
+        target: Target = Target::Leader,
         /// Duration.
-        ms: u64,
+        ms: u64 = 1_000,
     }
 }
 
@@ -154,9 +155,9 @@ fault! {
     /// A clock runs at another rate from now on.
     Drift("drift", "clock drift", Nothing) {
         /// The host.
-        target: Target,
+        target: Target = Target::Leader,
         /// Gain, in parts per million.
-        ppm: i32,
+        ppm: i32 = 20_000,
     }
 }
 
@@ -180,9 +181,9 @@ fault! {
     /// The clock on a machine's wall is put forward or back. Its agent notices at its next start.
     ClockJump("clock_jump", "clock jump", Nothing) {
         /// The host.
-        target: Target,
+        target: Target = Target::Leader,
         /// Seconds by which the clock is put forward, or back if negative.
-        by_s: i64,
+        by_s: i64 = 3_600,
     }
 }
 

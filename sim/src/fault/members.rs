@@ -6,16 +6,17 @@ use serde::{Deserialize, Serialize};
 
 use super::{Common, Fault, Frame, Target, fault, of_kind};
 use crate::check::CheckOutcome;
-use crate::kernel::World;
+use crate::event_log::name;
 use crate::kernel::rng::RngExt as _;
+use crate::kernel::{World, log_fault};
 
 fault! {
     /// A machine goes down and returns at another address. Skipped if it could move a quorum.
     Move("move", "move", Members) {
         /// The host.
-        target: Target,
+        target: Target = Target::Leader,
         /// Downtime.
-        down_ms: u64,
+        down_ms: u64 = 1_000,
     }
 }
 
@@ -38,9 +39,9 @@ fault! {
     /// A host is decommissioned as a server for a while. It goes on running.
     Decommission("dismissal", "decommission", Operator) {
         /// The host.
-        target: Target,
+        target: Target = Target::Leader,
         /// Duration.
-        ms: u64,
+        ms: u64 = 1_000,
     }
 }
 
@@ -55,8 +56,9 @@ impl Fault for Decommission {
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let host = world.resolve(self.target);
+        log_fault!(world, [host], self.ms, "{} is not wanted as a server", world.title(host));
         world.hosts[host].decommissioned += 1;
-        world.schedule(Duration::from_millis(self.ms), format!("{host} is wanted again"), move |world| {
+        world.schedule(Duration::from_millis(self.ms), format!("{} is wanted again", name(host)), move |world| {
             world.hosts[host].decommissioned -= 1;
             Ok(())
         });
@@ -69,7 +71,7 @@ fault! {
     /// Skipped unless all agree on who is a member.
     Renumber("renumber", "renumbering", Recovery) {
         /// Time until the last one is back.
-        down_ms: u64,
+        down_ms: u64 = 1_000,
     }
 }
 
@@ -105,11 +107,11 @@ fault! {
     /// An agent leaves the pool, and stops. Servers leave only while a quorum is left, and always return.
     Leave("leave", "leave", Pool) {
         /// The host.
-        target: Target,
+        target: Target = Target::Leader,
         /// Downtime.
-        down_ms: u64,
+        down_ms: u64 = 1_000,
         /// How it returns.
-        then: Return,
+        then: Return = Return::Same,
     }
 }
 

@@ -5,6 +5,7 @@
 //! program may schedule others, too.
 
 pub mod aimed;
+pub mod catalog;
 pub mod disks;
 mod draw;
 pub mod impostors;
@@ -119,8 +120,25 @@ pub struct Kind {
     pub name: &'static str,
     /// What a cluster needs to recover from it.
     pub needs: Needs,
+    /// Description, line by line.
+    about: &'static [&'static str],
+    /// Its settings in a plan.
+    pub fields: &'static [Field],
     draw: fn(&mut Rng, Frame, Common) -> Arc<dyn Fault>,
     read: fn(Value) -> Result<Arc<dyn Fault>, serde_json::Error>,
+}
+
+/// Setting of a fault in a plan.
+#[derive(Debug)]
+pub struct Field {
+    /// Key in a plan.
+    pub key: &'static str,
+    /// Name of its type.
+    of_type: &'static str,
+    /// Description, line by line.
+    about: &'static [&'static str],
+    /// Value in a plan that leaves it out.
+    default: fn() -> Value,
 }
 
 /// What most faults have in common, as drawn from a seed.
@@ -133,18 +151,19 @@ pub(crate) struct Common {
     pub(crate) down_ms: u64,
 }
 
-/// Defines the type of a fault that can be drawn and read: its fields are its settings in a plan.
+/// Defines the type of a fault that can be drawn and read: its fields are its settings in a plan, each with its default. The comments
+/// are what `lictor-sim faults` prints.
 macro_rules! fault {
     (
-        $(#[$doc:meta])*
+        $(#[doc = $doc:literal])*
         $name:ident($key:literal, $text:literal, $needs:ident) {
-            $($(#[$field_doc:meta])* $field:ident: $type:ty,)+
+            $($(#[doc = $field_doc:literal])* $field:ident: $type:ty = $default:expr,)+
         }
     ) => {
-        $(#[$doc])*
+        $(#[doc = $doc])*
         #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
         pub struct $name {
-            $($(#[$field_doc])* pub $field: $type,)+
+            $($(#[doc = $field_doc])* pub $field: $type,)+
         }
 
         impl $name {
@@ -153,6 +172,16 @@ macro_rules! fault {
                 key: $key,
                 name: $text,
                 needs: $crate::fault::Needs::$needs,
+                about: &[$($doc),*],
+                fields: &[$($crate::fault::Field {
+                    key: stringify!($field),
+                    of_type: stringify!($type),
+                    about: &[$($field_doc),*],
+                    default: || {
+                        let default: $type = $default;
+                        serde_json::json!(default)
+                    },
+                }),+],
                 draw: |rng, frame, common| std::sync::Arc::new(Self::draw(rng, frame, common)),
                 read: $crate::fault::read::<Self>,
             };
@@ -264,6 +293,21 @@ impl PartialEq for ScheduledFault {
 }
 
 impl Kind {
+    /// Adds the defaults of all fields that settings leave out. A field that is not known is then taken for a misspelt one.
+    fn complete(&self, mut settings: Value) -> Result<Value, String> {
+        let Value::Object(given) = &mut settings else { return Ok(settings) };
+        let keys: Vec<&str> = self.fields.iter().map(|field| field.key).collect();
+        if !keys.iter().all(|key| given.contains_key(*key))
+            && let Some(unknown) = given.keys().find(|key| !keys.contains(&key.as_str()))
+        {
+            return Err(format!("there is no field `{unknown}`; there are {}", keys.join(", ")));
+        }
+        for field in self.fields {
+            given.entry(field.key).or_insert_with(field.default);
+        }
+        Ok(settings)
+    }
+
     /// Returns whether such faults are drawn apart from the others.
     fn is_apart(&self) -> bool {
         matches!(self.needs, Needs::Encryption | Needs::Recovery | Needs::Datacenters)
@@ -310,7 +354,8 @@ fn from_json<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<dyn Fault
         let keys: Vec<&str> = KINDS.iter().map(|kind| kind.key).collect();
         return Err(D::Error::custom(format!("there is no fault `{key}`; there are {}", keys.join(", "))));
     };
-    (kind.read)(settings).map_err(|why| D::Error::custom(format!("{key}: {why}")))
+    let fault = kind.complete(settings).and_then(|settings| (kind.read)(settings).map_err(|why| why.to_string()));
+    fault.map_err(|why| D::Error::custom(format!("{key}: {why}")))
 }
 
 /// Host that a fault hits. Roles are resolved when the fault begins.

@@ -1,7 +1,5 @@
 //! Faults of the network.
 
-use std::ops::Not as _;
-
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
@@ -9,9 +7,11 @@ use serde::{Deserialize, Serialize};
 use super::draw::draw_target;
 use super::{Common, Fault, Frame, Target, fault, of_kind};
 use crate::check::CheckOutcome;
-use crate::kernel::World;
+use crate::event_log::name;
+use crate::event_log::text::{list, percent};
 use crate::kernel::net::{LossyNetwork, Narrow};
 use crate::kernel::rng::RngExt as _;
+use crate::kernel::{World, log_fault};
 
 /// Longest partition that is no trouble, if it leaves a way between any two hosts, in milliseconds.
 pub(crate) const LONGEST_MILD_MS: u64 = 10_000;
@@ -67,35 +67,31 @@ impl Cut {
         }
     }
 
-    /// Returns the links that the partition blocks.
-    fn links(&self, world: &mut World) -> Vec<(usize, usize)> {
+    /// Returns the links that the partition blocks for this many milliseconds. `remark` ends its line in the event log.
+    fn begin(&self, world: &mut World, ms: u64, remark: &str) -> Vec<(usize, usize)> {
         let hosts = world.host_count();
+        let hit = match self {
+            Self::Alone(target) | Self::Mute(target) | Self::Deaf(target) => vec![world.resolve(*target)],
+            Self::Clients => vec![world.resolve(Target::Leader)],
+            Self::Halves(side) | Self::OneWay(side) => side.clone(),
+            Self::Bridge(_) | Self::Ring => Vec::new(),
+        };
+        log_fault!(world, hit, ms, "{}{remark}", self.describe(world, &hit));
+        let is_hit = |host: usize| hit.contains(&host);
         let blocked: Box<dyn Fn(usize, usize) -> bool> = match self {
-            Self::Halves(side) => Box::new(move |from, to| side.contains(&from) != side.contains(&to)),
-            Self::OneWay(side) => Box::new(move |from, to| side.contains(&from) && side.contains(&to).not()),
-            Self::Alone(target) => {
-                let host = world.resolve(*target);
-                Box::new(move |from, to| from == host || to == host)
-            }
-            Self::Mute(target) => {
-                let host = world.resolve(*target);
-                Box::new(move |from, _| from == host)
-            }
-            Self::Deaf(target) => {
-                let host = world.resolve(*target);
-                Box::new(move |_, to| to == host)
-            }
+            Self::Halves(_) | Self::Alone(_) => Box::new(|from, to| is_hit(from) != is_hit(to)),
+            Self::OneWay(_) | Self::Mute(_) => Box::new(|from, to| is_hit(from) && !is_hit(to)),
+            Self::Deaf(_) => Box::new(|_, to| is_hit(to)),
             Self::Bridge(bridge) => {
-                let bridge = *bridge;
-                let low = move |host: usize| (host + hosts - bridge) % hosts <= hosts / 2;
-                Box::new(move |from, to| from != bridge && to != bridge && low(from) != low(to))
+                let low = |host| is_low(host, *bridge, hosts);
+                Box::new(move |from, to| from != *bridge && to != *bridge && low(from) != low(to))
             }
             Self::Ring => Box::new(move |from, to| {
                 let apart = (from + hosts - to) % hosts;
                 apart != 1 && apart != hosts - 1
             }),
             Self::Clients => {
-                let leader = world.resolve(Target::Leader);
+                let leader = hit[0];
                 let is_client: Vec<bool> = world.hosts.iter().map(|host| !host.config.server).collect();
                 let has_others = is_client.iter().filter(|is_client| !**is_client).count() > 1;
                 Box::new(move |from, to| {
@@ -106,15 +102,44 @@ impl Cut {
         let pairs = (0..hosts).flat_map(|from| (0..hosts).map(move |to| (from, to)));
         pairs.filter(|(from, to)| from != to && blocked(*from, *to)).collect()
     }
+
+    /// Describes the partition, which hits these hosts.
+    fn describe(&self, world: &World, hit: &[usize]) -> String {
+        let hosts = world.host_count();
+        let who = if let [host] = hit { world.title(*host) } else { list(hit) };
+        let those = |is_in: &dyn Fn(usize) -> bool| list(&(0..hosts).filter(|host| is_in(*host)).collect::<Vec<_>>());
+        match self {
+            Self::Halves(_) => format!("the network is split: {who} | {}", those(&|host| !hit.contains(&host))),
+            Self::OneWay(_) | Self::Mute(_) => format!("nothing from {who} reaches the others"),
+            Self::Alone(_) => format!("{who} is cut off from all others"),
+            Self::Deaf(_) => format!("nothing reaches {who}"),
+            Self::Bridge(bridge) => {
+                let side = |low| those(&|host| host != *bridge && is_low(host, *bridge, hosts) == low);
+                format!(
+                    "the network is split: {} | {}, and only {} reaches both",
+                    side(true),
+                    side(false),
+                    name(*bridge)
+                )
+            }
+            Self::Ring => "each host reaches only its two neighbours".to_owned(),
+            Self::Clients => format!("{who} is cut off from all client agents"),
+        }
+    }
+}
+
+/// Returns on which side of a bridge a host is.
+const fn is_low(host: usize, bridge: usize, hosts: usize) -> bool {
+    (host + hosts - bridge) % hosts <= hosts / 2
 }
 
 fault! {
     /// The network is partitioned.
     Partition("partition", "partition", Nothing) {
         /// The partition.
-        cut: Cut,
+        cut: Cut = Cut::Alone(Target::Leader),
         /// Duration.
-        ms: u64,
+        ms: u64 = 1_000,
     }
 }
 
@@ -141,7 +166,7 @@ impl Fault for Partition {
     }
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let links = self.cut.links(world);
+        let links = self.cut.begin(world, self.ms, "");
         world.net.block(&links);
         world.schedule(Duration::from_millis(self.ms), "the partition is over", move |world| {
             world.net.unblock(&links);
@@ -156,9 +181,9 @@ fault! {
     /// hear of a time that is over.
     Backlog("backlog", "backlog", Nothing) {
         /// The partition.
-        cut: Cut,
+        cut: Cut = Cut::Alone(Target::Leader),
         /// Duration.
-        ms: u64,
+        ms: u64 = 1_000,
     }
 }
 
@@ -176,7 +201,7 @@ impl Fault for Backlog {
     }
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let links = self.cut.links(world);
+        let links = self.cut.begin(world, self.ms, " (messages wait)");
         world.net.hold(&links, world.now() + Duration::from_millis(self.ms));
         Ok(())
     }
@@ -186,15 +211,15 @@ fault! {
     /// The network loses, duplicates and delays messages.
     Lossy("weather", "lossy network", Nothing) {
         /// Lost messages per million.
-        loss_ppm: u32,
+        loss_ppm: u32 = 100_000,
         /// Duplicated messages per million.
-        duplicate_ppm: u32,
+        duplicate_ppm: u32 = 0,
         /// Delayed messages per million.
-        held_ppm: u32,
+        held_ppm: u32 = 0,
         /// Longest delay.
-        held_ms: u64,
+        held_ms: u64 = 100,
         /// Duration.
-        ms: u64,
+        ms: u64 = 1_000,
     }
 }
 
@@ -215,6 +240,15 @@ impl Fault for Lossy {
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let Self { loss_ppm, duplicate_ppm, held_ppm, held_ms, ms } = *self;
+        log_fault!(
+            world,
+            [],
+            ms,
+            "the network loses {} of all messages, duplicates {}, and delays {} by up to {held_ms} ms",
+            percent(loss_ppm),
+            percent(duplicate_ppm),
+            percent(held_ppm)
+        );
         let lossy = LossyNetwork { loss_ppm, duplicate_ppm, held_ppm, held_ms };
         world.net.worsen(lossy.clone());
         world.schedule(Duration::from_millis(ms), "the network is reliable again", move |world| {
@@ -229,11 +263,11 @@ fault! {
     /// Everything that one host sends takes longer.
     SlowLink("slow_link", "slow link", Nothing) {
         /// The host.
-        target: Target,
+        target: Target = Target::Leader,
         /// Additional latency.
-        extra_ms: u64,
+        extra_ms: u64 = 100,
         /// Duration.
-        ms: u64,
+        ms: u64 = 1_000,
     }
 }
 
@@ -248,11 +282,16 @@ impl Fault for SlowLink {
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let host = world.resolve(self.target);
+        log_fault!(world, [host], self.ms, "all that {} sends takes {} ms longer", world.title(host), self.extra_ms);
         world.net.slow_down(host, Duration::from_millis(self.extra_ms));
-        world.schedule(Duration::from_millis(self.ms), format!("the links of {host} are quick again"), move |world| {
-            world.net.slow_down(host, Duration::ZERO);
-            Ok(())
-        });
+        world.schedule(
+            Duration::from_millis(self.ms),
+            format!("the links of {} are quick again", name(host)),
+            move |world| {
+                world.net.slow_down(host, Duration::ZERO);
+                Ok(())
+            },
+        );
         Ok(())
     }
 }
@@ -261,15 +300,15 @@ fault! {
     /// Large messages from one host get lost or take longer.
     NarrowLink("narrow_link", "narrow link", Nothing) {
         /// The host.
-        target: Target,
+        target: Target = Target::Leader,
         /// Size in bytes above which a message is large.
-        above: usize,
+        above: usize = 1_000,
         /// Lost large messages per million.
-        loss_ppm: u32,
+        loss_ppm: u32 = 100_000,
         /// Additional latency for each of their bytes.
-        byte_us: u64,
+        byte_us: u64 = 0,
         /// Duration.
-        ms: u64,
+        ms: u64 = 1_000,
     }
 }
 
@@ -290,13 +329,27 @@ impl Fault for NarrowLink {
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let from = world.resolve(self.target);
+        log_fault!(
+            world,
+            [from],
+            self.ms,
+            "{} loses {} of its messages above {} bytes, and each byte takes {} µs",
+            world.title(from),
+            percent(self.loss_ppm),
+            self.above,
+            self.byte_us
+        );
         let byte = Duration::from_micros(self.byte_us);
         let narrow = Narrow { from, above: self.above, loss_ppm: self.loss_ppm, byte };
         world.net.narrow(narrow.clone());
-        world.schedule(Duration::from_millis(self.ms), format!("the links of {from} are wide again"), move |world| {
-            world.net.widen(&narrow);
-            Ok(())
-        });
+        world.schedule(
+            Duration::from_millis(self.ms),
+            format!("the links of {} are wide again", name(from)),
+            move |world| {
+                world.net.widen(&narrow);
+                Ok(())
+            },
+        );
         Ok(())
     }
 }
@@ -305,9 +358,9 @@ fault! {
     /// Everything that is sent arrives a second time, later, in the same order.
     Duplication("echo", "duplication", Nothing) {
         /// Delay of the second copy.
-        after_ms: u64,
+        after_ms: u64 = 100,
         /// Duration.
-        ms: u64,
+        ms: u64 = 1_000,
     }
 }
 
@@ -323,6 +376,7 @@ impl Fault for Duplication {
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let after = Duration::from_millis(self.after_ms);
+        log_fault!(world, [], self.ms, "every message arrives again after {} ms", self.after_ms);
         world.net.start_duplication(after);
         world.schedule(Duration::from_millis(self.ms), "nothing arrives twice any more", move |world| {
             world.net.end_duplication(after);

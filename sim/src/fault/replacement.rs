@@ -7,7 +7,7 @@ use lictor_core::time::{Duration, Instant};
 
 use super::{Common, Fault, Frame, fault, of_kind};
 use crate::check::CheckOutcome;
-use crate::kernel::{Ask, Phase, World};
+use crate::kernel::{Ask, Phase, World, log_fault};
 
 /// Time between two looks of the operator at the cluster.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -18,7 +18,7 @@ fault! {
     /// end, and only the names in the clients' configuration lead to the servers.
     Replacement("replacement", "replacement of all servers", Pool) {
         /// Time after which the partition ends, even if some servers are still the same.
-        ms: u64,
+        ms: u64 = 60_000,
     }
 }
 
@@ -32,6 +32,12 @@ impl Fault for Replacement {
     of_kind!();
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
+        log_fault!(
+            world,
+            [],
+            0,
+            "the client agents are cut off from the servers, until an operator has replaced all of these"
+        );
         world.net.block(&links(world));
         replace_from(world, 0, world.now() + Duration::from_millis(self.ms))
     }

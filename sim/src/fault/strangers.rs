@@ -17,7 +17,7 @@ use lictor_core::wire::cluster_tag;
 
 use super::{Common, Fault, Frame, Target, fault, of_kind};
 use crate::check::CheckOutcome;
-use crate::kernel::World;
+use crate::kernel::{World, log_fault};
 
 /// Address of a stranger.
 const NOWHERE: ([u8; 4], u16) = ([192, 0, 2, 1], 8301);
@@ -27,7 +27,7 @@ fault! {
     /// its mind: that it should leave, that there is a term near the highest number, and entries that are no commands.
     Stranger("stranger", "stranger", Encryption) {
         /// The host.
-        target: Target,
+        target: Target = Target::Leader,
     }
 }
 
@@ -46,6 +46,7 @@ impl Fault for Stranger {
             return Ok(());
         }
         let others: Vec<usize> = (0..world.host_count()).filter(|host| *host != to).collect();
+        log_fault!(world, [to], 0, "a stranger and a member tell {} nonsense", world.title(to));
         for host in &others {
             let name = Name::from(&*world.hosts[*host].config.name);
             let left = Gossip::Left { name, incarnation: Incarnation(1 << 62) };

@@ -20,6 +20,8 @@ use super::agents::decode_message;
 use super::rng::{RngExt as _, Stream, stream};
 use super::trace::Mark;
 use super::{Answer, Event, OpenCall, World, log_event};
+use crate::event_log::Kind;
+use crate::event_log::name;
 use crate::plan::{DatacenterPlan, Plan};
 
 /// Numbers of the calls that clients of other datacenters make here begin after this.
@@ -175,7 +177,7 @@ impl World {
     /// Sends a message to a server of another datacenter.
     pub(super) fn send_message_abroad(&mut self, host: usize, to: SocketAddr, envelope: &Envelope) {
         let frame = wire::encode_frame(envelope);
-        log_event!(self, "{host} -> {to} {:?}", envelope.body);
+        self.log_message(host, Err(to), &envelope.body, [None; 2]);
         self.note(Mark::Message, host as u64);
         self.trace.bytes(&frame);
         self.send_parcel(Destination::Address(to), Parcel::Message { to, frame });
@@ -277,7 +279,13 @@ impl World {
         abroad.guest_count += 1;
         let own = CallId(GUESTS + abroad.guest_count);
         abroad.guests.insert(own, (datacenter, id, host));
-        log_event!(self, "a client of {} asks {host}: call {own}", datacenter_name(datacenter));
+        log_event!(
+            self,
+            Kind::Detail,
+            "a client of {} asks {host}: call {own}",
+            datacenter_name(datacenter),
+            host = name(host)
+        );
         self.feed(host, Input::Call { id: own, call });
     }
 

@@ -14,8 +14,10 @@ use lictor_core::wire::{self, Frame, HEADER_BYTES, Malformed};
 use super::abroad::datacenter_at;
 use super::host::{Host, host_at, host_named};
 use super::trace::Mark;
-use super::{Answer, Event, Packet, World, log_event};
+use super::{Answer, Event, Packet, World};
 use crate::check::{CheckOutcome, ensure};
+use crate::event_log;
+use crate::event_log::name;
 use crate::fault::aimed::Moment;
 use crate::fault::impostors::IMPOSTOR;
 
@@ -120,7 +122,7 @@ impl World {
         if inputs.is_empty() {
             let (at, count) = target.idle_steps;
             target.idle_steps = (self.now, if at == self.now { count + 1 } else { 1 });
-            ensure!(count < MOST_IDLE_STEPS, "agent {host} asks to be woken at once, again and again");
+            ensure!(count < MOST_IDLE_STEPS, "{} asks to be woken at once, again and again", name(host));
             agent.handle_input(local, Input::Timeout);
         }
         // With any input, an agent also does what is due.
@@ -165,8 +167,11 @@ impl World {
 
     /// Records what an agent is after a step, and runs the checkers on it.
     fn observe(&mut self, host: usize) -> CheckOutcome {
+        self.log_step(host);
+        self.follow_leadership(host);
         let Host { agent: Some(agent), server, .. } = &self.hosts[host] else { return Ok(()) };
         self.record.observe(self.now, *server, agent, false)?;
+        self.log_members(host);
         self.each_checker(|checker, world| checker.handle_step(world, host))
     }
 
@@ -218,13 +223,18 @@ impl World {
     fn send(&mut self, from: usize, to: SocketAddr, envelope: &Envelope) -> CheckOutcome {
         let server = self.hosts[from].server;
         assert_eq!(envelope.from, self.plan.peer(server), "an agent sends its own ID");
-        self.record.raft.sent(server, envelope)?;
-        self.each_checker(|checker, world| checker.handle_message(world, server, envelope))?;
-        let frame = wire::encode_frame(envelope);
         let there = host_at(to).filter(|host| self.hosts.get(*host).is_some_and(|host| host.address() == to));
+        let checked = self.record.raft.sent(server, envelope);
+        checked
+            .and_then(|()| self.each_checker(|checker, world| checker.handle_message(world, server, envelope)))
+            .inspect_err(|_| {
+                self.log_message(from, there.ok_or(to), &envelope.body, [Some(self.now), None]);
+                self.blame_message();
+            })?;
+        let frame = wire::encode_frame(envelope);
         let Some(to) = there else {
             // Nobody uses this address any more.
-            log_event!(self, "{from} -> {to} (unused address)");
+            self.log_message(from, Err(to), &envelope.body, [None; 2]);
             self.note(Mark::LostMessage, from as u64);
             self.stats.messages += 1;
             self.stats.messages_lost += 1;
@@ -236,8 +246,10 @@ impl World {
             let (needed, has_known) = (self.record.model.needed_at(piece.snapshot.index), self.hosts[to].has_known);
             ensure!(
                 needed <= has_known,
-                "{from} sends {to} a snapshot that needs protocol version {needed}, and no build of it has known more than \
-                 {has_known}"
+                "{} sends {} a snapshot that needs protocol version {needed}, and no build of it has known more than \
+                 {has_known}",
+                name(from),
+                name(to)
             );
         }
         self.note(Mark::Message, (from * 8 + to) as u64);
@@ -247,15 +259,8 @@ impl World {
         let fate = self.net.send(self.now, from, to, frame.len());
         if let Body::Raft(message) = &envelope.body {
             self.stats.count_message(&message.kind);
-            log_event!(self, "{from} -> {to} {message}{}", if fate.arrivals[0].is_none() { " (lost)" } else { "" });
-        } else {
-            log_event!(
-                self,
-                "{from} -> {to} {:?}{}",
-                envelope.body,
-                if fate.arrivals[0].is_none() { " (lost)" } else { "" }
-            );
         }
+        self.log_message(from, Ok(to), &envelope.body, fate.arrivals);
         match fate.arrivals {
             [None, _] => self.stats.messages_lost += 1,
             [_, Some(_)] => self.stats.messages_doubled += 1,
@@ -272,7 +277,7 @@ impl World {
     pub(super) fn on_frame(&mut self, from: usize, to: usize, frame: &Bytes) {
         if self.hosts[to].agent.is_none() || !self.net.is_open(from, to) {
             self.stats.messages_lost += 1;
-            return;
+            return self.log_loss(from, to);
         }
         self.note(Mark::Delivery, (from * 8 + to) as u64);
         self.trace.word(u64::from(checksum(frame)));
@@ -285,7 +290,7 @@ impl World {
     }
 
     fn handle_notice(&mut self, host: usize, notice: &Notice) -> CheckOutcome {
-        log_event!(self, "{host} {notice:?}");
+        self.log_notice(host, notice);
         self.each_workload(|workload, world| workload.handle_notice(world, host, notice))?;
         self.each_checker(|checker, world| checker.handle_notice(world, host, notice))?;
         match notice {
@@ -297,7 +302,7 @@ impl World {
             Notice::Snapshot(SnapshotEvent::NoRoom) => self.stats.snapshots.no_room += 1,
             // Damaged messages do not get this far, and all servers have the same version.
             Notice::Snapshot(SnapshotEvent::Refused { from, reason }) => {
-                return Err(format!("server {} refuses the snapshot of {from}: {reason}", self.hosts[host].server));
+                return Err(format!("{} refuses the snapshot of {from}: {reason}", name(host)));
             }
             // An agent that moves keeps its name, and a new one has another name. So only an impostor shares one; and whoever was cut off for
             // minutes may bring news of where an agent was before.
@@ -306,21 +311,24 @@ impl World {
             ) if ![at, claimed].contains(&&SocketAddr::from(IMPOSTOR))
                 && (host_at(*at) != host_at(*claimed) || self.plan.fault_ms < LONG_MS) =>
             {
-                return Err(format!("agent {host}: {conflict}"));
+                return Err(format!("{}: {conflict}", event_log::name(host)));
             }
             Notice::Left if self.hosts[host].leaving.is_some() => self.hosts[host].has_left = true,
-            ending if ending.is_fatal() => return Err(format!("agent {host} ends: {ending:?}")),
+            ending if ending.is_fatal() => return Err(format!("{} ends: {ending:?}", event_log::name(host))),
             // All servers have the same version, and none lets such rules into the log.
-            Notice::UselessToken { name, reason, .. } => {
-                return Err(format!("agent {host} cannot read the rules of the token {name:?}: {reason}"));
+            Notice::UselessToken { name: token, reason, .. } => {
+                return Err(format!(
+                    "{} cannot read the rules of the token {token:?}: {reason}",
+                    event_log::name(host)
+                ));
             }
             // The checksum of a frame does not cover the version in its header.
-            Notice::Servers(ServerEvent::TooOld { name, .. })
+            Notice::Servers(ServerEvent::TooOld { name: other, .. })
                 if !self.plan.has("upgrade")
                     && self.stats.messages_damaged == 0
                     && self.hosts.iter().all(|host| host.config.protocol == Protocol::NEWEST) =>
             {
-                return Err(format!("agent {host} calls {name} too old, and all have the same build"));
+                return Err(format!("{} calls {other} too old, and all have the same build", event_log::name(host)));
             }
             Notice::DiskFull => self.stats.disks_full += 1,
             Notice::Dropped { .. } => self.stats.messages_dropped += 1,

@@ -11,11 +11,12 @@ use lictor_core::protocol::Protocol;
 use lictor_core::time::{Duration, Instant};
 use lictor_core::wire;
 
-use super::abroad::{Destination, Parcel};
+use super::abroad::{Destination, Parcel, datacenter_name};
 use super::history::{self, Op, OpId, Outcome};
 use super::trace::Mark;
 use super::{Event, World, log_event};
 use crate::check::CheckOutcome;
+use crate::event_log::{Ending, Kind, Level, Part, name, text};
 
 /// A call to be sent.
 #[derive(Clone, Debug)]
@@ -193,11 +194,11 @@ impl World {
         self.trace.bytes(&wire::encode(&call.request));
         // The kinds of requests that agents answer themselves count as reached by this.
         self.trace.word(Protocol::needed_by(&call.request).0.into());
-        log_event!(self, "{} client {client} asks {host}: call {id} {}", self.name_of(caller), describe(&call.request));
         let generation = self.hosts[host].generation;
         let op = is_operation.then(|| {
             let Request::Kv(request) = &call.request else { panic!("only requests about keys are operations") };
             let (request, invoked) = (request.clone(), self.now);
+            self.log_operation(id);
             self.record.history.push(Op { client, host, generation, request, invoked, fed: None, floor, end: None });
             self.record.history.len() - 1
         });
@@ -205,6 +206,7 @@ impl World {
         let is_fed = false;
         let open =
             OpenCall { caller, client, host, generation, call, invoked, floor, is_fed, op, hangs_up, abroad: None };
+        log_event!(self, Kind::Call { id }, "{} (call {id})", self.describe_call(&open));
         let abroad = if let Caller::Workload(_) = caller { self.maybe_ask_abroad(id, &open) } else { None };
         self.calls.open.insert(id, OpenCall { abroad, ..open });
         if let Some(timeout) = timeout {
@@ -216,12 +218,50 @@ impl World {
         Some(id)
     }
 
-    fn name_of(&self, caller: Caller) -> &'static str {
-        match caller {
-            Caller::Workload(number) => self.names[number],
-            Caller::Probe => "probing",
-            Caller::Nobody => "silent",
+    /// Says who asks whom for what.
+    fn describe_call(&self, open: &OpenCall) -> String {
+        let OpenCall { caller, client, host, call, abroad, .. } = open;
+        let who = match caller {
+            // Every plan has the clients of the key-value store, and has them first.
+            Caller::Workload(0) => format!("client {client}"),
+            Caller::Workload(number) => format!("{} client {client}", self.names[*number]),
+            Caller::Probe => "the probe".to_owned(),
+            Caller::Nobody => "somebody".to_owned(),
+        };
+        let through = abroad.map(|there| format!(", through {}", datacenter_name(there))).unwrap_or_default();
+        let token = match &call.token {
+            token if *token == self.hosts[*host].config.acl.master_token => String::new(),
+            Some(token) => format!(", with the token {token}"),
+            None => ", without a token".to_owned(),
+        };
+        format!("{who} at {}{through}{token}: {}", name(*host), describe(&call.request))
+    }
+
+    /// Adds the end of a call to the event log, with all that its client was told.
+    fn log_answer(&mut self, id: CallId, open: &OpenCall, answer: &Answer) {
+        if !self.records(Level::Cluster) {
+            return;
         }
+        let outcome = answer.clone().outcome();
+        let ending = match outcome {
+            Outcome::Answer(_) if open.call.request.read_options().is_some() => Ending::Read,
+            Outcome::Answer(_) => Ending::Done,
+            Outcome::Refused(_) => Ending::Refused,
+            Outcome::Unknown(_) => Ending::Unknown,
+        };
+        let index = match &open.call.request {
+            Request::Kv(Kv::Put { key, value, .. }) if ending == Ending::Done && open.op.is_some() => {
+                self.record.model.index_of(key, value)
+            }
+            _ => None,
+        };
+        let index = index.map(|index| format!(" at index {index}")).unwrap_or_default();
+        let took = match self.now.since(open.invoked) {
+            Duration::ZERO if ending == Ending::Read => "at once, without asking another host".to_owned(),
+            took => format!("after {}", text::span(took)),
+        };
+        let (call, told) = (self.describe_call(open), history::describe_outcome(&outcome));
+        self.log(Kind::Answer { id, since: open.invoked, ending }, &format!("{call} -> {told}{index}, {took}"));
     }
 
     /// Serves a call on its host. As in an agent's front end, the published view answers if it can. A paused host answers
@@ -261,17 +301,23 @@ impl World {
     /// Tells all senders how their calls ended, after the checks.
     pub(super) fn deliver_answers(&mut self) -> CheckOutcome {
         while let Some((id, open, answer)) = self.calls.ended.pop_front() {
-            log_event!(self, "call {id} of client {} ends: {}", open.client, describe_answer(&answer));
-            self.each_checker(|checker, world| {
-                checker.handle_answer(world, id, &open, &answer).map_err(|why| with_call(&why, id, &open, &answer))
-            })?;
-            match open.caller {
-                Caller::Workload(number) => {
-                    self.with_workload(number, |workload, world| workload.handle_answer(world, id, open, answer))?;
-                }
-                Caller::Probe => self.handle_probe_answer(open.host, &answer),
-                Caller::Nobody => {}
+            self.log_answer(id, &open, &answer);
+            self.deliver_answer(id, open, answer).inspect_err(|_| self.mark_call(id, Part::Violation))?;
+            self.log_shown(id);
+        }
+        Ok(())
+    }
+
+    fn deliver_answer(&mut self, id: CallId, open: OpenCall, answer: Answer) -> CheckOutcome {
+        self.each_checker(|checker, world| {
+            checker.handle_answer(world, id, &open, &answer).map_err(|why| with_call(&why, id, &open, &answer))
+        })?;
+        match open.caller {
+            Caller::Workload(number) => {
+                self.with_workload(number, |workload, world| workload.handle_answer(world, id, open, answer))?;
             }
+            Caller::Probe => self.handle_probe_answer(open.host, &answer),
+            Caller::Nobody => {}
         }
         Ok(())
     }
@@ -293,7 +339,9 @@ impl World {
     /// Ends a call by the client's will, who does not want to hear of it again.
     pub fn forget(&mut self, id: CallId) {
         self.hang_up(id);
-        self.calls.open.remove(&id);
+        if let Some(open) = self.calls.open.remove(&id) {
+            self.log_answer(id, &open, &Answer::Disconnected);
+        }
     }
 
     /// Tells the agent that a client has left.
@@ -343,19 +391,20 @@ fn with_call(why: &str, id: CallId, open: &OpenCall, answer: &Answer) -> String 
     let OpenCall { client, host, invoked, call, floor, .. } = open;
     let token = call.token.as_ref().map(|token| format!(" with the token {token}")).unwrap_or_default();
     format!(
-        "{why}\n    call {id} of client {client} at host {host}{token}, since {invoked}, after index {floor}: {} -> {}",
+        "{why}\n    call {id} of client {client} at {}{token}, since {invoked}, after index {floor}: {} -> {}",
+        name(*host),
         describe(&call.request),
         describe_answer(answer)
     )
 }
 
-fn describe(request: &Request) -> String {
+pub(super) fn describe(request: &Request) -> String {
     match request {
         Request::Kv(request) => history::describe(request),
         other => format!("{other:?}"),
     }
 }
 
-fn describe_answer(answer: &Answer) -> String {
+pub(super) fn describe_answer(answer: &Answer) -> String {
     history::describe_outcome(&answer.clone().outcome())
 }

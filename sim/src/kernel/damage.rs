@@ -25,9 +25,11 @@ use serde_json::json;
 use super::disk::{Damage, Disk};
 use super::host::{Host, Refusal, recover, server_of};
 use super::trace::Mark;
-use super::{Phase, World, log_event};
+use super::{Phase, World, log_event, log_fault};
 use crate::check::raft::members::voters;
 use crate::check::{CheckOutcome, ensure};
+use crate::event_log::Kind;
+use crate::event_log::name;
 use crate::fault::members::Return;
 use crate::workload::HostChange;
 
@@ -117,7 +119,15 @@ impl World {
         if moves {
             self.hosts[host].change_address(host);
         }
-        log_event!(self, "{host} has an empty disk and is server {server} now, at {}", self.hosts[host].address());
+        log_fault!(
+            self,
+            [host],
+            0,
+            "{host} gets an empty disk, and is the server {server} at {}",
+            self.hosts[host].address(),
+            host = name(host),
+            server = name(server)
+        );
         self.each_workload(|workload, world| workload.handle_host(world, host, HostChange::Wiped))
     }
 
@@ -151,29 +161,30 @@ impl World {
         if self.has_news(host) || !self.may_damage(host) {
             return Ok(());
         }
+        log_fault!(self, [host], 0, "{} loses power", self.title(host));
         self.stop_host(host, true)?;
         let server = self.hosts[host].server;
         let mut intact = self.hosts[host].disk.clone();
-        let before = recover(&mut intact).map_err(|why| format!("server {server} will refuse to start: {why}"))?;
+        let before = recover(&mut intact).map_err(|why| format!("{} will refuse to start: {why}", name(server)))?;
         for _ in 0..ATTEMPTS {
             let target = &mut self.hosts[host];
             let Some((file, offset)) = damage.inflict(&mut target.disk, &mut target.disk_rng) else { break };
             let place = format!("{} at byte {offset} of {file}", damage.name());
             let verdict = judge(target, &intact, &before, &file, offset)
-                .map_err(|why| format!("the disk of server {server} has {place}, {why}"))?;
+                .map_err(|why| format!("the disk of {} has {place}, {why}", name(server)))?;
             match verdict {
                 Verdict::Refused(why) => {
-                    log_event!(self, "{host} has {place}, which prevents a start: {why}");
+                    log_fault!(self, [host], 0, "{} has {place}, which prevents a start: {why}", name(host));
                     return self.refuse(host, &why, replace, moves);
                 }
                 Verdict::Harmless => {
-                    log_event!(self, "{host} has {place}, which is harmless");
+                    log_fault!(self, [host], 0, "{} has {place}, which is harmless", name(host));
                     self.stats.damage.harmless += 1;
                     self.hosts[host].is_scarred = true;
                     self.hosts[host].discard_persisted();
                     let persisted = self.hosts[host]
                         .read_persisted()
-                        .map_err(|why| format!("server {server} refuses in the end: {why}"))?;
+                        .map_err(|why| format!("{} refuses in the end: {why}", name(server)))?;
                     self.record.raft.stopped(server, &persisted)?;
                     break;
                 }
@@ -204,14 +215,24 @@ impl World {
         let before = recover(&mut target.disk).ok().map(|before| State::of(&before));
         target.disk.lose_power(&mut target.disk_rng);
         let after = recover(&mut target.disk).ok().map(|after| State::of(&after));
+        let show =
+            |state: Option<State>| state.map_or_else(|| "nothing readable".to_owned(), |state| state.to_string());
         if let (Some(before), Some(after)) = (before, after) {
             ensure!(
                 after.end <= before.end && after.term <= before.term,
-                "a disk that lied leaves server {} with {after}, more than the {before} that it had",
-                target.server
+                "a disk that lied leaves {} with {after}, more than the {before} that it had",
+                name(target.server)
             );
         }
-        log_event!(self, "{host} loses power, and its disk what it had confirmed: {after:?}, not {before:?}");
+        log_fault!(
+            self,
+            [host],
+            0,
+            "{} loses power, and its disk what it had confirmed: it has {}, and had {}",
+            name(host),
+            show(after),
+            show(before)
+        );
         self.stats.damage.lies += 1;
         self.hosts[host].discard_persisted();
         self.stop_for_good(host)?;
@@ -228,14 +249,16 @@ impl World {
             self.stats.damage.rejoined += 1;
             let server = self.new_server(host);
             self.hosts[host].begin_anew(server);
-            log_event!(self, "{host} joins again as server {server}");
+            log_event!(self, Kind::Members, "{host} joins again as {server}", host = name(host), server = name(server));
             self.start_after(replace / 2, host);
             return Ok(());
         }
         self.stats.damage.refused += 1;
         self.hosts[host].refuses = true;
         self.start_after(replace / 2, host);
-        self.schedule(replace, format!("{host} gets another disk"), move |world| world.replace_damaged(host, moves));
+        self.schedule(replace, format!("{} gets another disk", name(host)), move |world| {
+            world.replace_damaged(host, moves)
+        });
         Ok(())
     }
 
@@ -248,7 +271,7 @@ impl World {
         self.stop_host(host, false)?;
         self.hosts[host].change_address(host);
         self.note(Mark::Replace, host as u64);
-        log_event!(self, "{host} has moved to {}", self.hosts[host].address());
+        log_fault!(self, [host], 0, "{} moves to {}", name(host), self.hosts[host].address());
         self.start_after(down, host);
         Ok(())
     }
@@ -270,7 +293,7 @@ impl World {
             server.address = self.hosts[self.host_of[server_of(*id)]].address();
             list.push(json!({ "id": id.0, "address": server.address, "non_voter": !server.voter }));
         }
-        log_event!(self, "all have moved: the members are {members}");
+        log_fault!(self, [], 0, "all machines get other addresses, and peers.json says {members}");
         let file = FileOp::Write { file: recovery::PEERS.to_owned(), offset: 0, bytes: json!(list).to_string().into() };
         for id in members.servers.keys() {
             self.hosts[self.host_of[server_of(*id)]].place_file(&file);
@@ -301,12 +324,15 @@ impl World {
             self.stats.damage.skipped += 1;
             return;
         }
+        log_fault!(self, [host], 0, "{} is asked to leave", self.title(host));
         self.hosts[host].leaving = Some((down, then));
         self.tell(host, Request::Leave);
         if then == Return::Dies && self.hosts[host].plan.client {
             let (left, generation) = (self.net.round_trip() * 4, self.hosts[host].generation);
             let dies_after = Duration::from_micros(self.fault_rng.below(left.as_micros() as u64 + 1));
-            self.schedule(dies_after, format!("{host} dies"), move |world| world.die_leaving(host, generation, down));
+            self.schedule(dies_after, format!("{} dies", name(host)), move |world| {
+                world.die_leaving(host, generation, down)
+            });
         }
     }
 
@@ -331,7 +357,7 @@ impl World {
     pub(super) fn stop_after_leaving(&mut self, host: usize) -> CheckOutcome {
         let (down, then) = self.hosts[host].leaving.unwrap_or((Duration::ZERO, Return::Same));
         self.stats.damage.left += 1;
-        log_event!(self, "{host} has left: {then:?}");
+        log_event!(self, Kind::Members, "{} has left: {then:?}", name(host));
         self.stop_host(host, false)?;
         match then {
             Return::Never | Return::Dies if self.hosts[host].plan.client => {
@@ -406,7 +432,9 @@ impl World {
     pub(super) fn replace_soon(&mut self, host: usize) {
         debug_assert!(self.phase != Phase::Faults, "the fault itself has scheduled it");
         let wait = Duration::from_millis(self.fault_rng.below(100));
-        self.schedule(wait, format!("{host} gets another disk"), move |world| world.replace_damaged(host, false));
+        self.schedule(wait, format!("{} gets another disk", name(host)), move |world| {
+            world.replace_damaged(host, false)
+        });
     }
 }
 

@@ -6,8 +6,10 @@ use lictor_core::time::Duration;
 use super::disk::WriteError;
 use super::rng::RngExt as _;
 use super::trace::Mark;
-use super::{Event, Phase, World, log_event};
+use super::{Event, Phase, World, log_event, log_fault};
 use crate::check::CheckOutcome;
+use crate::event_log::Kind;
+use crate::event_log::name;
 
 /// Longest duration of a sync, well below the length of the liveness phase.
 const SLOWEST_SYNC: Duration = Duration::from_secs(2);
@@ -16,7 +18,14 @@ impl World {
     pub(super) fn write(&mut self, host: usize, write: Write) {
         self.note(Mark::Write, host as u64);
         self.trace_ops(&write.ops);
-        log_event!(self, "{host} writes {} with {} changes", write.seq, write.ops.len());
+        log_event!(
+            self,
+            Kind::Disk,
+            "{} hands write {} to its disk, with its log up to {}",
+            name(host),
+            write.seq,
+            self.agent(host).map(|agent| agent.raft().log().last()).unwrap_or_default()
+        );
         self.record.raft.writing(self.hosts[host].server, write.seq);
         self.hosts[host].record_write(&write);
         if self.hosts[host].disk.submit(write) {
@@ -51,7 +60,7 @@ impl World {
                 self.stats.syncs += 1;
                 self.hosts[host].work.syncs += 1;
                 self.record.raft.wrote(self.hosts[host].server, seq);
-                log_event!(self, "{host} has {seq} on disk");
+                log_event!(self, Kind::Disk, "{} has write {seq} on its disk", name(host));
                 let now = self.now;
                 self.hosts[host].log_marks.persisted(now, seq);
                 self.feed(host, Input::Persisted(seq));
@@ -60,12 +69,12 @@ impl World {
             // After a failed write, the process stops, because the state of the disk is unknown.
             Err(WriteError::NoRoom) => {
                 self.stats.disk_failures += 1;
-                log_event!(self, "{host} cannot write: its disk is full");
+                log_fault!(self, [host], 0, "{} cannot write: its disk is full", name(host));
                 return self.fail_disk(host, false);
             }
             Err(WriteError::Sync) => {
                 self.stats.disk_failures += 1;
-                log_event!(self, "{host} cannot sync its disk");
+                log_fault!(self, [host], 0, "{} cannot sync its disk", name(host));
                 return self.fail_disk(host, true);
             }
         }
@@ -93,7 +102,7 @@ impl World {
     pub(super) fn file_task(&mut self, host: usize, job: Job) -> CheckOutcome {
         self.note(Mark::FileTask, host as u64);
         self.trace_ops(&job.ops);
-        log_event!(self, "{host} starts file task {}: {}", job.id, describe(&job.ops));
+        log_event!(self, Kind::Detail, "{} starts file task {}: {}", name(host), job.id, describe(&job.ops));
         self.hosts[host].work.file_tasks += u64::from(!is_piece(&job));
         self.hosts[host].log_marks.begin(&job)?;
         if self.hosts[host].disk.submit_job(job) {
@@ -129,7 +138,7 @@ impl World {
         if let Some((id, outcome)) = refused.or_else(|| target.disk.complete_job()) {
             self.stats.jobs += 1;
             self.stats.jobs_without_room += u64::from(outcome == JobOutcome::NoRoom);
-            log_event!(self, "{host} has completed file task {id}: {outcome:?}");
+            log_event!(self, Kind::Detail, "{} has completed file task {id}: {outcome:?}", name(host));
             let learned = self.hosts[host].runs_at(self.now);
             self.hosts[host].log_marks.end(learned, id, outcome);
             self.feed(host, Input::JobDone { id, outcome });

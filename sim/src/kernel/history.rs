@@ -49,6 +49,11 @@ impl Op {
         read_options(&self.request).is_none()
     }
 
+    /// Returns whether it is a write that was acknowledged.
+    pub(crate) fn has_written(&self) -> bool {
+        matches!(self.end, Some((_, Outcome::Answer(Response::Done(true)))))
+    }
+
     /// Returns whether the response concerns this key.
     pub(crate) fn concerns(&self, key: &[u8]) -> bool {
         concerns(&self.request, key)

@@ -49,6 +49,8 @@ pub(crate) struct Host {
     pub(crate) agent: Option<Agent>,
     /// View that the agent published last.
     pub(crate) view: Option<std::sync::Arc<View>>,
+    /// Whether the agent led after its last step.
+    pub(super) leads: bool,
     /// Number of starts. Events for an earlier run are dropped.
     pub(crate) generation: u64,
     /// Inputs for the next step of the agent.
@@ -175,6 +177,7 @@ impl Host {
             disk_rng: stream(plan.seed, Stream::Disk(number)),
             agent: None,
             view: None,
+            leads: false,
             generation: 0,
             inbox: Vec::new(),
             waiting: Vec::new(),

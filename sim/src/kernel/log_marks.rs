@@ -13,6 +13,7 @@ use lictor_core::time::{Duration, Instant};
 use super::World;
 use super::damage::mark_file;
 use crate::check::{CheckOutcome, ensure};
+use crate::event_log::name;
 
 /// Longest time after which a durable write is covered by a mark that is at least on its way to the disk.
 const LATEST: Duration = Duration::from_millis(100);
@@ -93,9 +94,9 @@ impl World {
         let overdue = target.log_marks.overdue(self.now, target.paused_until.max(target.stalled_until), latest);
         match overdue.filter(|_| target.agent.is_some()) {
             Some(seq) => Err(format!(
-                "server {} has known for more than {LATEST:?} that its write {seq} is durable, and has not renewed the mark of its log: \
+                "{} has known for more than {LATEST:?} that its write {seq} is durable, and has not renewed the mark of its log: \
                  the write could be lost without a trace",
-                target.server
+                name(target.server)
             )),
             None => Ok(()),
         }

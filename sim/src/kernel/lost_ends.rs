@@ -15,8 +15,10 @@ use super::damage::mark_file;
 use super::disk::Damage;
 use super::host::{recover, server_of};
 use super::trace::Mark;
-use super::{World, log_event};
+use super::{World, log_event, log_fault};
 use crate::check::{CheckOutcome, ensure};
+use crate::event_log::Kind;
+use crate::event_log::name;
 
 impl World {
     /// Takes power from all machines, and from all members the end of their logs. An operator recovers the cluster.
@@ -25,6 +27,7 @@ impl World {
             self.stats.damage.skipped += 1;
             return Ok(());
         };
+        log_fault!(self, [], 0, "all logs lose their ends");
         self.lose_all_power(down)?;
         let hosts: Vec<usize> = members.servers.keys().map(|id| self.host_of[server_of(*id)]).collect();
         let (longest, last) = self.longest_log(&hosts)?;
@@ -41,7 +44,8 @@ impl World {
             let left = self.lose_last_write(host)?;
             ensure!(
                 last.is_up_to_date_with(left),
-                "host {host} has a log up to {left} left, and the one that reached furthest ended at {last}"
+                "{} has a log up to {left} left, and the one that reached furthest ended at {last}",
+                name(host)
             );
             self.hosts[host].discard_persisted();
             self.stop_for_good(host)?;
@@ -64,7 +68,7 @@ impl World {
         let mut longest = None;
         for host in hosts {
             let recovered =
-                recover(&mut self.hosts[*host].disk).map_err(|why| format!("host {host} refuses: {why}"))?;
+                recover(&mut self.hosts[*host].disk).map_err(|why| format!("{} refuses: {why}", name(*host)))?;
             let last = recovered.log.last();
             if longest.is_none_or(|(_, other): (usize, Position)| !other.is_up_to_date_with(last)) {
                 longest = Some((*host, last));
@@ -80,14 +84,14 @@ impl World {
             return Ok(last);
         }
         disk.delete(&mark_file());
-        let log = recover(disk).map_err(|why| format!("host {host} refuses: {why}"))?.log;
+        let log = recover(disk).map_err(|why| format!("{} refuses: {why}", name(host)))?.log;
         let mut extent = log.end.extent();
         extent.seq = extent.seq.next();
         let bytes = state_file::seal(&LogMark { extent, has_peers: true }).into();
         self.hosts[host].place_file(&FileOp::Write { file: mark_file(), offset: 0, bytes });
         match recover(&mut self.hosts[host].disk) {
             Err(Failure::LogLost { last, .. }) if last == log.last() => Ok(last),
-            other => Err(format!("host {host} lacks the last write of its log, and makes of that: {other:?}")),
+            other => Err(format!("{} lacks the last write of its log, and makes of that: {other:?}", name(host))),
         }
     }
 
@@ -97,11 +101,17 @@ impl World {
         let (id, address, server) = (target.config.id, target.address(), target.server);
         let list = json!([{ "id": id.0, "address": address }]).to_string().into();
         target.place_file(&FileOp::Write { file: recovery::PEERS.to_owned(), offset: 0, bytes: list });
-        let persisted = target.read_persisted().map_err(|why| format!("server {server} does not go on: {why}"))?;
+        let persisted = target.read_persisted().map_err(|why| format!("{} does not go on: {why}", name(server)))?;
         let end = persisted.entries.last().map_or(persisted.base, lictor_core::raft::Entry::position);
-        ensure!(end == last, "server {server} is to go on with a log up to {last}, and has one up to {end}");
+        ensure!(end == last, "{} is to go on with a log up to {last}, and has one up to {end}", name(server));
         let members = Configuration { servers: [(id, Server { address, voter: true })].into() };
-        log_event!(self, "{host} goes on alone as server {server} with a log up to {last}");
+        log_event!(
+            self,
+            Kind::Members,
+            "{host} goes on alone as {server} with a log up to {last}",
+            host = name(host),
+            server = name(server)
+        );
         self.note(Mark::Replace, host as u64);
         self.record.raft.stopped(server, &persisted)?;
         self.record.raft.force(members);

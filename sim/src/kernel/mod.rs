@@ -20,6 +20,7 @@ mod packets;
 mod phases;
 mod power;
 pub(crate) mod record;
+mod recorder;
 pub(crate) mod rng;
 pub(crate) mod trace;
 
@@ -37,6 +38,7 @@ use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 
 use crate::check::{self, CheckOutcome, Checker};
+use crate::event_log::{Kind, Level};
 use crate::fault::aimed::Aimed;
 use crate::plan::Plan;
 use crate::stats::Stats;
@@ -48,6 +50,8 @@ use host::Host;
 use net::Net;
 use packets::Packet;
 use record::Record;
+use recorder::Recorder;
+pub(crate) use recorder::{FOR_GOOD, log_event, log_fault};
 use rng::{Stream, stream};
 use trace::{Mark, Trace};
 
@@ -171,25 +175,16 @@ pub struct World {
     pub(crate) trace: Trace,
     pub(crate) stats: Stats,
     /// Event log, if it was requested.
-    pub(crate) event_log: Option<Vec<String>>,
+    recorder: Option<Recorder>,
+    /// Time since which no running server leads, if none does.
+    leaderless_since: Option<Instant>,
 }
-
-/// Adds a line to the event log, if there is one. The line is formatted only then.
-macro_rules! log_event {
-    ($world:expr, $($line:tt)+) => {
-        if $world.event_log.is_some() {
-            let line = format!($($line)+);
-            $world.log_line(&line);
-        }
-    };
-}
-pub(crate) use log_event;
 
 impl World {
     /// Returns the world of a plan before its first event, with further workloads and checkers.
     pub(crate) fn new(
         plan: &Plan,
-        with_event_log: bool,
+        level: Option<Level>,
         more_workloads: Vec<Box<dyn Workload>>,
         more_checkers: Vec<Box<dyn Checker>>,
     ) -> Result<Self, String> {
@@ -226,7 +221,8 @@ impl World {
             finder: None,
             trace: Trace::default(),
             stats: Stats::default(),
-            event_log: with_event_log.then(Vec::new),
+            recorder: level.map(Recorder::new),
+            leaderless_since: Some(Instant::ZERO),
             plan: plan.clone(),
         })
     }
@@ -330,7 +326,7 @@ impl World {
             Event::Fault(number) => return self.on_fault(number),
             Event::Action(Action { name, change }) => {
                 self.note(Mark::Action, 0);
-                log_event!(self, "--- {name}");
+                log_event!(self, Kind::Action, "{name}");
                 return change(self);
             }
             Event::Heal => return self.on_heal(),
@@ -421,6 +417,7 @@ impl World {
 
     /// Adds the counts of the record and of all workloads at the end of the run.
     pub(crate) fn finish_stats(&mut self) {
+        self.end_leaderless_time();
         let stats = &mut self.stats;
         self.record.count(stats);
         for workload in self.workloads.iter().flatten() {
@@ -430,6 +427,24 @@ impl World {
         }
         stats.events = self.trace.events();
         stats.simulated = self.now.since(Instant::ZERO);
+    }
+
+    /// Follows the time without a leader, after a step or a stop of a host.
+    fn follow_leadership(&mut self, host: usize) {
+        let leads = self.agent(host).is_some_and(|agent| agent.raft().is_leader());
+        if std::mem::replace(&mut self.hosts[host].leads, leads) == leads {
+            return;
+        }
+        if leads {
+            self.end_leaderless_time();
+        } else if !self.hosts.iter().any(|host| host.leads) {
+            self.leaderless_since = Some(self.now);
+        }
+    }
+
+    fn end_leaderless_time(&mut self) {
+        let lasted = self.leaderless_since.take().map(|since| self.now.since(since));
+        self.stats.longest_without_leader = self.stats.longest_without_leader.max(lasted.unwrap_or_default());
     }
 
     fn at(&mut self, at: Instant, event: Event) {
@@ -449,13 +464,5 @@ impl World {
     /// Adds an event to the trace.
     pub(crate) fn note(&mut self, mark: Mark, subject: u64) {
         self.trace.event(self.now.as_nanos(), mark, subject);
-    }
-
-    /// Adds a line to the event log, if there is one.
-    pub fn log_line(&mut self, line: &str) {
-        let now = self.now;
-        if let Some(event_log) = &mut self.event_log {
-            event_log.push(format!("{now} {line}"));
-        }
     }
 }

@@ -9,6 +9,8 @@ use lictor_core::time::Duration;
 use super::trace::Mark;
 use super::{Answer, Event, Phase, World, log_event};
 use crate::check::{CheckOutcome, ensure};
+use crate::event_log::Kind;
+use crate::event_log::name;
 
 /// Interval of the convergence check.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -22,7 +24,7 @@ const PROBE_AGAIN: Duration = Duration::from_millis(200);
 impl World {
     pub(super) fn on_heal(&mut self) -> CheckOutcome {
         self.note(Mark::Heal, 0);
-        log_event!(self, "--- all faults end");
+        log_event!(self, Kind::Action, "all faults end");
         self.net.heal();
         self.aims.clear();
         self.phase = Phase::Liveness { since: self.now };
@@ -120,7 +122,7 @@ impl World {
             self.phase = Phase::Probing { since: self.now, left };
             self.each_workload(|workload, world| workload.stop(world))?;
         }
-        ensure!(self.hosts[host].agent.is_some(), "server {host} is down in the liveness phase");
+        ensure!(self.hosts[host].agent.is_some(), "{} is down in the liveness phase", name(host));
         let put =
             Request::Put { key: Bytes::from_static(b"probe"), value: self.next_value(8), flags: 0, mode: PutMode::Set };
         self.probe(host, put, PROBE_TIMEOUT);
@@ -158,9 +160,9 @@ impl World {
                 let add = if self.is_operated { self.time_to_finish() } else { Duration::ZERO };
                 ensure!(
                     self.now.since(since) <= self.settling_time() + meet + add,
-                    "liveness: {:?} after all faults ended, not every server accepts a write (leader: {:?})",
+                    "liveness: {:?} after all faults ended, not every server accepts a write (leader: {})",
                     self.now.since(since) + Duration::from_millis(self.plan.liveness_ms),
-                    self.leader()
+                    self.leader().map_or_else(|| "none".to_owned(), |leader| name(leader).to_string())
                 );
                 Ok(())
             }

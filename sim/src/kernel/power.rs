@@ -5,9 +5,12 @@ use lictor_core::time::{Duration, Instant};
 
 use super::host::Host;
 use super::trace::Mark;
-use super::{Phase, World, log_event};
+use super::{FOR_GOOD, Phase, World, log_event, log_fault};
 use crate::check::{CheckOutcome, ensure};
-use crate::fault::Target;
+use crate::event_log::Kind;
+use crate::event_log::name;
+use crate::event_log::text::{percent, span};
+use crate::fault::{KINDS, Target};
 use crate::workload::HostChange;
 
 /// Time after which a process that stopped by itself is restarted.
@@ -25,20 +28,21 @@ impl World {
         match (self.hosts[host].start(now), self.hosts[host].refuses) {
             (Ok(()), false) => {}
             (Err(why), true) => {
-                log_event!(self, "{host} refuses to start: {why}");
+                log_event!(self, Kind::Action, "{} refuses to start: {why}", name(host));
                 self.stats.damage.refused_starts += 1;
                 return Ok(());
             }
-            (Ok(()), true) => return Err(format!("server {server} starts on a disk that is damaged")),
-            (Err(why), false) => return Err(format!("server {server} refuses to start: {why}")),
+            (Ok(()), true) => return Err(format!("{} starts on a disk that is damaged", name(server))),
+            (Err(why), false) => return Err(format!("{} refuses to start: {why}", name(server))),
         }
-        log_event!(self, "{host} starts as server {server}");
+        self.log_start(host);
         let Host { is_scarred, warnings, .. } = &self.hosts[host];
         // What an operator puts there is answered.
         let is_expected = |warning: &String| warning.starts_with(recovery::PEERS);
         ensure!(
             *is_scarred || warnings.iter().all(is_expected),
-            "server {server} warns of a disk that nobody has damaged: {}",
+            "{} warns of a disk that nobody has damaged: {}",
+            name(server),
             warnings.join("; ")
         );
         let agent = self.hosts[host].agent.as_ref().expect("it has just started");
@@ -68,10 +72,9 @@ impl World {
         let server = target.server;
         self.note(Mark::Stop, host as u64 | u64::from(power) << 8);
         if was_up || power {
-            log_event!(self, "{host} goes down{}", if power { ", power lost" } else { "" });
             let persisted = self.hosts[host]
                 .read_persisted()
-                .map_err(|why| format!("server {server} will refuse to start: {why}"))?;
+                .map_err(|why| format!("{} will refuse to start: {why}", name(server)))?;
             self.record.raft.stopped(server, &persisted)?;
         }
         if was_up { self.went_down(host) } else { Ok(()) }
@@ -79,6 +82,8 @@ impl World {
 
     /// Breaks the connections of a process that has stopped.
     pub(super) fn went_down(&mut self, host: usize) -> CheckOutcome {
+        log_event!(self, Kind::Down, "{} is down", name(host));
+        self.follow_leadership(host);
         self.break_connections(host);
         self.each_workload(|workload, world| workload.handle_host(world, host, HostChange::Stopped))
     }
@@ -93,7 +98,7 @@ impl World {
 
     /// Schedules the start of a host.
     pub fn start_after(&mut self, wait: Duration, host: usize) {
-        self.schedule(wait, format!("{host} starts again"), move |world| world.start_host(host));
+        self.schedule(wait, format!("{} starts again", name(host)), move |world| world.start_host(host));
     }
 
     pub(super) fn on_fault(&mut self, number: usize) -> CheckOutcome {
@@ -103,12 +108,18 @@ impl World {
         let fault = self.plan.faults[number].fault.clone();
         *self.stats.faults.entry(fault.name()).or_default() += 1;
         self.note(Mark::Fault, number as u64);
-        log_event!(self, "--- {fault:?}");
+        // Those of the simulator tell what they do once they know whom they hit.
+        if KINDS.iter().any(|kind| kind.name == fault.name()) {
+            log_event!(self, Kind::Detail, "the plan's fault {}", fault.to_json());
+        } else {
+            log_fault!(self, fault.hosts(), 0, "{fault:?}");
+        }
         fault.begin(self)
     }
 
     /// Takes power from all machines at the same time. They return one after the other.
     pub fn lose_all_power(&mut self, down: Duration) -> CheckOutcome {
+        log_fault!(self, [], 0, "all machines lose power, and return within {}", span(down));
         (0..self.hosts.len()).try_for_each(|host| self.check_log_mark(host))?;
         // All machines lose power before the checks, because data in memory does not count.
         for target in &mut self.hosts {
@@ -122,7 +133,7 @@ impl World {
             if !target.refuses {
                 let server = target.server;
                 let persisted =
-                    target.read_persisted().map_err(|why| format!("server {server} will refuse to start: {why}"))?;
+                    target.read_persisted().map_err(|why| format!("{} will refuse to start: {why}", name(server)))?;
                 all_persisted.push((server, persisted));
             }
         }
@@ -139,9 +150,10 @@ impl World {
 
     /// Pauses a host: nothing runs, messages wait, and its clock goes on.
     pub fn pause_host(&mut self, host: usize, pause: Duration) {
+        log_fault!(self, [host], pause.as_millis() as u64, "{} is paused", self.title(host));
         let until = self.now + pause;
         self.hosts[host].paused_until = self.hosts[host].paused_until.max(until);
-        self.schedule(pause, format!("{host} goes on"), move |world| {
+        self.schedule(pause, format!("{} goes on", name(host)), move |world| {
             world.resume(host);
             Ok(())
         });
@@ -149,18 +161,22 @@ impl World {
 
     /// Stalls the thread of an agent, while other threads answer reads from its last view.
     pub fn stall_agent(&mut self, host: usize, pause: Duration) {
+        log_fault!(self, [host], pause.as_millis() as u64, "{} stalls, and only answers reads", self.title(host));
         let until = self.now + pause;
         self.hosts[host].stalled_until = self.hosts[host].stalled_until.max(until);
     }
 
     /// Puts the clock on a machine's wall forward or back. The agent reads it at its start.
     pub(crate) fn set_wall_clock(&mut self, host: usize, by_s: i64) {
+        log_fault!(self, [host], 0, "the wall clock of {} jumps by {by_s} s", self.title(host));
         let target = &mut self.hosts[host];
         target.wall_s = target.wall_s.saturating_add_signed(by_s);
     }
 
     /// Changes the rate of a host's clock.
     pub(crate) fn set_drift(&mut self, host: usize, ppm: i32) {
+        let speed = 1e6 + f64::from(ppm);
+        log_fault!(self, [host], FOR_GOOD, "the clock of {} runs at {}", self.title(host), percent(speed));
         let now = self.now;
         self.hosts[host].clock.set_drift(now, ppm);
         // The next timeout comes at another time now.

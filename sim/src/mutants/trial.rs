@@ -43,7 +43,7 @@ impl Trial {
     pub(super) fn search(&self, simulator: &Path, bug: Option<usize>, scenario: ScenarioName) -> Result<Found, String> {
         let begin = Instant::now();
         let mut swarm = limited(&with(Command::new(simulator), bug));
-        swarm.args(["swarm", "--most-failures", "1", "--scenario", &scenario.to_string()]);
+        swarm.args(["swarm", "--no-shrink", "--most-failures", "1", "--scenario", &scenario.to_string()]);
         swarm.args(["--seeds", &format!("0..{}", self.seeds)]);
         let failure = first(swarm, Source::Errors, failed_seed, self.timeout)?;
         let (seed, found_by, what) =

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::{Kind, Workload, json, read};
 use crate::check::snapshot::equals_model;
 use crate::check::{CheckOutcome, ensure};
+use crate::event_log::name;
 use crate::fault::Severity;
 use crate::kernel::host::{FROM_FILE, host_at};
 use crate::kernel::rng::RngExt as _;
@@ -139,8 +140,8 @@ impl Administrator {
         };
         ensure!(
             is_right,
-            "host {} answers {:?} with {response:?}, after {:?}",
-            call.host,
+            "{} answers {:?} with {response:?}, after {:?}",
+            name(call.host),
             call.call.request,
             self.done
         );
@@ -150,7 +151,7 @@ impl Administrator {
     /// Restarts an agent, unless something else has stopped it.
     fn restart(&mut self, world: &mut World, &OpenCall { host, generation, .. }: &OpenCall) {
         self.counts.restarts += 1;
-        world.schedule(Duration::ZERO, format!("{host} has stepped down"), move |world| {
+        world.schedule(Duration::ZERO, format!("{} has stepped down", name(host)), move |world| {
             if world.hosts[host].generation != generation || world.agent(host).is_none() {
                 return Ok(());
             }

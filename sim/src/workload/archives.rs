@@ -17,6 +17,7 @@ use uuid::Uuid;
 
 use super::{Kind, Workload, json, read};
 use crate::check::{CheckOutcome, ensure};
+use crate::event_log::name;
 use crate::kernel::history::Outcome;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
@@ -377,7 +378,8 @@ impl Workload for Archives {
             let mut possible = [Some(&self.state), left_open].into_iter().flatten();
             ensure!(
                 possible.any(|state| state.without(&self.doubtful) == found),
-                "server {host} has {found:?}, and there should be {:?}",
+                "{} has {found:?}, and there should be {:?}",
+                name(host),
                 self.state
             );
         }

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::{Kind, Workload, json, read};
 use crate::check::keyring::{Keyrings, keys_of};
 use crate::check::{CheckOutcome, Checker, ensure};
+use crate::event_log::name;
 use crate::fault::machines::Crash;
 use crate::fault::{Fault as _, Severity, Target};
 use crate::kernel::rng::RngExt as _;
@@ -162,7 +163,7 @@ impl Operators {
             // A step takes a few times the latency of the network, which may be anything from microseconds to tens of milliseconds.
             let after = Duration::from_micros(1 << self.rng.between(8, 18));
             let down_ms = self.rng.between(100, 3_000);
-            world.schedule(after, format!("the agent of host {host} ends during a command"), move |world| {
+            world.schedule(after, format!("the agent of {} ends during a command", name(host)), move |world| {
                 let is_over = world.phase() != Phase::Faults || world.agent(host).is_none();
                 if is_over { Ok(()) } else { Crash { target: Target::Host(host), down_ms }.begin(world) }
             });
@@ -181,7 +182,7 @@ fn all_keys(world: &World) -> Vec<Vec<Key>> {
 /// Pauses a host as soon as the first keyring changes: it has agreed to the change by then, and does not confirm it.
 fn pause_at_change(world: &mut World, (host, pause): (usize, Duration), before: Vec<Vec<Key>>, looks: u32) {
     let after = world.net.round_trip() / 4;
-    world.schedule(after, format!("host {host} pauses if a key has changed"), move |world| {
+    world.schedule(after, format!("{} pauses if a key has changed", name(host)), move |world| {
         match world.phase() {
             Phase::Faults if all_keys(world) != before => world.pause_host(host, pause),
             Phase::Faults if looks > 0 => pause_at_change(world, (host, pause), before, looks - 1),

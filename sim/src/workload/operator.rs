@@ -260,11 +260,10 @@ impl Workload for Operator {
         for (host, target) in world.hosts.iter().enumerate() {
             let id = peer(target.server);
             if world.is_wanted(host) {
-                ensure!(members.is_voter(id), "server {} has no vote among {members}", target.server);
+                ensure!(members.is_voter(id), "{id} has no vote among {members}");
                 ensure!(
                     members.address(id) == Some(target.address()),
-                    "server {} is at {}, and the members say {:?}",
-                    target.server,
+                    "{id} is at {}, and the members say {:?}",
                     target.address(),
                     members.address(id)
                 );
@@ -275,7 +274,7 @@ impl Workload for Operator {
             !world.is_current(**id) || !world.is_wanted(host)
         });
         match unexpected {
-            Some(id) => Err(format!("server {} is still one of {members}", server_of(*id))),
+            Some(id) => Err(format!("{id} is still one of {members}")),
             None => Ok(()),
         }
     }

@@ -19,6 +19,7 @@ use super::{HostChange, Kind as WorkloadKind, Workload, json, read};
 use crate::check::catalog::Indexes;
 use crate::check::events::ReceivedEvents;
 use crate::check::{CheckOutcome, ensure};
+use crate::event_log::name;
 use crate::kernel::host::FROM_FILE;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
@@ -366,7 +367,8 @@ impl RegistrationClients {
     fn receive_events(&mut self, world: &mut World, call: &OpenCall, listed: &EventList) -> CheckOutcome {
         let host = call.host;
         let before = self.received[host].count(LAST);
-        let fresh = self.received[host].listed(call.generation, listed).map_err(|why| format!("agent {host} {why}"))?;
+        let fresh =
+            self.received[host].listed(call.generation, listed).map_err(|why| format!("{} {why}", name(host)))?;
         if let Some(fired) = self.last_fired.filter(|_| self.received[host].count(LAST) > before) {
             if world.plan.is_flawless() && world.now().since(fired) > LONGEST_EVENT {
                 self.late += self.received[host].count(LAST) - before;
@@ -382,11 +384,12 @@ impl RegistrationClients {
     /// Checks that each agent has the services and the maintenance that it has confirmed.
     fn registrations_persist(&self, world: &World) -> CheckOutcome {
         for (host, agent) in world.agents() {
-            is_as_confirmed(agent.local(), &self.known[host]).map_err(|why| format!("agent {host} {why}"))?;
+            is_as_confirmed(agent.local(), &self.known[host]).map_err(|why| format!("{} {why}", name(host)))?;
             let is_maintained = agent.local().checks().any(|check| check.id == NODE_MAINTENANCE);
             ensure!(
                 self.maintained[host].contains(&is_maintained),
-                "agent {host} was told otherwise of its maintenance: {is_maintained}"
+                "{} was told otherwise of its maintenance: {is_maintained}",
+                name(host)
             );
         }
         Ok(())
@@ -406,7 +409,7 @@ impl RegistrationClients {
         }
         for (host, _) in world.agents() {
             let count = self.received[host].count(LAST);
-            ensure!(count == LAST_EVENTS, "agent {host} has received {count} of the last {LAST_EVENTS} events");
+            ensure!(count == LAST_EVENTS, "{} has received {count} of the last {LAST_EVENTS} events", name(host));
         }
         Ok(())
     }

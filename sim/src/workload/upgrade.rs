@@ -20,6 +20,7 @@ use uuid::Uuid;
 
 use super::{HostChange, Kind, Workload, json, read};
 use crate::check::{CheckOutcome, ensure};
+use crate::event_log::name;
 use crate::fault::Severity;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, Phase, World};
@@ -116,7 +117,7 @@ impl Upgrade {
         *count += 1;
         let (low, high) = self.plan.down_ms;
         let down = Duration::from_millis(self.rng.between(low, high));
-        let what = format!("host {host} gets a build that knows protocol version {knows}");
+        let what = format!("{} gets a build that knows protocol version {knows}", name(host));
         world.schedule(Duration::ZERO, what, move |world| {
             let target = &world.hosts[host];
             if target.agent.is_none() || target.leaving.is_some() {
@@ -153,7 +154,8 @@ impl Upgrade {
             let target = &world.hosts[*host];
             ensure!(
                 target.server != *server || target.has_known > Protocol::V7 || !members.is_member(target.config.id),
-                "server {server} was added, and does not know the version in force"
+                "{} was added, and does not know the version in force",
+                name(*server)
             );
         }
         Ok(())

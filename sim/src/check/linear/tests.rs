@@ -181,6 +181,37 @@ fn value_without_writer_is_detected() {
 /// Compares the search with one that tries all orders, on random small histories from a single copy that is sometimes
 /// wrong.
 #[test]
+fn violation_names_only_what_contradicts() {
+    let mut history = History::default();
+    let mut round = |at: u64| {
+        history.delete(at, at + 1);
+        let put = history.set(at + 2, at + 3);
+        history.get(Some((put, at + 1, at + 1)), at + 4, at + 5);
+        put
+    };
+    let last = (0..100).map(|number| round(number * 10)).last().unwrap();
+    history.get(None, 1_000, 1_001);
+    let lost = history.0.len() - 1;
+    history.set(1_002, 1_003);
+    let Finding::Violated(Violation { what, operations }) = check(&history.0) else { panic!("a write is lost") };
+    assert_eq!(operations, [last, lost], "{what}");
+    assert_eq!(what.lines().count(), 3, "{what}");
+}
+
+/// What makes a part a proof: no part of a good history is held against it.
+#[test]
+fn every_part_of_a_good_history_can_be_ordered() {
+    for history in (0..500).map(random_history).filter(History::is_good) {
+        let observed = indexes(&history.0, &KEY).unwrap();
+        let steps: Vec<Step> = history.0.iter().enumerate().filter_map(|(id, op)| step(id, op, &KEY)).collect();
+        for part in 0..1_u32 << history.0.len() {
+            let part = (0..history.0.len()).filter(|op| part & 1 << op != 0).collect();
+            assert!(!witness::contradicts(&observed, &steps, &part), "{part:?} of {steps:?}");
+        }
+    }
+}
+
+#[test]
 fn search_agrees_with_exhaustive_search() {
     let (mut good, mut bad) = (0, 0);
     for seed in 0..3_000 {
@@ -225,15 +256,7 @@ fn some_order_fits(history: &[Op]) -> bool {
     let steps: Vec<Step> = history.iter().enumerate().filter_map(|(id, op)| step(id, op, &KEY)).collect();
     let start =
         Configuration { state: State::Absent, created: None, modified: Index(0), linearized: 0, deletes_used: 0 };
-    let search = Search {
-        observed: &observed,
-        steps: &steps,
-        slots: Vec::new(),
-        configurations: Vec::new(),
-        unknown_puts: false,
-        unknown_deletes: 0,
-    };
-    fits(&search, start, 0)
+    fits(&Search::new(&observed, &steps), start, 0)
 }
 
 fn fits(search: &Search<'_>, from: Configuration, used: u32) -> bool {

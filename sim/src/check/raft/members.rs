@@ -10,6 +10,7 @@ use lictor_core::raft::{Configuration, Entry, Payload, Status};
 
 use super::{ReadLog, Watcher};
 use crate::check::{CheckOutcome, ensure};
+use crate::event_log::name;
 use crate::kernel::host::server_of;
 
 /// Returns the size of a majority.
@@ -33,11 +34,12 @@ impl Watcher {
     pub(super) fn check_members(&self, number: usize, status: &Status, entry: &Entry) -> CheckOutcome {
         let Payload::Configuration(new) = &entry.payload else { return Ok(()) };
         let server = &self.servers[number];
-        ensure!(new.voter_count() > 0, "server {number} takes entry {}, by which nobody has a vote", entry.index);
+        ensure!(new.voter_count() > 0, "{} takes entry {}, by which nobody has a vote", name(number), entry.index);
         let Some((before, old)) = server.in_force() else {
             ensure!(
                 entry.index == Index(1),
-                "server {number} takes entry {}, which names members, and knows of none before",
+                "{} takes entry {}, which names members, and knows of none before",
+                name(number),
                 entry.index
             );
             return Ok(());
@@ -45,8 +47,9 @@ impl Watcher {
         let apart = votes_apart(old, new);
         ensure!(
             apart <= 1 || self.forced.as_ref() == Some(new),
-            "entry {} in the log of server {number} changes {apart} votes at once: {old} becomes {new}",
-            entry.index
+            "entry {} in the log of {number} changes {apart} votes at once: {old} becomes {new}",
+            entry.index,
+            number = name(number)
         );
         for (id, member) in &new.servers {
             let before = old.servers.get(id).filter(|before| before.address != member.address);
@@ -61,16 +64,18 @@ impl Watcher {
         if made_it && self.forced.as_ref() != Some(new) {
             ensure!(
                 *before <= status.commit,
-                "server {number} leads term {} and changes members by entry {} before the change of entry {before} is \
+                "{} leads term {} and changes members by entry {} before the change of entry {before} is \
                  committed",
+                name(number),
                 status.term,
                 entry.index
             );
             let committed = status.commit.0.checked_sub(1).and_then(|at| server.log.get(at as usize));
             ensure!(
                 committed.is_some_and(|mark| mark.term == status.term),
-                "server {number} leads term {} and changes members by entry {} before anything of its term is \
+                "{} leads term {} and changes members by entry {} before anything of its term is \
                  committed",
+                name(number),
                 status.term,
                 entry.index
             );
@@ -89,8 +94,9 @@ impl Watcher {
         };
         ensure!(
             at == expected_at && expected.is_none_or(|expected| expected == members),
-            "server {number} acts on the members of entry {at}, {members}, while its log and its snapshot say those of \
+            "{} acts on the members of entry {at}, {members}, while its log and its snapshot say those of \
              entry {expected_at}, {}",
+            name(number),
             expected.map_or_else(|| "no members".to_owned(), ToString::to_string)
         );
         Ok(())
@@ -125,12 +131,13 @@ impl Watcher {
             |members: &Configuration| voters(members).filter(has_on_disk).count() >= majority(members.voter_count());
         let mut latest = self.servers[number].configurations.iter().rev();
         let Some((named_at, members)) = latest.next() else {
-            return Err(format!("server {number} committed entry {} and knows of no members", at + 1));
+            return Err(format!("{} committed entry {} and knows of no members", name(number), at + 1));
         };
         let came_just_now = named_at.0 as usize > length_before;
         ensure!(
             enough(members) || came_just_now && latest.next().is_some_and(|(_, before)| enough(before)),
-            "durability: server {number} committed entry {} of term {}, which is on the disks of {} of {members}",
+            "durability: {} committed entry {} of term {}, which is on the disks of {} of {members}",
+            name(number),
             at + 1,
             last.term,
             voters(members).filter(has_on_disk).count()

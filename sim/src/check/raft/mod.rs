@@ -28,6 +28,7 @@ use lictor_core::raft::{Configuration, MessageKind, Position, Status};
 use lictor_core::rpc::{Body, Envelope};
 
 use super::{CheckOutcome, ensure};
+use crate::event_log::name;
 use crate::kernel::host::server_of;
 use crate::stats::Members;
 use members::majority;
@@ -117,7 +118,8 @@ impl Watcher {
         assert!(!server.lost, "a server whose disk is lost does not come back");
         ensure!(
             status.term >= server.promised,
-            "server {number} forgot a promise: it had voted or confirmed in term {}, and comes back in term {}",
+            "{} forgot a promise: it had voted or confirmed in term {}, and comes back in term {}",
+            name(number),
             server.promised,
             status.term
         );
@@ -160,11 +162,15 @@ impl Watcher {
         server.writes.clear();
         ensure!(
             server.is_bound_by(persisted),
-            "server {number} lost a promise in a crash: it had confirmed term {} and voted {:?}, its disk knows term {} and vote {:?}",
+            "{} lost a promise in a crash: it had confirmed term {} and {}, its disk knows term {} and {}",
+            name(number),
             server.promised,
-            server.voted,
+            server.voted.map_or_else(
+                || "no vote".to_owned(),
+                |(term, vote)| format!("voted for {} in term {term}", name(vote))
+            ),
             persisted.term,
-            persisted.vote
+            persisted.vote.map_or_else(|| "no vote".to_owned(), |vote| format!("a vote for {}", name(vote)))
         );
         self.check_base(number, persisted.base)?;
         let server = &mut self.servers[number];
@@ -190,8 +196,9 @@ impl Watcher {
         };
         ensure!(
             there && server.is_bound_by(persisted),
-            "server {number} counts on its log up to {durable} and its promises up to term {}; a power loss would \
+            "{} counts on its log up to {durable} and its promises up to term {}; a power loss would \
              leave it with a snapshot up to {}, {} entries and term {}",
+            name(number),
             server.promised,
             persisted.base,
             persisted.entries.len(),
@@ -211,13 +218,15 @@ impl Watcher {
         let before = &self.servers[number];
         ensure!(
             status.term >= before.term,
-            "the term of server {number} went back from {} to {}",
+            "the term of {} went back from {} to {}",
+            name(number),
             before.term,
             status.term
         );
         ensure!(
             status.commit >= before.commit,
-            "the commit index of server {number} went back from {} to {}",
+            "the commit index of {} went back from {} to {}",
+            name(number),
             before.commit,
             status.commit
         );
@@ -244,7 +253,8 @@ impl Watcher {
         (server.term, server.leads, server.commit) = (status.term, leads, commit);
         ensure!(
             commit <= status.last.index && status.applied <= commit,
-            "server {number} has applied {} and committed {commit} of a log that ends at {}",
+            "{} has applied {} and committed {commit} of a log that ends at {}",
+            name(number),
             status.applied,
             status.last.index
         );
@@ -255,7 +265,8 @@ impl Watcher {
             let by = self.servers[number].log[commit.0 as usize - 1].term;
             ensure!(
                 by == status.term,
-                "server {number}, leader of term {}, committed up to entry {commit} of term {by} by counting",
+                "{}, leader of term {}, committed up to entry {commit} of term {by} by counting",
+                name(number),
                 status.term
             );
         }
@@ -268,7 +279,8 @@ impl Watcher {
         let agreed = self.committed.get(at as usize);
         ensure!(
             agreed.is_some_and(|mark| mark.term == base.term),
-            "server {number} has a snapshot up to {base}, {}",
+            "{} has a snapshot up to {base}, {}",
+            name(number),
             match agreed {
                 Some(mark) => format!("while the entry that was committed there is of term {}", mark.term),
                 None => format!("while no more than {} entries are committed", self.committed.len()),
@@ -284,7 +296,8 @@ impl Watcher {
         let length = base.index.0 as usize;
         ensure!(
             base.index > server.base,
-            "the log of server {number} began behind {} and now begins behind {base}",
+            "the log of {} began behind {} and now begins behind {base}",
+            name(number),
             server.base
         );
         server.base = base.index;
@@ -293,10 +306,11 @@ impl Watcher {
             server.durable = server.durable.max(base.index);
             return Ok(());
         }
-        ensure!(!led_before, "server {number} leads and puts a snapshot up to {base} in the place of its log");
+        ensure!(!led_before, "{} leads and puts a snapshot up to {base} in the place of its log", name(number));
         ensure!(
             server.commit < base.index,
-            "server {number}, which has committed {} entries, puts a snapshot up to {base} in their place",
+            "{}, which has committed {} entries, puts a snapshot up to {base} in their place",
+            name(number),
             server.commit
         );
         self.installs += 1;
@@ -323,7 +337,8 @@ impl Watcher {
         if agreed < server.log.len() {
             ensure!(
                 !led_before,
-                "server {number} leads and truncated its own log from {} to {agreed}",
+                "{} leads and truncated its own log from {} to {agreed}",
+                name(number),
                 server.log.len()
             );
             self.cut_off += (server.log.len() - agreed) as u64;
@@ -331,13 +346,14 @@ impl Watcher {
         }
         for at in agreed..length {
             let Some(entry) = log.entry(Index(at as u64 + 1)) else {
-                return Err(format!("the log of server {number} has no entry {} and ends at {length}", at + 1));
+                return Err(format!("the log of {} has no entry {} and ends at {length}", name(number), at + 1));
             };
             let mark = Mark::of(entry);
             let before = at.checked_sub(1).map_or(Term(0), |before| self.servers[number].log[before].term);
             ensure!(
                 before <= mark.term,
-                "the terms in the log of server {number} go back from {before} to {} at {}",
+                "the terms in the log of {} go back from {before} to {} at {}",
+                name(number),
                 mark.term,
                 at + 1
             );
@@ -349,9 +365,10 @@ impl Watcher {
             match self.seen[at].iter().find(|(other, _)| other.term == mark.term) {
                 Some((other, other_before)) => ensure!(
                     *other == mark && *other_before == before,
-                    "log matching: entry {} of term {} is not the same on server {number} as it was elsewhere",
+                    "log matching: entry {} of term {} is not the same on {number} as it was elsewhere",
                     at + 1,
-                    mark.term
+                    mark.term,
+                    number = name(number)
                 ),
                 None => self.seen[at].push((mark, before)),
             }
@@ -375,13 +392,13 @@ impl Watcher {
         }
         match self.leaders.insert(term, number) {
             Some(other) if other != number => {
-                return Err(format!("servers {other} and {number} both lead term {term}"));
+                return Err(format!("{} and {} both lead term {term}", name(other), name(number)));
             }
-            Some(_) => return Err(format!("server {number} became leader of term {term} a second time")),
+            Some(_) => return Err(format!("{} became leader of term {term} a second time", name(number))),
             None => self.elections += 1,
         }
         let Some((_, members)) = self.servers[number].in_force() else {
-            return Err(format!("server {number} leads term {term} and knows of no members"));
+            return Err(format!("{} leads term {term} and knows of no members", name(number)));
         };
         let given = self.votes.get(&term);
         let voted = |voter: &usize| given.is_some_and(|votes| votes.get(voter) == Some(&number));
@@ -390,14 +407,16 @@ impl Watcher {
         // A single voter does not ask for votes.
         ensure!(
             votes >= needed || members.voter_count() == 1 && members::voters(members).all(|voter| voter == number),
-            "server {number} leads term {term} with {votes} votes where {needed} of {members} are a majority"
+            "{} leads term {term} with {votes} votes where {needed} of {members} are a majority",
+            name(number)
         );
         let log = &self.servers[number].log;
         self.inherited += u64::from(log.len() > self.committed.len() + 1);
         if let Some(last) = self.committed.last() {
             ensure!(
                 log.get(self.committed.len() - 1) == Some(last),
-                "leader completeness: server {number} leads term {term} without committed entry {} of term {}",
+                "leader completeness: {} leads term {term} without committed entry {} of term {}",
+                name(number),
                 self.committed.len(),
                 last.term
             );
@@ -418,7 +437,8 @@ impl Watcher {
         for (at, (mark, elsewhere)) in (from + 1..).zip(same) {
             ensure!(
                 mark == elsewhere,
-                "state machine safety: server {number} committed entry {at} of term {}, elsewhere it is of term {}",
+                "state machine safety: {} committed entry {at} of term {}, elsewhere it is of term {}",
+                name(number),
                 mark.term,
                 elsewhere.term
             );
@@ -461,7 +481,8 @@ impl Watcher {
                 // earlier leader.
                 ensure!(
                     matched <= server.durable || message.term < server.term,
-                    "server {number} confirms entries up to {matched}, its disk has them up to {}",
+                    "{} confirms entries up to {matched}, its disk has them up to {}",
+                    name(number),
                     server.durable
                 );
                 Ok(())
@@ -476,7 +497,7 @@ impl Watcher {
         server.voted = server.voted.max(Some((term, candidate)));
         match self.votes.entry(term).or_default().insert(voter, candidate) {
             Some(other) if other != candidate => {
-                Err(format!("server {voter} voted for both {other} and {candidate} in term {term}"))
+                Err(format!("{} voted for both {} and {} in term {term}", name(voter), name(other), name(candidate)))
             }
             _ => Ok(()),
         }
@@ -493,10 +514,12 @@ impl Watcher {
         let (one, whole) = (&self.servers[first], self.servers[first].log.len());
         for number in std::iter::once(first).chain(all) {
             let server = &self.servers[number];
-            ensure!(server.alive, "server {number} is down");
+            ensure!(server.alive, "{} is down", name(number));
             ensure!(
                 server.log == one.log && server.commit == one.commit,
-                "the logs of servers {first} and {number} differ: {whole} and {} entries, committed up to {} and {}",
+                "the logs of {} and {} differ: {whole} and {} entries, committed up to {} and {}",
+                name(first),
+                name(number),
                 server.log.len(),
                 one.commit,
                 server.commit

@@ -133,7 +133,7 @@ fn second_vote_after_crash_is_detected() {
     let log = log(&[]);
     watcher.stopped(0, &kept(2, Some(1), &log)).unwrap();
     watcher.started(0, &status("follower", 2, 0, &log), &of(&log)).unwrap();
-    detects(watcher.sent(0, &vote(2, 2)), "voted for both 1 and 2");
+    detects(watcher.sent(0, &vote(2, 2)), "voted for both n2 and n3");
 }
 
 #[test]
@@ -259,8 +259,8 @@ fn confirmation_before_sync_is_detected() {
 fn decreasing_term_or_commit_is_detected() {
     let mut watcher = led();
     let log = log(&[2, 2]);
-    detects(watcher.stepped(0, &status("leader", 2, 2, &log), &of(&log)), "commit index of server 0 went back");
-    detects(watcher.stepped(0, &status("follower", 0, 3, &log), &of(&log)), "term of server 0 went back");
+    detects(watcher.stepped(0, &status("leader", 2, 2, &log), &of(&log)), "commit index of n1 went back");
+    detects(watcher.stepped(0, &status("follower", 0, 3, &log), &of(&log)), "term of n1 went back");
 }
 
 #[test]

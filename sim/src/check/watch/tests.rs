@@ -68,7 +68,7 @@ fn missed_wake_up_without_faults_is_detected() {
     let check = |op: &Op, now| still_open_without_faults(op, seconds(now), seconds(5), bound, &model, committed);
     let op = query("a", 1, Consistency::Default);
     check(&op, 10).unwrap();
-    assert!(check(&op, 12).unwrap_err().contains("is blocked on server 0"));
+    assert!(check(&op, 12).unwrap_err().contains("is blocked on n1"));
     let op = query("b", 2, Consistency::Default);
     check(&op, 12).unwrap();
     assert!(check(&op, 20).unwrap_err().contains("no answer"), "its time was over long ago");

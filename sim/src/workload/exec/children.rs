@@ -12,6 +12,7 @@ use lictor_core::time::Duration;
 use super::{Executors, Step};
 use crate::check::exec::{Run, job_of, text};
 use crate::check::{CheckOutcome, ensure};
+use crate::event_log::{self, name};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_event};
 
@@ -70,7 +71,7 @@ impl Child {
 impl Executors {
     /// Carries out an agent's request for a command.
     pub(super) fn carry_out_action(&mut self, world: &mut World, host: usize, action: &Action) -> CheckOutcome {
-        log_event!(world, "{host} requests of its commands: {action:?}");
+        log_event!(world, event_log::Kind::Detail, "{} requests of its commands: {action:?}", name(host));
         match action {
             Action::Start { id, order, credit } => return self.start_child(world, host, *id, order, *credit as u64),
             Action::Read { id, bytes } => self.with_child(world, host, *id, |child| child.credit += *bytes as u64),
@@ -92,9 +93,10 @@ impl Executors {
     ) -> CheckOutcome {
         ensure!(
             !self.plan.disabled.contains(&host),
-            "agent {host} runs a command, and remote execution is disabled there"
+            "{} runs a command, and remote execution is disabled there",
+            name(host)
         );
-        let job = job_of(order).ok_or_else(|| format!("agent {host} runs {order:?}, which belongs to no job"))?;
+        let job = job_of(order).ok_or_else(|| format!("{} runs {order:?}, which belongs to no job", name(host)))?;
         let (node, generation) = (world.hosts[host].config.name.clone(), world.hosts[host].generation);
         let run = Run { job, node };
         self.jobs.started(&run, &world.record.model)?;

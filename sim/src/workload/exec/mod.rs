@@ -24,6 +24,7 @@ use super::timers::Timers;
 use super::{Kind, Workload, json, read};
 use crate::check::exec::{Jobs, command_of};
 use crate::check::{CheckOutcome, Checker, ensure};
+use crate::event_log::{self, name};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, Phase, World, log_event};
 use crate::stats::{Counts, counts};
@@ -196,7 +197,7 @@ impl Workload for Executors {
                 self.with_job(world, job, |machine| machine.interrupt(now))
             }
             Step::Vanish(job) => {
-                log_event!(world, "user of job {job} vanishes");
+                log_event!(world, event_log::Kind::Client, "user of job {job} vanishes");
                 if self.open.remove(&job).is_some() {
                     self.counts.vanished += 1;
                 }
@@ -235,7 +236,7 @@ impl Workload for Executors {
         match notice {
             Notice::Exec(JobEvent::Uncollected { .. }) => self.counts.turned_back += 1,
             Notice::Exec(JobEvent::Lost { place, why }) => {
-                ensure!(is_true(world, host, place, why), "agent {host} gives up {place:?}, and {why:?} is not true");
+                ensure!(is_true(world, host, place, why), "{} gives up {place:?}, and {why:?} is not true", name(host));
             }
             _ => {}
         }
@@ -260,12 +261,12 @@ impl Workload for Executors {
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
         ensure!(self.open.is_empty(), "the jobs {:?} go on", self.open.keys());
         if let Some((host, run)) = self.running(world).next() {
-            return Err(format!("on host {host}, the command of job {} runs on", run.job));
+            return Err(format!("on {}, the command of job {} runs on", name(host), run.job));
         }
         for (host, target) in world.servers() {
             let Some(agent) = &target.agent else { continue };
             let session = agent.store().sessions().find(|session| session.name.starts_with("Remote Exec"));
-            ensure!(session.is_none(), "host {host} still has the session {session:?} of a job");
+            ensure!(session.is_none(), "{} still has the session {session:?} of a job", name(host));
         }
         self.jobs.left_no_keys(&world.record.model)
     }
@@ -320,7 +321,7 @@ impl Executors {
             return Ok(());
         }
         let job = self.jobs.create();
-        log_event!(world, "user begins job {job} at {host}: {options:?}");
+        log_event!(world, event_log::Kind::Client, "user begins job {job} at {}: {options:?}", name(host));
         let machine =
             Coordinator::new(command_of(job), options).map_err(|why| format!("job {job} is refused: {why}"))?;
         let is_slow = self.rng.one_in(4);
@@ -431,7 +432,7 @@ impl Executors {
     }
 
     fn deliver_job_event(&mut self, world: &mut World, job: u64, event: CoordinatorEvent) -> CheckOutcome {
-        log_event!(world, "job {job}: {event:?}");
+        log_event!(world, event_log::Kind::Client, "job {job}: {event:?}");
         let counts = &mut self.counts;
         match &event {
             CoordinatorEvent::Acknowledged(_) => counts.acknowledged += 1,
@@ -461,7 +462,7 @@ impl Checker for Collected {
     fn handle_outputs(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         let Some(agent) = world.agent(host) else { return Ok(()) };
         let held = agent.collector().holds().max().unwrap_or(0);
-        ensure!(held <= self.most, "agent {host} holds {held} bytes of a job's output");
+        ensure!(held <= self.most, "{} holds {held} bytes of a job's output", name(host));
         Ok(())
     }
 }

@@ -11,6 +11,7 @@ use lictor_core::time::Duration;
 use super::calls::Kind;
 use super::{LOCKS, LockClients, Stage, Tie};
 use crate::check::CheckOutcome;
+use crate::event_log;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_event};
 
@@ -30,7 +31,7 @@ impl LockClients {
                 let until = world.now() + client.rng.duration(ttl / 2, ttl * 3);
                 client.paused_until = until;
                 client.is_paused_before_work = matches!(client.stage, Stage::Holding { left: 1.., .. });
-                log_event!(world, "lock client {n} pauses until {until}");
+                log_event!(world, event_log::Kind::Client, "lock client {n} pauses until {until}");
                 self.act_soon(world, n);
                 Ok(())
             }
@@ -40,7 +41,7 @@ impl LockClients {
                 Ok(())
             }
             (3, Some(_)) => {
-                log_event!(world, "lock client {n} stops renewing");
+                log_event!(world, event_log::Kind::Client, "lock client {n} stops renewing");
                 if let Some(mine) = &mut self.all[n].session {
                     mine.is_forgotten = true;
                 }

@@ -29,6 +29,7 @@ use super::timers::Timers;
 use super::{Kind as WorkloadKind, Workload, json, read};
 use crate::check::CheckOutcome;
 use crate::check::lock::{Locks, Token};
+use crate::event_log;
 use crate::kernel::history::{Outcome, entries_of, index_of};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, OpenCall, World, log_event};
@@ -353,7 +354,7 @@ impl LockClients {
         let client = &mut self.all[n];
         let is_paused_before_work = std::mem::take(&mut client.is_paused_before_work);
         if client.session.as_ref().is_some_and(|mine| !mine.lasts(now)) && !is_paused_before_work {
-            log_event!(world, "lock client {n} gives its session up");
+            log_event!(world, event_log::Kind::Client, "lock client {n} gives its session up");
             self.counts.given_up += 1;
             self.all[n].forget_session();
         }
@@ -450,7 +451,7 @@ impl LockClients {
         } else {
             self.counts.fenced += 1;
             self.check_fencing(world, &key, token, session)?;
-            log_event!(world, "lock client {n} is fenced off");
+            log_event!(world, event_log::Kind::Client, "lock client {n} is fenced off");
             self.all[n].stage = Stage::Idle;
         }
         self.act_soon(world, n);
@@ -539,7 +540,7 @@ impl LockClients {
             Outcome::Answer(_) => mine.renewed = mine.renewed.max(invoked),
             Outcome::Refused(Error::NoSuchSession(_)) => {
                 client.forget_session();
-                log_event!(world, "lock client {n} has lost its session");
+                log_event!(world, event_log::Kind::Client, "lock client {n} has lost its session");
             }
             Outcome::Refused(_) | Outcome::Unknown(_) => self.renew_in(world, n, *id, RENEWAL_RETRY),
         }
@@ -601,7 +602,7 @@ impl LockClients {
                 if has_taken || !was_holding {
                     let left = client.rng.between(1, 12);
                     client.stage = Stage::Holding { key: key.clone(), token, left };
-                    log_event!(world, "lock client {n} holds {key:?} with {token:?}");
+                    log_event!(world, event_log::Kind::Client, "lock client {n} holds {key:?} with {token:?}");
                     self.check_acquired(world, n, &key, token, holder, floor)?;
                 }
             }

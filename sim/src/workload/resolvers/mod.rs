@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Kind, Workload, json, read};
 use crate::check::{CheckOutcome, ensure};
+use crate::event_log;
 use crate::fault::machines::Pause;
 use crate::fault::{ScheduledFault, Target};
 use crate::kernel::abroad::datacenter_name;
@@ -184,7 +185,7 @@ impl Resolvers {
         let code = answer.map_or(Code::Failed, |answer| answer.code);
         let found = answer.map(|answer| addresses_behind(name, answer)).unwrap_or_default();
         let home = homes.iter().copied().find(|home| found.is_subset(&addresses_in(*home)));
-        ensure!(found.is_empty() || home.is_some(), "host {host} finds {found:?} behind {name}");
+        ensure!(found.is_empty() || home.is_some(), "{} finds {found:?} behind {name}", event_log::name(*host));
         let is_whole = code == Code::Found && found == home.map(addresses_in).unwrap_or_default();
         self.counts.failed += u64::from(code == Code::Failed);
         self.counts.whole += u64::from(is_whole);
@@ -198,9 +199,10 @@ impl Resolvers {
         };
         ensure!(
             is_whole || *homes == [paused] && code != Code::NoSuchName,
-            "only {} is ever paused, and after {:?} host {host} has {code:?} and {found:?} for {name}",
+            "only {} is ever paused, and after {:?} {host} has {code:?} and {found:?} for {name}",
             datacenter_name(paused),
-            world.now().since(*begun)
+            world.now().since(*begun),
+            host = event_log::name(*host)
         );
         self.counts.failovers += u64::from(homes.first() == Some(&paused) && home != Some(paused));
         Ok(())

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::{Kind, Workload, json, read};
 use crate::check::session::DRIFT_PERCENT;
 use crate::check::{CheckOutcome, ensure};
+use crate::event_log::name;
 use crate::kernel::history::Outcome;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
@@ -203,7 +204,7 @@ impl Workload for Users {
                         target.view.as_ref().and_then(|view| view.answer(target.clock.local(world.now()), &call));
                     // Whoever executes a prepared query needs random numbers, which no view has.
                     let Some(reply) = reply else { continue };
-                    user.has(&request, &reply).map_err(|why| format!("server {host}: {why}"))?;
+                    user.has(&request, &reply).map_err(|why| format!("{}: {why}", name(host)))?;
                 }
             }
         }

@@ -1,0 +1,92 @@
+//! The smallest part of a history that cannot be ordered.
+//!
+//! To leave out operations and search again would prove nothing: a read has no explanation once its write is left out. So a write
+//! outside of the part stays, as a *vague* one: it takes place within its time or not at all, and nobody reads its value. If no order is
+//! left even then, the part contradicts itself, whatever the other operations did.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use lictor_core::id::Index;
+use lictor_core::time::Instant;
+
+use super::{Act, Search, Step, Stuck, Violation};
+use crate::event_log::name;
+use crate::kernel::history::{Op, OpId, describe, describe_outcome};
+
+/// Create and modify index of each value that was read.
+type Observed = BTreeMap<OpId, (Index, Index)>;
+
+/// Explains a history in which the operation `stuck` fits nowhere.
+pub(super) fn explain(history: &[Op], key: &Bytes, observed: &Observed, steps: &[Step], stuck: OpId) -> Violation {
+    // The search has never looked at what began later.
+    let at = steps.iter().find(|step| step.op == stuck).map_or(Instant::NEVER, |step| step.end);
+    let steps: Vec<Step> = steps.iter().filter(|step| step.start <= at).copied().collect();
+    let part = smallest_part(observed, &steps);
+    let mut operations: Vec<&Step> = steps.iter().filter(|step| part.contains(&step.op)).collect();
+    operations.sort_by_key(|step| (step.op == stuck, step.end, step.op));
+    let mut what = format!(
+        "linearizability: no order explains these {} operations on key {:?}, whatever the others did",
+        operations.len(),
+        String::from_utf8_lossy(key)
+    );
+    for Step { op: id, .. } in &operations {
+        let Op { client, host, invoked, request, end, .. } = &history[*id];
+        let end = match end {
+            Some((at, outcome)) => format!("{at}: {}", describe_outcome(outcome)),
+            None => "no answer".to_owned(),
+        };
+        let read =
+            observed.get(id).map(|(created, modified)| format!("; read as created={created} modified={modified}"));
+        let (host, request, read) = (name(*host), describe(request), read.unwrap_or_default());
+        what += &format!("\n    #{id} client {client} at {host}, {invoked} {request} -> {end}{read}");
+    }
+    Violation { what, operations: operations.iter().map(|step| step.op).collect() }
+}
+
+/// Returns operations that contradict each other, and no longer do without any one of them.
+fn smallest_part(observed: &Observed, steps: &[Step]) -> BTreeSet<OpId> {
+    // Of equal parts, that with the earliest operations is wanted: a write tells more than the reads of its value.
+    let mut part: Vec<OpId> = steps.iter().rev().map(|step| step.op).collect();
+    let mut size = part.len();
+    while size > 1 {
+        size = size.div_ceil(2);
+        let mut from = 0;
+        while from < part.len() {
+            let rest = [&part[..from], &part[part.len().min(from + size)..]].concat();
+            if contradicts(observed, steps, &rest.iter().copied().collect()) {
+                part = rest;
+            } else {
+                from += size;
+            }
+        }
+    }
+    part.into_iter().collect()
+}
+
+/// Returns whether no order explains a part of the steps, whatever the others did.
+pub(super) fn contradicts(observed: &Observed, steps: &[Step], part: &BTreeSet<OpId>) -> bool {
+    let left_out: BTreeSet<OpId> = steps.iter().map(|step| step.op).filter(|op| !part.contains(op)).collect();
+    let (unknown, known): (Observed, Observed) = observed.iter().partition(|(op, _)| left_out.contains(op));
+    let unknown_indexes: BTreeSet<Index> = unknown.values().map(|(_, modified)| *modified).collect();
+    let weaken = |step: &Step| {
+        // What refers to a value that is left out goes with it.
+        let is_kept = part.contains(&step.op)
+            && match step.act {
+                Act::Read(writer) => writer.is_none_or(|writer| !left_out.contains(&writer)),
+                Act::Put { expected } | Act::Delete { expected } => {
+                    expected.is_none_or(|index| !unknown_indexes.contains(&index))
+                }
+            };
+        match step.act {
+            _ if is_kept => Some(*step),
+            Act::Read(_) => None,
+            _ if step.done == Some(false) => None,
+            // Its value may be read within the part, so only its condition goes.
+            Act::Put { .. } if part.contains(&step.op) => Some(Step { act: Act::Put { expected: None }, ..*step }),
+            _ => Some(Step { is_vague: true, ..*step }),
+        }
+    };
+    let steps: Vec<Step> = steps.iter().filter_map(weaken).collect();
+    matches!(Search::new(&known, &steps).run(), Err(Stuck::At(_)))
+}

@@ -1,0 +1,219 @@
+//! Text for people: the names of hosts, durations, and values that would fill a screen.
+
+use std::borrow::Cow;
+use std::fmt::{self, Write as _};
+use std::ops::Range;
+
+use lictor_core::time::{Duration, Instant};
+
+use super::HostName;
+
+/// Most bytes of a value that are shown.
+const VALUE_BYTES: usize = 16;
+
+/// Name of a host or a server in all that the simulator prints.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Name(usize);
+
+/// Returns the name of the host or server with this number: number 0 is `n1`, as its agent calls itself.
+#[must_use]
+pub const fn name(number: usize) -> Name {
+    Name(number)
+}
+
+impl fmt::Display for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "n{}", self.0 + 1)
+    }
+}
+
+/// Returns the names of hosts, with spaces between them.
+pub(crate) fn list(hosts: &[usize]) -> String {
+    hosts.iter().map(|host| name(*host).to_string()).collect::<Vec<_>>().join(" ")
+}
+
+/// Finds the names in a text. Returns their places and numbers.
+fn names(text: &str) -> impl Iterator<Item = (Range<usize>, usize)> {
+    let is_word = |c: char| c.is_alphanumeric() || c == '_' || c == '\\';
+    text.match_indices('n').filter(move |(at, _)| !text[..*at].ends_with(is_word)).filter_map(move |(at, _)| {
+        let digits = text[at + 1..].split(|c| !is_word(c)).next()?;
+        Some((at..at + 1 + digits.len(), digits.parse::<usize>().ok()?.checked_sub(1)?))
+    })
+}
+
+/// Returns the hosts that a text names, each once, in the order of their first mention.
+pub(crate) fn hosts_in(text: &str) -> Vec<usize> {
+    let mut hosts = Vec::new();
+    for (_, host) in names(text) {
+        if !hosts.contains(&host) {
+            hosts.push(host);
+        }
+    }
+    hosts
+}
+
+/// Names each server after its host. To the engine, a machine with a new disk is a server with the next free number. To a reader it
+/// is `n4'`, the second server on `n4`. `host_of` has the host of each server.
+pub(crate) fn rename_servers(text: &str, host_of: &[usize]) -> String {
+    let (mut renamed, mut done) = (String::with_capacity(text.len()), 0);
+    for (place, server) in names(text) {
+        let Some(host) = host_of.get(server).filter(|host| **host != server) else { continue };
+        let before = host_of[..server].iter().filter(|other| *other == host).count();
+        let _ = write!(renamed, "{}{}{}", &text[done..place.start], name(*host), "'".repeat(before));
+        done = place.end;
+    }
+    renamed + &text[done..]
+}
+
+/// Replaces the IDs of servers beyond the first datacenter, which the engine prints as UUIDs, by their names.
+pub(crate) fn name_peers(text: &str, own_datacenter: Option<usize>) -> String {
+    const ZEROS: &str = "00000000-0000-0000-0000-";
+
+    let mut parts = text.split(ZEROS);
+    let mut named = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let id = part.get(..12).and_then(|digits| u64::from_str_radix(digits, 16).ok()).unwrap_or(0);
+        let _ = match ((id >> 32) as usize, (id as u32 as usize).checked_sub(1)) {
+            (datacenter @ 1.., Some(host)) if own_datacenter.is_some() => {
+                let datacenter = Some(datacenter).filter(|_| own_datacenter != Some(datacenter));
+                write!(named, "{}{}", HostName { host, datacenter }, &part[12..])
+            }
+            _ => write!(named, "{ZEROS}{part}"),
+        };
+    }
+    named
+}
+
+/// Cuts the long values in a text, which `Debug` prints as `b"…"`. Keys stay whole.
+pub(crate) fn cut_values(text: &str) -> String {
+    let (mut cut, mut rest) = (String::new(), text);
+    while let Some(at) = rest.find("b\"") {
+        let (before, literal) = rest.split_at(at + 2);
+        cut += before;
+        rest = literal;
+        // A string may end in `b`.
+        if !cut[..cut.len() - 2].ends_with([' ', '(', '[']) {
+            continue;
+        }
+        let is_key = ["key: b\"", "prefix: b\""].iter().any(|field| before.ends_with(field));
+        let Some((bytes, shown, end)) = measure(literal) else { break };
+        if is_key || bytes <= VALUE_BYTES {
+            cut += &literal[..=end];
+        } else {
+            let _ = write!(cut, "{}…\" ({})", &literal[..shown], size(bytes));
+        }
+        rest = &literal[end + 1..];
+    }
+    cut + rest
+}
+
+/// Reads a byte string up to its closing quote. Returns its number of bytes, the end of those that are shown, and its end.
+fn measure(literal: &str) -> Option<(usize, usize, usize)> {
+    let (mut bytes, mut shown, mut at) = (0, 0, 0);
+    loop {
+        at += match literal.as_bytes().get(at..)? {
+            [b'"', ..] => return literal.is_char_boundary(shown).then_some((bytes, shown, at)),
+            [b'\\', b'x', ..] => 4,
+            [b'\\', ..] => 2,
+            _ => 1,
+        };
+        bytes += 1;
+        if bytes <= VALUE_BYTES {
+            shown = at;
+        }
+    }
+}
+
+fn size(bytes: usize) -> String {
+    if bytes < 1024 { format!("{bytes} B") } else { format!("{:.1} KiB", bytes as f64 / 1024.0) }
+}
+
+/// Returns a text with at most `width` characters.
+pub(crate) fn shorten(text: &str, width: usize) -> Cow<'_, str> {
+    if text.len() <= width || text.chars().nth(width).is_none() {
+        return Cow::Borrowed(text);
+    }
+    Cow::Owned(text.chars().take(width.saturating_sub(1)).chain(['…']).collect())
+}
+
+/// Breaks a text into lines of about `width` characters, between its words.
+pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split(' ') {
+        match lines.last_mut() {
+            Some(line) if line.len() + word.len() < width => *line += &format!(" {word}"),
+            _ => lines.push(word.to_owned()),
+        }
+    }
+    lines
+}
+
+/// Returns a duration with about three digits.
+pub(crate) fn span(duration: Duration) -> String {
+    let (value, unit) = match duration.as_micros() {
+        ..1_000 => return format!("{} µs", duration.as_micros()),
+        1_000..1_000_000 => (duration.as_secs_f64() * 1e3, "ms"),
+        _ => (duration.as_secs_f64(), "s"),
+    };
+    let scale = if value < 10.0 {
+        100.0
+    } else if value < 100.0 {
+        10.0
+    } else {
+        1.0
+    };
+    format!("{} {unit}", (value * scale).round() / scale)
+}
+
+/// Returns a time in seconds, down to the millisecond.
+pub(crate) fn seconds(at: Instant) -> String {
+    let ms = at.as_nanos() / 1_000_000;
+    format!("{}.{:03}", ms / 1_000, ms % 1_000)
+}
+
+/// Returns parts per million as a percentage.
+pub(crate) fn percent(ppm: impl Into<f64>) -> String {
+    format!("{} %", ppm.into() / 1e4)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    #[test]
+    fn names_are_whole_words() {
+        assert_eq!(hosts_in("n4 -> n12: voters=(n1 n4), \"n2\" in3 n0 n5x \\n7 n"), [3, 11, 0, 1]);
+    }
+
+    #[test]
+    fn later_servers_are_named_after_their_hosts() {
+        assert_eq!(rename_servers("n2 n4 n5, n6 n9", &[0, 1, 2, 1, 0, 1]), "n2 n2' n1', n2'' n9");
+    }
+
+    #[test]
+    fn servers_of_all_datacenters_have_names() {
+        let id = |end| format!("00000000-0000-0000-0000-{end}");
+        let text = format!("({} {}) {}", id("000100000002"), id("000200000001"), id("0"));
+        assert_eq!(name_peers(&text, Some(1)), format!("(n2 n1.dc3) {}", id("0")));
+    }
+
+    #[test]
+    fn long_values_are_cut_and_keys_are_not() {
+        let (key, value) = (Bytes::from("k".repeat(20)), Bytes::from(b"\x10\"".repeat(512)));
+        let text = format!("\"job\" Put {{ key: {key:?}, value: {value:?}, other: b\"short\" }}");
+        let shown = r#"\x10\""#.repeat(8);
+        let expected = format!("\"job\" Put {{ key: {key:?}, value: b\"{shown}…\" (1.0 KiB), other: b\"short\" }}");
+        assert_eq!(cut_values(&text), expected);
+        for odd in ["a b\"never closed", "a b\"\\", "a b\"xéééééééééééééééé\""] {
+            assert_eq!(cut_values(odd), odd);
+        }
+    }
+
+    #[test]
+    fn durations_have_three_digits() {
+        let spans = [40, 4_123, 250_400, 1_500_000, 120_000_000].map(|us| span(Duration::from_micros(us)));
+        assert_eq!(spans, ["40 µs", "4.12 ms", "250 ms", "1.5 s", "120 s"]);
+    }
+}

@@ -1,0 +1,406 @@
+//! The scene: a list of events, each with its shapes on the lanes of hosts. It fixes all that does not depend on the view, so that the
+//! picture and the page only project it. Times are microseconds, heights are pixels below a lane's line.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lictor_core::time::Instant;
+use serde::Serialize;
+
+use super::story::{Story, WIDTH};
+use crate::event_log::text::{seconds, shorten};
+use crate::event_log::{Ending, Event, Kind, Recording, Role};
+
+/// Most lanes. Client agents beyond them appear only in the list.
+const MOST_LANES: usize = 24;
+
+/// Height of a row of faults.
+const FAULT_ROW: i32 = 15;
+
+/// Number of colours for terms.
+const TERM_COLOURS: u64 = 5;
+
+/// Least width of the first view, in microseconds.
+const NARROWEST: u64 = 4_000;
+
+/// Time before a violation in which the first view looks for a fault and an election, in microseconds.
+const REACH: u64 = 3_000_000;
+
+/// Sorts of events, which the page shows or hides together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Group {
+    Cluster,
+    Clients,
+    Elections,
+    Messages,
+    Details,
+}
+
+/// Bytes that each group may take in a page, 2.8 MB together. Its events nearest to the violation are kept.
+const BUDGETS: [(Group, &str, usize); 5] = [
+    (Group::Cluster, "Roles and faults", 500_000),
+    (Group::Clients, "Calls", 900_000),
+    (Group::Elections, "Messages of elections", 150_000),
+    (Group::Messages, "Other messages", 900_000),
+    (Group::Details, "Logs and disks", 350_000),
+];
+
+/// Classes of shapes, with their meanings.
+pub(super) const LEGEND: [(&str, &str); 9] = [
+    ("leader t2", "leads (a colour per term)"),
+    ("follower t2", "follows"),
+    ("candidate t2", "asks for votes"),
+    ("down", "down"),
+    ("fault", "fault"),
+    ("read", "read"),
+    ("done", "write, done"),
+    ("refused", "refused"),
+    ("unknown", "no answer, or outcome unknown"),
+];
+
+/// What the legend does not say.
+pub(super) const HINT: &str = "Faults stand above a host, and the calls to it below. Lines between hosts are messages, blue those of \
+                               elections: a dot where they arrive, a cross if lost. 46@2 is entry 46 of term 2, #7 the value of write 7.";
+
+#[derive(Debug, Serialize)]
+pub(super) struct Scene {
+    pub(super) headline: String,
+    pub(super) details: Vec<String>,
+    /// Summary of the plan.
+    pub(super) plan: String,
+    /// What is left out.
+    notes: Vec<String>,
+    /// Time of the violation.
+    pub(super) moment: Option<u64>,
+    /// Times of the first view.
+    pub(super) view: (u64, u64),
+    /// End of the run.
+    end: u64,
+    /// Title of the column with the states of the hosts.
+    pub(super) states: String,
+    /// Most messages of one group that a view shows. More would hide all else.
+    pub(super) most_arrows: usize,
+    legend: [(&'static str, &'static str); 9],
+    hint: &'static str,
+    pub(super) lanes: Vec<Lane>,
+    pub(super) items: Vec<Item>,
+}
+
+/// The line of a host, or that for faults of the whole cluster.
+#[derive(Debug, Serialize)]
+pub(super) struct Lane {
+    pub(super) name: String,
+    /// Height above its line, …
+    pub(super) above: i32,
+    /// … and below.
+    pub(super) below: i32,
+    pub(super) state: [String; 2],
+}
+
+/// An event.
+#[derive(Debug, Serialize)]
+pub(super) struct Item {
+    pub(super) at: u64,
+    pub(super) group: Group,
+    pub(super) tag: &'static str,
+    pub(super) text: String,
+    /// Lanes that it concerns. The first one is where it happens.
+    pub(super) lanes: Vec<usize>,
+    /// Its number in the story, from 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) number: Option<usize>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_violation: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) shapes: Vec<Shape>,
+}
+
+/// A bar, or an arrow to another lane.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(super) struct Shape {
+    pub(super) class: String,
+    pub(super) lane: usize,
+    pub(super) from: u64,
+    pub(super) to: u64,
+    /// Top and height of a bar.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) bar: Option<(i32, i32)>,
+    /// Lane that an arrow leads to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) target: Option<usize>,
+    /// Text, and the time up to which it may reach.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) label: Option<(String, u64)>,
+}
+
+impl Scene {
+    pub(super) fn new(plan: &str, recording: &Recording, story: &Story) -> Self {
+        let events = &recording.events;
+        let moment = story.moment.map(micros);
+        let end = events.last().map_or(0, |event| micros(event.at)).max(moment.unwrap_or(0)).max(1);
+        let mut stage = Stage::new(recording, story, end);
+        let (mut items, mut notes) = (BTreeMap::new(), Vec::new());
+        for (number, place) in (1..).zip(&story.events) {
+            let is_violation = story.violation == Some(*place);
+            items.insert(*place, Item { number: Some(number), is_violation, ..stage.item(*place) });
+        }
+        for (group, title, budget) in BUDGETS {
+            let mut places: Vec<usize> = (0..events.len()).filter(|place| stage.group(*place) == Some(group)).collect();
+            places.sort_by_key(|place| micros(events[*place].at).abs_diff(moment.unwrap_or(0)));
+            let mut bytes = 0;
+            let fitting = places.iter().map(|place| (*place, stage.item(*place))).take_while(|(_, item)| {
+                bytes += item.bytes();
+                bytes <= budget
+            });
+            let fitting: BTreeMap<usize, Item> = fitting.collect();
+            if let (true, Some(first), Some(last)) =
+                (fitting.len() < places.len(), fitting.keys().next(), fitting.keys().last())
+            {
+                let (from, to) = (seconds(events[*first].at), seconds(events[*last].at));
+                notes.push(format!("{title} are included from {from} to {to} s."));
+            }
+            for (place, item) in fitting {
+                items.entry(place).or_insert(item);
+            }
+        }
+        let unseen = recording.hosts.len() - stage.lane_of.len();
+        notes.extend((unseen > 0).then(|| format!("{unseen} hosts have no line.")));
+        let states = match story.moment {
+            Some(_) if story.ends_at_moment => "at the violation",
+            _ => "at the end of the run",
+        };
+        Self {
+            headline: shorten(&story.headline, 1_000).into_owned(),
+            details: story.details.iter().take(20).map(|line| shorten(line, 1_000).into()).collect(),
+            plan: plan.to_owned(),
+            notes,
+            moment,
+            view: moment.map_or((0, end), |moment| first_view(events, story, moment)),
+            end,
+            states: states.to_owned(),
+            most_arrows: 120,
+            legend: LEGEND,
+            hint: HINT,
+            lanes: std::mem::take(&mut stage.lanes),
+            items: items.into_values().collect(),
+        }
+    }
+}
+
+impl Item {
+    /// Returns its size in a page.
+    fn bytes(&self) -> usize {
+        let json = serde_json::to_string(self).expect("an item is plain data");
+        json.len() + json.matches('<').count() * 5 + 1
+    }
+}
+
+/// Returns the times that show the violation with its evidence, and the last fault and election if they are near enough.
+fn first_view(events: &[Event], story: &Story, moment: u64) -> (u64, u64) {
+    let age = |place: &usize| moment.saturating_sub(micros(events[*place].since()));
+    let last = |is_wanted: fn(Kind) -> bool| {
+        story.events.iter().filter(|place| is_wanted(events[**place].kind)).map(age).min()
+    };
+    let fault = last(|kind| matches!(kind, Kind::Fault { .. }));
+    let election = last(|kind| matches!(kind, Kind::Role { role: Role::Leader, .. }));
+    let evidence = story.evidence.iter().map(age).max();
+    let reach = evidence.map_or(u64::MAX, |age| REACH.max(age * 2));
+    let width = [fault, election].into_iter().flatten().filter(|age| *age <= reach).chain(evidence).max();
+    let width = width.unwrap_or(moment).max(NARROWEST);
+    (moment.saturating_sub(width + width / 8), moment + width / 16)
+}
+
+fn micros(at: Instant) -> u64 {
+    at.as_nanos() / 1_000
+}
+
+/// What the shapes of an event depend on, besides the event.
+struct Stage<'a> {
+    events: &'a [Event],
+    story: &'a Story,
+    end: u64,
+    lanes: Vec<Lane>,
+    /// Lanes of hosts, by datacenter and number.
+    lane_of: BTreeMap<(Option<usize>, usize), usize>,
+    /// Bars that end with a later event, by the places of the events with which they begin.
+    bars: BTreeMap<usize, Vec<Shape>>,
+    /// Places of the calls that never end.
+    unanswered: BTreeSet<usize>,
+}
+
+impl<'a> Stage<'a> {
+    fn new(recording: &'a Recording, story: &'a Story, end: u64) -> Self {
+        let events = &recording.events[..];
+        let told: BTreeSet<_> = story
+            .events
+            .iter()
+            .map(|place| &events[*place])
+            .filter_map(|event| Some((event.datacenter, *event.hosts.first()?)))
+            .collect();
+        let mut hosts: Vec<_> = recording.hosts.iter().collect();
+        hosts.sort_by_key(|host| {
+            (!host.is_server, !story.suspects.contains(&host.host), !told.contains(&(host.datacenter, host.host)))
+        });
+        hosts.truncate(MOST_LANES);
+        hosts.sort_by_key(|host| (host.datacenter, host.host));
+        let lane = |name: String, below, state| Lane { name, above: 16, below, state };
+        let mut lanes: Vec<Lane> =
+            hosts.iter().map(|host| lane(host.name().to_string(), 30, host.describe())).collect();
+        if events.iter().any(|event| matches!(event.kind, Kind::Fault { .. }) && event.hosts.is_empty()) {
+            lanes.push(lane("all".to_owned(), 0, Default::default()));
+        }
+        let lane_of = hosts.iter().enumerate().map(|(lane, host)| ((host.datacenter, host.host), lane)).collect();
+        let mut stage = Self { events, story, end, lanes, lane_of, bars: BTreeMap::new(), unanswered: BTreeSet::new() };
+        stage.lay_out_roles();
+        stage.lay_out_faults();
+        let mut open = BTreeMap::new();
+        for (place, event) in events.iter().enumerate() {
+            match event.kind {
+                Kind::Call { id } => drop(open.insert((event.datacenter, id), place)),
+                Kind::Answer { id, .. } => drop(open.remove(&(event.datacenter, id))),
+                _ => {}
+            }
+        }
+        stage.unanswered = open.into_values().collect();
+        stage
+    }
+
+    fn lanes_of(&self, event: &Event) -> Vec<usize> {
+        if event.hosts.is_empty() && matches!(event.kind, Kind::Fault { .. }) {
+            return vec![self.lanes.len() - 1];
+        }
+        event.hosts.iter().filter_map(|host| self.lane_of.get(&(event.datacenter, *host)).copied()).collect()
+    }
+
+    /// Returns the lane on which an event happens.
+    fn lane(&self, event: &Event) -> Option<usize> {
+        self.lane_of.get(&(event.datacenter, *event.hosts.first()?)).copied()
+    }
+
+    /// Makes a bar of each role and each downtime, up to the host's next one.
+    fn lay_out_roles(&mut self) {
+        // What goes on at the end of the run reaches beyond it, so that a leader of the last moment has a bar, too.
+        let mut next = vec![self.end * 2; self.lanes.len()];
+        for (place, event) in self.events.iter().enumerate().rev() {
+            let (class, bar) = match event.kind {
+                Kind::Role { role, term } => {
+                    let (role, bar) = match role {
+                        Role::Leader => ("leader", (-9, 18)),
+                        Role::Candidate => ("candidate", (-7, 14)),
+                        Role::Follower => ("follower", (-7, 14)),
+                    };
+                    (format!("{role} t{}", term.0 % TERM_COLOURS), Some(bar))
+                }
+                Kind::Down => ("down".to_owned(), Some((-7, 14))),
+                Kind::Up => (String::new(), None),
+                _ => continue,
+            };
+            let Some(lane) = self.lane(event) else { continue };
+            let from = micros(event.at);
+            let to = std::mem::replace(&mut next[lane], from);
+            if bar.is_some() {
+                // The lane says who, and the list has the rest.
+                let text =
+                    event.text.split_once(' ').map_or("", |(_, deed)| deed).split(',').next().unwrap_or_default();
+                let label = Some((text.to_owned(), to));
+                self.bars.insert(place, vec![Shape { class, lane, from, to, bar, label, target: None }]);
+            }
+        }
+    }
+
+    /// Makes a band of each fault on each of its lanes, in the lowest row above the line that is free.
+    fn lay_out_faults(&mut self) {
+        /// Time after a band in which its row stays free for its label, in microseconds.
+        const GAP: u64 = 1_000_000;
+        const MOST_ROWS: usize = 4;
+
+        // The last band of each row of each lane, as the place of its event and its place among that event's shapes.
+        let mut rows: Vec<Vec<(usize, usize)>> = vec![Vec::new(); self.lanes.len()];
+        let mut drifts = BTreeMap::new();
+        for (place, event) in self.events.iter().enumerate() {
+            let Kind::Fault { until } = event.kind else { continue };
+            let (from, to) = (micros(event.at), micros(until).min(self.end * 2));
+            for lane in self.lanes_of(event) {
+                let this = (place, self.bars.entry(place).or_default().len());
+                let stays = until == Instant::NEVER;
+                let replaced = if stays { drifts.insert(lane, this) } else { None };
+                if let Some(earlier) = replaced {
+                    self.band(earlier).to = from;
+                }
+                let ends: Vec<u64> = rows[lane].iter().map(|band| self.band(*band).to).collect();
+                let soonest = (0..ends.len()).min_by_key(|row| ends[*row]);
+                let free = rows[lane].iter().position(|band| Some(*band) == replaced);
+                let free = free.or_else(|| ends.iter().position(|end| end + GAP <= from));
+                let free = free.or(soonest.filter(|row| ends.len() >= MOST_ROWS && ends[*row] <= from));
+                let row = free.unwrap_or(ends.len());
+                if free.is_some() {
+                    let earlier = std::mem::replace(&mut rows[lane][row], this);
+                    self.band(earlier).label.iter_mut().for_each(|(_, room)| *room = from);
+                } else {
+                    rows[lane].push(this);
+                    self.lanes[lane].above += FAULT_ROW;
+                }
+                let class = if stays { "fault lasting" } else { "fault" }.to_owned();
+                let bar = Some((-25 - FAULT_ROW * row as i32, FAULT_ROW - 1));
+                let label = Some((event.sentence(WIDTH), self.end * 4));
+                self.bars.entry(place).or_default().push(Shape { class, lane, from, to, bar, label, target: None });
+            }
+        }
+    }
+
+    fn band(&mut self, (place, shape): (usize, usize)) -> &mut Shape {
+        &mut self.bars.get_mut(&place).expect("it was laid out")[shape]
+    }
+
+    /// Returns the group of an event, or `None` if another event tells it.
+    fn group(&self, place: usize) -> Option<Group> {
+        Some(match self.events[place].kind {
+            Kind::Call { .. } if !self.unanswered.contains(&place) && !self.story.events.contains(&place) => {
+                return None;
+            }
+            Kind::Call { .. } | Kind::Answer { .. } | Kind::Client | Kind::Session => Group::Clients,
+            Kind::Message { is_election: true, .. } => Group::Elections,
+            Kind::Message { .. } => Group::Messages,
+            Kind::Log { .. } | Kind::Snapshot | Kind::Disk | Kind::Detail => Group::Details,
+            _ => Group::Cluster,
+        })
+    }
+
+    fn item(&self, place: usize) -> Item {
+        let event = &self.events[place];
+        let mut text = event.sentence(WIDTH * 2);
+        if self.unanswered.contains(&place) {
+            text += " -> no answer so far";
+        }
+        Item {
+            at: micros(event.at),
+            group: self.group(place).unwrap_or(Group::Clients),
+            tag: event.kind.tag(),
+            text,
+            lanes: self.lanes_of(event),
+            number: None,
+            is_violation: false,
+            shapes: self.bars.get(&place).cloned().unwrap_or_else(|| self.shapes(event).unwrap_or_default()),
+        }
+    }
+
+    /// Returns the shapes of a call or a message.
+    fn shapes(&self, event: &Event) -> Option<Vec<Shape>> {
+        let (lane, from, at) = (self.lane(event)?, micros(event.since()), micros(event.at));
+        let shape = |class: &str, to| Shape { class: class.to_owned(), lane, from, to, ..Shape::default() };
+        Some(match event.kind {
+            Kind::Answer { ending: Ending::Read, .. } => vec![Shape { bar: Some((12, 6)), ..shape("read", at) }],
+            Kind::Answer { .. } => vec![Shape { bar: Some((20, 6)), ..shape(event.kind.tag(), at) }],
+            Kind::Call { .. } => vec![Shape { bar: Some((27, 2)), ..shape("unknown", self.end) }],
+            Kind::Message { to, is_election, arrivals } => {
+                let target = Some(*self.lane_of.get(&(event.datacenter, to?))?);
+                let class = if is_election { "election" } else { "message" };
+                let arrows =
+                    arrivals.into_iter().flatten().map(|arrival| Shape { target, ..shape(class, micros(arrival)) });
+                let lost = (arrivals == [None; 2]).then(|| Shape { target, ..shape(&format!("{class} lost"), at) });
+                arrows.chain(lost).collect()
+            }
+            _ => Vec::new(),
+        })
+    }
+}

@@ -1,0 +1,317 @@
+//! The commands for one plan: `run`, `shrink` and `explain`, and how a failure is reported.
+
+use std::fs::File;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use clap::{ArgAction, Args};
+use indicatif::{ProgressBar, ProgressStyle};
+use lictor_core::time;
+use lictor_sim::event_log::{Filter, HostName, Level};
+use lictor_sim::explain::Explanation;
+use lictor_sim::run::Failure;
+use lictor_sim::scenario::{self, ScenarioName, Size};
+use lictor_sim::shrink::{self, Shrunk};
+use lictor_sim::{Plan, Simulation, swarm};
+
+use crate::{SizeArgs, plan_text, processors};
+
+/// Most bytes of a plan that are read. What is longer ends too early, and is no plan.
+const LONGEST_PLAN: u64 = 16 << 20;
+
+/// Most characters of an event in the log, except at its highest level.
+const WIDTH: usize = 200;
+
+/// Number of events that a report ends with.
+const LAST_EVENTS: usize = 12;
+
+/// Seconds after which shrinking ends by default.
+pub(crate) const SHRINK_SECONDS: u64 = 50;
+
+/// Source of a plan.
+#[derive(Debug, Args)]
+struct PlanArgs {
+    /// Seed to run
+    #[arg(long, required_unless_present = "plan", conflicts_with = "plan")]
+    seed: Option<u64>,
+    /// Plan to run, as printed by `lictor-sim plan`
+    #[arg(long)]
+    plan: Option<PathBuf>,
+    /// Scenario: see `lictor-sim scenarios`
+    #[arg(long, default_value = scenario::DEFAULT)]
+    scenario: ScenarioName,
+    #[command(flatten)]
+    size: SizeArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RunArgs {
+    #[command(flatten)]
+    source: PlanArgs,
+    /// Print the event log: -v for leaders, members, faults and clients, -vv for messages too, -vvv for all
+    #[arg(long, short, action = ArgAction::Count)]
+    verbose: u8,
+    /// Print only the events of these hosts, such as n4 or n1,n2.dc2
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    host: Vec<HostName>,
+    /// Print only the events from this time on
+    #[arg(long, value_name = "SECONDS", value_parser = parse_time)]
+    from: Option<time::Instant>,
+    /// Print only the events up to this time
+    #[arg(long, value_name = "SECONDS", value_parser = parse_time)]
+    to: Option<time::Instant>,
+    /// Draw the violation, or the whole of a run that passes
+    #[arg(long, value_name = "FILE.svg")]
+    picture: Option<PathBuf>,
+    /// Run the seed again, with and without madsim, and compare the traces
+    #[arg(long)]
+    check_determinism: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ShrinkArgs {
+    #[command(flatten)]
+    source: PlanArgs,
+    /// File for the smallest plan [default: NAME.min.json in this directory]
+    #[arg(long, short, value_name = "FILE")]
+    output: Option<PathBuf>,
+    /// Number of parallel runs [default: one per processor]
+    #[arg(long)]
+    jobs: Option<usize>,
+    /// Time after which the smallest plan so far is saved
+    #[arg(long, value_name = "SECONDS", default_value_t = SHRINK_SECONDS)]
+    timeout: u64,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ExplainArgs {
+    #[command(flatten)]
+    source: PlanArgs,
+    /// File for the page [default: NAME.html in this directory]
+    #[arg(long, short, value_name = "FILE.html")]
+    output: Option<PathBuf>,
+    /// File for the first view of the page
+    #[arg(long, value_name = "FILE.svg")]
+    picture: Option<PathBuf>,
+}
+
+/// A plan, and where it comes from.
+#[derive(Debug)]
+pub(crate) struct Case {
+    plan: Plan,
+    /// Options that name it on a command line.
+    options: String,
+    /// Beginning of the names of files about it.
+    stem: String,
+}
+
+impl PlanArgs {
+    fn case(&self) -> Result<Case, String> {
+        match (&self.plan, self.seed) {
+            (Some(path), _) => Ok(Case::saved(read_plan(path)?, path)),
+            (None, Some(seed)) => Ok(Case::drawn(seed, self.scenario, self.size.get())),
+            (None, None) => Err("give a --seed or a --plan".to_owned()),
+        }
+    }
+}
+
+impl Case {
+    pub(crate) fn drawn(seed: u64, scenario: ScenarioName, size: Size) -> Self {
+        let mut options = format!("--seed {seed}");
+        if scenario.to_string() != scenario::DEFAULT {
+            options += &format!(" --scenario {scenario}");
+        }
+        if let Some(agents) = size.agents {
+            options += &format!(" --agents {agents}");
+        }
+        if size.services > 0 {
+            options += &format!(" --services {}", size.services);
+        }
+        Self { plan: Plan::draw_sized(seed, scenario, size), options, stem: format!("{scenario}-{seed}") }
+    }
+
+    fn saved(plan: Plan, path: &Path) -> Self {
+        let stem = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+        Self { plan, options: format!("--plan {}", quoted(path)), stem }
+    }
+
+    fn explain(&self) -> Explanation {
+        Explanation::of(Simulation::new(self.plan.clone()))
+    }
+
+    fn replay(&self) -> String {
+        format!("lictor-sim run {}", self.options)
+    }
+
+    /// Prints the story of a failure, the last events, and the commands that lead further. The run is repeated for its events.
+    pub(crate) fn report(&self, failure: &Failure, picture: Option<&Path>) -> Result<(), String> {
+        let explanation = self.explain();
+        complain!("\n{}", self.plan.summary());
+        if explanation.report().failure.as_ref() == Some(failure) {
+            complain!("{}\nlast events:", explanation.story());
+            let events = explanation.report().recording.events.iter();
+            let last: Vec<_> =
+                events.rev().filter(|event| event.kind.level() <= Level::Messages).take(LAST_EVENTS).collect();
+            last.iter().rev().for_each(|event| complain!("  {event:.WIDTH$}"));
+        } else {
+            // The failure is that runs differ.
+            complain!("FAILED {failure}");
+        }
+        complain!("replay:  {} -v\nexplore: lictor-sim explain {}", self.replay(), self.options);
+        picture.map_or(Ok(()), |path| save("picture", path, &explanation.picture()))
+    }
+
+    /// Shrinks the plan and saves the result. Returns that with its failure, or `None` if the plan does not fail.
+    pub(crate) fn shrink(
+        &self,
+        jobs: usize,
+        seconds: u64,
+        output: Option<&Path>,
+    ) -> Result<Option<(Self, Failure)>, String> {
+        let bar = ProgressBar::new_spinner().with_message(format!("shrinking {}", self.plan.size()));
+        bar.set_style(
+            ProgressStyle::with_template("{elapsed_precise} {wide_msg}").expect("the template is well formed"),
+        );
+        bar.enable_steady_tick(Duration::from_millis(500));
+        let options = shrink::Options { jobs, time_limit: Some(Duration::from_secs(seconds)) };
+        let begin = Instant::now();
+        let shrunk = shrink::shrink(&self.plan, options, Simulation::new, |best, doing| {
+            bar.set_message(format!("run {}, shrinking {doing}: {}", best.runs, best.plan.size()));
+        });
+        bar.finish_and_clear();
+        let Some(Shrunk { plan, failure, runs, is_complete }) = shrunk else { return Ok(None) };
+        say!("{}: fails by {}", self.plan.size(), failure.found_by);
+        say!("{}: still does, after {runs} runs in {:.0} s", plan.size(), begin.elapsed().as_secs_f64());
+        for fault in &plan.faults {
+            say!("{:>9.3}  {}", fault.at_ms as f64 / 1e3, fault.fault.to_json());
+        }
+        let usual = PathBuf::from(format!("{}.min.json", self.stem.trim_end_matches(".min")));
+        let path = output.unwrap_or(&usual);
+        save("saved", path, &(plan_text(&plan) + "\n"))?;
+        let smallest = Self::saved(plan, path);
+        if !is_complete {
+            say!("time is up; to go on: lictor-sim shrink {}", smallest.options);
+        }
+        Ok(Some((smallest, failure)))
+    }
+}
+
+pub(crate) fn run(args: &RunArgs) -> Result<ExitCode, String> {
+    let case = args.source.case()?;
+    let filter = args.filter(&case.plan)?;
+    say!("{}", case.plan.summary());
+    let mut simulation = Simulation::new(case.plan.clone());
+    if let Some(filter) = &filter {
+        simulation = simulation.recording(filter.level);
+    }
+    let begin = Instant::now();
+    let mut report = simulation.run();
+    let wall = begin.elapsed();
+    if args.check_determinism {
+        report = swarm::with_determinism(&case.plan, report);
+    }
+    if let Some(filter) = filter {
+        let width = if filter.level == Level::All { usize::from(u16::MAX) } else { WIDTH };
+        report
+            .recording
+            .events
+            .drain(..)
+            .filter(|event| filter.selects(event))
+            .for_each(|event| say!("{event:.width$}"));
+    }
+    say!("{}", report.stats);
+    say!("speed       {:.0} simulated seconds per second", report.stats.simulated.as_secs_f64() / wall.as_secs_f64());
+    say!("trace       {}", report.trace);
+    if let Some(failure) = &report.failure {
+        case.report(failure, args.picture.as_deref())?;
+        return Ok(ExitCode::FAILURE);
+    }
+    if let Some(path) = &args.picture {
+        save("picture", path, &case.explain().picture())?;
+    }
+    say!("passed");
+    Ok(ExitCode::SUCCESS)
+}
+
+impl RunArgs {
+    /// Returns which events are to be printed, if any. To select some is to ask for them.
+    fn filter(&self, plan: &Plan) -> Result<Option<Filter>, String> {
+        let level = match self.verbose {
+            0 if self.host.is_empty() && self.from.or(self.to).is_none() => return Ok(None),
+            0 | 1 => Level::Cluster,
+            2 => Level::Messages,
+            _ => Level::All,
+        };
+        let plans: Vec<&Plan> = [plan].into_iter().chain(plan.wan.iter().flat_map(|wan| &wan.others)).collect();
+        let exists = |name: &&HostName| {
+            let mut named =
+                plans.iter().enumerate().filter(|(number, _)| name.datacenter.is_none_or(|of| of == *number));
+            named.any(|(_, plan)| name.host < plan.hosts.len())
+        };
+        if let Some(name) = self.host.iter().find(|name| !exists(name)) {
+            return Err(format!("there is no host {name} in this plan"));
+        }
+        let (from, to) = (self.from.unwrap_or(time::Instant::ZERO), self.to.unwrap_or(time::Instant::NEVER));
+        if from > to {
+            return Err(format!("there is no time from {from} to {to}"));
+        }
+        Ok(Some(Filter { level, hosts: self.host.clone(), from, to }))
+    }
+}
+
+pub(crate) fn shrink(args: &ShrinkArgs) -> Result<ExitCode, String> {
+    let case = args.source.case()?;
+    let Some((smallest, _)) =
+        case.shrink(args.jobs.unwrap_or_else(processors), args.timeout, args.output.as_deref())?
+    else {
+        complain!("there is nothing to shrink: `{}` passes", case.replay());
+        return Ok(ExitCode::FAILURE);
+    };
+    say!("replay:  {}", smallest.replay());
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(crate) fn explain(args: &ExplainArgs) -> Result<ExitCode, String> {
+    let case = args.source.case()?;
+    let explanation = case.explain();
+    say!("{}", explanation.story());
+    let usual = PathBuf::from(format!("{}.html", case.stem));
+    save("page", args.output.as_deref().unwrap_or(&usual), &explanation.page(&case.replay()))?;
+    if let Some(path) = &args.picture {
+        save("picture", path, &explanation.picture())?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn parse_time(text: &str) -> Result<time::Instant, String> {
+    let seconds = text.trim_end_matches('s').parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    seconds
+        .map(|seconds| time::Instant::ZERO + seconds)
+        .ok_or_else(|| format!("`{text}` is no time in seconds, such as 7.25"))
+}
+
+fn read_plan(path: &Path) -> Result<Plan, String> {
+    let mut text = String::new();
+    File::open(path)
+        .and_then(|file| file.take(LONGEST_PLAN).read_to_string(&mut text))
+        .map_err(|why| format!("cannot read {}: {why}", path.display()))?;
+    let plan: Plan = serde_json::from_str(&text).map_err(|why| format!("{} is not a plan: {why}", path.display()))?;
+    plan.check().map_err(|why| format!("{}: {why}", path.display()))?;
+    Ok(plan)
+}
+
+/// Writes a file, and says what is in it.
+fn save(what: &str, path: &Path, text: &str) -> Result<(), String> {
+    std::fs::write(path, text).map_err(|why| format!("cannot write {}: {why}", path.display()))?;
+    say!("{:<8} {}", format!("{what}:"), path.display());
+    Ok(())
+}
+
+/// Returns a path as one word of a shell.
+fn quoted(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    let is_plain = text.chars().all(|c| c.is_alphanumeric() || "/._-+".contains(c));
+    if is_plain { text.into_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
+}

@@ -1,0 +1,434 @@
+//! Writes the [event log](crate::event_log) of a run, and marks the events that a violation rests on.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use lictor_core::agent::Agent;
+use lictor_core::api::Consistency;
+use lictor_core::id::{CallId, Index};
+use lictor_core::io::{Notice, PoolEvent, SnapshotEvent};
+use lictor_core::raft::{self, MessageKind, Status, StepDown};
+use lictor_core::rpc::{Body, Forward, ForwardOutcome};
+use lictor_core::time::{Duration, Instant};
+
+use super::abroad::datacenter_at;
+use super::calls::{describe, describe_answer};
+use super::history::{Op, OpId, Outcome, entries_of, read_options, writer_of};
+use super::{Answer, World};
+use crate::event_log::{Event, HostState, Kind, Level, LogChange, Part, Recording, Role, name, text};
+use crate::plan::KEYS;
+
+/// Duration of a fault that stays, in milliseconds.
+pub(crate) const FOR_GOOD: u64 = u64::MAX;
+
+/// Events so far, and what is needed to tell what is new.
+#[derive(Debug)]
+pub(super) struct Recorder {
+    level: Level,
+    events: Vec<Event>,
+    /// State of each running server after its last step.
+    statuses: BTreeMap<usize, Status>,
+    /// Index of the last committed configuration.
+    members: Index,
+    /// Whether each member of the pool was last said to be gone, by anybody.
+    is_gone: BTreeMap<String, bool>,
+    /// Call of each operation of the history.
+    calls: Vec<CallId>,
+    /// Calls that were the first to show clients an index.
+    first_to_show: BTreeMap<Index, CallId>,
+}
+
+impl Recorder {
+    pub(super) const fn new(level: Level) -> Self {
+        Self {
+            level,
+            events: Vec::new(),
+            statuses: BTreeMap::new(),
+            members: Index(0),
+            is_gone: BTreeMap::new(),
+            calls: Vec::new(),
+            first_to_show: BTreeMap::new(),
+        }
+    }
+}
+
+/// Adds an event of a kind to the event log, if that has such events. The text is formatted only then. The event concerns the hosts
+/// that the text names.
+macro_rules! log_event {
+    ($world:expr, $kind:expr, $($text:tt)+) => {{
+        let kind = $kind;
+        if $world.records(kind.level()) {
+            let text = format!($($text)+);
+            $world.log(kind, &text);
+        }
+    }};
+}
+pub(crate) use log_event;
+
+/// Adds a fault to the event log, with the hosts that it hits (none for all) and its duration in milliseconds.
+macro_rules! log_fault {
+    ($world:expr, $hosts:expr, $ms:expr, $($text:tt)+) => {
+        if $world.records($crate::event_log::Level::Cluster) {
+            let text = format!($($text)+);
+            $world.log_fault(&$hosts, $ms, &text);
+        }
+    };
+}
+pub(crate) use log_fault;
+
+impl World {
+    /// Adds a line to the event log, if there is one. It stands among those of clients.
+    pub fn log_line(&mut self, line: &str) {
+        log_event!(self, Kind::Client, "{line}");
+    }
+
+    /// Names a call that the violation contradicts, so that the story of the failure shows it. A checker or a workload does so before it
+    /// returns its error.
+    pub fn cite(&mut self, call: CallId) {
+        self.mark_call(call, Part::Evidence);
+    }
+
+    /// Returns whether events of this level are recorded.
+    pub(crate) fn records(&self, level: Level) -> bool {
+        self.recorder.as_ref().is_some_and(|recorder| recorder.level >= level)
+    }
+
+    /// Returns a text as people read it: values are cut, and servers are named after their hosts.
+    pub(crate) fn readable(&self, text: &str) -> String {
+        let text = text::name_peers(&text::cut_values(text), self.datacenter());
+        text::rename_servers(&text, &self.host_of)
+    }
+
+    /// Returns the name of a host, and whether it leads.
+    pub(crate) fn title(&self, host: usize) -> String {
+        format!("{}{}", name(host), if self.leader() == Some(host) { " (the leader)" } else { "" })
+    }
+
+    pub(crate) fn log(&mut self, kind: Kind, text: &str) {
+        let text = self.readable(text);
+        self.push(kind, text::hosts_in(&text), text);
+    }
+
+    pub(crate) fn log_fault(&mut self, hosts: &[usize], ms: u64, text: &str) {
+        let (text, lasts) = (self.readable(text), Duration::from_millis(ms));
+        let (until, text) = match ms {
+            0 => (self.now, text),
+            FOR_GOOD => (Instant::NEVER, text),
+            _ => {
+                let heal = Instant::from_millis(self.plan.fault_ms).max(self.now);
+                let until = (self.now + lasts).min(heal);
+                (until, format!("{text}, for {}", text::span(until.since(self.now))))
+            }
+        };
+        self.push(Kind::Fault { until }, hosts.to_vec(), text);
+    }
+
+    fn push(&mut self, kind: Kind, hosts: Vec<usize>, text: String) {
+        let (at, datacenter) = (self.now, self.datacenter());
+        if let Some(recorder) = &mut self.recorder {
+            recorder.events.push(Event { at, datacenter, hosts, kind, part: Part::None, text });
+        }
+    }
+
+    fn datacenter(&self) -> Option<usize> {
+        self.plan.datacenter.as_ref().map(|datacenter| datacenter.number)
+    }
+
+    /// Returns the state of raft on a host, if that is a server and runs.
+    fn status(&self, host: usize) -> Option<Status> {
+        self.agent(host).filter(|_| !self.hosts[host].plan.client).map(Agent::raft_status)
+    }
+
+    /// Records the start of an agent, with what it found on its disk.
+    pub(super) fn log_start(&mut self, host: usize) {
+        let status = self.status(host);
+        let Some(recorder) = &mut self.recorder else { return };
+        let server = self.hosts[host].server;
+        let server = if server == host { String::new() } else { format!(" as {}", name(server)) };
+        let Some(status) = status else { return log_event!(self, Kind::Up, "{} starts{server}", name(host)) };
+        let vote = status.vote.map_or_else(|| "no vote".to_owned(), |vote| format!("its vote for {vote}"));
+        let Status { term, last, .. } = status;
+        // Its first role is news, too.
+        recorder.statuses.insert(host, Status { role: "", ..status });
+        log_event!(self, Kind::Up, "{} starts{server} in term {term}, with {vote} and a log up to {last}", name(host));
+        self.log_step(host);
+    }
+
+    /// Records what a step has changed of a server's role, vote and log. Notices would come too late: the checkers run before them.
+    pub(super) fn log_step(&mut self, host: usize) {
+        if self.recorder.is_none() {
+            return;
+        }
+        let (Some(now), Some(recorder)) = (self.status(host), &mut self.recorder) else { return };
+        let Some(before) = recorder.statuses.insert(host, now) else { return };
+        let (me, term) = (name(host), now.term);
+        if (before.role, before.term, before.leader) != (now.role, term, now.leader) {
+            let (role, text) = match (now.role, now.leader) {
+                ("leader", _) => (Role::Leader, format!("leads term {term}, with a log up to {}", now.last)),
+                ("candidate", _) => {
+                    (Role::Candidate, format!("asks for votes in term {term}, with a log up to {}", now.last))
+                }
+                (_, Some(leader)) => (Role::Follower, format!("follows {leader} in term {term}")),
+                (_, None) => (Role::Follower, format!("knows no leader in term {term}")),
+            };
+            log_event!(self, Kind::Role { role, term }, "{me} {text}");
+        }
+        let is_new = (before.term, before.vote) != (term, now.vote);
+        if let Some(vote) = now.vote.filter(|vote| is_new && *vote != self.hosts[host].config.id) {
+            log_event!(
+                self,
+                Kind::Vote { term },
+                "{me} votes for {vote} in term {term}; its own log ends at {}",
+                now.last
+            );
+        }
+        self.log_entries(host, &before, &now);
+    }
+
+    fn log_entries(&mut self, host: usize, before: &Status, now: &Status) {
+        let log = self.agent(host).expect("it has a status").raft().log();
+        let is_kept = before.last.index <= log.base().index
+            || log.get(before.last.index).is_some_and(|entry| entry.term == before.last.term);
+        let mut log = |change, after: Index, last: Index, text: &dyn Fn(String) -> String| {
+            let first = after.next();
+            if first <= last {
+                let entries =
+                    || if first == last { format!("entry {last}") } else { format!("entries {first} to {last}") };
+                log_event!(self, Kind::Log { change, first, last }, "{} {}", name(host), text(entries()));
+            }
+        };
+        if is_kept {
+            let text = |entries| format!("appends {entries}: its log ends at {}", now.last);
+            log(LogChange::Appended, before.last.index, now.last.index, &text);
+        } else {
+            // Any entry that was not committed may be gone.
+            let text = |_| format!("truncates its log: it ended at {}, and ends at {}", before.last, now.last);
+            log(LogChange::Truncated, before.commit.min(Index(before.last.index.0 - 1)), before.last.index, &text);
+        }
+        log(LogChange::Durable, before.durable, now.durable, &|entries| format!("regards {entries} as durable"));
+        log(LogChange::Committed, before.commit, now.commit, &|entries| format!("commits {entries}"));
+    }
+
+    /// Records the committed members, if the step of a host has changed them.
+    pub(super) fn log_members(&mut self, host: usize) {
+        let Some(recorder) = &mut self.recorder else { return };
+        let index = self.record.raft.members_index();
+        if std::mem::replace(&mut recorder.members, index) != index
+            && let Some(members) = self.record.raft.members()
+        {
+            log_event!(self, Kind::Members, "{} commits entry {index}: {members}", name(host));
+        }
+    }
+
+    /// Records what an agent reports to its operator.
+    pub(super) fn log_notice(&mut self, host: usize, notice: &Notice) {
+        let Some(recorder) = &mut self.recorder else { return };
+        let me = name(host);
+        // All members say the same of one that comes or goes. The first one is enough for a reader.
+        let mut kind_of = |member: &String, is_gone: bool| {
+            let was_gone = recorder.is_gone.insert(member.clone(), is_gone).unwrap_or(false);
+            if was_gone == is_gone { Kind::Detail } else { Kind::Members }
+        };
+        match notice {
+            Notice::Raft(raft::Event::SteppedDown { term, reason }) => {
+                let reason = match reason {
+                    StepDown::HigherTerm => "it has heard of a later term",
+                    StepDown::LostQuorum => "no quorum answers",
+                    StepDown::Removed => "it is no voter any more",
+                };
+                log_event!(self, Kind::StepDown, "{me} steps down from term {term}: {reason}");
+            }
+            Notice::Pool(event @ (PoolEvent::Failed { name, .. } | PoolEvent::Left { name, .. })) => {
+                log_event!(self, kind_of(name, true), "{me} says: {event}");
+            }
+            Notice::Pool(event @ PoolEvent::Joined { name, .. }) => {
+                log_event!(self, kind_of(name, false), "{me} says: {event}");
+            }
+            Notice::Pool(event) => log_event!(self, Kind::Detail, "{me} says: {event}"),
+            Notice::Servers(event) => log_event!(self, Kind::Detail, "{me} says: {event}"),
+            Notice::Snapshot(SnapshotEvent::Taken { position, .. }) => {
+                log_event!(self, Kind::Snapshot, "{me} has taken a snapshot up to {position}");
+            }
+            Notice::Snapshot(SnapshotEvent::Sending { to, position }) => {
+                log_event!(self, Kind::Snapshot, "{me} sends {to} a snapshot up to {position}");
+            }
+            Notice::Snapshot(SnapshotEvent::Installed { from, position, .. }) => {
+                log_event!(self, Kind::Snapshot, "{me} has installed a snapshot of {from} up to {position}");
+            }
+            other => log_event!(self, Kind::Detail, "{me} {other:?}"),
+        }
+    }
+
+    /// Records a message. `to` is a host of this datacenter, or else an address.
+    pub(super) fn log_message(
+        &mut self,
+        from: usize,
+        to: Result<usize, SocketAddr>,
+        body: &Body,
+        arrivals: [Option<Instant>; 2],
+    ) {
+        if !self.records(Level::Messages) {
+            return;
+        }
+        let (text, is_election) = match body {
+            Body::Raft(message) => (
+                message.to_string(),
+                matches!(
+                    message.kind,
+                    MessageKind::Vote { .. } | MessageKind::VoteReply { .. } | MessageKind::TimeoutNow
+                ),
+            ),
+            Body::Forward(Forward { id, call, .. }) => (format!("Forward id={id} {}", describe(&call.request)), false),
+            Body::ForwardReply { id, outcome: ForwardOutcome::Reply(reply), .. } => {
+                (format!("ForwardReply id={id} {}", describe_answer(&Answer::Reply(reply.clone()))), false)
+            }
+            other => (format!("{other:?}"), false),
+        };
+        let receiver = match to {
+            Ok(host) => name(host).to_string(),
+            Err(address) if datacenter_at(address).is_some() => address.to_string(),
+            Err(address) => format!("{address} (unused address)"),
+        };
+        self.log(Kind::Message { to: to.ok(), is_election, arrivals }, &format!("{} -> {receiver} {text}", name(from)));
+    }
+
+    /// Records that a message which is due now does not arrive: its receiver is down or cut off.
+    pub(super) fn log_loss(&mut self, from: usize, host: usize) {
+        let now = Some(self.now);
+        let Some(recorder) = self.recorder.as_mut().filter(|recorder| recorder.level >= Level::Messages) else {
+            return;
+        };
+        let arrival = recorder.events.iter_mut().rev().find_map(|event| match &mut event.kind {
+            Kind::Message { to, arrivals, .. } if *to == Some(host) && event.hosts.first() == Some(&from) => {
+                arrivals.iter_mut().find(|arrival| **arrival == now)
+            }
+            _ => None,
+        });
+        if let Some(arrival) = arrival {
+            *arrival = None;
+        }
+    }
+
+    /// Records the call of the history's next operation.
+    pub(super) fn log_operation(&mut self, call: CallId) {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.calls.push(call);
+        }
+    }
+
+    /// Records the highest index that clients know after the end of a call.
+    pub(super) fn log_shown(&mut self, call: CallId) {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.first_to_show.entry(self.record.reads.highest()).or_insert(call);
+        }
+    }
+
+    /// Marks the last event as the violation, if it is a message.
+    pub(super) fn blame_message(&mut self) {
+        let last = self.recorder.as_mut().and_then(|recorder| recorder.events.last_mut());
+        if let Some(event) = last.filter(|event| matches!(event.kind, Kind::Message { .. })) {
+            event.part = Part::Violation;
+        }
+    }
+
+    /// Marks the end of a call, or its beginning if it has not ended.
+    pub(super) fn mark_call(&mut self, call: CallId, part: Part) {
+        let Some(recorder) = &mut self.recorder else { return };
+        let is_of_call = |kind| matches!(kind, Kind::Call { id } | Kind::Answer { id, .. } if id == call);
+        if let Some(event) = recorder.events.iter_mut().rev().find(|event| is_of_call(event.kind)) {
+            event.part = event.part.max(part);
+        }
+    }
+
+    /// Marks an operation of the history.
+    pub(crate) fn mark_operation(&mut self, op: OpId, part: Part) {
+        if let Some(call) = self.recorder.as_ref().and_then(|recorder| recorder.calls.get(op)) {
+            self.mark_call(*call, part);
+        }
+    }
+
+    /// Marks an operation as the violation. A read is held against the write whose value it shows, the last write that it should show,
+    /// and the call by which clients knew better.
+    pub(crate) fn blame_operation(&mut self, id: OpId, outcome: Option<&Outcome>) {
+        self.mark_operation(id, Part::Violation);
+        let (Some(recorder), history) = (&self.recorder, &self.record.history) else { return };
+        let op = &history[id];
+        let Some(read) = read_options(&op.request) else { return };
+        let entries = match outcome {
+            Some(Outcome::Answer(response)) => entries_of(response),
+            _ => None,
+        };
+        let newest = entries.and_then(|entries| entries.iter().max_by_key(|entry| entry.modify_index));
+        // A blocked read answers for the time until its end.
+        let due = if op.blocks().is_some() { self.now } else { op.invoked };
+        let last = |is_wanted: &dyn Fn(&Op) -> bool| {
+            let answered = history.iter().enumerate().filter_map(|(id, other)| match &other.end {
+                Some((at, Outcome::Answer(_))) if *at <= due && is_wanted(other) => Some((*at, id)),
+                _ => None,
+            });
+            answered.max().map(|(_, id)| id)
+        };
+        let is_stale = |op: &Op| read_options(&op.request).is_some_and(|read| read.consistency == Consistency::Stale);
+        let overlaps =
+            |other: &Op| KEYS.iter().any(|key| op.concerns(key.as_bytes()) && other.concerns(key.as_bytes()));
+        let mut evidence = vec![newest.and_then(|entry| writer_of(&entry.value))];
+        evidence.push(last(&|other| other.has_written() && overlaps(other)));
+        if op.end.is_none() && outcome.is_none() {
+            // The write that should have ended it may not be acknowledged yet.
+            let rows = KEYS.iter().filter(|key| op.concerns(key.as_bytes()));
+            let rows = rows.filter_map(|key| self.record.model.row(&Bytes::from_static(key.as_bytes())));
+            evidence.push(rows.max_by_key(|(index, _)| *index).and_then(|(_, row)| writer_of(&row.value)));
+        }
+        let knew_better = if read.consistency == Consistency::Stale {
+            evidence.push(last(&|other| is_stale(other) && other.host == op.host).filter(|_| outcome.is_some()));
+            None
+        } else {
+            recorder.first_to_show.get(&op.floor).copied().filter(|_| op.floor > Index(0) && outcome.is_some())
+        };
+        evidence.into_iter().flatten().for_each(|op| self.mark_operation(op, Part::Evidence));
+        knew_better.into_iter().for_each(|call| self.cite(call));
+    }
+
+    /// Ends the recording, and returns it.
+    pub(crate) fn take_recording(&mut self) -> Recording {
+        let Some(recorder) = self.recorder.take() else { return Recording::default() };
+        let state = |host: usize| {
+            let local = self.hosts[host].clock.local(self.now);
+            let lease = self.agent(host).map(|agent| agent.raft().lease_until());
+            HostState {
+                datacenter: self.datacenter(),
+                host,
+                is_server: !self.hosts[host].plan.client,
+                is_up: self.agent(host).is_some(),
+                raft: self.status(host),
+                lease: lease.filter(|until| local < *until && *until < Instant::NEVER).map(|until| until.since(local)),
+            }
+        };
+        Recording { events: recorder.events, hosts: (0..self.hosts.len()).map(state).collect() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::Plan;
+
+    #[test]
+    fn stale_read_is_held_against_the_write_that_it_misses() {
+        let plan: Plan = serde_json::from_str(include_str!("../../../docs/plans/slow-clock.json")).unwrap();
+        let mut world = World::new(&plan, Some(Level::Cluster), Vec::new(), Vec::new()).unwrap();
+        // That checker would end the run before any client is harmed.
+        world.checkers.iter_mut().for_each(|checker| drop(checker.take_if(|checker| checker.name() == "Leases")));
+        world.begin().unwrap();
+        let why = std::iter::from_fn(|| world.next().map(|_| world.step())).find_map(Result::err).unwrap();
+        assert!(why.contains("clients had already seen index"), "{why}");
+        let index = why.lines().next().unwrap().rsplit(' ').next().unwrap();
+        let marked: Vec<Event> =
+            world.take_recording().events.into_iter().filter(|event| event.part != Part::None).collect();
+        let (read, evidence) = marked.split_last().unwrap();
+        assert!(read.part == Part::Violation && read.text.contains("without asking another host"), "{marked:#?}");
+        assert!(evidence.iter().any(|event| event.text.contains(&format!("true at index {index},"))), "{marked:#?}");
+        assert!(evidence.len() <= 3, "{marked:#?}");
+    }
+}

@@ -1,0 +1,236 @@
+//! Shrinks a plan that fails to a small one that fails in the same way.
+//!
+//! This is delta debugging (Zeller and Hildebrandt) on the plan. Each *pass* proposes smaller plans, the boldest first: without half of
+//! the faults, without one client, with a shorter partition. The first one that still fails replaces the plan, and the passes go round
+//! until none finds any. A run is chaotic, so a part may be needed only because the random numbers fall otherwise without it. Therefore
+//! the passes that remove parts try some other seeds in the end.
+//!
+//! Proposals run in parallel, but the first in their order wins, not the quickest. So the result does not depend on the number of jobs,
+//! unless time runs out.
+
+mod passes;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::thread;
+
+use lictor_core::time::{Duration, Instant};
+
+use crate::check::{CheckOutcome, Checker, ensure};
+use crate::kernel::World;
+use crate::plan::Plan;
+use crate::run::{Failure, Simulation};
+use passes::{PASSES, Pass};
+
+/// Number of other seeds with which a part is taken away before it counts as needed.
+const OTHER_SEEDS: u64 = 3;
+
+/// Time by which a smaller plan may fail later, in addition to a quarter. A run that has not failed by then is ended, so that those
+/// which pass cost no more than those which fail.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// Options of shrinking.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// Number of parallel runs.
+    pub jobs: usize,
+    /// Real time after which the smallest plan so far is the result.
+    pub time_limit: Option<Duration>,
+}
+
+/// The smallest plan so far.
+#[derive(Clone, Debug)]
+pub struct Shrunk {
+    /// The plan.
+    pub plan: Plan,
+    /// Its failure.
+    pub failure: Failure,
+    /// Number of runs up to here, without those that were begun in advance and not needed.
+    pub runs: usize,
+    /// Whether all passes have come to their end.
+    pub is_complete: bool,
+}
+
+/// Shrinks a plan. Returns `None` if it does not fail.
+///
+/// `simulate` prepares the run of a plan: [`Simulation::new`], or a function that adds workloads and checkers. `on_progress` is called
+/// after each run with what is being tried, such as `faults`.
+///
+/// ```no_run
+/// use lictor_sim::shrink::{Options, shrink};
+/// use lictor_sim::{Plan, Simulation};
+///
+/// let options = Options { jobs: 2, time_limit: None };
+/// assert!(shrink(&Plan::draw(1, "kv"), options, Simulation::new, |_, _| {}).is_none());
+/// ```
+pub fn shrink(
+    plan: &Plan,
+    options: Options,
+    simulate: impl Fn(Plan) -> Simulation + Sync,
+    mut on_progress: impl FnMut(&Shrunk, &'static str),
+) -> Option<Shrunk> {
+    let deadline = options.time_limit.and_then(|limit| std::time::Instant::now().checked_add(limit));
+    let failure = simulate(plan.clone()).run().failure?;
+    let mut search = Search {
+        best: Shrunk { plan: plan.clone(), failure, runs: 1, is_complete: false },
+        tried: BTreeSet::new(),
+        jobs: options.jobs.max(1),
+        deadline,
+        simulate: &simulate,
+        on_progress: &mut on_progress,
+    };
+    search.best.is_complete = search.run().is_ok();
+    Some(search.best)
+}
+
+/// Returns whether two failures are the same violation: the same checker says the same of them, but for names and numbers.
+///
+/// The checker alone is not enough, as one has many rules. And a smaller plan that breaks another rule may well be one that no cluster
+/// could survive.
+#[must_use]
+pub fn is_alike(one: &Failure, other: &Failure) -> bool {
+    /// Number of words that are compared. What follows tends to list things.
+    const WORDS: usize = 10;
+
+    fn words(failure: &Failure) -> impl Iterator<Item = &str> {
+        let sentence = failure.what.split(['\n', '"', '{', '[', '(']).next().unwrap_or_default();
+        let words = sentence.split(' ').map(|word| word.trim_end_matches([',', ':', ';']));
+        words.filter(|word| !word.is_empty() && word.chars().all(|c| c.is_alphabetic() || c == '-')).take(WORDS)
+    }
+
+    one.found_by == other.found_by && words(one).eq(words(other))
+}
+
+/// The time limit is reached.
+struct OutOfTime;
+
+struct Search<'a> {
+    best: Shrunk,
+    /// Plans that do not fail in the same way, as JSON.
+    tried: BTreeSet<String>,
+    jobs: usize,
+    deadline: Option<std::time::Instant>,
+    simulate: &'a (dyn Fn(Plan) -> Simulation + Sync),
+    on_progress: &'a mut dyn FnMut(&Shrunk, &'static str),
+}
+
+impl Search<'_> {
+    /// Applies the passes until none makes progress. Later stages cost more runs for less, so each waits until those before are done.
+    fn run(&mut self) -> Result<(), OutOfTime> {
+        while self.round(true, 0)? || self.round(false, 0)? || self.round(true, OTHER_SEEDS)? {}
+        Ok(())
+    }
+
+    /// Applies the passes that remove parts, or the others. Returns whether the plan has become smaller.
+    fn round(&mut self, removes_parts: bool, other_seeds: u64) -> Result<bool, OutOfTime> {
+        let mut has_shrunk = false;
+        for pass in PASSES.iter().filter(|pass| pass.removes_parts == removes_parts) {
+            // After a success, the proposals are others. Those before its place were much like the ones that have just failed.
+            let mut place = 0;
+            while let Some(found) = self.first_failing(pass, other_seeds, place)? {
+                (place, has_shrunk) = (found, true);
+            }
+        }
+        Ok(has_shrunk)
+    }
+
+    /// Runs the proposals of a pass from a place on, and takes the first that fails in the same way. Returns its place.
+    fn first_failing(&mut self, pass: &Pass, other_seeds: u64, from: usize) -> Result<Option<usize>, OutOfTime> {
+        let mut proposals = Vec::new();
+        for (place, plan) in pass.propose(&self.best.plan, self.best.failure.at).into_iter().enumerate().skip(from) {
+            let seeded = (0..=other_seeds).map(|step| passes::reseeded(&plan, step));
+            proposals.extend(seeded.filter(|plan| !self.tried.contains(&key(plan))).map(|plan| (place, plan)));
+        }
+        let plans: Vec<&Plan> = proposals.iter().map(|(_, plan)| plan).collect();
+        let runs = self.best.runs;
+        let found = self.race(&plans, pass.name)?;
+        let passed = found.as_ref().map_or(plans.len(), |(number, _)| *number);
+        self.tried.extend(plans[..passed].iter().map(|plan| key(plan)));
+        self.best.runs = runs + passed + usize::from(found.is_some());
+        Ok(found.map(|(number, failure)| {
+            let (place, plan) = proposals.swap_remove(number);
+            (self.best.plan, self.best.failure) = (plan, failure);
+            (self.on_progress)(&self.best, pass.name);
+            place
+        }))
+    }
+
+    /// Runs plans in parallel. Returns the number of the first one that fails in the same way, with its failure.
+    fn race(&mut self, plans: &[&Plan], doing: &'static str) -> Result<Option<(usize, Failure)>, OutOfTime> {
+        let (wanted, simulate) = (self.best.failure.clone(), self.simulate);
+        let horizon = wanted.at + wanted.at.since(Instant::ZERO) / 4 + GRACE;
+        // Plans from `needed` on are of no interest: an earlier one has failed, or time is up.
+        let (next, needed) = (AtomicUsize::new(0), Arc::new(AtomicUsize::new(plans.len())));
+        let (sender, results) = channel();
+        thread::scope(|scope| {
+            for _ in 0..self.jobs.min(plans.len()) {
+                let (sender, next, needed, wanted) = (sender.clone(), &next, &needed, &wanted);
+                scope.spawn(move || {
+                    let take = || Some(next.fetch_add(1, Ordering::Relaxed));
+                    while let Some(number) = take().filter(|number| *number < needed.load(Ordering::Relaxed)) {
+                        let stop = Stop { horizon, number, needed: Arc::clone(needed) };
+                        let failure = simulate(plans[number].clone()).checker(stop).run().failure;
+                        let failure = failure.filter(|failure| is_alike(failure, wanted));
+                        if failure.is_some() {
+                            needed.fetch_min(number, Ordering::Relaxed);
+                        }
+                        let _ = sender.send(failure.map(|failure| (number, failure)));
+                    }
+                });
+            }
+            drop(sender);
+            let mut first: Option<(usize, Failure)> = None;
+            loop {
+                let left = self.deadline.map(|deadline| deadline.saturating_duration_since(std::time::Instant::now()));
+                match results.recv_timeout(left.unwrap_or(Duration::MAX)) {
+                    Ok(found) => {
+                        first = first.into_iter().chain(found).min_by_key(|(number, _)| *number);
+                        self.best.runs += 1;
+                        (self.on_progress)(&self.best, doing);
+                    }
+                    Err(RecvTimeoutError::Disconnected) => return Ok(first),
+                    Err(RecvTimeoutError::Timeout) => {
+                        needed.store(0, Ordering::Relaxed);
+                        return first.map(Some).ok_or(OutOfTime);
+                    }
+                }
+            }
+        })
+    }
+}
+
+fn key(plan: &Plan) -> String {
+    serde_json::to_string(plan).expect("a plan is plain data")
+}
+
+/// Ends a run whose outcome is of no interest any more.
+#[derive(Debug)]
+struct Stop {
+    horizon: Instant,
+    number: usize,
+    needed: Arc<AtomicUsize>,
+}
+
+impl Checker for Stop {
+    fn handle_step(&mut self, world: &mut World, _: usize) -> CheckOutcome {
+        ensure!(world.now() <= self.horizon && self.number < self.needed.load(Ordering::Relaxed), "not needed");
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failures_are_alike_but_for_names_and_numbers() {
+        let failure = |found_by, what: &str| Failure { at: Instant::ZERO, found_by, what: what.to_owned() };
+        let votes = failure("Record", "n2 voted for both n1 and n3 in term 5");
+        assert!(is_alike(&votes, &failure("Record", "n4' voted for both n5 and n2 in term 17\n    and more")));
+        assert!(!is_alike(&votes, &failure("Record", "n1 and n3 both lead term 5")));
+        assert!(!is_alike(&votes, &failure("Leases", &votes.what)));
+        assert!(is_alike(&failure("Dns", "n1 answers [a] for b"), &failure("Dns", "n2 answers [] for c")));
+    }
+}

@@ -1,0 +1,109 @@
+//! The commands, as users type them.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use crate::document;
+
+/// Runs the simulator in a folder. Returns its exit status, and all that it printed.
+fn lictor_sim(folder: &Path, arguments: &str) -> (i32, String) {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &format!("\"$0\" {arguments} 2>&1"), env!("CARGO_BIN_EXE_lictor-sim")]);
+    let output = shell.current_dir(folder).output().expect("the binary runs");
+    (output.status.code().expect("it exits"), String::from_utf8(output.stdout).expect("it prints text"))
+}
+
+/// Returns a folder that has the plan where a checkout has it.
+fn checkout() -> tempfile::TempDir {
+    let folder = tempfile::tempdir().expect("there is room");
+    let plans = folder.path().join("docs/plans");
+    fs::create_dir_all(&plans)
+        .and_then(|()| fs::copy(document("plans/slow-clock.json"), plans.join("slow-clock.json")))
+        .unwrap();
+    folder
+}
+
+/// Returns the words of a line without their numbers, which any change of the engine may change.
+fn words(line: &str) -> String {
+    let words = line.split_whitespace().map(|word| word.replace(|c: char| c.is_ascii_digit() || c == '.', ""));
+    words.filter(|word| !["µs", "ms", "s"].contains(&word.trim_end_matches(','))).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn hunt_in_the_documents_prints_what_they_show() {
+    let (page, folder) = (fs::read_to_string(document("internals/failures.md")).unwrap(), checkout());
+    let sessions = page.split("```console").skip(1).filter_map(|rest| rest.split("```").next());
+    let steps: Vec<&str> = sessions.flat_map(|session| session.split("\n$ lictor-sim ").skip(1)).collect();
+    assert!(steps.len() >= 4, "{steps:?}");
+    for step in steps {
+        let (arguments, shown) = step.split_once('\n').unwrap_or((step, ""));
+        // On a busy machine, too, shrinking must come to its end.
+        let patience = if arguments.starts_with("shrink") { " --timeout 3600" } else { "" };
+        let (status, printed) = lictor_sim(folder.path(), &format!("{arguments}{patience}"));
+        assert_eq!(status, i32::from(arguments.starts_with("run")), "{arguments}:\n{printed}");
+        let mut lines = printed.lines().map(words);
+        for line in shown.lines().filter(|line| *line != "…") {
+            assert!(
+                lines.any(|printed| printed == words(line)),
+                "`{arguments}` does not print\n{line}\nbut\n{printed}"
+            );
+        }
+    }
+    assert!(fs::read_to_string(folder.path().join("slow-clock.svg")).unwrap().contains("runs at 30 %"));
+}
+
+#[test]
+fn log_has_what_its_level_and_filters_ask_for() {
+    let folder = checkout();
+    let run = |options: &str| {
+        let (_, printed) = lictor_sim(folder.path(), &format!("run --plan docs/plans/slow-clock.json {options}"));
+        let trace = printed.lines().find(|line| line.starts_with("trace")).expect("a summary").to_owned();
+        (
+            printed.lines().filter(|line| line.starts_with(char::is_numeric)).map(str::to_owned).collect::<Vec<_>>(),
+            trace,
+        )
+    };
+    let has = |log: &[String], tags: [&str; 4]| {
+        tags.map(|tag| log.iter().any(|line| line.split_whitespace().nth(1) == Some(tag)))
+    };
+    let (quiet, trace) = run("");
+    assert!(quiet.is_empty());
+    for (options, expected) in
+        [("-v", [true, true, false, false]), ("-vv", [true, true, true, false]), ("-vvv", [true; 4])]
+    {
+        let (log, again) = run(options);
+        assert_eq!((has(&log, ["leader", "fault", "message", "disk"]), &again), (expected, &trace), "{options}");
+        assert!(log.iter().all(|line| line.len() < 1_000), "{options}");
+    }
+    let (log, again) = run("-vv --host n2 --from 0.5 --to 0.7 --picture run.svg");
+    let fits = |line: &String| line.contains("n2") && (line.starts_with("0.5") || line.starts_with("0.6"));
+    assert!(!log.is_empty() && log.iter().all(fits), "{log:?}");
+    assert_eq!(again, trace, "a picture changes nothing");
+}
+
+#[test]
+fn mistakes_are_named() {
+    let folder = checkout();
+    for (arguments, expected) in [
+        ("run --seed 1 --host n99", "there is no host n99"),
+        ("run --seed 1 --host 3", "`3` is no host"),
+        ("run --seed 1 --from 3 --to 2", "there is no time from"),
+        ("run --seed 1 --from soon", "`soon` is no time"),
+        ("shrink --plan none.json", "cannot read none.json"),
+        ("explain --plan docs/plans/slow-clock.json -o no/such.html", "cannot write no/such.html"),
+    ] {
+        let (status, printed) = lictor_sim(folder.path(), arguments);
+        assert!(status == 2 && printed.contains(expected), "{arguments}: {status}, {printed}");
+    }
+}
+
+#[test]
+fn clock_within_the_promise_passes_and_is_not_shrunk() {
+    let folder = checkout();
+    let plan = fs::read_to_string(document("plans/slow-clock.json")).unwrap();
+    fs::write(folder.path().join("sound.json"), plan.replace("-700000", "-50000")).unwrap();
+    let (status, printed) = lictor_sim(folder.path(), "shrink --plan sound.json");
+    assert!(status == 1 && printed.contains("there is nothing to shrink"), "{printed}");
+    assert!(!folder.path().join("sound.min.json").exists());
+}

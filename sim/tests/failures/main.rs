@@ -1,0 +1,20 @@
+//! What the simulator does with a failure: the small plan, the story, the picture, the page and the log.
+
+mod commands;
+mod page;
+mod shrink;
+
+use std::path::{Path, PathBuf};
+
+use lictor_sim::Plan;
+
+/// Returns a file of the documents.
+fn document(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(name)
+}
+
+/// Returns the plan that fails on purpose.
+fn slow_clock() -> Plan {
+    let text = std::fs::read_to_string(document("plans/slow-clock.json")).expect("the plan is there");
+    serde_json::from_str(&text).expect("it is a plan")
+}

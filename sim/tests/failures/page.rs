@@ -1,0 +1,120 @@
+//! The story, the picture, and the page in a browser without a network.
+
+use lictor_core::api::kv::Request as Kv;
+use lictor_core::api::{Request, Response};
+use lictor_core::id::CallId;
+use lictor_core::time::Duration;
+use lictor_sim::explain::Explanation;
+use lictor_sim::{Answer, CheckOutcome, Checker, OpenCall, Simulation, World};
+use lictor_tests::browser::{Browser, Tab};
+use serde_json::json;
+
+use crate::slow_clock;
+
+/// Text that would end the page's data and run a script, if it were taken for markup.
+const MARKUP: &str = "</script><!-- <img src=x onerror=\"document.title='broken'\"> & /*data*/ \u{1}";
+
+/// Writes so many lines into the log, and then holds the first put against the next one.
+#[derive(Debug)]
+struct Talker {
+    lines: usize,
+    first: Option<CallId>,
+}
+
+impl Checker for Talker {
+    fn handle_answer(&mut self, world: &mut World, id: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
+        if !matches!(
+            (&call.call.request, answer),
+            (Request::Kv(Kv::Put { .. }), Answer::Reply(Ok(Response::Done(true))))
+        ) {
+            return Ok(());
+        }
+        let Some(first) = self.first.replace(id) else { return Ok(()) };
+        (0..self.lines).for_each(|_| world.log_line(MARKUP));
+        world.cite(first);
+        Err(MARKUP.to_owned())
+    }
+}
+
+fn talk(lines: usize) -> Explanation {
+    Explanation::of(Simulation::new(slow_clock()).checker(Talker { lines, first: None }))
+}
+
+fn open<'a>(browser: &'a Browser, explanation: &Explanation) -> Tab<'a> {
+    let file = tempfile::Builder::new().suffix(".html").tempfile().expect("there is room");
+    std::fs::write(&file, explanation.page("lictor-sim run")).expect("there is room");
+    browser.open(&format!("file://{}", file.path().display()))
+}
+
+#[track_caller]
+fn wait_until(tab: &Tab<'_>, condition: &str) {
+    tab.call("waitForSelector", &json!([condition, { "state": "attached" }]));
+}
+
+#[test]
+fn story_has_the_call_that_fails_and_the_one_that_is_cited() {
+    let story = talk(0).story();
+    let puts: Vec<&str> = story.lines().filter(|line| line.contains(": put ")).collect();
+    assert!(puts.len() == 2 && !puts[0].ends_with("<- violation") && puts[1].ends_with("<- violation"), "{story}");
+}
+
+#[test]
+fn page_of_a_long_run_is_small_and_says_what_it_lacks() {
+    let explanation = talk(30_000);
+    let page = explanation.page("lictor-sim run");
+    assert!(page.len() < 3_000_000 && page.contains("Calls are included from"), "{} bytes", page.len());
+    assert!(!page.contains("<img") && !explanation.picture().contains("<img"));
+}
+
+#[test]
+fn summary_says_how_long_clients_waited() {
+    let stats = Simulation::new(slow_clock()).run().stats;
+    // The first election takes an election timeout or two, and the first write waits for it.
+    for waited in [stats.longest_without_leader, stats.longest_write] {
+        assert!((Duration::from_millis(100)..Duration::from_secs(2)).contains(&waited), "{stats}");
+    }
+}
+
+#[test]
+fn page_opens_at_the_failure_and_can_be_zoomed_and_filtered() {
+    let Some(browser) = Browser::start() else { return };
+    let tab = open(&browser, &Explanation::of(Simulation::new(slow_clock())));
+    tab.wait_for_text("h1", "found by Leases");
+    tab.wait_for_text("#picture .label", "is cut off from all others");
+    tab.wait_for_text("#story .violation", "leads term");
+    wait_until(&tab, "#picture circle.violation");
+    tab.assert_sound();
+
+    tab.click("#whole");
+    tab.wait_for_text("#picture .label", "down");
+    tab.wait_for_text("#notes", "messages are not drawn");
+    tab.fill("#search", "PreVoteReply");
+    wait_until(&tab, "#picture path.message");
+    tab.click("input[name='roles and faults']");
+    wait_until(&tab, "#picture:not(:has(rect.down))");
+    tab.click("input[name=n1]");
+    wait_until(&tab, "#picture:not(:has(.name:text-is('n1')))");
+    tab.click("input[name=n1]");
+
+    tab.click("#first");
+    wait_until(&tab, "#picture circle.violation");
+    tab.press("#picture", "+");
+    (0..4).for_each(|_| tab.press("#picture", "ArrowLeft"));
+    wait_until(&tab, "#picture:not(:has(circle.violation))");
+    tab.click("#story .violation");
+    wait_until(&tab, "#picture circle.violation");
+    tab.assert_sound();
+}
+
+#[test]
+fn text_of_a_run_stays_text_in_the_page_and_the_picture() {
+    let Some(browser) = Browser::start() else { return };
+    let explanation = talk(1);
+    let tab = open(&browser, &explanation);
+    tab.wait_for_text("h1", "</script><!-- <img src=x");
+    tab.wait_for_text("#events", "& /*data*/");
+    assert_eq!(tab.evaluate("document.images.length"), 0);
+    let parsed = format!("new DOMParser().parseFromString({}, 'image/svg+xml')", json!(explanation.picture()));
+    assert_eq!(tab.evaluate(&format!("{parsed}.querySelectorAll('parsererror, img, script').length")), 0);
+    tab.assert_sound();
+}

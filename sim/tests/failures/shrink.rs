@@ -1,0 +1,93 @@
+//! Shrinking keeps the verdict, and leaves what is needed for it.
+
+use std::time::Duration;
+
+use lictor_core::api::Response;
+use lictor_core::id::CallId;
+use lictor_sim::fault::machines::Crash;
+use lictor_sim::fault::{ScheduledFault, Target};
+use lictor_sim::shrink::{Options, Shrunk, is_alike, shrink};
+use lictor_sim::{Answer, CheckOutcome, Checker, OpenCall, Plan, Simulation, World, ensure};
+use proptest::prelude::*;
+
+/// Stands for a bug that needs a fault and a client: it takes a write after a restart for a violation.
+#[derive(Debug, Default)]
+struct WriteAfterRestart {
+    starts: usize,
+}
+
+impl Checker for WriteAfterRestart {
+    fn handle_start(&mut self, _: &mut World, _: usize) -> CheckOutcome {
+        self.starts += 1;
+        Ok(())
+    }
+
+    fn handle_answer(&mut self, world: &mut World, id: CallId, _: &OpenCall, answer: &Answer) -> CheckOutcome {
+        let is_write = matches!(answer, Answer::Reply(Ok(Response::Done(true)))) && world.has_clients();
+        ensure!(self.starts <= world.host_count() || !is_write, "call {id} writes after a restart");
+        Ok(())
+    }
+
+    /// Fails otherwise in small clusters, which shrinking must not take for the same.
+    fn handle_step(&mut self, world: &mut World, _: usize) -> CheckOutcome {
+        ensure!(world.host_count() > 1, "one host is no cluster");
+        Ok(())
+    }
+}
+
+fn simulate(plan: Plan) -> Simulation {
+    Simulation::new(plan).checker(WriteAfterRestart::default())
+}
+
+fn shrunk(plan: &Plan, jobs: usize, time_limit: Option<Duration>) -> Shrunk {
+    shrink(plan, Options { jobs, time_limit }, simulate, |_, _| {}).expect("the plan fails")
+}
+
+/// Returns the beginning of a drawn plan with a crash and a writer, and with slow clients, so that it runs quickly.
+fn failing_plan(seed: u64, scenario: &str, crash_ms: u64) -> Plan {
+    let mut plan = (seed..).map(|seed| Plan::draw(seed, scenario)).find(|plan| plan.hosts.len() > 1).expect("some are");
+    plan.faults.truncate(4);
+    plan.faults.iter_mut().for_each(|fault| fault.at_ms %= 1_000);
+    plan.faults.push(ScheduledFault::new(crash_ms, Crash { target: Target::Follower, down_ms: 50 }));
+    plan.faults.sort_by_key(|fault| fault.at_ms);
+    (plan.fault_ms, plan.liveness_ms) = (2_000, 30_000);
+    plan.clients.push(crate::slow_clock().clients.swap_remove(1));
+    plan.clients.iter_mut().for_each(|client| (client.host, client.think_us) = (client.host % 2, (200_000, 400_000)));
+    plan
+}
+
+proptest! {
+    // The same cases each time, so that the test takes the same time.
+    #![proptest_config(ProptestConfig { cases: 6, rng_seed: prop::test_runner::RngSeed::Fixed(1), ..Default::default() })]
+
+    #[test]
+    fn smallest_plan_fails_in_the_same_way(
+        seed in 0..1_000_000_u64,
+        scenario in prop::sample::select(&["kv", "members", "locks"][..]),
+        crash_ms in 1..1_000_u64,
+    ) {
+        let plan = failing_plan(seed, scenario, crash_ms);
+        let before = simulate(plan.clone()).run().failure.expect("the plan fails");
+        let after = shrunk(&plan, 2, None);
+        let saved: Plan = serde_json::from_str(&serde_json::to_string(&after.plan)?)?;
+        prop_assert_eq!(saved.check(), Ok(()));
+        prop_assert_eq!(simulate(saved).run().failure, Some(after.failure.clone()));
+        prop_assert!(after.is_complete && is_alike(&before, &after.failure), "{before} became {}", after.failure);
+        let Plan { faults, clients, hosts, .. } = &after.plan;
+        prop_assert!(faults.len() == 1 && clients.len() <= 1 && hosts.len() == 2, "{}", after.plan.size());
+    }
+}
+
+#[test]
+fn result_does_not_depend_on_the_number_of_jobs() {
+    let plan = failing_plan(1, "kv", 300);
+    let (alone, together) = (shrunk(&plan, 1, None), shrunk(&plan, 4, None));
+    assert_eq!((alone.plan, alone.runs), (together.plan, together.runs));
+}
+
+#[test]
+fn result_without_time_still_fails() {
+    let result = shrunk(&failing_plan(1, "kv", 300), 2, Some(Duration::ZERO));
+    assert!(!result.is_complete);
+    assert_eq!(simulate(result.plan).run().failure, Some(result.failure));
+}
