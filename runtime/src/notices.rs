@@ -41,6 +41,9 @@ impl NoticeLog {
                 tracing::info!("{event}");
             }
             Notice::Servers(event @ ServerEvent::NewLeader { .. }) => tracing::info!("consul: {event}"),
+            Notice::Servers(event @ (ServerEvent::Promoted { .. } | ServerEvent::RemovedDead { .. })) => {
+                tracing::info!("autopilot: {event}");
+            }
             Notice::UserEvent { name, id } => tracing::debug!("agent: new event: {name} ({id})"),
             Notice::Servers(event) => tracing::warn!("{event}"),
             Notice::PeersRecovered => {
@@ -148,7 +151,7 @@ fn log_pool(event: &PoolEvent, suffix: &str) {
         | PoolEvent::NameUndecided { .. }
         | PoolEvent::ForeignAgent { .. }
         | PoolEvent::RefusedAgent { .. }
-        | PoolEvent::KeyringCounts { .. }
+        | PoolEvent::KeyUnused { .. }
         | PoolEvent::RetryFailed { .. }
         | PoolEvent::RejoinFailed { .. }
         | PoolEvent::Unreadable { .. } => tracing::warn!("{line}"),
@@ -180,7 +183,7 @@ fn pool_line(event: &PoolEvent) -> String {
         PoolEvent::GaveUp { .. }
         | PoolEvent::NameLost { .. }
         | PoolEvent::IdLost { .. }
-        | PoolEvent::KeyringCounts { .. } => format!("agent: {event}"),
+        | PoolEvent::KeyUnused { .. } => format!("agent: {event}"),
         PoolEvent::Rejoined { .. }
         | PoolEvent::RejoinFailed { .. }
         | PoolEvent::Unreadable { .. }

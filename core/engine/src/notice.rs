@@ -208,6 +208,24 @@ pub enum ServerEvent {
         /// The other server.
         to: PeerId,
     },
+    /// Autopilot has given a server a vote.
+    #[error("{name} ({address}) is a voter now, as it has been healthy for long enough")]
+    Promoted {
+        /// The server's name.
+        name: String,
+        /// Its address.
+        address: SocketAddr,
+    },
+    /// Autopilot has removed a dead server from the cluster.
+    #[error("removed {name} ({address}) from the cluster: it has not answered for {}s, and is not needed", silent_for.as_secs())]
+    RemovedDead {
+        /// The server's name.
+        name: String,
+        /// Its address.
+        address: SocketAddr,
+        /// The time since this leader last heard it, or was elected.
+        silent_for: Duration,
+    },
     /// A server is not added to the cluster, as both it and another one bootstrap alone.
     #[error("{name} is not added to the cluster: more than one server has -bootstrap set, but only one may")]
     SecondBootstrap {
@@ -363,13 +381,14 @@ pub enum PoolEvent {
         /// The reason.
         reason: gossip::packet::Malformed,
     },
-    /// The configuration has a gossip encryption key, and the data directory a keyring, which counts.
+    /// The configuration has a gossip encryption key that the keyring in the data directory lacks. The keyring counts.
     #[error(
-        "{} keyring exists but -encrypt given, using keyring", if *.wan { "WAN" } else { "LAN" }
+        "the gossip key in the configuration is NOT used: {file} in the data directory has other keys, and not this one. If the \
+         cluster has replaced the key, correct encrypt. To replace it: docs/guide/security.md#replacing-a-key"
     )]
-    KeyringCounts {
-        /// Whether it is the keyring of the pool of all datacenters' servers.
-        wan: bool,
+    KeyUnused {
+        /// The file of the keyring.
+        file: &'static str,
     },
     /// The agents from the configuration are joined.
     #[error("joined the pool: {contacted} of the configured agents answered")]

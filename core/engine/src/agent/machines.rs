@@ -4,7 +4,7 @@ use super::action::{Action, InternalCall};
 use super::calls::Caller;
 use super::calls::tokens::KnownTokens;
 use super::file_tasks::{Purpose, WhenDurable};
-use super::leadership::Proposal;
+use super::leadership::{self, Proposal};
 use super::raft_view::RaftView;
 use super::storage::Receipt;
 use super::{Agent, access};
@@ -116,8 +116,11 @@ impl Agent {
         }
         let raft = RaftView::of(&self.raft);
         if let Some(change) = self.leadership.poll_change(&mut self.cx, &raft, &self.store, self.membership.view()) {
+            let event = leadership::event_of(change, &raft, self.membership.view());
             // A change that is refused stays due.
-            let _ = self.change_members(change);
+            if let (Ok(_), Some(event)) = (self.change_members(change), event) {
+                self.cx.notify(Notice::Servers(event));
+            }
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::Agent;
 use super::raft_view::RaftView;
+use crate::api::operator::Health;
 use crate::id::PeerId;
 use crate::raft::{Change, ChangeError, Entry, Message, MessageKind, Position, SnapshotRequest, UnstableEntries};
 use crate::recovery::needed;
@@ -107,6 +108,13 @@ impl Agent {
                 MessageKind::Piece(_) => self.store.protocol() <= knows,
                 _ => true,
             }
+    }
+
+    /// Returns the health of the servers, if this one leads.
+    #[must_use]
+    pub fn server_health(&self) -> Option<Health> {
+        let (raft, term_at) = (RaftView::of(&self.raft), |index| self.raft.log().term(index));
+        self.leadership.health(&self.cx, &raft, &self.store, self.membership.view(), term_at)
     }
 
     /// Returns the leader that this server knows.

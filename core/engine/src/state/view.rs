@@ -262,6 +262,18 @@ impl View {
         operator::RaftConfiguration { servers: servers.collect(), index: self.members_index }
     }
 
+    /// Returns the replicated state, for statistics.
+    #[must_use]
+    pub const fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// Returns the configuration, with the tokens that the agent was given since its start.
+    #[must_use]
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
     /// Returns the index of the last log entry in this view.
     #[must_use]
     pub fn index(&self) -> Index {

@@ -10,6 +10,7 @@ use crate::agent::raft_view::RaftView;
 use crate::api::operator::{Autopilot as Settings, Health, ServerHealth};
 use crate::config::Config;
 use crate::id::{Index, PeerId, Term};
+use crate::io::ServerEvent;
 use crate::pool_view::PoolView;
 use crate::raft::{Change, Configuration, Progress, quorum};
 use crate::time::{Duration, Instant};
@@ -148,6 +149,17 @@ impl Autopilot {
             servers,
         }
     }
+}
+
+/// Returns the event that tells operators of a change that autopilot is about to make.
+pub(in crate::agent) fn event_of(change: Change, raft: &RaftView<'_>, pool_view: &PoolView) -> Option<ServerEvent> {
+    let (Change::Promote(id) | Change::Remove(id)) = change else { return None };
+    let name = pool_view.names.get(&id).cloned().unwrap_or_else(|| id.to_string());
+    let address = raft.members.servers.get(&id)?.address;
+    Some(match change {
+        Change::Promote(_) => ServerEvent::Promoted { name, address },
+        _ => ServerEvent::RemovedDead { name, address, silent_for: raft.now.since(raft.followers?.get(&id)?.heard) },
+    })
 }
 
 /// Returns the condition of a server.

@@ -16,6 +16,7 @@ mod token_copies;
 mod token_expiry;
 mod upgrade;
 
+pub(super) use autopilot::event_of;
 use autopilot::{Autopilot, AutopilotContext};
 use bootstrap_tokens::BootstrapTokens;
 use coordinates::Coordinates;

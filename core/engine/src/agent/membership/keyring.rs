@@ -60,10 +60,8 @@ impl StoredKeyring {
         let config = cx.config.gossip.encryption.clone();
         let files = self.files(&cx.config);
         let found = stored.get(files[0]).map(|bytes| keyring::decode(bytes).expect("recovery has read the keyring"));
-        if config.key.is_some() && found.is_some() {
-            for file in files.iter().filter(|file| stored.contains_key(**file)) {
-                cx.notify(Notice::Pool(PoolEvent::KeyringCounts { wan: *file == REMOTE }));
-            }
+        if config.key.as_ref().zip(found.as_ref()).is_some_and(|(key, found)| !found.keys().contains(key)) {
+            cx.notify(Notice::Pool(PoolEvent::KeyUnused { file: files[0] }));
         }
         let is_stored = files.iter().all(|file| stored.contains_key(*file));
         self.is_unproven = found.is_none();

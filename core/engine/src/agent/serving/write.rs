@@ -8,7 +8,6 @@ use crate::agent::access::RESET_FILE;
 use crate::agent::calls::write::Validated;
 use crate::agent::calls::{Caller, Stage, write};
 use crate::agent::leadership::Leadership;
-use crate::agent::raft_view::RaftView;
 use crate::api::{Error, Request, Response, acl, coordinate, operator};
 use crate::error::Busy;
 use crate::id::{Index, PeerId, Ticket};
@@ -24,8 +23,7 @@ impl Agent {
             Request::Operator(operator::Request::RemovePeer(peer)) => self.remove_peer(ticket, peer.clone()),
             Request::Operator(operator::Request::TransferLeader { to }) => self.transfer_leadership(ticket, *to),
             Request::Operator(operator::Request::AutopilotHealth) => {
-                let (raft, term_at) = (RaftView::of(&self.raft), |index| self.raft.log().term(index));
-                let health = self.leadership.health(&self.cx, &raft, &self.store, self.membership.view(), term_at);
+                let health = self.server_health();
                 self.calls.reply(ticket, health.map(Response::Health).ok_or(Error::NoLeader));
             }
             Request::Acl(acl::Request::Replication) => {

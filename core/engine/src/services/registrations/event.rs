@@ -2,10 +2,15 @@
 
 use std::fmt;
 
+use super::check_status::truncate;
 use crate::api::Error;
+use crate::api::health::PASSING;
 use crate::file::FileName;
 use crate::state_file::Unreadable;
 use crate::time::Duration;
+
+/// The most bytes of a check's output that the text of an event has.
+const REASON_BYTES: usize = 512;
 
 /// An event that concerns a service or a check of this agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,6 +21,8 @@ pub enum RegistrationEvent {
         check: String,
         /// The new status.
         status: String,
+        /// The output that goes with it.
+        output: String,
     },
     /// Maintenance mode of a service or of the node has begun or ended.
     Maintenance {
@@ -83,15 +90,24 @@ pub enum RegistrationEvent {
 impl RegistrationEvent {
     /// Returns whether an operator should look into the event.
     #[must_use]
-    pub const fn is_warning(&self) -> bool {
-        !matches!(self, Self::Changed { .. } | Self::Maintenance { .. } | Self::Synced { .. } | Self::ServersReachable)
+    pub fn is_warning(&self) -> bool {
+        match self {
+            Self::Changed { status, .. } => status != PASSING,
+            other => !matches!(other, Self::Maintenance { .. } | Self::Synced { .. } | Self::ServersReachable),
+        }
     }
 }
 
 impl fmt::Display for RegistrationEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Changed { check, status } => write!(f, "check '{check}' is now {status}"),
+            Self::Changed { check, status, output } => {
+                write!(f, "check '{check}' is now {status}")?;
+                match output.trim() {
+                    reason if reason.is_empty() || status == PASSING => Ok(()),
+                    reason => write!(f, ": {}", truncate(reason.to_owned(), REASON_BYTES)),
+                }
+            }
             Self::Maintenance { service, enabled } => {
                 let verb = if *enabled { "entered" } else { "left" };
                 if service.is_empty() {

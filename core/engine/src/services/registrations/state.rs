@@ -92,11 +92,12 @@ impl Registrations {
     /// with every run.
     pub(super) fn set_state(&mut self, now: Instant, id: &str, status: &str, output: String) {
         let interval = self.options.output_interval;
+        let changed = |output| RegistrationEvent::Changed { check: id.to_owned(), status: status.to_owned(), output };
         let Some(check) = self.registry.check_mut(id) else { return };
         check.critical_since = if status == CRITICAL { check.critical_since.or(Some(now)) } else { None };
         let (same_status, same_output) = (check.entry.status == status, check.entry.output == output);
         if !std::mem::replace(&mut check.is_told, true) && same_status && status == CRITICAL {
-            self.notify(RegistrationEvent::Changed { check: id.to_owned(), status: status.to_owned() });
+            self.notify(changed(output.clone()));
         }
         let Some(check) = self.registry.check_mut(id) else { return };
         let is_first = std::mem::take(&mut check.awaits_first_result);
@@ -117,7 +118,8 @@ impl Registrations {
         self.sync.touch(Item::Check(id.to_owned()));
         if !same_status {
             status.clone_into(&mut check.entry.status);
-            self.notify(RegistrationEvent::Changed { check: id.to_owned(), status: status.to_owned() });
+            let output = check.entry.output.clone();
+            self.notify(changed(output));
         }
     }
 

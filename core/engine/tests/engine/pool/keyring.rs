@@ -117,9 +117,8 @@ fn changed_keyring_survives_a_crash() {
         });
     }
     assert_eq!(world.operate(1, Request::List).1.keys, keys(&[(NEW, 5)]));
-    let counts = |wan| PoolEvent::KeyringCounts { wan };
-    assert!(world.pool_events(2).contains(&counts(false)) && world.pool_events(2).contains(&counts(true)));
-    assert!(world.pool_events(5).contains(&counts(false)) && !world.pool_events(5).contains(&counts(true)));
+    let unused = PoolEvent::KeyUnused { file: LOCAL };
+    assert_eq!([1, 2, 5].map(|n| world.pool_events(n).contains(&unused)), [false, true, true]);
     assert_eq!(world.put(4, "k", "v"), DONE);
     assert_eq!(value(&world.ask(5, get("k", Consistency::Default))).as_deref(), Some("v"));
 }
