@@ -22,7 +22,7 @@ use warp::http::request::Parts;
 use warp::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri};
 
 use crate::acl::strangers::Strangers;
-use crate::agent::metrics::Timings;
+use crate::agent::metrics::Served;
 use crate::api_call::{ApiCall, Backend, Form, Parsed, Parsing, Unparsed};
 use crate::body::{self, Announced, Body};
 use crate::cache::Cache;
@@ -156,12 +156,11 @@ pub(crate) struct Handler {
     pub(crate) call: Backend,
     pub(crate) lists: Lists,
     pub(crate) cache: Cache,
-    pub(crate) timings: Timings,
     pub(crate) hooks: Hooks,
     own: Arc<Own>,
     acl_datacenter: Option<String>,
     /// Number of requests that were refused.
-    pub(crate) refused: Arc<AtomicU64>,
+    refused: Arc<AtomicU64>,
     limits: body::Limits,
     /// Limits of transactions.
     txn_limits: body::Limits,
@@ -234,7 +233,6 @@ pub(crate) fn service(
         call,
         lists,
         cache: Cache::default(),
-        timings: Timings::default(),
         hooks,
         own,
         acl_datacenter,
@@ -287,10 +285,11 @@ impl Handler {
 
     /// Handles a request and logs it, without tokens.
     async fn handle_logged(&self, head: &Head, body: Body<'_>) -> HttpResponse {
-        let start = Instant::now();
-        let response = self.handle(head, body).await.unwrap_or_else(|refused| refused);
-        let (status, elapsed) = (response.status(), start.elapsed());
-        self.timings.add(elapsed);
+        let (start, mut route) = (Instant::now(), None);
+        let response = self.handle(head, body, &mut route).await.unwrap_or_else(|refused| refused);
+        let served = Served::new(&head.method, route, &response, start);
+        self.hooks.served(&served);
+        let (status, elapsed) = (response.status(), served.duration);
         let has_failed = status.is_server_error() && !response.headers().contains_key(reply::HEALTH_REASON);
         let is_refused = status == StatusCode::FORBIDDEN;
         if is_refused {
@@ -310,8 +309,13 @@ impl Handler {
         response
     }
 
-    /// Finds the route of a request, parses it, and has it answered.
-    async fn handle(&self, head: &Head, mut body: Body<'_>) -> Result<HttpResponse, HttpResponse> {
+    /// Finds the route of a request, which it leaves in `found`, parses the request, and has it answered.
+    async fn handle(
+        &self,
+        head: &Head,
+        mut body: Body<'_>,
+        found: &mut Option<&'static Route>,
+    ) -> Result<HttpResponse, HttpResponse> {
         match head.sender {
             Sender::Page => return Err(forbidden(FOREIGN_PAGE)),
             Sender::ForeignName => return Err(forbidden(FOREIGN_NAME)),
@@ -340,6 +344,7 @@ impl Handler {
             }
             Found::Nothing => return Err(reply::plain(StatusCode::NOT_FOUND, "there is no such endpoint\n")),
         };
+        *found = Some(route);
         let params = Params::parse(head.query());
         absent::check_scope(&params, &head.headers).map_err(Refusal::into_response)?;
         let mut read = None;

@@ -9,13 +9,18 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use tracing::Level;
 
+use crate::agent::metrics::{MetricsBody, MetricsFormat, Served};
+
 /// Running reload.
 pub(crate) type Reloading = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 /// Stream of log lines.
 pub(crate) type Lines = Pin<Box<dyn Stream<Item = Bytes> + Send>>;
+/// Metrics in the making; `None` if the agent stops meanwhile.
+pub(crate) type Gathering = Pin<Box<dyn Future<Output = Option<MetricsBody>> + Send>>;
 
 type Reload = dyn Fn() -> Reloading + Send + Sync;
-type Counts = dyn Fn() -> Vec<(String, u64)> + Send + Sync;
+type Metrics = dyn Fn(MetricsFormat) -> Gathering + Send + Sync;
+type Count = dyn Fn(&Served) + Send + Sync;
 type Monitor = dyn Fn(Level) -> Lines + Send + Sync;
 
 /// Functions of the process that clients may call. Requests for a missing one are refused.
@@ -24,7 +29,8 @@ pub struct Hooks {
     reload: Option<Arc<Reload>>,
     monitor: Option<Arc<Monitor>>,
     json_line: Option<fn(&[u8]) -> Bytes>,
-    counts: Option<Arc<Counts>>,
+    metrics: Option<Arc<Metrics>>,
+    count: Option<Arc<Count>>,
 }
 
 impl Hooks {
@@ -59,14 +65,30 @@ impl Hooks {
         Self { json_line: Some(convert), ..self }
     }
 
-    /// Sets the function that tells `/v1/agent/metrics` what the process has counted, by name.
+    /// Sets the function that answers `/v1/agent/metrics`. It returns `None` if the agent stops meanwhile.
     #[must_use]
-    pub fn on_counts(self, counts: impl Fn() -> Vec<(String, u64)> + Send + Sync + 'static) -> Self {
-        Self { counts: Some(Arc::new(counts)), ..self }
+    pub fn on_metrics<F, Fut>(self, gather: F) -> Self
+    where
+        F: Fn(MetricsFormat) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Option<MetricsBody>> + Send + 'static,
+    {
+        Self { metrics: Some(Arc::new(move |format| Box::pin(gather(format)))), ..self }
     }
 
-    pub(crate) fn counts(&self) -> Vec<(String, u64)> {
-        self.counts.as_ref().map(|counts| counts()).unwrap_or_default()
+    /// Sets the function that is told of each request, before its client gets the response.
+    #[must_use]
+    pub fn on_served(self, count: impl Fn(&Served) + Send + Sync + 'static) -> Self {
+        Self { count: Some(Arc::new(count)), ..self }
+    }
+
+    pub(crate) fn metrics(&self, format: MetricsFormat) -> Option<Gathering> {
+        self.metrics.as_ref().map(|gather| gather(format))
+    }
+
+    pub(crate) fn served(&self, served: &Served) {
+        if let Some(count) = &self.count {
+            count(served);
+        }
     }
 
     pub(crate) fn reload(&self) -> Option<Reloading> {

@@ -87,8 +87,10 @@ mod status;
 mod txn;
 mod ui;
 
+pub use agent::metrics::{MetricsBody, MetricsFormat, Served};
 pub use hooks::Hooks;
 pub use listener::{Connector, Listener, listen, listen_unix, within_process};
 pub use options::{Options, TlsSettings, UiOptions};
 pub use reference::reference;
+pub use room::Connections;
 pub use server::Server;

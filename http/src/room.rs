@@ -4,7 +4,7 @@
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use lictor_core::admission::{self, Addresses, LINE_EVERY, Repeated};
@@ -36,6 +36,38 @@ pub(crate) struct Room {
     /// Whether all places have been taken for so long that nobody waits for one any more.
     is_full: Arc<AtomicBool>,
     refused: Arc<Semaphore>,
+    /// Number of clients that got no place.
+    turned_away: Arc<AtomicU64>,
+}
+
+/// Counts of a server's connections, which follow them.
+#[derive(Clone)]
+pub struct Connections(pub(crate) Room);
+
+impl Connections {
+    /// Returns how many are open.
+    #[must_use]
+    pub fn open(&self) -> usize {
+        self.0.limit - self.0.places.available_permits()
+    }
+
+    /// Returns how many may be open.
+    #[must_use]
+    pub const fn limit(&self) -> usize {
+        self.0.limit
+    }
+
+    /// Returns how many were refused since the start.
+    #[must_use]
+    pub fn refused(&self) -> u64 {
+        self.0.turned_away.load(Ordering::Relaxed)
+    }
+}
+
+impl fmt::Debug for Connections {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Connections({} of {})", self.open(), self.limit())
+    }
 }
 
 /// Place of an open connection. Dropping it makes room for another one.
@@ -89,6 +121,7 @@ impl Room {
             addresses: Addresses::new(limit, options.max_connections_per_client),
             is_full: Arc::default(),
             refused: Arc::new(Semaphore::new(REFUSED_AT_ONCE)),
+            turned_away: Arc::default(),
         }
     }
 
@@ -121,6 +154,7 @@ impl Room {
         handshake: Option<Handshake>,
         why: Full,
     ) -> Option<impl Future<Output = ()> + Send + use<>> {
+        self.turned_away.fetch_add(1, Ordering::Relaxed);
         let response = why.response();
         let Ok(permit) = Arc::clone(&self.refused).try_acquire_owned() else {
             if let (Either::Left(stream), None) = (&stream, &handshake) {

@@ -51,7 +51,7 @@ const fn row(
 /// All routes by subject, the most frequent first. Rows of one path stand together. A request by another method goes to the first of
 /// them, whose parser refuses it ([`Form::check_method`]) or, as Consul does for many, takes it.
 #[rustfmt::skip]
-pub(crate) const SUBJECTS: &[(&str, &[Route])] = &[
+pub(crate) static SUBJECTS: &[(&str, &[Route])] = &[
     ("Keys", &[
         row("GET", "kv/<key>", kv::read, "reads recurse keys separator raw", "`key` read", "internals/reads.md",
             "Returns the key in a list, with its `Value` in base64. `?recurse` lists all keys that begin so. 404 if there is none."),
@@ -140,10 +140,10 @@ pub(crate) const SUBJECTS: &[(&str, &[Route])] = &[
             "Returns the agent's checks by ID."),
     ]),
     ("This agent", &[
-        row("GET", "agent/self", agent::own, "", "`agent` read (v8)", "guide/operating.md#monitoring",
+        row("GET", "agent/self", agent::own, "", "`agent` read (v8)", "guide/monitoring.md",
             "Returns the agent's configuration and statistics."),
-        row("GET", "agent/metrics", agent::metrics::read, "", "`agent` read (v8)", "guide/operating.md",
-            "Returns the numbers of `agent/self`, and counts of HTTP and DNS since the start."),
+        row("GET", "agent/metrics", agent::metrics::read, "format", "`agent` read (v8)", "guide/monitoring.md",
+            "Returns the agent's metrics as JSON, or with `?format=prometheus` for Prometheus."),
         row("GET", "agent/host", agent::host::read, "", "`operator` read", "guide/operating.md",
             "Describes the machine: memory, processors, disk."),
         row("GET", "agent/version", agent::version, "", "`agent` read (v8)", "guide/upgrading.md",
@@ -160,7 +160,7 @@ pub(crate) const SUBJECTS: &[(&str, &[Route])] = &[
             "Reads the agent's configuration files again."),
         row("PUT", "agent/maintenance", agent::maintain, "enable reason", "`node` write (v8)", "guide/services.md#checks",
             "`?enable=true` takes all services of the node out of use by a critical check. `?enable=false` removes that check."),
-        row("GET", "agent/monitor", process::monitor, "loglevel logjson", "`agent` read (v8)", "guide/operating.md#monitoring",
+        row("GET", "agent/monitor", process::monitor, "loglevel logjson", "`agent` read (v8)", "guide/monitoring.md",
             "Streams the agent's log as text, until you close the connection."),
     ]),
     ("Events", &[
@@ -210,7 +210,7 @@ pub(crate) const SUBJECTS: &[(&str, &[Route])] = &[
             "Returns the coordinates of all nodes."),
     ]),
     ("Servers", &[
-        row("GET", "status/leader", status::ask_leader, "dc", "", "guide/operating.md#monitoring",
+        row("GET", "status/leader", status::ask_leader, "dc", "", "guide/monitoring.md",
             "Returns the leader's address, or `\"\"` if there is no leader."),
         row("GET", "status/peers", status::ask_peers, "dc", "", "internals/raft.md#membership-changes",
             "Lists the addresses of the servers."),

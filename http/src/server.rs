@@ -25,7 +25,7 @@ use crate::handler;
 use crate::hooks::Hooks;
 use crate::listener::{Accepted, Handshake, Listener};
 use crate::options::Options;
-use crate::room::{Refusals, Room};
+use crate::room::{Connections, Refusals, Room};
 
 /// Pause after a failed accept, which most likely ran out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -38,6 +38,7 @@ const MAX_HEADERS: usize = 1024;
 pub struct Server {
     stop: watch::Sender<bool>,
     refused: Arc<AtomicU64>,
+    connections: Connections,
     listeners: JoinSet<JoinSet<()>>,
 }
 
@@ -101,13 +102,19 @@ impl Server {
             };
             running.spawn(accept(listener, room.clone(), stop.subscribe(), connection));
         }
-        Self { stop, refused, listeners: running }
+        Self { stop, refused, connections: Connections(room), listeners: running }
     }
 
     /// Returns how many requests were refused since the start, for want of rights or because of the page that they came from.
     #[must_use]
     pub fn refused(&self) -> u64 {
         self.refused.load(Ordering::Relaxed)
+    }
+
+    /// Returns the counts of its connections.
+    #[must_use]
+    pub fn connections(&self) -> Connections {
+        self.connections.clone()
     }
 
     /// Stops accepting connections, waits at most `grace` for requests in progress, then closes the remaining ones,

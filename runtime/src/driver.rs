@@ -22,6 +22,7 @@ use crate::event::Event;
 use crate::handle::Shared;
 use crate::io::Io;
 use crate::notices::NoticeLog;
+use crate::statistics::Observer;
 
 /// Most inputs in one batch, so that the first of many callers does not wait for the last.
 const BATCH: usize = 1024;
@@ -44,6 +45,7 @@ pub(crate) struct Driver {
     io: Io,
     callers: HashMap<CallId, oneshot::Sender<Reply>>,
     notices: NoticeLog,
+    observer: Observer,
     /// The last write that was submitted to the disk, and the last one that is known to be durable.
     written: WriteSeq,
     durable: WriteSeq,
@@ -61,13 +63,14 @@ struct Stopping {
 impl Driver {
     pub(crate) fn new(agent: Agent, events: Receiver<Event>, shared: Arc<Shared>, disk: DiskLink, io: Io) -> Self {
         Self {
+            notices: NoticeLog::new(agent.store()),
+            observer: Observer::new(&agent),
             agent,
             events,
             shared,
             disk,
             io,
             callers: HashMap::new(),
-            notices: NoticeLog::default(),
             written: WriteSeq::default(),
             durable: WriteSeq::default(),
             stopping: None,
@@ -100,6 +103,7 @@ impl Driver {
                 self.agent.handle_input(now, Input::Timeout);
             }
             self.drain_outputs();
+            self.observer.observe_batch(now, &self.agent, self.written, self.durable);
         }
         for (id, caller) in self.callers.drain() {
             let _ = caller.send(Err(self.agent.shutdown_error(id)));
@@ -154,6 +158,8 @@ impl Driver {
                 }
                 self.agent.handle_input(now, input);
             }
+            // Whoever has asked may have gone.
+            Event::Statistics(asker) => drop(asker.send(self.observer.statistics(&self.agent))),
             Event::Shutdown => {
                 let (finished_by, at_latest) = (now + FINISH_TIMEOUT, now + FLUSH_TIMEOUT);
                 self.stopping = Some(Stopping { flushed: self.written, finished_by, at_latest });
@@ -187,6 +193,7 @@ impl Driver {
         match output {
             // Outputs are carried out in order, so a view is always out before the replies that follow it.
             Output::Publish(view) => {
+                self.notices.log_restoration(&view);
                 self.notices.log_tokens(&view);
                 self.shared.view.store(view);
             }
@@ -219,6 +226,7 @@ impl Driver {
             Output::CancelCheck(id) => self.io.checks.cancel(id),
             Output::Child(action) => self.io.children.carry_out(action),
             Output::Notice(notice) => {
+                self.observer.observe_notice(&notice);
                 self.notices.log(self.shared.clock.now(), &notice);
                 if notice.is_fatal() {
                     self.shared.ended.send_if_modified(|ended| ended.is_none() && ended.replace(notice).is_none());

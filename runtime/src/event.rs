@@ -5,6 +5,8 @@ use lictor_core::id::CallId;
 use lictor_core::io::Input;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
+use crate::statistics::Statistics;
+
 /// Event for the agent's thread.
 #[derive(Debug)]
 pub(crate) enum Event {
@@ -21,6 +23,8 @@ pub(crate) enum Event {
     Message(Input, OwnedSemaphorePermit),
     /// Any other input.
     Input(Input),
+    /// Request for statistics, as their receiver.
+    Statistics(oneshot::Sender<Statistics>),
     /// Graceful shutdown.
     Shutdown,
     /// Immediate stop, as if the process had been killed.

@@ -15,6 +15,7 @@ use tokio::task::spawn_blocking;
 
 use crate::clock::Clock;
 use crate::event::Event;
+use crate::statistics::Statistics;
 
 /// State that the agent's thread shares with its callers.
 #[derive(Debug)]
@@ -104,6 +105,13 @@ impl Handle {
     #[must_use]
     pub fn view(&self) -> Arc<View> {
         self.shared.view.load_full()
+    }
+
+    /// Asks the agent's thread for its statistics. Returns `None` if it has stopped.
+    pub async fn statistics(&self) -> Option<Statistics> {
+        let (asker, answer) = oneshot::channel();
+        self.events.send(Event::Statistics(asker)).ok()?;
+        answer.await.ok()
     }
 
     /// Returns the agent's clock.

@@ -4,7 +4,7 @@
 //! the [`Agent`](lictor_core::agent::Agent) (`driver.rs`), two own the files (`disk.rs`). The sockets belong to tokio
 //! (`tcp.rs`, `udp.rs`), and so do health checks and the commands of remote execution (`check_runner`, `process`).
 //! Front ends call the agent through a [`Handle`]; [`dns`] is one of them. [`tls`] reads certificates for all of them, and
-//! [`descriptors`] says how many connections each may have open.
+//! [`descriptors`] says how many connections each may have open. [`statistics`] has the numbers behind the metrics.
 
 mod check_runner;
 mod clock;
@@ -26,8 +26,10 @@ mod refusals;
 mod resolve;
 mod restore;
 mod runtime;
+pub mod statistics;
 mod task_tracker;
 mod tcp;
+pub mod timer;
 pub mod tls;
 mod udp;
 mod whole_file;

@@ -7,6 +7,7 @@ use lictor_core::id::Index;
 use lictor_core::io::{Notice, PoolEvent, ServerEvent, SnapshotEvent};
 use lictor_core::raft::{Event, StepDown};
 use lictor_core::recovery::PEERS;
+use lictor_core::store::Store;
 use lictor_core::time::{Duration, Instant};
 use lictor_core::view::View;
 
@@ -22,9 +23,16 @@ pub(crate) struct NoticeLog {
     tokens_changed: Index,
     /// The tokens that were named, with their last changes.
     named_tokens: BTreeMap<String, Index>,
+    /// The index of the last restoration of a snapshot that is no news.
+    restored_at: Index,
 }
 
 impl NoticeLog {
+    /// Returns the log of an agent that starts with this store.
+    pub(crate) fn new(store: &Store) -> Self {
+        Self { restored_at: store.restored_at(), ..Self::default() }
+    }
+
     /// Logs one notice.
     pub(crate) fn log(&mut self, now: Instant, notice: &Notice) {
         match notice {
@@ -75,6 +83,27 @@ impl NoticeLog {
             ),
             Notice::DiskHasRoom { after } => {
                 tracing::info!("the disk has room for the raft log again after {after:.1?}: writes are accepted");
+            }
+        }
+    }
+
+    /// Logs that a snapshot was restored, and names the tokens of this agent that it lacks.
+    pub(crate) fn log_restoration(&mut self, view: &View) {
+        let (store, config) = (view.store(), view.config());
+        let index = store.restored_at();
+        if std::mem::replace(&mut self.restored_at, index) == index {
+            return;
+        }
+        if config.acl.datacenter.as_ref() != Some(&config.datacenter) {
+            return tracing::info!("snapshot: a restored snapshot has replaced the state at index {index}");
+        }
+        tracing::warn!(
+            "snapshot: a restored snapshot has replaced the state at index {index}, and with it all tokens. Agents whose tokens it \
+             lacks are refused until they get others: lictor acl set-agent-token"
+        );
+        for (which, secret) in [("agent", &config.acl.agent_token), ("default", &config.acl.token)] {
+            if secret.as_ref().is_some_and(|secret| store.token(secret).is_none()) {
+                tracing::warn!("snapshot: the {which} token of this server is not in the restored snapshot");
             }
         }
     }

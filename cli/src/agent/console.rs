@@ -1,20 +1,21 @@
-//! Standard output and standard error of the agent. Threads of their own write them: a paused terminal, or a pipe that
-//! nobody reads, must not stop the agent, nor keep it from its end. Output for which there is no room is dropped, and the
-//! reader learns how much once it reads again.
+//! Standard output, standard error and the log file of the agent. Threads of their own write them: a paused terminal, a pipe that
+//! nobody reads or a disk that hangs must not stop the agent, nor keep it from its end. Output for which there is no room is dropped,
+//! and the reader learns how much once it reads again.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, TrySendError, channel, sync_channel};
+use std::sync::{Arc, OnceLock};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use tracing::Level;
 
 use super::bounded;
 use super::json_line::json_line;
+use super::log::RotatingFile;
 
 /// Most texts that wait for the reader.
 const WAITING: usize = 8192;
@@ -28,14 +29,38 @@ enum Task {
     Flush(Sender<()>),
 }
 
-static DROPPED: AtomicU64 = AtomicU64::new(0);
+/// The way to a thread that writes.
+struct Sink {
+    queue: SyncSender<Task>,
+    /// Number of texts that found no room, of which the reader has not been told.
+    dropped: Arc<AtomicU64>,
+}
+
+static FILE: OnceLock<Sink> = OnceLock::new();
 
 /// Prints text, without an additional newline. Never blocks.
 pub(super) fn print(text: String) {
-    match queue() {
-        Some(queue) if queue.try_send(Task::Print(text)).is_ok() => {}
-        _ => drop(DROPPED.fetch_add(1, Ordering::Relaxed)),
+    if let Some(file) = FILE.get() {
+        file.send(text.clone());
     }
+    if let Some(stdout) = stdout() {
+        stdout.send(text);
+    }
+}
+
+/// Writes all that is printed from now on to a file, too. Standard output tells when that begins to fail.
+pub(super) fn copy_to(mut file: RotatingFile) -> Result<(), String> {
+    let mut is_failing = false;
+    let write = move |text: &str| {
+        let written = file.write(text, SystemTime::now());
+        if let (Err(error), false, Some(stdout)) = (&written, is_failing, stdout()) {
+            stdout.send(said(&format!("==> WARNING: cannot write or rotate log_file: {error}")));
+        }
+        is_failing = written.is_err();
+    };
+    let sink = Sink::start("lictor-log-file", write).map_err(|error| format!("cannot write log_file: {error}"))?;
+    FILE.get_or_init(|| sink);
+    Ok(())
 }
 
 /// Prints a line that is not one of the log.
@@ -53,23 +78,15 @@ fn said(line: &str) -> String {
 
 /// Waits until everything is printed, unless the reader is stuck.
 pub(super) fn flush() {
-    let Some(queue) = queue() else { return };
-    let end = Instant::now() + bounded::TIMEOUT;
-    let (done, printed) = channel();
-    let mut task = Task::Flush(done);
-    // A reader that is only slow makes room.
-    while let Err(TrySendError::Full(refused)) = queue.try_send(task) {
-        if Instant::now() >= end {
-            return;
-        }
-        task = refused;
-        thread::sleep(PAUSE);
-    }
-    let _ = printed.recv_timeout(end.saturating_duration_since(Instant::now()));
+    FILE.get().into_iter().chain(stdout()).for_each(Sink::flush);
 }
 
-/// Prints a line on standard error, and waits for its reader unless that is stuck.
+/// Prints a line on standard error and into the file, and waits for each unless it is stuck.
 pub(super) fn print_error(line: &str) {
+    if let Some(file) = FILE.get() {
+        file.send(json_line(Level::ERROR, line.trim_start_matches("==> ")).unwrap_or_else(|| format!("{line}\n")));
+        file.flush();
+    }
     let text = line.to_owned();
     if !bounded::run(move || complain!("{text}")) {
         complain!("{line}");
@@ -90,23 +107,53 @@ pub(super) fn print_panics() {
     }));
 }
 
-/// Returns the way to the thread that prints; `None` if the system has no thread for it.
-fn queue() -> Option<&'static SyncSender<Task>> {
-    static QUEUE: OnceLock<Option<SyncSender<Task>>> = OnceLock::new();
-    let start = || {
-        let (queue, tasks) = sync_channel(WAITING);
-        let thread = thread::Builder::new().name("lictor-console".to_owned()).spawn(move || carry_out(&tasks));
-        thread.ok().map(|_| queue)
+/// Returns the way to standard output; `None` if the system has no thread for it.
+fn stdout() -> Option<&'static Sink> {
+    static STDOUT: OnceLock<Option<Sink>> = OnceLock::new();
+    let write = |text: &str| {
+        let mut out = io::stdout().lock();
+        // The agent runs on without a reader.
+        let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
     };
-    QUEUE.get_or_init(start).as_ref()
+    STDOUT.get_or_init(|| Sink::start("lictor-console", write).ok()).as_ref()
 }
 
-fn carry_out(tasks: &Receiver<Task>) {
+impl Sink {
+    fn start(thread: &str, write: impl FnMut(&str) + Send + 'static) -> io::Result<Self> {
+        let ((queue, tasks), dropped) = (sync_channel(WAITING), Arc::default());
+        let counted = Arc::clone(&dropped);
+        thread::Builder::new().name(thread.to_owned()).spawn(move || carry_out(&tasks, &counted, write))?;
+        Ok(Self { queue, dropped })
+    }
+
+    fn send(&self, text: String) {
+        if self.queue.try_send(Task::Print(text)).is_err() {
+            self.dropped.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    fn flush(&self) {
+        let end = Instant::now() + bounded::TIMEOUT;
+        let (done, printed) = channel();
+        let mut task = Task::Flush(done);
+        // A reader that is only slow makes room.
+        while let Err(TrySendError::Full(refused)) = self.queue.try_send(task) {
+            if Instant::now() >= end {
+                return;
+            }
+            task = refused;
+            thread::sleep(PAUSE);
+        }
+        let _ = printed.recv_timeout(end.saturating_duration_since(Instant::now()));
+    }
+}
+
+fn carry_out(tasks: &Receiver<Task>, dropped: &AtomicU64, mut write: impl FnMut(&str)) {
     for task in tasks {
         match task {
             Task::Print(text) => {
                 write(&text);
-                let dropped = DROPPED.swap(0, Ordering::Relaxed);
+                let dropped = dropped.swap(0, Ordering::Relaxed);
                 if dropped > 0 {
                     write(&said(&format!("==> WARNING: {dropped} lines were dropped, because nobody read them")));
                 }
@@ -115,10 +162,4 @@ fn carry_out(tasks: &Receiver<Task>) {
             Task::Flush(done) => drop(done.send(())),
         }
     }
-}
-
-fn write(text: &str) {
-    let mut out = io::stdout().lock();
-    // The agent runs on without a reader.
-    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
 }

@@ -205,7 +205,7 @@ mod tests {
     fn later_files_of_a_directory_take_precedence() {
         let directory = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| fs::write(directory.path().join(name), text).unwrap();
-        write("b.json", "\u{feff}{\"Node_Name\": \"b\", \"ui_dir\": \"u\", \"log_file\": \"x\"}");
+        write("b.json", "\u{feff}{\"Node_Name\": \"b\", \"ui_dir\": \"u\", \"syslog_facility\": \"x\"}");
         write("a.hcl", "node_name = \"a\"\ndatacenter = \"dc9\"");
         write("c.txt", "not read");
         write("d.json", "");
@@ -215,7 +215,7 @@ mod tests {
         assert_eq!((files.config.datacenter.as_deref(), files.config.domain.as_deref()), (Some("dc9"), Some("e")));
         let [skipped, explained, warning] = &files.warnings[..] else { panic!("{:?}", files.warnings) };
         assert!(skipped.ends_with("c.txt: not read, as its name ends neither in .json nor in .hcl"), "{skipped}");
-        assert!(explained.contains("no effect in this release: log_file: the log goes"), "{explained}");
+        assert!(explained.contains("no effect in this release: syslog_facility: the log goes"), "{explained}");
         assert!(
             warning.ends_with("b.json: no effect in this release: ui_dir: the web UI is built in, at /ui/"),
             "{warning}"

@@ -1,11 +1,13 @@
-//! The agent's log, in Consul's format: time, level in brackets, text. It goes to standard output and to the listeners
-//! (`lictor monitor`), each with a level of its own.
+//! The agent's log, in Consul's format: time, level in brackets, text. It goes to standard output and the log file, and to the listeners
+//! (`lictor monitor`), each of which has a level of its own.
 
+mod file;
 mod listeners;
 
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+pub(crate) use file::{LogFile, RotatingFile};
 use listeners::Listeners;
 pub(crate) use listeners::Subscription;
 use tracing::level_filters::LevelFilter;

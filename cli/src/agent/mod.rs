@@ -38,7 +38,7 @@ use console::say;
 use lictor_core::api::agent::Request;
 use lictor_core::api::{Call, Response};
 use lictor_core::io::Notice;
-use lictor_runtime::Runtime;
+use lictor_runtime::{Handle, Runtime};
 use log::Log;
 use notify::State;
 use plan::Plan;
@@ -61,6 +61,9 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for threads and tasks that are left when the agent has stopped. What must be on disk is there by then, and a name
 /// server or a file may never answer.
 const REST_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Time for a new server to be added to the cluster that it joins.
+const JOIN_GRACE: Duration = Duration::from_secs(10);
 
 /// Signals that are handled and do not end the agent. SIGUSR1 prints the metrics; the last two have no effect, so that a
 /// script that sends them does not end the agent either.
@@ -101,6 +104,9 @@ fn try_run(args: Args, ignored: &[&str]) -> Result<ExitReason, String> {
     let mut plan = args.plan()?;
     if plan.given.0.log_json()? {
         json_line::enable();
+    }
+    if let Some(file) = &plan.log_file {
+        file.open().and_then(console::copy_to).map_err(|why| format!("Error starting agent: {why}"))?;
     }
     if !ignored.is_empty() {
         plan.warnings.push(format!("no effect in this release: -{}", ignored.join(", -")));
@@ -176,7 +182,7 @@ impl Agent {
         if end.is_none() {
             say(&banner(&self.plan, &self.running));
             self.log.release();
-            info!("agent: this release does not have the RPC protocol of older commands");
+            tokio::spawn(warn_without_cluster(self.plan.clone(), self.running.handle()));
             if self.plan.believes_anybody(self.running.has_keyring) {
                 warn!(
                     "agent: whoever reaches the ports of the cluster controls it: set encrypt or verify_incoming, as \
@@ -313,10 +319,28 @@ impl Agent {
         }
         self.watches.set(plan.given.0.watches.as_deref().unwrap_or_default());
         self.log.set_level(plan.log_level);
+        self.running.metrics.reload(plan.telemetry);
         let level = Request::SetLogLevel(plan.core.settings.log_level.clone());
         self.running.handle().call(Call::new(level)).await.map_err(|error| error.to_string())?;
         info!("agent: configuration reloaded, the log level is {}", plan.core.settings.log_level);
         Ok(())
+    }
+}
+
+/// Tells a server that belongs to no cluster, and will found none, how to get one.
+async fn warn_without_cluster(plan: Arc<Plan>, agent: Handle) {
+    let settings = &plan.core.settings;
+    if !settings.server || settings.dev_mode || settings.bootstrap || settings.bootstrap_expect > 0 {
+        return;
+    }
+    if !plan.start_join.is_empty() || !plan.core.gossip.retry_join.is_empty() {
+        tokio::time::sleep(JOIN_GRACE).await;
+    }
+    if agent.statistics().await.and_then(|statistics| statistics.raft).is_some_and(|raft| raft.term.0 == 0) {
+        warn!(
+            "agent: this server belongs to no cluster and waits to be added to one. To found one: -bootstrap-expect=N on N servers \
+             that join each other"
+        );
     }
 }
 

@@ -22,7 +22,8 @@ use role::Role;
 use uuid::Uuid;
 
 use super::listeners::Address;
-use super::log::Level;
+use super::log::{Level, LogFile};
+use super::metrics::Telemetry;
 use super::settings::PartialConfig;
 use super::tls::Tls;
 use super::{acl, autopilot, dns, gossip, tls, validate, wan};
@@ -42,6 +43,8 @@ pub(crate) struct Plan {
     pub(crate) unix_sockets: SocketPermissions,
     pub(crate) tls: Tls,
     pub(crate) log_level: Level,
+    pub(crate) log_file: Option<LogFile>,
+    pub(crate) telemetry: Telemetry,
     pub(crate) node_id: Option<PeerId>,
     pub(crate) pid_file: Option<PathBuf>,
     /// Agents to join at startup. At least one must answer.
@@ -202,6 +205,8 @@ impl Plan {
             unix_sockets: socket_permissions(&config)?,
             tls,
             log_level: Level::parse(&log_level)?,
+            log_file: LogFile::of(&config)?,
+            telemetry: Telemetry::of(&config, host_name(), &mut warnings)?,
             node_id,
             pid_file: (!pid_file.is_empty()).then(|| pid_file.into()),
             start_join,

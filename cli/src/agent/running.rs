@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,8 +21,9 @@ use tracing::warn;
 use super::certificates::Certificates;
 use super::listeners::{Address, Addresses, Listeners};
 use super::log::{Level, Log};
+use super::metrics::Metrics;
 use super::plan::{Plan, Ports};
-use super::{json_line, metrics, pid_file};
+use super::{json_line, pid_file};
 
 /// Time for requests in progress when the agent stops.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
@@ -36,6 +38,7 @@ pub(super) struct Running {
     pub(super) runtime: Runtime,
     pub(super) http: lictor_http::Server,
     pub(super) dns: dns::Server,
+    pub(super) metrics: Arc<Metrics>,
     /// The way to the HTTP API for this process.
     pub(super) connector: Connector,
     pub(super) addresses: Addresses,
@@ -130,10 +133,11 @@ impl Running {
         let (requests, reloads) = mpsc::channel(MAX_RELOADS);
         let dns = dns::Server::start(names, plan.dns.options.clone(), runtime.handle())
             .map_err(|error| format!("cannot serve DNS: {error}"))?;
-        let counter = dns.counter();
-        let hooks = hooks(log, requests).on_counts(move || metrics::of_dns(counter()));
+        let metrics = Metrics::start(plan, runtime.handle(), Arc::clone(dns.counts()));
+        let hooks = metrics.hooked(hooks(log, requests));
         let http = lictor_http::Server::start(listeners, &limits, hooks, call);
-        Ok(Self { runtime, http, dns, connector, addresses, ports, has_keyring, certificates, reloads })
+        metrics.follow(http.connections());
+        Ok(Self { runtime, http, dns, metrics, connector, addresses, ports, has_keyring, certificates, reloads })
     }
 
     /// Returns a handle for calls to the agent.

@@ -1,68 +1,185 @@
-//! `/v1/agent/metrics`: the numbers of the agent's statistics, and counts since its start.
+//! `/v1/agent/metrics`, whose body the process makes, and what the process is told of requests so that it can count them.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant};
 
 use lictor_core::api::agent::Request;
-use lictor_core::api::{Call, Response};
-use serde_json::{Value, json};
-use warp::http::StatusCode;
+use lictor_core::api::{Call, Error};
+use warp::http::header::{ACCEPT, CONTENT_TYPE};
+use warp::http::{HeaderValue, Method, StatusCode};
 
 use crate::api_call::{Form, Parsed, Parsing};
-use crate::reply::{self, Refusal};
+use crate::handler::Exchange;
+use crate::reply::{self, HttpResponse, Reason};
+use crate::routes::{Route, SUBJECTS};
 
-/// The number of requests, and the time that they took in microseconds.
-#[derive(Debug, Default)]
-pub(crate) struct Timings(AtomicU64, AtomicU64);
+/// Types in the header `Accept` by which Prometheus is known.
+const SCRAPED_TYPES: [&str; 2] = ["application/openmetrics-text", "text/plain;version=0.0.4"];
 
-impl Timings {
-    pub(crate) fn add(&self, time: Duration) {
-        self.0.fetch_add(1, Ordering::Relaxed);
-        self.1.fetch_add(u64::try_from(time.as_micros()).unwrap_or_default(), Ordering::Relaxed);
+const PROMETHEUS: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+
+/// Format of metrics that a client asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MetricsFormat {
+    /// JSON, as Consul's.
+    Json,
+    /// The text format of Prometheus.
+    Prometheus,
+}
+
+/// Metrics for a client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MetricsBody {
+    /// In [`MetricsFormat::Json`].
+    Json(serde_json::Value),
+    /// In [`MetricsFormat::Prometheus`].
+    Prometheus(String),
+    /// None, as the format is switched off. The text says how to switch it on.
+    Disabled(&'static str),
+}
+
+/// Request that has its response. Nothing in it is a client's own text, so that there is a limit to what is counted.
+#[derive(Clone, Copy, Debug)]
+pub struct Served {
+    /// Number of the endpoint, below [`Served::endpoints`]. Requests with one number have one method and path.
+    pub endpoint: usize,
+    /// Method; `other` for one that the API does not use.
+    pub method: &'static str,
+    /// Path of the route below `/v1/`, without a name at its end; `None` if no route takes the request.
+    pub path: Option<&'static str>,
+    /// Status code of the response.
+    pub status: u16,
+    /// Reason why the request was refused, if it is one of [`Served::REFUSALS`].
+    pub refusal: Option<&'static str>,
+    /// Time from the request's head to the response's.
+    pub duration: Duration,
+    /// End of that time.
+    pub end: Instant,
+}
+
+impl Served {
+    /// Reasons of refusals.
+    pub const REFUSALS: [&str; 7] =
+        ["denied", "unknown_token", "too_large", "overloaded", "no_leader", "disk_full", "not_upgraded"];
+
+    const METHODS: [&str; 5] = ["GET", "PUT", "POST", "DELETE", "other"];
+
+    /// Returns the number of endpoints: each method on each route, and on none.
+    #[must_use]
+    pub fn endpoints() -> usize {
+        (1 + SUBJECTS.iter().map(|(_, routes)| routes.len()).sum::<usize>()) * Self::METHODS.len()
     }
+
+    pub(crate) fn new(method: &Method, route: Option<&'static Route>, response: &HttpResponse, start: Instant) -> Self {
+        let (status, end) = (response.status(), Instant::now());
+        let method = match *method {
+            Method::GET => 0,
+            Method::PUT => 1,
+            Method::POST => 2,
+            Method::DELETE => 3,
+            _ => 4,
+        };
+        let route = route.filter(|_| status != StatusCode::METHOD_NOT_ALLOWED);
+        Self {
+            endpoint: route.map_or(0, |route| 1 + number_of(route)) * Self::METHODS.len() + method,
+            method: Self::METHODS[method],
+            path: route.map(|route| route.path),
+            status: status.as_u16(),
+            refusal: if status.is_success() { None } else { refusal(response) },
+            duration: end - start,
+            end,
+        }
+    }
+}
+
+/// Returns the number of a row in the table of routes.
+fn number_of(route: &'static Route) -> usize {
+    let mut before = 0;
+    for (_, routes) in SUBJECTS {
+        if let Some(offset) = routes.element_offset(route) {
+            return before + offset;
+        }
+        before += routes.len();
+    }
+    unreachable!("each route is a row of the table")
+}
+
+/// Returns the reason of a refusal. The health of a service has the same status codes, and is none.
+fn refusal(response: &HttpResponse) -> Option<&'static str> {
+    let reason = response.extensions().get::<Reason>().map(|reason| &reason.0);
+    Some(match (reason, response.status().as_u16()) {
+        (Some(Error::UnknownToken), _) => "unknown_token",
+        (Some(Error::NoLeader | Error::NoServers), _) => "no_leader",
+        (Some(Error::DiskFull), _) => "disk_full",
+        (Some(Error::NotYet { .. }), _) => "not_upgraded",
+        (Some(Error::ShuttingDown), _) => return None,
+        (_, 403) => "denied",
+        (_, 413 | 414) => "too_large",
+        (_, 429 | 503) if response.headers().contains_key(warp::http::header::RETRY_AFTER) => "overloaded",
+        _ => return None,
+    })
 }
 
 pub(crate) fn read(form: Form<'_>) -> Parsing {
     form.check_method()?;
-    if form.params.first("format") == Some(b"prometheus") {
-        return Err(Refusal::new(
-            StatusCode::UNSUPPORTED_MEDIA_TYPE,
-            "Prometheus is not enabled: this release has metrics in JSON alone",
-        )
-        .into());
-    }
-    Ok(Parsed::Own(None, |exchange| {
-        Box::pin(async move {
-            let (handler, token) = (exchange.handler, Some(exchange.token().unwrap_or_default()));
-            let reply = (handler.call)(Call { token, ..Call::new(Request::AgentInfo) })
-                .await
-                .map_err(|error| reply::failed(&error))?;
-            let stats = if let Response::AgentInfo(info) = reply { info.stats } else { Default::default() };
-            let gauges =
-                stats.iter().flat_map(|(section, rows)| rows.iter().map(move |(name, value)| (section, name, value)));
-            let gauges = gauges.filter(|(section, ..)| *section != "build").filter_map(|(section, name, value)| {
-                Some(json!({ "Name": format!("consul.{section}.{name}"), "Value": value.parse::<f64>().ok()?, "Labels": {} }))
-            });
-            let refused = ("http.refused".to_owned(), handler.refused.load(Ordering::Relaxed));
-            let counters = [refused]
-                .into_iter()
-                .chain(handler.hooks.counts())
-                .map(|(name, count)| sample(&name, count, count as f64));
-            let [requests, micros] =
-                [&handler.timings.0, &handler.timings.1].map(|number| number.load(Ordering::Relaxed));
-            let time = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
-            let json = json!({
-                "Timestamp": time.replace('T', " ").replace('Z', " +0000 UTC"),
-                "Gauges": gauges.collect::<Vec<_>>(),
-                "Points": [],
-                "Counters": counters.collect::<Vec<_>>(),
-                "Samples": [sample("api.http", requests, micros as f64 / 1e3)],
-            });
-            Ok(reply::json(&json, exchange.params.layout()))
-        })
-    }))
+    let accepted = form.headers.get(ACCEPT).and_then(|types| types.to_str().ok()).unwrap_or_default().replace(' ', "");
+    let is_scraped = SCRAPED_TYPES.iter().any(|scraped| accepted.contains(scraped));
+    Ok(match is_scraped || form.params.first("format") == Some(b"prometheus") {
+        true => Parsed::Own(None, |exchange| Box::pin(answer(exchange, MetricsFormat::Prometheus))),
+        false => Parsed::Own(None, |exchange| Box::pin(answer(exchange, MetricsFormat::Json))),
+    })
 }
 
-fn sample(name: &str, count: u64, sum: f64) -> Value {
-    json!({ "Name": format!("consul.{name}"), "Count": count, "Sum": sum, "Mean": sum / count.max(1) as f64, "Labels": {} })
+async fn answer(exchange: Exchange<'_>, format: MetricsFormat) -> Result<HttpResponse, HttpResponse> {
+    // Metrics are for those who may read the agent's statistics. Without any token, the call would be the owner's.
+    let call = Call { token: Some(exchange.token().unwrap_or_default()), ..Call::new(Request::AgentInfo) };
+    (exchange.handler.call)(call).await.map_err(|error| reply::failed(&error))?;
+    let Some(gathering) = exchange.handler.hooks.metrics(format) else {
+        return Err(reply::plain(StatusCode::NOT_IMPLEMENTED, "this process has no metrics"));
+    };
+    match gathering.await.ok_or_else(|| reply::failed(&Error::ShuttingDown))? {
+        MetricsBody::Json(json) => Ok(reply::json(&json, exchange.params.layout())),
+        MetricsBody::Prometheus(text) => {
+            let mut response = reply::plain(StatusCode::OK, text);
+            response.headers_mut().insert(CONTENT_TYPE, PROMETHEUS);
+            Ok(response)
+        }
+        MetricsBody::Disabled(why) => Err(reply::plain(StatusCode::UNSUPPORTED_MEDIA_TYPE, why)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use lictor_core::error::Busy;
+
+    use super::*;
+    use crate::memory;
+
+    #[test]
+    fn each_method_on_each_route_is_an_endpoint_of_its_own() {
+        let routes = SUBJECTS.iter().flat_map(|(_, routes)| *routes).map(Some).chain([None]);
+        let methods = [Method::GET, Method::PUT, Method::POST, Method::DELETE, Method::PATCH, Method::TRACE];
+        let endpoint = |route, method| Served::new(method, route, &reply::empty(), Instant::now()).endpoint;
+        let all: BTreeSet<_> =
+            routes.flat_map(|route| methods.iter().map(move |method| endpoint(route, method))).collect();
+        assert_eq!(all, (0..Served::endpoints()).collect());
+    }
+
+    #[test]
+    fn refusals_are_told_from_other_failures() {
+        let errors = [
+            Error::PermissionDenied,
+            Error::UnknownToken,
+            Error::KeyTooLarge { limit: 1 },
+            Error::Busy { what: Busy::OpenCalls, limit: 1 },
+            Error::NoLeader,
+            Error::DiskFull,
+            Error::NotYet { behind: Vec::new() },
+        ];
+        assert_eq!(errors.map(|error| refusal(&reply::failed(&error))), Served::REFUSALS.map(Some));
+        assert_eq!(refusal(&memory::busy()), Some("overloaded"));
+        assert_eq!(refusal(&reply::failed(&Error::NoSuchQuery)), None);
+        assert_eq!(refusal(&reply::plain(StatusCode::TOO_MANY_REQUESTS, "warning")), None);
+    }
 }

@@ -44,6 +44,7 @@ enum Next {
 impl Resolver {
     /// Returns the response to a message; `None` if it deserves none.
     pub(super) async fn respond(self: &Arc<Self>, bytes: &[u8], from: IpAddr, transport: Transport) -> Option<Vec<u8>> {
+        let start = std::time::Instant::now();
         let (class, response) = match Request::parse(bytes) {
             Ok(request) => {
                 let (from, time) = (from.to_canonical(), SystemTime::now().duration_since(SystemTime::UNIX_EPOCH));
@@ -54,7 +55,7 @@ impl Resolver {
             }
             Err(refusal) => (None, refusal),
         };
-        self.counts.count(class, response.as_deref());
+        self.counts.count(class, response.as_deref(), start);
         response
     }
 

@@ -42,7 +42,7 @@ use tokio::time::timeout;
 use crate::descriptors::Share;
 use crate::refusals::Refusals;
 use crate::{GossipSockets, Handle, random_seed};
-use counts::Counts;
+pub use counts::Counts;
 use datagrams::Datagrams;
 use message::Transport;
 use recursion::Recursing;
@@ -174,16 +174,10 @@ impl Server {
         Ok(server)
     }
 
-    /// Returns how many questions there were since the start, as `<what the name is about>.<response code>`.
+    /// Returns the counts of questions, which go on with each one.
     #[must_use]
-    pub fn counts(&self) -> Vec<(String, u64)> {
-        self.counts.all()
-    }
-
-    /// Returns a function that does what [`counts`](Self::counts) does, for another task.
-    pub fn counter(&self) -> impl Fn() -> Vec<(String, u64)> + Send + Sync + use<> {
-        let counts = Arc::clone(&self.counts);
-        move || counts.all()
+    pub const fn counts(&self) -> &Arc<Counts> {
+        &self.counts
     }
 }
 

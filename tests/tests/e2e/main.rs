@@ -22,6 +22,8 @@ mod kv;
 mod limits;
 mod locks;
 mod log_loss;
+mod logs;
+mod metrics;
 mod netns;
 mod operator;
 mod replace;

@@ -50,6 +50,28 @@ settings! {
         log_level: String = "INFO".into(), "-log-level=<level>", on reload;
         /// Writes each line of the output as a JSON object, for programs that collect logs.
         log_json: bool = false, "-log-json";
+        /// File that gets the output, too. In a directory, or after a `/` at the end, it is called `lictor.log`.
+        log_file: String, "-log-file=<path>";
+        /// Size in bytes at which the log file is rotated. 0 means no limit.
+        log_rotate_bytes: usize = 0, "-log-rotate-bytes=<number>";
+        /// Age at which the log file is rotated. 0s means the default.
+        log_rotate_duration: Duration = 24 * HOUR, "-log-rotate-duration=<duration>";
+        /// Number of rotated log files that are kept. 0 means all, -1 none.
+        log_rotate_max_files: i32 = 0, "-log-rotate-max-files=<number>";
+    }
+    "Metrics" {
+        /// Lets Prometheus read the metrics, if it is above 0s. Its length does not matter, as no metric expires.
+        prometheus_retention_time as "telemetry.prometheus_retention_time": Duration = Duration::ZERO;
+        /// Host and port of a statsd server, which is sent the metrics every 10 seconds (UDP).
+        statsd_address as "telemetry.statsd_address" | "statsd_addr": String;
+        /// Leaves the host name out of the names of gauges, in JSON and for statsd. Names for Prometheus never have it.
+        disable_hostname as "telemetry.disable_hostname": bool = false;
+        /// Beginnings of names, with dots, after `+` to show such metrics or `-` to hide them: `["-consul.api"]`. The longest that fits decides.
+        prefix_filter as "telemetry.prefix_filter": Vec<String>, on reload;
+        /// Shows the metrics for which `telemetry.prefix_filter` has no rule.
+        filter_default as "telemetry.filter_default": bool = true, on reload;
+        /// What stands for `consul` at the beginning of names.
+        metrics_prefix as "telemetry.metrics_prefix" | "telemetry.statsite_prefix" | "statsite_prefix": String = "consul".into();
     }
     "Cluster" {
         /// Name of the datacenter. All agents of a cluster have the same.

@@ -34,12 +34,18 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
         "ui_config.dashboard_url_templates", "ui_config.hcp_enabled", "ui_config.metrics_provider", "ui_config.metrics_provider_files",
         "ui_config.metrics_provider_options_json", "ui_config.metrics_proxy",
     ], &[]),
-    because("no metrics are sent", &[
-        "dogstatsd_addr", "statsd_addr", "statsite_addr", "telemetry", "dogstatsd_tags", "statsite_prefix",
+    because("metrics go to Prometheus and statsd only", &[
+        "dogstatsd_addr", "dogstatsd_tags", "statsite_addr", "telemetry.circonus_api_app", "telemetry.circonus_api_token",
+        "telemetry.circonus_api_url", "telemetry.circonus_broker_id", "telemetry.circonus_broker_select_tag",
+        "telemetry.circonus_check_display_name", "telemetry.circonus_check_force_metric_activation", "telemetry.circonus_check_id",
+        "telemetry.circonus_check_instance_id", "telemetry.circonus_check_search_tag", "telemetry.circonus_check_tags",
+        "telemetry.circonus_submission_interval", "telemetry.circonus_submission_url", "telemetry.dogstatsd_addr",
+        "telemetry.dogstatsd_tags", "telemetry.retry_failed_connection", "telemetry.statsite_address",
     ], &[]),
-    because("the log goes to standard output only", &[
-        "enable_syslog", "log_file", "log_rotate_bytes", "log_rotate_duration", "log_rotate_max_files", "syslog_facility",
-    ], &["log-file=", "log-rotate-bytes=", "log-rotate-duration=", "log-rotate-max-files=", "syslog"]),
+    because("there are no such metrics", &[
+        "telemetry.disable_compat_1.9", "telemetry.disable_per_tenancy_usage_metrics", "telemetry.enable_host_metrics",
+    ], &[]),
+    because("the log goes to standard output and to log_file", &["enable_syslog", "syslog_facility"], &["syslog"]),
     because("files are read again only when you run lictor reload", &["auto_reload_config"], &["auto-reload-config"]),
     because("no agents are looked up there: set retry_join", &[
         "retry_join_azure", "retry_join_ec2", "retry_join_gce",

@@ -1,16 +1,16 @@
-//! Metrics on SIGUSR1, in the form in which Consul's agents print them.
+//! Statistics on SIGUSR1, in the form in which Consul's agents print their metrics.
 
 use lictor_core::api::agent::Request;
 use lictor_core::api::{Call, Response};
 
-use super::console::say;
-use super::log::go_time;
-use super::running::Running;
+use crate::agent::console::say;
+use crate::agent::log::go_time;
+use crate::agent::running::Running;
 
 /// Prints every number of the agent's statistics as a gauge, and as counters since its start what its front ends have refused
 /// and answered.
-pub(super) async fn print(running: &Running) {
-    let dns = of_dns(running.dns.counts());
+pub(in crate::agent) async fn print(running: &Running) {
+    let dns = running.dns.counts().all().into_iter().map(|(kind, code, count)| (format!("dns.{kind}.{code}"), count));
     for (name, count) in std::iter::once(("http.refused".to_owned(), running.http.refused())).chain(dns) {
         say(&format!("[{}][C] 'consul.{name}': Count: {count} Sum: {count}.000", go_time()));
     }
@@ -23,9 +23,4 @@ pub(super) async fn print(running: &Running) {
             }
         }
     }
-}
-
-/// Returns the counts of the DNS server under the names of their metrics.
-pub(super) fn of_dns(counts: Vec<(String, u64)>) -> Vec<(String, u64)> {
-    counts.into_iter().map(|(name, count)| (format!("dns.{name}"), count)).collect()
 }

@@ -1,0 +1,181 @@
+//! Metrics. Requests are counted as they come; all else is read when somebody asks.
+//!
+//! | file | subject |
+//! |---|---|
+//! | `table.rs` | all metrics: names, kinds, and how each follows from the readings. `docs/reference/metrics.md` is printed from it |
+//! | `readings.rs` | what is read from the store and the system |
+//! | `requests.rs` | counts of HTTP requests |
+//! | `telemetry.rs` | the settings: which metrics are shown, and by which names |
+//! | `scrape.rs` | totals since the start, for Prometheus |
+//! | `interval.rs` | what has happened within ten seconds, as JSON and for statsd |
+//! | `statsd.rs` | datagrams to a statsd server |
+//! | `signal.rs` | statistics on SIGUSR1 |
+//!
+//! No label has text that a client has chosen, so no client can raise the number of time series beyond what the table of routes allows.
+
+mod interval;
+mod readings;
+mod requests;
+mod scrape;
+mod signal;
+mod statsd;
+mod table;
+mod telemetry;
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+use interval::Interval;
+use lictor_http::{Connections, Hooks, MetricsBody, MetricsFormat};
+use lictor_runtime::{Handle, dns};
+use readings::{Catalog, Disk, Process, Readings};
+use requests::Requests;
+pub(super) use signal::print;
+use statsd::Statsd;
+use table::Snapshot;
+pub(super) use telemetry::Telemetry;
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::time::MissedTickBehavior;
+
+use super::beside;
+use super::plan::Plan;
+
+/// Length of an interval, as in Consul.
+const INTERVAL: Duration = Duration::from_secs(10);
+
+/// Time after the last request for JSON at which no more intervals are made for it.
+const UNWANTED_AFTER: Duration = Duration::from_mins(10);
+
+/// Answer to Prometheus without its setting. It begins with Consul's words.
+const NOT_ENABLED: &str = "Prometheus is not enabled since its retention time is not positive: set \
+                           telemetry.prometheus_retention_time, for example to \"1m\"";
+
+/// Metrics of this process.
+pub(super) struct Metrics {
+    agent: Handle,
+    requests: Requests,
+    dns: Arc<dns::Counts>,
+    /// Set once the HTTP server runs.
+    connections: OnceLock<Connections>,
+    data_dir: Option<PathBuf>,
+    started: SystemTime,
+    telemetry: Mutex<Telemetry>,
+    /// One permit: however many clients ask, one thread counts the store.
+    turn: Arc<Semaphore>,
+    /// The last complete interval; `None` while nobody wants any.
+    interval: watch::Receiver<Option<Arc<Interval>>>,
+    /// Tells of a request for JSON.
+    wanted: Notify,
+}
+
+impl Metrics {
+    /// Starts the metrics of an agent. Must be called within a tokio runtime.
+    pub(super) fn start(plan: &Plan, agent: Handle, dns: Arc<dns::Counts>) -> Arc<Self> {
+        let (publish, interval) = watch::channel(None);
+        let metrics = Arc::new(Self {
+            agent,
+            requests: Requests::new(),
+            dns,
+            connections: OnceLock::new(),
+            data_dir: plan.data_dir.clone(),
+            started: SystemTime::now(),
+            telemetry: Mutex::new(plan.telemetry.clone()),
+            turn: Arc::new(Semaphore::new(1)),
+            interval,
+            wanted: Notify::new(),
+        });
+        tokio::spawn(Arc::clone(&metrics).make_intervals(publish));
+        metrics
+    }
+
+    /// Adds the hooks that count requests and answer those for metrics.
+    pub(super) fn hooked(self: &Arc<Self>, hooks: Hooks) -> Hooks {
+        let (counted, asked) = (Arc::clone(self), Arc::clone(self));
+        hooks
+            .on_served(move |served| counted.requests.count(served))
+            .on_metrics(move |format| Arc::clone(&asked).answer(format))
+    }
+
+    /// Names the connections of the HTTP server, which needs the hooks before it has any.
+    pub(super) fn follow(&self, connections: Connections) {
+        self.connections.get_or_init(|| connections);
+    }
+
+    /// Applies the settings that may change while the agent runs.
+    pub(super) fn reload(&self, new: Telemetry) {
+        self.telemetry.lock().unwrap_or_else(PoisonError::into_inner).filter = new.filter;
+    }
+
+    fn telemetry(&self) -> Telemetry {
+        self.telemetry.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns the metrics for a client; `None` if the agent has stopped.
+    async fn answer(self: Arc<Self>, format: MetricsFormat) -> Option<MetricsBody> {
+        let telemetry = self.telemetry();
+        match format {
+            MetricsFormat::Prometheus if !telemetry.serves_prometheus => Some(MetricsBody::Disabled(NOT_ENABLED)),
+            MetricsFormat::Prometheus => {
+                self.gather(move |snapshot| MetricsBody::Prometheus(scrape::text(snapshot, &telemetry))).await
+            }
+            MetricsFormat::Json => {
+                self.wanted.notify_one();
+                let interval = self.interval.clone().wait_for(Option::is_some).await.ok()?.clone()?;
+                Some(MetricsBody::Json(interval.json(&telemetry)))
+            }
+        }
+    }
+
+    /// Reads all metrics and converts them, on a thread that nobody else waits for. Returns `None` if the agent has stopped.
+    async fn gather<T: Send + 'static>(
+        self: &Arc<Self>,
+        convert: impl FnOnce(Snapshot) -> T + Send + 'static,
+    ) -> Option<T> {
+        let turn = Arc::clone(&self.turn).acquire_owned().await.ok()?;
+        let (agent, metrics) = (self.agent.statistics().await?, Arc::clone(self));
+        let read = move || {
+            // The reading goes on if the client does not wait for it.
+            let _turn = turn;
+            convert(table::read(&Readings {
+                catalog: agent.raft.map(|_| Catalog::count(agent.view.store())),
+                agent,
+                requests: metrics.requests.read(),
+                dns: &metrics.dns,
+                connections: metrics.connections.get(),
+                process: Process::read(metrics.started),
+                disk: metrics.data_dir.as_deref().and_then(Disk::read),
+            }))
+        };
+        Some(beside(read).await)
+    }
+
+    /// Makes intervals until the agent stops: always for statsd, and for JSON while somebody asks for it. So an agent that nobody
+    /// watches does nothing. The first interval after a pause begins where the last one ended, or at the start.
+    async fn make_intervals(self: Arc<Self>, publish: watch::Sender<Option<Arc<Interval>>>) {
+        let mut statsd = self.telemetry().statsd.map(Statsd::new);
+        let (mut earlier, mut begin) = (Snapshot::new(), self.started);
+        let mut ticks = tokio::time::interval(INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut asked: Option<Instant> = None;
+        loop {
+            let is_wanted = statsd.is_some() || asked.is_some_and(|asked| asked.elapsed() < UNWANTED_AFTER);
+            if !is_wanted {
+                publish.send_replace(None);
+            }
+            tokio::select! {
+                () = self.wanted.notified() => asked = Some(Instant::now()),
+                _ = ticks.tick(), if is_wanted => {
+                    let Some(later) = self.gather(|snapshot| snapshot).await else { return };
+                    let end = SystemTime::now();
+                    let interval = Arc::new(Interval::between(&earlier, &later, begin..end));
+                    (earlier, begin) = (later, end);
+                    publish.send_replace(Some(Arc::clone(&interval)));
+                    if let Some(statsd) = &mut statsd {
+                        statsd.send(&interval.statsd_lines(&self.telemetry())).await;
+                    }
+                }
+            }
+        }
+    }
+}

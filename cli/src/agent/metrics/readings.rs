@@ -1,0 +1,108 @@
+//! What the metrics follow from. Reading it goes through the catalog and asks the system, and so may take a while.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use lictor_core::store::Store;
+use lictor_http::Connections;
+use lictor_runtime::dns;
+use lictor_runtime::statistics::{Statistics, count_checks};
+use rustix::process::{Resource, getrlimit};
+use rustix::time::{ClockId, clock_gettime};
+
+use super::requests::RequestCounts;
+
+/// All that is read at one moment.
+pub(super) struct Readings<'m> {
+    pub(super) agent: Statistics,
+    /// `None` on a client agent.
+    pub(super) catalog: Option<Catalog>,
+    pub(super) requests: RequestCounts,
+    pub(super) dns: &'m dns::Counts,
+    pub(super) connections: Option<&'m Connections>,
+    pub(super) process: Process,
+    /// `None` without a data directory.
+    pub(super) disk: Option<Disk>,
+}
+
+/// Numbers of things in a server's store.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Catalog {
+    pub(super) nodes: usize,
+    pub(super) services: usize,
+    pub(super) instances: usize,
+    /// Checks by their state.
+    pub(super) checks: [usize; 3],
+    pub(super) keys: usize,
+    pub(super) tombstones: usize,
+    pub(super) sessions: usize,
+    pub(super) sessions_with_ttl: usize,
+    pub(super) tokens: usize,
+}
+
+impl Catalog {
+    pub(super) fn count(store: &Store) -> Self {
+        let instances = || store.nodes().flat_map(|node| store.services_of(&node.name));
+        let checks = store.nodes().flat_map(|node| store.checks_of(&node.name));
+        Self {
+            nodes: store.nodes().count(),
+            services: instances().map(|service| &*service.name).collect::<BTreeSet<&str>>().len(),
+            instances: instances().count(),
+            checks: count_checks(checks.map(|check| &*check.status)),
+            keys: store.kv_len(),
+            tombstones: store.tombstone_len(),
+            sessions: store.sessions().count(),
+            sessions_with_ttl: store.sessions().filter(|session| session.ttl.duration().is_some()).count(),
+            tokens: store.tokens().count(),
+        }
+    }
+}
+
+/// Resources of this process. What the system does not tell is `None`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Process {
+    pub(super) start_seconds: f64,
+    pub(super) cpu_seconds: f64,
+    pub(super) resident_bytes: Option<u64>,
+    pub(super) virtual_bytes: Option<u64>,
+    pub(super) threads: Option<u64>,
+    pub(super) open_files: Option<usize>,
+    pub(super) max_files: Option<u64>,
+}
+
+impl Process {
+    pub(super) fn read(started: SystemTime) -> Self {
+        let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+        let number = |name: &str| {
+            let value = status.lines().find_map(|line| line.strip_prefix(name))?;
+            value.split_whitespace().next()?.parse::<u64>().ok()
+        };
+        let cpu = clock_gettime(ClockId::ProcessCPUTime);
+        Self {
+            start_seconds: started.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64(),
+            cpu_seconds: cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9,
+            resident_bytes: number("VmRSS:").map(|kibibytes| kibibytes << 10),
+            virtual_bytes: number("VmSize:").map(|kibibytes| kibibytes << 10),
+            threads: number("Threads:"),
+            // One of them is open for this list.
+            open_files: fs::read_dir("/proc/self/fd").ok().map(|files| files.count().saturating_sub(1)),
+            max_files: getrlimit(Resource::Nofile).current,
+        }
+    }
+}
+
+/// Space of the file system that has the data directory.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Disk {
+    pub(super) size_bytes: u64,
+    pub(super) free_bytes: u64,
+}
+
+impl Disk {
+    pub(super) fn read(directory: &Path) -> Option<Self> {
+        let system = rustix::fs::statvfs(directory).ok()?;
+        Some(Self { size_bytes: system.f_blocks * system.f_frsize, free_bytes: system.f_bavail * system.f_frsize })
+    }
+}

@@ -1,0 +1,77 @@
+//! Datagrams to a statsd server.
+
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use tokio::net::{UdpSocket, lookup_host};
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+/// Most bytes of a datagram, so that it passes any usual network in one piece.
+const DATAGRAM_BYTES: usize = 1400;
+
+/// Timeout for finding the server and sending to it.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Sender to one server.
+#[derive(Debug)]
+pub(super) struct Statsd {
+    /// Host and port.
+    address: String,
+    is_failing: bool,
+}
+
+impl Statsd {
+    pub(super) const fn new(address: String) -> Self {
+        Self { address, is_failing: false }
+    }
+
+    /// Sends lines, or drops them. The log tells when that begins and ends.
+    pub(super) async fn send(&mut self, lines: &[String]) {
+        let sent = timeout(TIMEOUT, self.try_send(lines)).await.unwrap_or_else(|late| Err(late.into()));
+        match (&sent, std::mem::replace(&mut self.is_failing, sent.is_err())) {
+            (Err(error), false) => warn!("telemetry: cannot send metrics to statsd at {}: {error}", self.address),
+            (Ok(()), true) => info!("telemetry: metrics are sent to statsd at {} again", self.address),
+            _ => {}
+        }
+    }
+
+    /// Looks the server up anew, as it may have moved, and sends the lines.
+    async fn try_send(&self, lines: &[String]) -> io::Result<()> {
+        // `localhost` has both kinds of addresses, and statsd listens on the older one by default.
+        let server =
+            lookup_host(&self.address).await?.min_by_key(SocketAddr::is_ipv6).ok_or(io::ErrorKind::NotFound)?;
+        let any = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        let socket = UdpSocket::bind(SocketAddr::new(any, 0)).await?;
+        // So that the system reports a port on which nobody listens.
+        socket.connect(server).await?;
+        for datagram in datagrams(lines) {
+            socket.send(datagram.as_bytes()).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Packs whole lines into datagrams.
+fn datagrams(lines: &[String]) -> Vec<String> {
+    let mut datagrams: Vec<String> = Vec::new();
+    for line in lines {
+        match datagrams.last_mut().filter(|last| last.len() + line.len() < DATAGRAM_BYTES) {
+            Some(last) => last.extend([line, "\n"]),
+            None => datagrams.push(format!("{line}\n")),
+        }
+    }
+    datagrams
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn datagrams_have_whole_lines() {
+        let lines = [699, 699, 1, 2000, 1].map(|length| "a".repeat(length));
+        assert_eq!(datagrams(&lines).iter().map(String::len).collect::<Vec<_>>(), [DATAGRAM_BYTES, 2, 2001, 2]);
+    }
+}

@@ -1,0 +1,135 @@
+//! The log: its file, and the lines that operators look for.
+
+use std::fs;
+use std::path::Path;
+
+use lictor_tests::agent::{Process, Signal};
+use lictor_tests::cluster::{client, joining, server_of, wait_for_voters};
+use lictor_tests::{Agent, until};
+use serde_json::{Value, json};
+
+use super::acl::{ask, configured};
+use super::metrics::HOSTILE;
+use super::security_page::blocks;
+
+const PAGE: &str = include_str!("../../../docs/guide/monitoring.md");
+
+fn wait_for_line(agent: &Agent, text: &str) {
+    until(text, || agent.output().contains(text).then_some(()));
+}
+
+/// Returns what the files of a directory hold, in the order of their names.
+fn files(directory: &Path) -> Vec<String> {
+    let mut paths: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
+    paths.sort();
+    paths.iter().map(|path| fs::read_to_string(path).unwrap()).collect()
+}
+
+#[test]
+fn rotated_files_have_the_last_lines_of_the_output() {
+    let directory = tempfile::tempdir().unwrap();
+    let config = blocks(PAGE, "Logs", "hcl")[0].replace("/var/log/lictor", &directory.path().display().to_string());
+    let mut agent = Process::agent(&["-dev", &format!("-hcl={}", config.replace("10000000", "1000"))]);
+    until("the agent runs", || agent.output().contains("agent running!").then_some(()));
+    until("more is printed than the files keep", || {
+        agent.signal(Signal::USR1);
+        (agent.output().len() > 12_000).then_some(())
+    });
+    agent.signal(Signal::TERM);
+    agent.wait();
+    let files = files(directory.path());
+    assert!(files.len() == 11 && files.iter().all(|file| file.len() <= 1000), "{files:?}");
+    assert!(agent.output().ends_with(&files.concat()), "{files:?}");
+}
+
+#[test]
+fn file_tells_why_an_agent_did_not_start_and_is_needed_for_the_start() {
+    let directory = tempfile::tempdir().unwrap();
+    let ended = |file: &str, more: &str| {
+        let mut agent = Process::agent(&["-dev", &format!("-log-file={}/{file}", directory.path().display()), more]);
+        assert_eq!(agent.wait().code(), Some(1));
+        agent.output()
+    };
+    assert!(ended("none/agent.log", "-node=a").contains("cannot open log_file"));
+    ended("agent.log", "-protocol=1");
+    assert!(files(directory.path())[0].contains("==> Error starting agent: "));
+}
+
+#[test]
+fn file_without_room_does_not_stop_the_agent() {
+    let agent = Agent::start(&["-dev", "-log-file=/dev/full"]);
+    wait_for_line(&agent, "cannot write or rotate log_file: No space left");
+    agent.put("/v1/kv/a", b"1");
+    assert_eq!(agent.output().matches("log_file").count(), 1);
+}
+
+#[test]
+fn critical_check_tells_its_reason_and_hostile_text_stays_on_its_line() {
+    let agent = Agent::dev();
+    let check = json!({ "ID": HOSTILE, "Name": HOSTILE, "TTL": "1h", "Status": "passing" });
+    assert_eq!(agent.ask("PUT", "/v1/agent/check/register", check.to_string().as_bytes()).status, 200);
+    let id: String = HOSTILE.bytes().map(|byte| format!("%{byte:02X}")).collect();
+    let update = json!({ "Status": "critical", "Output": format!("no database {}", HOSTILE.repeat(40)) });
+    assert_eq!(agent.ask("PUT", &format!("/v1/agent/check/update/{id}"), update.to_string().as_bytes()).status, 200);
+    wait_for_line(&agent, "is now critical: no database forged");
+
+    let output = agent.output();
+    let line = output.lines().find(|line| line.contains("is now critical")).unwrap();
+    assert!(line.contains("[WARN] check 'forged") && line.contains("(captured 512 of ") && line.len() < 1000, "{line}");
+    let is_forged = |line: &str| line.starts_with("forged") || line.starts_with("    2026/01/01 00:00:00 [ERR]");
+    assert!(!output.lines().any(is_forged) && !output.contains(['\r', '\u{1b}']), "{output}");
+}
+
+#[test]
+fn hostile_text_stays_in_the_message_of_its_object() {
+    let directory = tempfile::tempdir().unwrap();
+    let check =
+        json!({ "id": HOSTILE, "name": "a", "args": ["sh", "-c", "echo \"$0\"; exit 2", HOSTILE], "interval": "1s" });
+    let options =
+        configured(directory.path(), vec!["-dev".to_owned(), "-log-json".to_owned()], &json!({ "check": check }));
+    let agent = Process::agent(&options);
+    let output =
+        until("the check fails", || Some(agent.output()).filter(|output| output.contains("is now critical: ")));
+    let objects: Vec<Value> = output.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let told =
+        objects.iter().find(|object| object["@message"].as_str().unwrap().contains("is now critical: forged\"} 1\n"));
+    assert_eq!(told.unwrap()["@level"], "warn");
+}
+
+#[test]
+fn server_without_a_cluster_says_how_to_found_one() {
+    let directory = tempfile::tempdir().unwrap();
+    let agent = Agent::start(&[client("s1", directory.path()), vec!["-server".to_owned()]].concat());
+    wait_for_line(&agent, "[WARN] agent: this server belongs to no cluster");
+    assert!(agent.output().contains("-bootstrap-expect=N") && !agent.output().contains("older commands"));
+}
+
+#[test]
+fn autopilot_says_whom_it_promotes_and_removes() {
+    let directory = tempfile::tempdir().unwrap();
+    let quick = r#"-hcl=autopilot { server_stabilization_time = "100ms" last_contact_threshold = "5s" }"#.to_owned();
+    let options = |name| [server_of(3, name, directory.path()), vec![quick.clone()]].concat();
+    let first = Agent::start(&options("s1"));
+    let [second, third] = ["s2", "s3"].map(|name| Agent::start(&joining(options(name), &first)));
+    wait_for_voters(&first, &[&first, &second, &third]);
+    third.end(Signal::KILL);
+    let fourth = Agent::start(&joining(options("s4"), &first));
+    for text in ["[INFO] autopilot: s4 (127.0.0.1:", "[INFO] autopilot: removed s3 (127.0.0.1:"] {
+        until(text, || [&first, &second, &fourth].iter().any(|server| server.output().contains(text)).then_some(()));
+    }
+}
+
+#[test]
+fn restored_snapshot_says_that_it_has_replaced_the_tokens() {
+    let directory = tempfile::tempdir().unwrap();
+    let config = json!({ "acl": { "enabled": true, "tokens": { "initial_management": "root" } } });
+    let agent = Agent::start(&configured(directory.path(), vec!["-dev".to_owned()], &config));
+    let archive =
+        until("it saves", || Some(agent.get("/v1/snapshot?token=root")).filter(|answer| answer.status == 200)).body;
+    let token = ask(&agent, "root", "PUT", "/v1/acl/token", "{}").json();
+    let given = json!({ "Token": token["SecretID"] }).to_string();
+    assert_eq!(ask(&agent, "root", "PUT", "/v1/agent/token/agent", &given).status, 200);
+    assert_eq!(agent.ask("PUT", "/v1/snapshot?token=root", &archive).status, 200);
+    wait_for_line(&agent, "[WARN] snapshot: the agent token of this server is not in the restored snapshot");
+    assert_eq!(agent.output().matches("and with it all tokens").count(), 1);
+}
