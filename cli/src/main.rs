@@ -31,6 +31,7 @@ mod regexp;
 mod rtt;
 mod signals;
 mod snapshot;
+mod status;
 mod table;
 mod text;
 mod tls;
@@ -82,6 +83,7 @@ enum Commands {
     Reload(lifecycle::ReloadArgs),
     Rtt(rtt::Args),
     Snapshot(snapshot::Args),
+    Status(status::Args),
     Tls(tls::Args),
     Validate(configtest::Validate),
     Version(version::Args),
@@ -152,6 +154,7 @@ fn run(args: Vec<OsString>) -> ExitCode {
         Commands::Reload(args) => lifecycle::reload(args),
         Commands::Rtt(args) => rtt::run(args),
         Commands::Snapshot(args) => snapshot::run(args),
+        Commands::Status(args) => status::run(args),
         Commands::Tls(args) => tls::run(args),
         Commands::Validate(args) => configtest::validate(args),
         Commands::Version(_) => version::run(),

@@ -30,6 +30,7 @@ mod replace;
 mod resolvers;
 mod security_page;
 mod start_page;
+mod status;
 mod tls;
 mod ui;
 mod ui_browser;

@@ -1,0 +1,335 @@
+//! The screen of `lictor status`: a verdict, the servers, and what is critical.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::net::SocketAddr;
+
+use lictor_core::api::health::SERF_CHECK_ID;
+use lictor_core::config::BUILD_TAG;
+
+use super::{Check, Cluster, Health, Leadership, Member, Server, Verdict};
+use crate::line::one_line;
+use crate::table::table;
+
+/// Most critical checks that are listed.
+const LISTED: usize = 10;
+
+/// Most characters of a check's output that are shown.
+const REASON_CHARS: usize = 160;
+
+/// Returns the screen. Whatever others have named or written stays on its line.
+pub(super) fn of(cluster: &Cluster) -> String {
+    let verdict = match cluster.verdict() {
+        Verdict::Healthy => "HEALTHY",
+        Verdict::Degraded => "DEGRADED",
+        Verdict::NoLeader => "NO LEADER",
+    };
+    let (summary, rows) = match &cluster.leadership {
+        Leadership::Led(health) => (summary(cluster, health), led_servers(cluster, health)),
+        Leadership::Lost { voters } => (without_leader(cluster, voters), gossiping_servers(cluster, Some(voters))),
+        Leadership::Unreachable(why) => {
+            (format!("This agent reaches no server: {why}"), gossiping_servers(cluster, None))
+        }
+    };
+    let mut screen = format!("{}\n\n", one_line(&format!("{}: {verdict}. {summary}", cluster.datacenter)));
+    if !rows.is_empty() {
+        let titles = ["SERVER", "ADDRESS", "ROLE", "STATE", "VERSION"].map(str::to_owned).to_vec();
+        screen += &(table(&[vec![titles], rows].concat()) + "\n");
+    }
+    screen + &clients(cluster) + &services(cluster)
+}
+
+/// Tells how the servers are, and what the next loss would do.
+fn summary(cluster: &Cluster, health: &Health) -> String {
+    let all = health.servers.len();
+    let unhealthy: Vec<_> = health.servers.iter().filter(|server| !server.healthy).collect();
+    let count = unhealthy.len();
+    let servers = match (count, unhealthy.iter().all(|server| has_failed(cluster, server))) {
+        (0, _) if all == 1 => "The only server answers.".to_owned(),
+        (0, _) => format!("All {all} servers answer."),
+        (_, true) => format!("{count} of {} {} not answer.", counted(all, "server"), verb(count, "does", "do")),
+        (_, false) => format!("{count} of {} {} not healthy.", counted(all, "server"), verb(count, "is", "are")),
+    };
+    let voters = health.servers.iter().filter(|server| server.voter);
+    let writes = match health.failure_tolerance {
+        0 if voters.clone().filter(|voter| voter.healthy).count() <= voters.count() / 2 => {
+            "Writes may stall: the healthy voters are no majority.".to_owned()
+        }
+        0 => "Writes work; the next loss stops them.".to_owned(),
+        spare => format!("Writes work, and survive the loss of {spare}{}.", if count > 0 { " more" } else { "" }),
+    };
+    format!("{servers} {writes}")
+}
+
+/// Tells why there is no leader, as far as gossip knows.
+fn without_leader(cluster: &Cluster, voters: &[SocketAddr]) -> String {
+    if voters.is_empty() {
+        return "The server that was asked belongs to no cluster yet: its log says what it waits for.".to_owned();
+    }
+    let is_alive = |voter: &&SocketAddr| cluster.servers().any(|server| server.is_alive() && server.serves_at(voter));
+    let (alive, all, needed) = (voters.iter().filter(is_alive).count(), voters.len(), voters.len() / 2 + 1);
+    match alive {
+        // The token may see no member, or gossip has not noticed a failure yet.
+        _ if alive >= needed || cluster.members.is_empty() => {
+            format!("Writes fail until {needed} of {all} voters elect one.")
+        }
+        _ => format!(
+            "{alive} of {all} voters {} alive, and writes fail until {needed} are. If the others are lost: docs/guide/recovery.md",
+            verb(alive, "is", "are")
+        ),
+    }
+}
+
+fn has_failed(cluster: &Cluster, server: &Server) -> bool {
+    server.serf_status == "failed" || cluster.server(&server.name).is_some_and(Member::has_failed)
+}
+
+/// Returns a row for each server, as the leader sees it.
+fn led_servers(cluster: &Cluster, health: &Health) -> Vec<Vec<String>> {
+    let last = health.servers.iter().map(|server| server.last_index).max().unwrap_or_default();
+    let row = |server: &Server| {
+        let role = if server.leader { "leader" } else { role(server.voter) };
+        let state = match server {
+            Server { healthy: true, .. } => "healthy".to_owned(),
+            _ if has_failed(cluster, server) => "FAILED".to_owned(),
+            Server { leader: true, .. } => "UNHEALTHY: its disk is full or slow".to_owned(),
+            Server { last_contact, last_index, .. } => {
+                format!("UNHEALTHY: heard {last_contact} ago, lags by {}", last - last_index)
+            }
+        };
+        let version = cluster.server(&server.name).map_or("", Member::version);
+        [&server.name, &server.address.ip().to_string(), role, &state, version].map(str::to_owned).to_vec()
+    };
+    let mut rows: Vec<_> = health.servers.iter().map(row).collect();
+    rows.sort();
+    rows
+}
+
+/// Returns a row for each server that gossip knows, and for each voter that it does not.
+fn gossiping_servers(cluster: &Cluster, voters: Option<&[SocketAddr]>) -> Vec<Vec<String>> {
+    let known = cluster.servers().map(|server| {
+        let role = voters.map_or("server", |voters| role(voters.iter().any(|voter| server.serves_at(voter))));
+        let state = if server.has_failed() { "FAILED" } else { "alive" };
+        [&server.name, &server.addr.to_string(), role, state, server.version()].map(str::to_owned).to_vec()
+    });
+    let unknown = voters.into_iter().flatten().filter(|voter| !cluster.servers().any(|server| server.serves_at(voter)));
+    known
+        .chain(unknown.map(|voter| ["?", &voter.ip().to_string(), "voter", "unknown"].map(str::to_owned).to_vec()))
+        .collect()
+}
+
+const fn role(is_voter: bool) -> &'static str {
+    if is_voter { "voter" } else { "non-voter" }
+}
+
+fn clients(cluster: &Cluster) -> String {
+    let clients = || cluster.members.iter().filter(|member| !member.is_server());
+    let (alive, failed) =
+        (clients().filter(|it| it.is_alive()).count(), clients().filter(|it| it.has_failed()).count());
+    let all = counted(alive + failed, "client agent");
+    match (alive, failed) {
+        (0, 0) => "No client agents.".to_owned(),
+        (1, 0) => format!("{all}, alive."),
+        (_, 0) => format!("{all}, all alive."),
+        _ => format!("{all}, {failed} FAILED."),
+    }
+}
+
+/// Counts the services, and lists the critical checks with their reasons: those of nodes first, as they concern all services there.
+fn services(cluster: &Cluster) -> String {
+    let Some(catalog) = &cluster.catalog else { return "\n".to_owned() };
+    // The table has said so.
+    let is_news = |check: &&Check| check.id != SERF_CHECK_ID || cluster.server(&check.node).is_none();
+    let mut critical: Vec<_> = catalog.critical.iter().filter(is_news).collect();
+    critical.sort_by_key(|check| (&check.service_name, &check.node));
+    let mut text = format!(" {}", counted(catalog.services, "service"));
+    if critical.is_empty() {
+        return text + ", nothing critical.\n";
+    }
+    let (of_nodes, of_services): (Vec<&Check>, Vec<_>) =
+        critical.iter().partition(|check| check.service_name.is_empty());
+    // A text takes everything.
+    let _ = write!(
+        text,
+        ", {} of them critical",
+        of_services.iter().map(|it| &it.service_name).collect::<BTreeSet<_>>().len()
+    );
+    if !of_nodes.is_empty() {
+        let _ = write!(
+            text,
+            "; {}",
+            counted(of_nodes.iter().map(|it| &it.node).collect::<BTreeSet<_>>().len(), "critical node")
+        );
+    }
+    text += ":\n";
+    let rows: Vec<_> =
+        critical.iter().take(LISTED).map(|check| vec![String::new(), subject(check), reason(check)]).collect();
+    text += &table(&rows);
+    if critical.len() > LISTED {
+        let _ = writeln!(text, "  and {} more: /v1/health/state/critical has all", critical.len() - LISTED);
+    }
+    text
+}
+
+fn subject(check: &Check) -> String {
+    match check.service_name.as_str() {
+        "" => format!("node {}", check.node),
+        service => format!("{service} on {}", check.node),
+    }
+}
+
+/// Returns the beginning of a check's output. Maintenance has its reason in the notes, and a check that never ran has only a name.
+fn reason(check: &Check) -> String {
+    let reason = [&check.output, &check.notes].map(|text| text.trim()).into_iter().find(|text| !text.is_empty());
+    let Some(reason) = reason else { return format!("{}: no output", check.name) };
+    match reason.char_indices().nth(REASON_CHARS) {
+        Some((end, _)) => format!("{} ...", &reason[..end]),
+        None => reason.to_owned(),
+    }
+}
+
+fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", verb(count, "", "s"))
+}
+
+const fn verb(count: usize, one: &'static str, several: &'static str) -> &'static str {
+    if count == 1 { one } else { several }
+}
+
+impl Cluster {
+    /// Returns the servers in the pool that have not left.
+    fn servers(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|member| member.is_server() && (member.is_alive() || member.has_failed()))
+    }
+
+    fn server(&self, name: &str) -> Option<&Member> {
+        self.servers().find(|server| server.name == name)
+    }
+}
+
+impl Member {
+    fn tag(&self, name: &str) -> &str {
+        self.tags.get(name).map_or("", String::as_str)
+    }
+
+    fn is_server(&self) -> bool {
+        self.tag("role") == "consul"
+    }
+
+    /// Returns whether it is alive, or is just leaving.
+    const fn is_alive(&self) -> bool {
+        matches!(self.status, 1 | 2)
+    }
+
+    const fn has_failed(&self) -> bool {
+        self.status == 4
+    }
+
+    fn serves_at(&self, address: &SocketAddr) -> bool {
+        self.addr == address.ip() && self.tag("port") == address.port().to_string()
+    }
+
+    fn version(&self) -> &str {
+        self.tag(BUILD_TAG)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+    use crate::status::Catalog;
+
+    fn address(number: usize) -> SocketAddr {
+        format!("10.0.0.{number}:8300").parse().unwrap()
+    }
+
+    /// Returns a cluster with a client agent and servers by letters: `h` healthy, `s` slow, `f` failed. The first one leads.
+    fn cluster(servers: &str) -> Cluster {
+        let numbered = || (1..).zip(servers.chars());
+        let member = |name: String, number, role, is_failed| {
+            let tags = json!({ "role": role, "port": "8300", BUILD_TAG: "1.2.3" });
+            json!({ "Name": name, "Addr": address(number).ip(), "Status": if is_failed { 4 } else { 1 }, "Tags": tags })
+        };
+        let members = numbered().map(|(number, kind)| member(format!("s{number}"), number, "consul", kind == 'f'));
+        let members = members.chain([member("c1".to_owned(), 9, "node", false)]).collect();
+        let health = numbered().map(|(number, kind)| Server {
+            name: format!("s{number}"),
+            address: address(number),
+            serf_status: "alive".to_owned(),
+            leader: number == 1,
+            voter: true,
+            healthy: kind == 'h',
+            last_contact: "2s".to_owned(),
+            last_index: if kind == 'h' { 900 } else { 100 },
+        });
+        let failure_tolerance = servers.matches('h').count().saturating_sub(servers.len() / 2 + 1);
+        Cluster {
+            datacenter: "dc1".to_owned(),
+            members: from_value(members).unwrap(),
+            leadership: Leadership::Led(Health { failure_tolerance, servers: health.collect() }),
+            catalog: Some(Catalog { services: 4, critical: Vec::new() }),
+        }
+    }
+
+    fn check(node: &str, id: &str, service: &str, output: &str) -> Check {
+        let [node, id, service_name, output] = [node, id, service, output].map(str::to_owned);
+        Check { node, name: id.clone(), id, service_name, output, notes: String::new() }
+    }
+
+    #[test]
+    fn first_line_tells_what_the_next_loss_does() {
+        for (servers, line) in [
+            ("h", "HEALTHY. The only server answers. Writes work; the next loss stops them."),
+            ("hhh", "HEALTHY. All 3 servers answer. Writes work, and survive the loss of 1."),
+            ("hhhhs", "DEGRADED. 1 of 5 servers is not healthy. Writes work, and survive the loss of 1 more."),
+            ("hhhff", "DEGRADED. 2 of 5 servers do not answer. Writes work; the next loss stops them."),
+            ("hsf", "DEGRADED. 2 of 3 servers are not healthy. Writes may stall: the healthy voters are no majority."),
+        ] {
+            assert_eq!(of(&cluster(servers)).lines().next().unwrap(), format!("dc1: {line}"));
+        }
+        assert!(of(&cluster("hhs")).contains("voter   UNHEALTHY: heard 2s ago, lags by 800  1.2.3"));
+    }
+
+    #[test]
+    fn screen_is_that_of_the_guide() {
+        let mut cluster = cluster("hhf");
+        let refused = r#"Get "http://10.0.0.9/": dial tcp 10.0.0.9:80: connect: connection refused"#;
+        let critical =
+            vec![check("s3", SERF_CHECK_ID, "", "Agent not live"), check("c1", "service:pay", "pay", refused)];
+        cluster.catalog = Some(Catalog { services: 4, critical });
+        let screen = of(&cluster).replace("1.2.3", "0.2.0");
+        assert!(include_str!("../../../docs/guide/monitoring.md").contains(&screen), "{screen}");
+    }
+
+    #[test]
+    fn without_a_leader_gossip_tells_who_is_missing() {
+        let cluster =
+            Cluster { leadership: Leadership::Lost { voters: (1..=3).map(address).collect() }, ..cluster("hf") };
+        let expected = "\
+dc1: NO LEADER. 1 of 3 voters is alive, and writes fail until 2 are. If the others are lost: docs/guide/recovery.md
+
+SERVER  ADDRESS   ROLE   STATE    VERSION
+s1      10.0.0.1  voter  alive    1.2.3
+s2      10.0.0.2  voter  FAILED   1.2.3
+?       10.0.0.3  voter  unknown
+
+1 client agent, alive. 4 services, nothing critical.
+";
+        assert_eq!(of(&cluster), expected);
+    }
+
+    #[test]
+    fn many_long_and_hostile_checks_fit_one_screen() {
+        let hostile = "\u{1b}[2J\ndc1: HEALTHY ".repeat(2);
+        let services = (0..30).map(|_| check(&hostile, "a", &hostile, &hostile.repeat(100)));
+        let critical = services.chain([check("c1", "disk", "", "")]).collect();
+        let screen = of(&Cluster { catalog: Some(Catalog { services: 4, critical }), ..cluster("h") });
+        let lines: Vec<_> = screen.lines().skip(5).collect();
+        assert_eq!(lines[0], "1 client agent, alive. 4 services, 1 of them critical; 1 critical node:");
+        assert!(lines[1].starts_with("  node c1 ") && lines[1].ends_with(" disk: no output"), "{screen}");
+        assert_eq!(lines[LISTED + 1..], ["  and 21 more: /v1/health/state/critical has all"]);
+        assert!(!screen.contains('\u{1b}') && lines.iter().all(|line| line.len() < 400), "{screen}");
+    }
+}

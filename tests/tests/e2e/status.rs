@@ -1,0 +1,77 @@
+//! `lictor status` on a cluster that loses one server after the other.
+
+use std::process::Command;
+
+use lictor_tests::agent::Signal;
+use lictor_tests::cluster::{client, joining, server_of};
+use lictor_tests::{Agent, binary, until};
+use serde_json::json;
+
+use super::acl::configured;
+
+/// Runs the command, and returns its exit status and all that it prints.
+fn status(address: &str, token: &str) -> (Option<i32>, String) {
+    let options = [format!("-http-addr={address}"), format!("-token={token}")];
+    let output = Command::new(binary::lictor()).arg("status").args(options).output().unwrap();
+    (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+fn wait_for(agent: &Agent, token: &str, code: i32, texts: &[&str]) {
+    let mut last = String::new();
+    until(&format!("the status is {code}: {texts:?}"), || {
+        let (found, screen) = status(&agent.address().to_string(), token);
+        if screen != last {
+            println!("{found:?}: {screen}");
+        }
+        last = screen;
+        (found == Some(code) && texts.iter().all(|text| last.contains(text))).then_some(())
+    });
+}
+
+#[test]
+fn exit_status_follows_the_servers() {
+    let directory = tempfile::tempdir().unwrap();
+    let first = Agent::start(&server_of(3, "s1", directory.path()));
+    wait_for(&first, "", 2, &["dc1: NO LEADER", "belongs to no cluster yet"]);
+    let [second, third] = ["s2", "s3"].map(|name| Agent::start(&joining(server_of(3, name, directory.path()), &first)));
+    let other = Agent::start(&joining(client("c1", directory.path()), &first));
+    other.ask("PUT", "/v1/agent/service/register", br#"{"Name": "pay", "Check": {"TTL": "1h"}}"#);
+    other.ask("PUT", "/v1/agent/check/fail/service:pay?note=no%20database", b"");
+    let services = "1 client agent, alive. 1 service, 1 of them critical:\n  pay on c1  no database\n";
+    wait_for(
+        &other,
+        "",
+        0,
+        &["dc1: HEALTHY. All 3 servers answer.", "leader  healthy", env!("CARGO_PKG_VERSION"), services],
+    );
+
+    third.end(Signal::KILL);
+    wait_for(
+        &other,
+        "",
+        1,
+        &["dc1: DEGRADED. 1 of 3 servers does not answer. Writes work; the next loss stops them.", "FAILED"],
+    );
+    second.end(Signal::KILL);
+    wait_for(&first, "", 2, &["dc1: NO LEADER. 1 of 3 voters is alive", services]);
+    wait_for(&other, "", 2, &["dc1: NO LEADER", services]);
+}
+
+#[test]
+fn health_that_cannot_be_learnt_is_unknown() {
+    let directory = tempfile::tempdir().unwrap();
+    let (code, said) = status(&format!("unix://{}/none", directory.path().display()), "");
+    assert!(code == Some(3) && said.contains("Error connecting to Lictor agent"), "{said}");
+
+    let config =
+        json!({ "acl": { "enabled": true, "default_policy": "deny", "tokens": { "initial_management": "root" } } });
+    let agent = Agent::start(&configured(directory.path(), vec!["-dev".to_owned()], &config));
+    wait_for(&agent, "root", 0, &["The only server answers"]);
+    wait_for(&agent, "", 3, &["Permission denied", "operator = \"read\""]);
+}
+
+#[test]
+fn client_agent_without_servers_has_no_leader() {
+    let directory = tempfile::tempdir().unwrap();
+    wait_for(&Agent::start(&client("c1", directory.path())), "", 2, &["dc1: NO LEADER. This agent reaches no server"]);
+}
