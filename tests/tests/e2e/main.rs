@@ -15,6 +15,7 @@ mod disk_full;
 mod dns;
 mod durability;
 mod exec;
+mod first_cluster_page;
 mod formats;
 mod guard;
 mod keyring;

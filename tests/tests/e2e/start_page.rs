@@ -20,24 +20,24 @@ const TOOLS: [&str; 4] = ["curl", "dig", "jq", "python3"];
 const END: char = '\x1e';
 
 /// A shell that keeps its variables and background jobs from one command to the next. All end when it is dropped.
-struct Shell {
+pub(super) struct Shell {
     bash: Child,
     output: PathBuf,
 }
 
 impl Shell {
-    fn start(directory: &Path, agent: &Agent) -> Self {
+    pub(super) fn start(directory: &Path) -> Self {
         let output = directory.join("output");
         let path =
             format!("{}:{}", binary::lictor().parent().unwrap().display(), std::env::var("PATH").unwrap_or_default());
         let mut command = Command::new("bash");
-        command.current_dir(directory).env("PATH", path).env("CONSUL_HTTP_ADDR", agent.address().to_string());
+        command.current_dir(directory).env("PATH", path);
         command.stdin(Stdio::piped()).stdout(File::create(&output).unwrap()).process_group(0);
         Self { bash: command.spawn().unwrap(), output }
     }
 
     /// Returns what was printed from a place on, without the marks between commands.
-    fn printed(&self, from: usize) -> (String, usize) {
+    pub(super) fn printed(&self, from: usize) -> (String, usize) {
         let output = fs::read(&self.output).unwrap();
         let output = String::from_utf8_lossy(&output[from..]);
         let mut pieces = output.split(END);
@@ -47,7 +47,7 @@ impl Shell {
     }
 
     /// Runs a command to its end, or starts it in the background. Returns the place from which on it prints.
-    fn run(&mut self, command: &str) -> usize {
+    pub(super) fn run(&mut self, command: &str) -> usize {
         let from = fs::metadata(&self.output).unwrap().len().try_into().unwrap();
         let stdin = self.bash.stdin.as_mut().unwrap();
         writeln!(stdin, "{command}\nprintf '\\036%s\\n' $?").unwrap();
@@ -89,7 +89,7 @@ fn sorted(text: &str) -> Vec<&str> {
     lines
 }
 
-fn is_missing(tool: &str) -> bool {
+pub(super) fn is_missing(tool: &str) -> bool {
     !Command::new("sh").args(["-c", &format!("command -v {tool}")]).output().unwrap().status.success()
 }
 
@@ -108,7 +108,8 @@ fn commands_of_the_first_page_print_what_it_says() {
         .replace("-p 8600", &format!("-p {dns}"))
         .replace("8080", &web);
 
-    let mut shell = Shell::start(directory.path(), &agent);
+    let mut shell = Shell::start(directory.path());
+    shell.run(&format!("export CONSUL_HTTP_ADDR={}", agent.address()));
     let missing: Vec<&str> = TOOLS.into_iter().filter(|tool| is_missing(tool)).collect();
     for section in page.split("\n## ").skip(1) {
         for (command, promise) in steps(section) {
