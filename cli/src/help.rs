@@ -95,8 +95,9 @@ fn write_commands(text: &mut String, command: &Command, path: &[String], reader:
             continue;
         }
         let _ = write!(text, "\n{title}:\n\n");
+        let width = names.iter().map(|(name, _)| name.len()).fold(12, usize::max);
         for (name, about) in names {
-            let _ = writeln!(text, "{indent}{name:<12}  {}", about.map(ToString::to_string).unwrap_or_default());
+            let _ = writeln!(text, "{indent}{name:<width$}  {}", about.map(ToString::to_string).unwrap_or_default());
         }
     }
 }
