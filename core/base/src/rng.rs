@@ -31,6 +31,14 @@ impl Rng {
         Self(ChaCha8Rng::from_seed(entropy))
     }
 
+    /// Creates a generator for secrets, which cannot be guessed by trying all seeds. Without entropy, all zeros, it is
+    /// that of [`seeded`](Self::seeded).
+    #[must_use]
+    pub fn seeded_with_entropy(seed: u64, entropy: [u8; 32]) -> Self {
+        let key = ChaCha8Rng::seed_from_u64(seed).get_seed();
+        Self::from_entropy(std::array::from_fn(|at| key[at] ^ entropy[at]))
+    }
+
     /// Fills an array with random bytes.
     pub fn bytes<const N: usize>(&mut self) -> [u8; N] {
         let mut bytes = [0; N];
@@ -81,6 +89,15 @@ mod tests {
         rng.uuid();
         assert_eq!(rng.u64(), 0x3825_a7dc_6308_0d42);
         assert_eq!(Rng::seeded(0).u64(), 0xb585_f767_a79a_3b6c);
+    }
+
+    #[test]
+    fn each_byte_of_entropy_changes_the_stream() {
+        let first = |entropy| Rng::seeded_with_entropy(1, entropy).u64();
+        assert_eq!(first([0; 32]), Rng::seeded(1).u64());
+        for changed in 0..32 {
+            assert_ne!(first(std::array::from_fn(|at| u8::from(at == changed))), first([0; 32]));
+        }
     }
 
     #[test]

@@ -164,8 +164,8 @@ pub struct Encryption {
     pub verify_incoming: bool,
     /// Whether packets are encrypted (`encrypt_verify_outgoing`).
     pub verify_outgoing: bool,
-    /// 32 random bytes of the operating system, new ones at each start. An agent that encrypts is not safe without them:
-    /// see [`gossip::encryption`].
+    /// 32 random bytes of the operating system, new ones at each start. An agent that encrypts is not safe without them
+    /// (see [`gossip::encryption`]), nor are the secrets of the tokens that it draws.
     pub entropy: [u8; 32],
 }
 

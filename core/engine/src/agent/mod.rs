@@ -105,7 +105,7 @@ pub struct Agent {
 
 impl Agent {
     /// Starts an agent at `now` with what was on its disk ([`Recovered::default`] if it is new). Everything random in
-    /// it follows from `seed`, and the nonces of encrypted gossip from the configuration's entropy, too.
+    /// it follows from `seed` and the configuration's entropy.
     ///
     /// # Panics
     /// If others could not take it into their pool ([`Config::check`]), or its keyring was not read by
@@ -125,7 +125,7 @@ impl Agent {
         // The configuration cannot hold the protocol below what the disk needs.
         config.protocol = config.protocol.max(recovered.protocol());
         config.local.time_of_day_at = now;
-        let mut rng = Rng::seeded(seed);
+        let mut rng = Rng::seeded_with_entropy(seed, config.gossip.encryption.entropy);
         let storage = Storage::new(&config, &recovered);
         let (snapshot, store) = match recovered.snapshot {
             Some(snapshot) => (Some(snapshot.meta), snapshot.store),
