@@ -41,10 +41,7 @@ impl Belongings {
     }
 
     pub(super) fn health(&self, request: &health::Request) -> Response {
-        let with_tags = |check: &Arc<Check>| {
-            let tags = self.services.get(&check.service_id).and_then(|service| service.tags.clone());
-            Arc::new(Check { service_tags: tags.unwrap_or_default(), ..Check::clone(check) })
-        };
+        let with_tags = |check| self.with_tags(check);
         match request {
             health::Request::Node { .. } => Response::Checks(read(self.checks.values().map(with_tags).collect())),
             health::Request::Checks { service, .. } => {
@@ -58,6 +55,12 @@ impl Belongings {
             }
             other => unreachable!("users do not ask for {other:?}"),
         }
+    }
+
+    /// Returns a check as it is read: with the tags of its service.
+    fn with_tags(&self, check: &Arc<Check>) -> Arc<Check> {
+        let tags = self.services.get(&check.service_id).and_then(|service| service.tags.clone());
+        Arc::new(Check { service_tags: tags.unwrap_or_default(), ..Check::clone(check) })
     }
 
     /// Returns the instances of a service, each with its own checks and those of the node.
@@ -158,7 +161,7 @@ impl Belongings {
         match record {
             Record::Node(_) => self.node.clone().map(Record::Node),
             Record::Service(service) => self.services.get(&service.id).cloned().map(Record::Service),
-            Record::Check(check) => self.checks.get(&check.id).cloned().map(Record::Check),
+            Record::Check(check) => self.checks.get(&check.id).map(|check| Record::Check(self.with_tags(check))),
         }
     }
 
