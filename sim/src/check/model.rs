@@ -3,7 +3,7 @@
 
 mod draft;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use lictor_core::api::kv::Entry;
@@ -84,8 +84,8 @@ pub(crate) enum SessionEvent {
 #[derive(Debug, Default)]
 pub(crate) struct Model {
     keys: BTreeMap<Bytes, Vec<Version>>,
-    /// Writes that took place. Each value is proposed once, so it is written once.
-    written: BTreeSet<usize>,
+    /// Writes that took place, with their indexes. Each value is proposed once, so it is written once.
+    written: BTreeMap<usize, Index>,
     /// Versions of the autopilot settings.
     autopilot: Vec<Autopilot>,
     pub(crate) sessions: Sessions,
@@ -195,7 +195,12 @@ impl Model {
         if !key.starts_with(DEFAULT_PREFIX.as_bytes())
             && let Some(writer) = writer_of(&row.value)
         {
-            ensure!(self.written.insert(writer), "the write #{writer} took place twice, again at {}", self.applied);
+            if let Some(first) = self.written.insert(writer, self.applied) {
+                return Err(format!(
+                    "the write #{writer} took place twice: as entry {first}, and again as entry {}",
+                    self.applied
+                ));
+            }
         }
         let holder = self.row(key).and_then(|(_, before)| before.holder);
         if row.holder.is_some() && row.holder != holder {
@@ -374,7 +379,7 @@ impl Model {
 
     /// Returns whether this write has taken place.
     pub(crate) fn has_written(&self, writer: usize) -> bool {
-        self.written.contains(&writer)
+        self.written.contains_key(&writer)
     }
 
     /// Returns the index at which a value was written.

@@ -18,6 +18,9 @@ pub(super) const WIDTH: usize = 200;
 /// Most events that a checker has marked. They come before the violation.
 const MOST_MARKED: usize = 20;
 
+/// The words before the index of an entry that repeats a write.
+const AGAIN: &str = "again as entry ";
+
 #[derive(Debug)]
 pub(super) struct Story {
     /// The violation in one line, or that there is none.
@@ -139,8 +142,9 @@ impl Past<'_> {
             let commits = |event: &Event| concerns(event, LogChange::Committed, *index);
             places.extend(self.last(1, |event| commits(event) && event.hosts.first() == suspects.first()));
         }
-        if let Some(index) = numbers_after(sentence, "again at ").first() {
-            places.extend(self.all(|event| concerns(event, LogChange::Committed, *index)).next());
+        if let Some(index) = numbers_after(sentence, AGAIN).first() {
+            let first = |change| self.all(move |event| concerns(event, change, *index)).next();
+            places.extend([LogChange::Appended, LogChange::Committed].into_iter().filter_map(first));
         }
         if sentence.contains("disk") || sentence.contains("durab") {
             places.extend(self.last(3, |event| event.kind == Kind::Disk && event.hosts.first() == suspects.first()));
@@ -208,6 +212,8 @@ impl Story {
         };
         let weight = |place: &usize| (!matches!(past.events[*place].kind, Kind::Log { .. }), *place);
         let violation = violation.or_else(|| evidence.iter().copied().filter(is_last_deed).max_by_key(weight));
+        let repeated = |index: &u64| past.all(|event| concerns(event, LogChange::Committed, *index)).next();
+        let violation = violation.or_else(|| numbers_after(sentence, AGAIN).first().and_then(repeated));
         let is_told = |line: &str| marked.is_some() && (line.starts_with("call ") || line.starts_with('#'));
         Self {
             headline: format!("FAILED at {} s, found by {}: {sentence}", seconds(moment), failure.found_by),

@@ -21,7 +21,7 @@ impl World {
         log_event!(
             self,
             Kind::Disk,
-            "{} hands write {} to its disk, with its log up to {}",
+            "{} begins disk write {}, with its log up to {}",
             name(host),
             write.seq,
             self.agent(host).map(|agent| agent.raft().log().last()).unwrap_or_default()
@@ -60,7 +60,12 @@ impl World {
                 self.stats.syncs += 1;
                 self.hosts[host].work.syncs += 1;
                 self.record.raft.wrote(self.hosts[host].server, seq);
-                log_event!(self, Kind::Disk, "{} has write {seq} on its disk", name(host));
+                log_event!(
+                    self,
+                    Kind::Disk,
+                    "the disk of {} has finished disk write {seq}, and no later one",
+                    name(host)
+                );
                 let now = self.now;
                 self.hosts[host].log_marks.persisted(now, seq);
                 self.feed(host, Input::Persisted(seq));

@@ -161,7 +161,13 @@ impl World {
 
     /// Stalls the thread of an agent, while other threads answer reads from its last view.
     pub fn stall_agent(&mut self, host: usize, pause: Duration) {
-        log_fault!(self, [host], pause.as_millis() as u64, "{} stalls, and only answers reads", self.title(host));
+        log_fault!(
+            self,
+            [host],
+            pause.as_millis() as u64,
+            "the agent's thread of {} stalls, while other threads answer reads",
+            self.title(host)
+        );
         let until = self.now + pause;
         self.hosts[host].stalled_until = self.hosts[host].stalled_until.max(until);
     }
