@@ -45,7 +45,11 @@ impl NoticeLog {
             Notice::Pool(event) => log_pool(event, ""),
             Notice::Wan(event) => log_pool(event, " (WAN)"),
             Notice::Left => tracing::info!("agent: left the pool for good: the agent stops"),
-            Notice::Servers(event @ (ServerEvent::Bootstrapped { .. } | ServerEvent::WaitingForOthers { .. })) => {
+            Notice::Servers(
+                event @ (ServerEvent::Bootstrapped { .. }
+                | ServerEvent::WaitingForOthers { .. }
+                | ServerEvent::InForce { .. }),
+            ) => {
                 tracing::info!("{event}");
             }
             Notice::Servers(event @ ServerEvent::NewLeader { .. }) => tracing::info!("consul: {event}"),
