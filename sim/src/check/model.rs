@@ -194,13 +194,10 @@ impl Model {
         // Keys of jobs are written by agents, and may be written again.
         if !key.starts_with(DEFAULT_PREFIX.as_bytes())
             && let Some(writer) = writer_of(&row.value)
+            && let Some(first) = self.written.insert(writer, self.applied)
         {
-            if let Some(first) = self.written.insert(writer, self.applied) {
-                return Err(format!(
-                    "the write #{writer} took place twice: as entry {first}, and again as entry {}",
-                    self.applied
-                ));
-            }
+            let again = self.applied;
+            return Err(format!("the write #{writer} took place twice: as entry {first}, and again as entry {again}"));
         }
         let holder = self.row(key).and_then(|(_, before)| before.holder);
         if row.holder.is_some() && row.holder != holder {
