@@ -2,13 +2,18 @@
 
 use std::net::SocketAddr;
 
+use lictor_core::api::Error;
 use lictor_core::api::status::Request;
 
 use crate::api_call::{Form, Parsing, Shape};
+use crate::reply;
 
-/// Parses a question for the leader.
+/// Parses a question for the leader. A datacenter that nobody knows has none: to clients of Consul 0.7 this question never fails.
 pub(crate) fn ask_leader(form: Form<'_>) -> Parsing {
-    form.call(Request::Leader, Shape::Json)
+    let shape = Shape::Own(|reply, target| {
+        matches!(reply, Err(Error::NoPathToDatacenter)).then(|| reply::json(&leader(None), target))
+    });
+    form.call(Request::Leader, shape)
 }
 
 /// Parses a question for the servers that take part in raft.

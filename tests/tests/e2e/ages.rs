@@ -62,6 +62,16 @@ const TABLE: &[Row] = &[
         request: "PUT /v1/agent/force-leave/nobody?prune&token=root", answer: (500, "No node found with name 'nobody'"),
     },
     Row {
+        subject: "`status/leader` of a datacenter that nobody knows", lictor: "`\"\"`, as for any without a leader",
+        other: "1.10: 500", source: Source::OldClients,
+        request: "GET /v1/status/leader?dc=nosuch", answer: (200, "\"\""),
+    },
+    Row {
+        subject: "`status/peers` of it", lictor: "500",
+        other: "0.7.2: the agent's own servers", source: Source::Today,
+        request: "GET /v1/status/peers?dc=nosuch", answer: (500, "No path to datacenter"),
+    },
+    Row {
         subject: "several `?tag=`", lictor: "an instance must have all",
         other: "0.7.2: the first counts", source: Source::Today,
         request: "GET /v1/catalog/service/web?tag=blue&tag=green&token=root", answer: (200, "[]"),
