@@ -46,6 +46,28 @@ struct Escaping<F> {
     inner: F,
 }
 
+/// Writes a part of a string with Go's escapes.
+#[cold]
+fn write_escaped<W: ?Sized + io::Write>(writer: &mut W, bytes: &[u8]) -> io::Result<()> {
+    let mut start = 0;
+    for (at, byte) in bytes.iter().enumerate() {
+        let escape = match byte {
+            b'<' => "\\u003c",
+            b'>' => "\\u003e",
+            b'&' => "\\u0026",
+            // U+2028 and U+2029 are E2 80 A8 and E2 80 A9.
+            0xa8 if bytes[..at].ends_with(&[0xe2, 0x80]) => "\\u2028",
+            0xa9 if bytes[..at].ends_with(&[0xe2, 0x80]) => "\\u2029",
+            _ => continue,
+        };
+        let end = if escape.starts_with("\\u2") { at - 2 } else { at };
+        writer.write_all(&bytes[start..end])?;
+        writer.write_all(escape.as_bytes())?;
+        start = at + 1;
+    }
+    writer.write_all(&bytes[start..])
+}
+
 /// Delegates the layout to the inner formatter.
 macro_rules! layout {
     ($($method:ident($($arg:ident: $type:ty),*);)*) => {
@@ -56,25 +78,12 @@ macro_rules! layout {
 }
 
 impl<F: Formatter> Formatter for Escaping<F> {
+    #[inline]
     fn write_string_fragment<W: ?Sized + io::Write>(&mut self, writer: &mut W, fragment: &str) -> io::Result<()> {
         let bytes = fragment.as_bytes();
-        let mut start = 0;
-        for (at, byte) in bytes.iter().enumerate() {
-            let escape = match byte {
-                b'<' => "\\u003c",
-                b'>' => "\\u003e",
-                b'&' => "\\u0026",
-                // U+2028 and U+2029 are E2 80 A8 and E2 80 A9.
-                0xa8 if bytes[..at].ends_with(&[0xe2, 0x80]) => "\\u2028",
-                0xa9 if bytes[..at].ends_with(&[0xe2, 0x80]) => "\\u2029",
-                _ => continue,
-            };
-            let end = if escape.starts_with("\\u2") { at - 2 } else { at };
-            writer.write_all(&bytes[start..end])?;
-            writer.write_all(escape.as_bytes())?;
-            start = at + 1;
-        }
-        writer.write_all(&bytes[start..])
+        // Without an early end, the compiler looks at many bytes at once.
+        let may_need_escape = bytes.iter().fold(false, |may, byte| may | matches!(byte, b'<' | b'>' | b'&' | 0xe2));
+        if may_need_escape { write_escaped(writer, bytes) } else { writer.write_all(bytes) }
     }
 
     fn write_char_escape<W: ?Sized + io::Write>(&mut self, writer: &mut W, escape: CharEscape) -> io::Result<()> {

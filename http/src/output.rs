@@ -128,6 +128,15 @@ impl<'m> Output<'m> {
         }
     }
 
+    /// Writes what does not fit into the piece.
+    #[cold]
+    fn write_all_beyond(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        while !bytes.is_empty() {
+            bytes = &bytes[io::Write::write(self, bytes)?..];
+        }
+        Ok(())
+    }
+
     /// Begins another piece, if there is room for it.
     #[cold]
     fn write_beyond(&mut self, bytes: &[u8]) -> io::Result<usize> {
@@ -166,6 +175,16 @@ impl io::Write for Output<'_> {
         }
         self.piece.extend_from_slice(bytes);
         Ok(bytes.len())
+    }
+
+    /// JSON comes in parts of a few bytes, for which a call would cost more than the copy.
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if bytes.len() > self.limit - self.piece.len() {
+            return self.write_all_beyond(bytes);
+        }
+        self.piece.extend_from_slice(bytes);
+        Ok(())
     }
 
     fn flush(&mut self) -> io::Result<()> {
