@@ -1,6 +1,7 @@
 //! Clusters of several agents, and what they say of each other.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicU8, Ordering};
 
 use serde_json::Value;
 
@@ -19,6 +20,14 @@ pub fn server_of(expect: usize, name: &str, directory: &Path) -> Vec<String> {
 #[must_use]
 pub fn client(name: &str, directory: &Path) -> Vec<String> {
     vec![format!("-node={name}"), format!("-data-dir={}", directory.join(name).display())]
+}
+
+/// An option that binds an agent to an address that no other one has, so that its ports are still free when it returns. On 127.0.0.1, any
+/// connection may take them meanwhile.
+#[must_use]
+pub fn own_address() -> String {
+    static NEXT: AtomicU8 = AtomicU8::new(1);
+    format!("-bind=127.0.72.{}", NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
 /// Options, and whom to join.

@@ -12,7 +12,9 @@ use std::time::{Duration, Instant};
 use lictor_client::client::{self, Client};
 use lictor_client::lock_client::{Error, Lock, LockClient, Semaphore, Terms};
 use lictor_tests::agent::{Process, Signal};
-use lictor_tests::cluster::{client as client_options, joining, leader, server_of, wait_for_members, wait_for_voters};
+use lictor_tests::cluster::{
+    client as client_options, joining, leader, own_address, server_of, wait_for_members, wait_for_voters,
+};
 use lictor_tests::wait::{TIMEOUT, until_within};
 use lictor_tests::{Agent, binary, until};
 use rustix::process::{Pid, kill_process_group};
@@ -32,6 +34,8 @@ struct Cluster {
     servers: Vec<Agent>,
     /// Where the servers are, whenever they are: those of raft and of gossip.
     ports: Vec<[String; 2]>,
+    /// The options that bind the servers.
+    addresses: [String; 3],
     clients: Vec<Agent>,
 }
 
@@ -40,7 +44,13 @@ impl Cluster {
         let directory = tempfile::tempdir().unwrap();
         let config = json!({ "session_ttl_min": "1s", "performance": { "raft_multiplier": 1 } });
         fs::write(directory.path().join("config.json"), config.to_string()).unwrap();
-        let mut cluster = Self { directory, servers: Vec::new(), ports: Vec::new(), clients: Vec::new() };
+        let mut cluster = Self {
+            directory,
+            servers: Vec::new(),
+            ports: Vec::new(),
+            addresses: [(); 3].map(|()| own_address()),
+            clients: Vec::new(),
+        };
         for at in 0..3 {
             let server = cluster.server(at);
             let shown = server.get("/v1/agent/self").json();
@@ -66,6 +76,7 @@ impl Cluster {
     /// A server, new or back.
     fn server(&self, at: usize) -> Agent {
         let mut options = server_of(3, &format!("s{at}"), self.directory.path());
+        options.push(self.addresses[at].clone());
         if let Some([raft, gossip]) = self.ports.get(at) {
             options.extend([format!("-server-port={raft}"), format!("-serf-lan-port={gossip}")]);
         }

@@ -5,7 +5,7 @@ use std::fs::{self, OpenOptions};
 use std::path::{Path, PathBuf};
 
 use lictor_tests::agent::{Process, Signal, server_options};
-use lictor_tests::cluster::{joining, server_of, wait_for_members, wait_for_voters};
+use lictor_tests::cluster::{joining, own_address, server_of, wait_for_members, wait_for_voters};
 use lictor_tests::{Agent, until};
 
 const NAMES: [&str; 3] = ["s0", "s1", "s2"];
@@ -81,15 +81,16 @@ fn remove(data: &Path) {
 }
 
 /// The options by which an agent returns to where it was.
-fn place_of(agent: &Agent) -> [String; 2] {
+fn place_of(agent: &Agent) -> [String; 3] {
     let member = &agent.get("/v1/agent/self").json()["Member"];
     let port = member["Tags"]["port"].as_str().expect("a text").to_owned();
-    [format!("-server-port={port}"), format!("-serf-lan-port={}", agent.gossip().port())]
+    let gossip = agent.gossip();
+    [format!("-server-port={port}"), format!("-serf-lan-port={}", gossip.port()), format!("-bind={}", gossip.ip())]
 }
 
 /// Three servers with 300 keys.
 fn cluster(root: &Path) -> Vec<Agent> {
-    let options = |name| server_of(3, name, root);
+    let options = |name| [server_of(3, name, root), vec![own_address()]].concat();
     let mut servers = vec![Agent::start(&options(NAMES[0]))];
     for name in &NAMES[1..] {
         servers.push(Agent::start(&joining(options(name), &servers[0])));
@@ -199,8 +200,8 @@ fn longest_log_goes_on_if_all_servers_have_lost_their_ends() {
     let longest = (0..3).max_by_key(|n| reached[*n]).unwrap();
     assert_eq!(longest, 1, "{reached:?}");
     let id = fs::read_to_string(data[longest].join("node-id")).unwrap();
-    let port = places[longest][0].strip_prefix("-server-port=").unwrap();
-    let peers = format!(r#"[{{ "id": "{}", "address": "127.0.0.1:{port}" }}]"#, id.trim());
+    let [port, _, ip] = places[longest].each_ref().map(|option| option.split_once('=').unwrap().1);
+    let peers = format!(r#"[{{ "id": "{}", "address": "{ip}:{port}" }}]"#, id.trim());
     fs::write(data[longest].join("raft/peers.json"), peers).unwrap();
     let servers = start();
     wait_for_voters(&servers[0], &servers.iter().collect::<Vec<_>>());

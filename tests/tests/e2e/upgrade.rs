@@ -249,7 +249,9 @@ impl Cluster {
         assert!(stores[0].len() > 20, "{:?}", stores[0].keys());
         for (name, store) in NAMES.iter().zip(&stores) {
             for (page, content) in store {
-                assert_eq!(Some(content), stores[0].get(page), "{page} of {name} is not as that of {}", NAMES[0]);
+                let (mut content, mut first) = (content.clone(), stores[0].get(page).cloned().unwrap_or_default());
+                drop_later_fields(&mut content.1, &mut first.1);
+                assert_eq!(content, first, "{page} of {name} is not as that of {}", NAMES[0]);
             }
             assert_eq!(store.len(), stores[0].len());
         }
@@ -287,6 +289,41 @@ fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
         }
     }
     files
+}
+
+/// Drops from two pages the fields that only one has because the released build does not show them.
+fn drop_later_fields(one: &mut Value, other: &mut Value) {
+    const LATER: [&str; 12] = [
+        "Connect",
+        "IgnoreCheckIDs",
+        "MinQuorum",
+        "NodeChecks",
+        "NodeMeta",
+        "ProtocolVersion",
+        "RemoveEmptyTags",
+        "Segment",
+        "ServiceChecks",
+        "ServiceMeta",
+        "ServiceTags",
+        "Type",
+    ];
+    match (one, other) {
+        (Value::Array(one), Value::Array(other)) => {
+            one.iter_mut().zip(other).for_each(|(one, other)| drop_later_fields(one, other));
+        }
+        (Value::Object(one), Value::Object(other)) => {
+            for name in LATER {
+                if one.contains_key(name) != other.contains_key(name) {
+                    one.remove(name);
+                    other.remove(name);
+                }
+            }
+            for (name, one) in one {
+                other.get_mut(name).into_iter().for_each(|other| drop_later_fields(one, other));
+            }
+        }
+        _ => {}
+    }
 }
 
 /// All that a server holds, by page, with its index.
