@@ -2,11 +2,12 @@
 
 mod screen;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::process::ExitCode;
 
 use hyper::StatusCode;
+use lictor_core::api::health::SERVER_SERVICE;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
@@ -14,6 +15,9 @@ use crate::client::{AgentOptions, Answer, Client, Error};
 
 /// Exit status if the health is unknown. With the others, it is what monitoring programs expect of a check.
 const UNKNOWN: u8 = 3;
+
+/// Most critical nodes that are asked for their services.
+const NODES_ASKED: usize = 100;
 
 /// Displays the health of the cluster
 #[derive(Debug, clap::Args)]
@@ -92,7 +96,7 @@ struct Catalog {
     critical: Vec<Check>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Check {
     node: String,
@@ -170,8 +174,25 @@ impl Catalog {
     /// Asks any server, so that there is an answer without a leader, too.
     fn ask(client: &Client) -> Result<Self, Error> {
         let services: BTreeMap<String, IgnoredAny> = get(client, "catalog/services", &[("stale", "")])?;
-        let services = services.keys().filter(|name| *name != lictor_core::api::health::SERVER_SERVICE).count();
-        Ok(Self { services, critical: get(client, "health/state/critical", &[("stale", "")])? })
+        let services = services.keys().filter(|name| *name != SERVER_SERVICE).count();
+        let mut critical: Vec<Check> = get(client, "health/state/critical", &[("stale", "")])?;
+        let mut concerned = Vec::new();
+        for check in critical.iter().filter(|check| check.service_name.is_empty()).take(NODES_ASKED) {
+            concerned.extend(check.of_services(client)?);
+        }
+        critical.extend(concerned);
+        Ok(Self { services, critical })
+    }
+}
+
+impl Check {
+    /// Returns this check of a node once for each service there: it takes them all out of use.
+    fn of_services(&self, client: &Client) -> Result<Vec<Self>, Error> {
+        let node: serde_json::Value = get(client, &format!("catalog/node/{}", self.node), &[("stale", "")])?;
+        let services = node["Services"].as_object().into_iter().flat_map(serde_json::Map::values);
+        let names: BTreeSet<&str> = services.filter_map(|service| service["Service"].as_str()).collect();
+        let of_service = |name: &str| Self { id: String::new(), service_name: name.to_owned(), ..self.clone() };
+        Ok(names.into_iter().filter(|name| *name != SERVER_SERVICE).map(of_service).collect())
     }
 }
 

@@ -29,6 +29,16 @@ fn wait_for(agent: &Agent, token: &str, code: i32, texts: &[&str]) {
 }
 
 #[test]
+fn critical_node_takes_its_services_with_it() {
+    let agent = Agent::dev();
+    agent.wait_for_leader();
+    let node = r#"{"Node": "far away", "Address": "192.0.2.1", "Service": {"Service": "db"},
+        "Check": {"Name": "disk", "Status": "critical", "Output": "it is full"}}"#;
+    agent.put("/v1/catalog/register", node.as_bytes());
+    wait_for(&agent, "", 0, &["1 service, 1 of them critical; 1 critical node:", "db on far away  it is full"]);
+}
+
+#[test]
 fn exit_status_follows_the_servers() {
     let directory = tempfile::tempdir().unwrap();
     let first = Agent::start(&server_of(3, "s1", directory.path()));
