@@ -23,6 +23,8 @@ pub(super) struct Banner<'b> {
     visitor: Visitor<'b>,
     /// Whether the token may ask autopilot, as far as is known. Each refusal would take the leader's time.
     may_ask_autopilot: bool,
+    /// Whether the last verdict was that writes have stopped, which must not look like a warning of that.
+    has_stopped: bool,
 }
 
 /// What the banner says.
@@ -35,14 +37,14 @@ struct Verdict {
 
 impl<'b> Banner<'b> {
     pub(super) const fn new(visitor: Visitor<'b>) -> Self {
-        Self { visitor, may_ask_autopilot: true }
+        Self { visitor, may_ask_autopilot: true, has_stopped: false }
     }
 
     pub(super) async fn render(&mut self) -> Markup {
         let reader = Reader::new(self.visitor);
         let (Verdict { status, finding, consequence }, culprits) = self.judge(&reader).await;
         html! {
-            p.banner.(status.class()) {
+            p.banner.(status.class()).stopped[self.has_stopped] {
                 span.icon.(status.class()) aria-hidden="true" {} " " strong { (finding) } " " (consequence)
                 @for culprit in culprits.iter().take(NAMED) {
                     " " a href=(reader.place.to(Page::Servers)) { (culprit) }
@@ -57,12 +59,13 @@ impl<'b> Banner<'b> {
 
     /// Returns the verdict, and the servers that are to blame.
     async fn judge(&mut self, reader: &Reader<'_>) -> (Verdict, Vec<Markup>) {
+        self.has_stopped = false;
         let (finding, consequence) = match reader.leader().await {
             Err(_) if !self.visitor.is_local() => {
                 ("This datacenter is out of reach.", "It may work for its own agents.")
             }
             Err(_) => ("No server answers.", "Writes fail, and so do reads."),
-            Ok(None) => ("There is no leader.", "Writes fail; this page shows what a server last knew."),
+            Ok(None) => ("There is no leader.", "Writes fail, and this page may be out of date."),
             Ok(Some(_)) if !self.may_ask_autopilot => return by_gossip(reader).await,
             Ok(Some(_)) => match reader.server_health().await {
                 Ok(health) => return by_autopilot(&health),
@@ -73,6 +76,7 @@ impl<'b> Banner<'b> {
                 Err(_) => ("The leader does not answer.", "Writes wait for it, or for a new one."),
             },
         };
+        self.has_stopped = true;
         let failed = servers_in_pool(reader).await.into_iter().filter(|server| server.status == MemberStatus::Failed);
         let culprits = failed.map(|server| silent(&server)).collect();
         (

@@ -109,11 +109,15 @@
     }
   }
 
+  /** The time of the agent's last answer. */
+  let answered = new Date();
+
   /** @param {boolean} isOffline */
   function setOffline(isOffline) {
+    if (!isOffline) answered = new Date();
     if (root.classList.contains("offline") === isOffline) return;
     root.classList.toggle("offline", isOffline);
-    const text = `Reconnecting: the agent has not answered since ${localTime(new Date())}. This page may be out of date.`;
+    const text = `Reconnecting: the agent has not answered since ${localTime(answered)}. This page may be out of date.`;
     say("connection", "banner warn", isOffline ? text : "");
     if (!isOffline && !hasDraft()) say("flash", "", "");
   }

@@ -92,7 +92,7 @@ fn name_of(session: &Session) -> String {
 
 fn lock_table(reader: &Reader<'_>, locks: &[&Arc<Entry>], sessions: &Sessions<'_>) -> Markup {
     if locks.is_empty() {
-        return html! { p.empty { "No lock is held." } };
+        return html! { p.empty { "No lock is held on a key that your token may read." } };
     }
     let (place, paged) = (reader.place, Paged::detail(reader.place, locks));
     let rows = html! {
