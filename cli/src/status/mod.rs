@@ -178,7 +178,8 @@ impl Catalog {
         let mut critical: Vec<Check> = get(client, "health/state/critical", &[("stale", "")])?;
         let mut concerned = Vec::new();
         for check in critical.iter().filter(|check| check.service_name.is_empty()).take(NODES_ASKED) {
-            concerned.extend(check.of_services(client)?);
+            // A name such as `..` is no path. The node is listed all the same.
+            concerned.extend(check.of_services(client).unwrap_or_default());
         }
         critical.extend(concerned);
         Ok(Self { services, critical })
