@@ -68,8 +68,7 @@ async fn members_change_under_load(mut cluster: Cluster) {
     load.turn_to(handles(&cluster));
     load.goes_on().await;
 
-    let old = (0..3).find(|n| *n != 0).unwrap();
-    remove(&mut cluster, &load, old, 0).await;
+    remove(&mut cluster, &load, 1, 0).await;
     let leader = cluster.leader().await;
     let other = cluster.up().into_iter().find(|n| *n != leader).unwrap();
     remove(&mut cluster, &load, leader, other).await;
@@ -77,9 +76,10 @@ async fn members_change_under_load(mut cluster: Cluster) {
     load.goes_on().await;
 
     let outcome = load.stop().await;
-    assert_eq!(members(&cluster.handle(new)).await.len(), 2);
+    // Any server may have led, the new one too.
     for n in cluster.up() {
         outcome.is_all_on(&cluster.handle(n)).await;
+        assert_eq!(members(&cluster.handle(n)).await.len(), 2);
     }
     let pause = outcome.longest_pause;
     println!("{} writes, the longest pause {pause:?}", outcome.acknowledged.len());
