@@ -1,4 +1,4 @@
-//! Leadership: whoever wins an election meets no other server whose lease still lasts by its own clock, and a transfer of leadership that
+//! Leadership: whoever wins an election meets no server of an earlier term whose lease still lasts by its own clock, and a transfer of leadership that
 //! succeeds has made its target the leader.
 
 use std::collections::BTreeMap;
@@ -29,7 +29,10 @@ impl Checker for Leases {
         if self.led.insert(host, term) == Some(term) {
             return Ok(());
         }
-        for (other, former) in world.agents().filter(|(other, _)| *other != host) {
+        // One that was held up may count its votes when a later term has begun. It gets no lease, and commits nothing.
+        for (other, former) in
+            world.agents().filter(|(other, former)| *other != host && former.raft_status().term <= term)
+        {
             let (until, now) = (former.raft().lease_until(), world.hosts[other].clock.local(world.now()));
             // Whoever is alone by the operator's word knows nothing of the others.
             ensure!(

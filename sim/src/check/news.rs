@@ -5,9 +5,11 @@
 use std::collections::BTreeMap;
 
 use lictor_core::agent::Agent;
+use lictor_core::api::Request;
 use lictor_core::api::catalog::Service;
 use lictor_core::api::health::SERVER_SERVICE;
 use lictor_core::gossip::Status;
+use lictor_core::id::CallId;
 use lictor_core::io::{Notice, PoolEvent};
 use lictor_core::store::Store;
 use lictor_core::time::{Duration, Instant};
@@ -16,7 +18,7 @@ use super::catalog::checks_agree;
 use super::{CheckOutcome, Checker, ensure};
 use crate::event_log;
 use crate::fault::Severity;
-use crate::kernel::World;
+use crate::kernel::{OpenCall, World};
 use crate::plan::Plan;
 
 /// Number of gossip intervals after which all members know what one knows.
@@ -62,6 +64,16 @@ impl News {
             late: 0,
             registered: BTreeMap::new(),
         }
+    }
+
+    /// Returns for how long an agent's registrations have been what they are.
+    fn unchanged_for(&mut self, host: usize, agent: &Agent, now: Instant) -> Duration {
+        let is = registered(agent);
+        let (known, since) = self.registered.entry(host).or_insert_with(|| (is.clone(), now));
+        if *known != is {
+            (*known, *since) = (is, now);
+        }
+        now.since(*since)
     }
 
     /// Checks that news does not come late as a rule. Gossip misses an agent now and then.
@@ -124,20 +136,24 @@ impl Checker for News {
         Ok(())
     }
 
+    /// Looks at the registrations before a call changes them: it may take back a change that no other look has seen.
+    fn handle_call(&mut self, world: &mut World, _: CallId, open: &OpenCall) -> CheckOutcome {
+        let may_change = matches!(&open.call.request, Request::Agent(request) if !request.is_read());
+        if let Some(agent) = world.agent(open.host).filter(|_| may_change && self.registered.contains_key(&open.host)) {
+            self.unchanged_for(open.host, agent, world.now());
+        }
+        Ok(())
+    }
+
     fn check_calm(&mut self, world: &mut World) -> CheckOutcome {
         self.check_pool(world)?;
         let leader = world.leader().and_then(|leader| world.agent(leader));
         let Some(store) = leader.map(Agent::store).filter(|_| self.registers) else { return Ok(()) };
         for (host, agent) in world.agents() {
-            let now = world.now();
-            let is = registered(agent);
-            let (known, since) = self.registered.entry(host).or_insert_with(|| (is.clone(), now));
-            if *known != is {
-                (*known, *since) = (is, now);
-            }
-            if now.since(*since) >= REGISTRATION {
+            let unchanged = self.unchanged_for(host, agent, world.now());
+            if unchanged >= REGISTRATION {
                 in_catalog(store, &world.hosts[host].config.name, agent).map_err(|why| {
-                    format!("nothing goes wrong, and the catalog lacks a change of {:?} ago: {why}", now.since(*since))
+                    format!("nothing goes wrong, and the catalog lacks a change of {unchanged:?} ago: {why}")
                 })?;
             }
         }

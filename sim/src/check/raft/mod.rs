@@ -5,7 +5,8 @@
 //!   the votes of a majority of the voters in its own log.
 //! - *Leader append-only*: a leader never truncates or rewrites its own log.
 //! - *Log matching*: an entry's index and term determine its content and the entry before it.
-//! - *Leader completeness*: a new leader has every committed entry.
+//! - *Leader completeness*: a new leader has every entry that was committed in an earlier term. One that was held up may count
+//!   its votes when a later term has committed more.
 //! - *State machine safety*: no server commits an entry that contradicts what another one has committed, whatever
 //!   crashes.
 //! - *Snapshots*: compacted entries were committed, and a snapshot belongs to that history.
@@ -42,6 +43,8 @@ pub(crate) struct Watcher {
     /// All entries ever seen at each index, with the term of the entry before.
     seen: Vec<Vec<(Mark, Term)>>,
     committed: Vec<Mark>,
+    /// Number of committed entries after the last commit of each term.
+    committed_by_term: BTreeMap<Term, usize>,
     committed_configurations: Vec<Named>,
     /// Members that an operator has named to all servers.
     forced: Option<Configuration>,
@@ -70,6 +73,7 @@ impl Watcher {
             servers: vec![Server::default(); servers],
             seen: Vec::new(),
             committed: Vec::new(),
+            committed_by_term: BTreeMap::new(),
             committed_configurations: Vec::new(),
             forced: None,
             forced_after: Index(0),
@@ -412,12 +416,12 @@ impl Watcher {
         );
         let log = &self.servers[number].log;
         self.inherited += u64::from(log.len() > self.committed.len() + 1);
-        if let Some(last) = self.committed.last() {
+        let count = self.committed_by_term.range(..=term).map(|(_, count)| *count).max().unwrap_or(0);
+        if let Some(last) = self.committed[..count].last() {
             ensure!(
-                log.get(self.committed.len() - 1) == Some(last),
-                "leader completeness: {} leads term {term} without committed entry {} of term {}",
+                log.get(count - 1) == Some(last),
+                "leader completeness: {} leads term {term} without committed entry {count} of term {}",
                 name(number),
-                self.committed.len(),
                 last.term
             );
         }
@@ -448,6 +452,7 @@ impl Watcher {
         if until > known {
             let fresh = log[known..until].to_vec();
             self.committed.extend(fresh);
+            self.committed_by_term.insert(self.servers[number].term, until);
             self.members_committed(number, known, to);
             self.newly_committed_is_durable(number, length_before)?;
         }

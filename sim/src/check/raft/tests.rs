@@ -178,6 +178,21 @@ fn leader_without_committed_entry_is_detected() {
 }
 
 #[test]
+fn late_leader_needs_no_entries_of_later_terms() {
+    let mut watcher = three();
+    for (term, leader) in [(Term(2), 2), (Term(3), 0)] {
+        watcher.voted(leader, leader, term).unwrap();
+        watcher.voted(1, leader, term).unwrap();
+    }
+    let (later, late) = (log(&[3]), log(&[2]));
+    watcher.stepped(1, &status("follower", 3, 0, &later), &of(&later)).unwrap();
+    watcher.stepped(0, &status("leader", 3, 0, &later), &of(&later)).unwrap();
+    (0..2).for_each(|server| persist(&mut watcher, server, 2));
+    watcher.stepped(0, &status("leader", 3, 2, &later), &of(&later)).unwrap();
+    watcher.stepped(2, &status("leader", 2, 0, &late), &of(&late)).unwrap();
+}
+
+#[test]
 fn leader_that_rewrites_its_log_is_detected() {
     let mut watcher = led();
     let log = log(&[2]);
