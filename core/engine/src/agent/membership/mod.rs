@@ -87,6 +87,8 @@ const FIRST_EVENTS: LamportTime = LamportTime(1);
 enum Due {
     /// The members of the previous run are joined.
     Rejoin,
+    /// A member that had failed in the previous run is tried.
+    Reconnect,
     /// The members are written down.
     PersistMembers,
     /// The clocks are written again after the disk had no room.
@@ -282,6 +284,7 @@ impl Membership {
         while let Some(due) = self.timers.pop_due(cx.now) {
             match due {
                 Due::Rejoin => self.rejoin(cx.now),
+                Due::Reconnect => self.reconnect(cx),
                 Due::PersistMembers => self.persist_members(cx),
                 Due::PersistClocks => self.persist_clocks(cx),
                 Due::Coordinate => {

@@ -75,8 +75,8 @@ struct ClocksFile {
 pub(super) struct PersistedPool {
     /// Members of the previous run that we have not met again.
     pub(super) former: Vec<PersistedMember>,
-    /// Unmet members of the previous run that had failed. They are not rejoined, but keyring operations count them.
-    failed: Vec<PersistedMember>,
+    /// Unmet members of the previous run that had failed.
+    pub(super) failed: Vec<PersistedMember>,
     /// The time at which both lists are dropped.
     former_until: Instant,
     /// The clock of events, as far as the disk has it.
@@ -134,6 +134,9 @@ impl Membership {
         self.persisted.former_until = cx.now + cx.config.gossip.options.reconnect_timeout;
         if !self.persisted.former.is_empty() {
             self.timers.set(Due::Rejoin, cx.now);
+        }
+        if !self.persisted.failed.is_empty() {
+            self.timers.set(Due::Reconnect, cx.now + cx.config.gossip.options.reconnect_interval);
         }
     }
 

@@ -36,6 +36,19 @@ impl Membership {
         self.try_former(now);
     }
 
+    /// Tries one unmet member that had failed in the previous run, as often as gossip tries those that it knows. If all agents restart
+    /// while the network is split, nothing else leads from one half to the other.
+    pub(super) fn reconnect(&mut self, cx: &Context) {
+        self.forget_former(cx.now);
+        let failed = &self.persisted.failed;
+        if self.leaving.is_some() || failed.is_empty() {
+            return;
+        }
+        let at = usize::try_from(self.rng.below(failed.len() as u64)).unwrap_or(0);
+        self.gossip.join(cx.now, [failed[at].address]);
+        self.timers.set(Due::Reconnect, cx.now + cx.config.gossip.options.reconnect_interval);
+    }
+
     fn try_former(&mut self, now: Instant) {
         let mut chosen = Vec::new();
         while chosen.len() < REJOIN_AT_ONCE && !self.rejoining.former.is_empty() {

@@ -246,6 +246,26 @@ fn restarted_agent_rejoins_its_pool() {
     world.wait_for("they meet again", SECOND * 31, |world| world.status(2, "n3") == Some(MemberStatus::Alive));
 }
 
+#[test]
+fn halves_that_restart_while_they_are_apart_meet_again() {
+    let mut world = pool(4);
+    world.run(SECOND * 5);
+    world.network.partition(&[1, 2], &[3, 4]);
+    let has_failed = |world: &mut World, n, names: [&str; 2]| {
+        names.iter().all(|name| world.status(n, name) == Some(MemberStatus::Failed))
+    };
+    world.wait_for("each half takes the other for failed", SECOND * 120, |world| {
+        (1..=4).all(|n| has_failed(world, n, if n <= 2 { ["n3", "n4"] } else { ["n1", "n2"] }))
+    });
+    world.run(SECOND * 5);
+    (1..=4).for_each(|n| world.crash(n));
+    (1..=4).for_each(|n| world.restart(n));
+    world.run(SECOND * 100);
+    assert!((1..=4).all(|n| world.pool_members(n).len() == 2));
+    world.network.heal();
+    world.wait_for("all know each other", SECOND * 120, |world| (1..=4).all(|n| world.pool_members(n).len() == 4));
+}
+
 /// Two of three members find each other again, then look for the third, whose disk was erased.
 #[test]
 fn wiped_agent_is_found_by_its_former_pool() {
