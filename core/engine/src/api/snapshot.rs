@@ -32,7 +32,8 @@ pub enum Request {
     /// Replaces the state, in steps, as it may be larger than any message or log entry. Nothing changes before the last
     /// step.
     Restore {
-        /// A new ID for each restoration, so that two cannot get mixed up.
+        /// A new ID for each restoration, so that two cannot get mixed up. Steps of the one that was completed last change
+        /// nothing.
         id: Uuid,
         /// The step.
         step: Step,

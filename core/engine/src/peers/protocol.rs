@@ -31,7 +31,7 @@ impl Protocol {
     pub const V7: Self = Self(7);
     /// The version in force becomes an entry of the log.
     pub const V8: Self = Self(8);
-    /// Access control has policies and roles.
+    /// Access control has policies and roles. A restoration takes place once, however often its steps come.
     pub const V9: Self = Self(9);
     /// The newest version that this build knows.
     pub const NEWEST: Self = Self::V9;

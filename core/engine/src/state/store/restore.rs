@@ -140,6 +140,8 @@ impl Store {
     pub(super) fn apply_restore(&mut self, id: Uuid, step: Step) -> Applied {
         let mut changes = Vec::new();
         let done = match step {
+            // These are late copies of steps that were repeated. Carried out again, they would undo all writes since.
+            _ if self.restored == Some(id) && self.protocol >= Protocol::V9 => Ok(()),
             Step::Piece { number, bytes } => self.stage(id, number, bytes),
             Step::Finish { pieces } => self.finish_restore(id, pieces, &mut changes),
             Step::Abort => {

@@ -10,6 +10,7 @@ use lictor_core::api::operator::Autopilot;
 use lictor_core::api::snapshot::Step;
 use lictor_core::api::{Error, Read, ReadOptions, Response};
 use lictor_core::id::{Index, Ticket};
+use lictor_core::protocol::Protocol;
 use lictor_core::store::acl::Command as Change;
 use lictor_core::store::image::{Damaged, Decoder, Encoder, HEADER_BYTES};
 use lictor_core::store::kv::{Command as Kv, Mode};
@@ -535,6 +536,18 @@ fn restore_wakes_all_watchers() {
     applied.touched.iter().for_each(|touch| watches.touched(touch, &mut woken));
     assert_eq!(woken.len(), queries.len());
     assert!(answers(&store).iter().zip(asked).all(|(answer, asked)| answer.changed > asked));
+}
+
+#[test]
+fn late_copies_of_steps_restore_nothing_from_version_9_on() {
+    for (to, keys) in [(Protocol::V8, 0), (Protocol::V9, 1)] {
+        let (id, image, mut store) = (Uuid::from_u128(1), pieces(&store(vec![]), 70), store(vec![]));
+        apply(&mut store, Command::Upgrade { to });
+        restore(&mut store, id, &image).unwrap();
+        apply(&mut store, Kv::Put { key: "later".into(), value: Bytes::new(), flags: 0, mode: Mode::Set }.into());
+        assert_eq!(restore(&mut store, id, &image).unwrap().response, Ok(Response::Done(true)));
+        assert_eq!(store.kv_len(), keys, "version {to}");
+    }
 }
 
 #[test]

@@ -247,7 +247,7 @@ fn inconsistent_tokens_are_rejected() {
 }
 
 pub(super) fn restore(store: &mut Store, image: Store) {
-    let id = Uuid::from_u128(1);
+    let id = Uuid::from_u128(store.index().0.into());
     let pieces: Vec<Bytes> = Encoder::new(Bytes::new(), image, 70).collect();
     let count = u32::try_from(pieces.len()).unwrap();
     let steps = (0..).zip(pieces).map(|(number, bytes)| Step::Piece { number, bytes });
