@@ -362,7 +362,7 @@ fn read_log<'a, F: Files>(
     if needed.is_empty() && scan.is_any() {
         return Err(Failure::NoLog);
     }
-    let mut recovery = wal::Recovery::new();
+    let mut recovery = wal::Recovery::behind(scan.position());
     let mut bytes = Vec::new();
     for number in needed {
         let name = wal::segment_name(*number);

@@ -130,7 +130,9 @@ impl FrameHeader {
     pub(super) fn read(segment: u64, bytes: &[u8], offset: usize) -> Slot<Self> {
         let Some(header) = header_at(bytes, offset) else { return Slot::Blank };
         if header[0..4] != FRAME_MAGIC || u32_at(header, 28) != frame_checksum(header, segment, offset as u64) {
-            return if is_zero(header) { Slot::Blank } else { Slot::Bad };
+            // A single bit has flipped in the blank space behind the log: the letters of a header alone have fourteen.
+            let bits: u32 = header.iter().map(|byte| byte.count_ones()).sum();
+            return if bits <= 1 { Slot::Blank } else { Slot::Bad };
         }
         Slot::Good(Self {
             body_bytes: u32_at(header, 4),

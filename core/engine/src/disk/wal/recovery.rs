@@ -10,11 +10,13 @@ use super::{Corrupt, LogEnd, LogState, OldSegment, Problem, Recovered, Segment};
 use crate::file::{FileName, FileOp};
 use crate::id::{Index, WriteSeq};
 use crate::protocol::Protocol;
-use crate::raft::Position;
+use crate::raft::{Payload, Position};
 
 /// Reads segments one after the other, so that only one need be in memory, and changes nothing.
 #[derive(Debug, Default)]
 pub struct Recovery {
+    /// The index of the last entry that a snapshot is known to have.
+    covered: Index,
     /// The content of the log so far.
     replay: Replay,
     /// The end of the log so far. `current` is the last segment with a valid write, or the first segment.
@@ -59,6 +61,11 @@ impl Recovery {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Returns a recovery that will [`finish`](Self::finish) with this snapshot. It keeps no content of the entries up to there.
+    pub(crate) fn behind(snapshot: Option<Position>) -> Self {
+        Self { covered: snapshot.unwrap_or(Position::START).index, ..Self::default() }
     }
 
     /// Reads one segment, a file for whose name [`segment_number`](super::segment_number) returns a number. Segments
@@ -171,11 +178,14 @@ impl Recovery {
 
     /// Replays a frame. Returns the highest index of its entries.
     fn apply(&mut self, name: &str, offset: usize, header: &FrameHeader, body: &[u8]) -> Result<Index, Corrupt> {
-        let (preface, entries) =
+        let (preface, mut entries) =
             format::decode_body(body).ok_or_else(|| corrupt(name, offset, Problem::Record(header.seq)))?;
         let is_beginning = offset == HEADER_BYTES && self.last_read == self.first_read;
         if is_beginning && self.first_read != format::FIRST_SEGMENT && !self.replay.begin(&preface) {
             return Err(corrupt(name, offset, Problem::Record(header.seq)));
+        }
+        for entry in entries.iter_mut().take_while(|entry| entry.index <= self.covered) {
+            entry.payload = Payload::Noop;
         }
         let last_index = entries.last().map_or(Index(0), |entry| entry.index);
         self.replay.apply(&preface, entries).map_err(|problem| corrupt(name, offset, problem))?;
@@ -376,6 +386,20 @@ mod tests {
         }
         let reserved = Files::from([(segment_name(1), vec![0; 4096])]);
         assert_eq!(recover(&reserved).unwrap().end.current.reserved, 4096);
+    }
+
+    #[test]
+    fn flipped_bit_behind_the_last_write_is_repaired() {
+        let (mut files, _) = log(&[0, 1]);
+        let file = files.get_mut(&segment_name(1)).unwrap();
+        let end = format::aligned(file.len());
+        file.resize(end + HEADER_BYTES, 0);
+        let sound = files.clone();
+        files.get_mut(&segment_name(1)).unwrap()[end + 19] = 4;
+        let recovered = recover(&files).unwrap();
+        assert_eq!(recovered.entries.len(), 2);
+        apply(&mut files, &recovered.repairs);
+        assert_eq!(files, sound);
     }
 
     #[test]
