@@ -1,8 +1,7 @@
 //! Measures the cost of the HTTP front end alone, with a load generator such as wrk:
 //!
 //! ```text
-//! cargo run --release -p lictor-http --example front        # serves one made-up entry on port 8580
-//! cargo run --release -p lictor-http --example front bare   # serves a constant by warp alone, for comparison
+//! cargo run --release -p lictor-http --example front    # serves one made-up entry on port 8580
 //! wrk -t1 -c64 -d5 http://127.0.0.1:8580/v1/kv/zip
 //! ```
 
@@ -18,11 +17,6 @@ use lictor_http::{Hooks, Options, Server, listen};
 #[tokio::main]
 async fn main() -> std::io::Result<()> {
     let address = ([127, 0, 0, 1], 8580);
-    if std::env::args().any(|arg| arg == "bare") {
-        let constant = warp::Filter::map(warp::any(), || "[{\"LockIndex\":0,\"Key\":\"zip\",\"Flags\":0}]");
-        warp::serve(constant).run(address).await;
-        return Ok(());
-    }
     let entry = Arc::new(Entry {
         key: Bytes::from_static(b"zip"),
         value: Bytes::from_static(b"test"),

@@ -361,7 +361,7 @@ impl Handler {
             Parsed::Call(call) => self.ask(call, head, &params, (!route.name.is_empty()).then_some(name)).await,
             Parsed::Own(permission, answer) => {
                 if let Some(permission) = permission {
-                    self.authorize(permission, head, &params).await.map_err(|error| reply::failed(&error))?;
+                    Box::pin(self.authorize(permission, head, &params)).await.map_err(|error| reply::failed(&error))?;
                 }
                 answer(Exchange { handler: self, params: &params, announced: head.announced, body, head }).await
             }

@@ -8,12 +8,14 @@
 //! - Who waits, for a turn or for memory, holds no answer meanwhile: the agent is asked again when there is room.
 //! - Long JSON is written on threads for that, of which at least one processor is kept free.
 
+use std::hash::{BuildHasher as _, Hash as _, Hasher as _, RandomState};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
+use lictor_core::api::kv::Entries;
 use lictor_core::api::{Call, ReadMeta, ReadOptions, Reply, Request, Response, exec, status};
 use lictor_core::id::Index;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -37,8 +39,8 @@ const KEPT: Duration = Duration::from_secs(1);
 /// Most lists that are known at the same time. Answers to further ones are made for each client.
 const MAX_KNOWN: usize = 64;
 
-/// Most long replies of the agent that are held at the same time. On a server they share the store's rows; elsewhere each takes as
-/// much memory as its JSON.
+/// Most long replies of the agent that are held at the same time. Each takes about as much memory as its JSON, unless it
+/// consists of the store's own rows.
 const MAX_HELD: usize = 4;
 
 /// Attempts to write an answer that grows while memory for it is awaited.
@@ -147,11 +149,46 @@ struct List {
 struct Answer {
     /// A time before which the agent did not answer. Its answer holds for all who had asked by then.
     asked: Instant,
-    /// The agent's reply without its metadata, if keeping that takes no memory.
-    value: Option<Response>,
+    source: Source,
     status: StatusCode,
     headers: HeaderMap,
     pieces: Vec<Bytes>,
+}
+
+/// What an answer was made of, as far as keeping that takes no memory.
+enum Source {
+    /// The agent's reply without its metadata, which consists of the store's own rows.
+    Rows(Response),
+    /// A hash of keys and their modify indexes, and the index of their list, which a restored snapshot moves as well.
+    Entries(u64, Index),
+    Unknown,
+}
+
+impl Source {
+    fn of(response: Response, meta: Option<ReadMeta>) -> Self {
+        match (response, meta) {
+            (Response::KvEntries(read), Some(meta)) => Self::Entries(Self::hash(&read.value), meta.index),
+            (response, _) if response.shares_rows() => Self::Rows(response),
+            _ => Self::Unknown,
+        }
+    }
+
+    fn is(&self, response: &Response, meta: ReadMeta) -> bool {
+        match (self, response) {
+            (Self::Entries(hash, index), Response::KvEntries(read)) => {
+                *index == meta.index && *hash == Self::hash(&read.value)
+            }
+            (Self::Rows(rows), response) => rows == response,
+            _ => false,
+        }
+    }
+
+    fn hash(entries: &Entries) -> u64 {
+        static SECRET: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+        let mut hasher = SECRET.build_hasher();
+        entries.iter().for_each(|entry| (&entry.key, entry.modify_index.0).hash(&mut hasher));
+        hasher.finish()
+    }
 }
 
 /// Result of an attempt to make an answer.
@@ -213,7 +250,7 @@ impl Lists {
         Self { call, memory, known: Arc::default(), held: Arc::new(Semaphore::new(MAX_HELD)) }
     }
 
-    /// Asks the agent, and converts its reply.
+    /// Asks the agent, and converts its reply. The future of a long answer is boxed, or each request would copy it.
     pub(crate) async fn answer(&self, mut question: Question, client: &Client) -> HttpResponse {
         let arrived = Instant::now();
         if !question.is_repeatable() {
@@ -223,13 +260,13 @@ impl Lists {
             let reply = (self.call)(call).await;
             return match respond_at_once(&question, &reply) {
                 Some(response) => response,
-                None => self.answer_long(List::new(question), arrived, Some(reply), client).await,
+                None => Box::pin(self.answer_long(List::new(question), arrived, Some(reply), client)).await,
             };
         }
         if !question.waits() {
             question.stop_waiting();
             if let Some(list) = self.known.find(&question) {
-                return self.answer_long(list, arrived, None, client).await;
+                return Box::pin(self.answer_long(list, arrived, None, client)).await;
             }
         }
         let reply = (self.call)(question.call.clone()).await;
@@ -238,7 +275,7 @@ impl Lists {
         }
         question.stop_waiting();
         let list = self.list_of(question);
-        self.answer_long(list, arrived, Some(reply), client).await
+        Box::pin(self.answer_long(list, arrived, Some(reply), client)).await
     }
 
     /// Returns the list that a question is about. It is known from now on, until nobody has asked for it for a while.
@@ -367,7 +404,7 @@ impl Attempt {
         let take_meta = |reply: &mut Reply| reply.as_mut().ok().and_then(Response::meta_mut).map(std::mem::take);
         let meta = take_meta(&mut reply);
         if let (Some(before), Some(meta), Ok(value)) = (before, meta, &reply)
-            && before.value.as_ref() == Some(value)
+            && before.source.is(value, meta)
         {
             return Made::Same(Answer { asked: asked.max(before.asked), ..before }, meta);
         }
@@ -384,9 +421,9 @@ impl Attempt {
             }
             Some(LongBody::Written(pieces)) => {
                 take_meta(&mut reply);
-                let value = reply.ok().filter(Response::shares_rows);
+                let source = reply.map_or(Source::Unknown, |response| Source::of(response, meta));
                 let (parts, _) = response.into_parts();
-                Made::Long(Answer { asked, value, status: parts.status, headers: parts.headers, pieces })
+                Made::Long(Answer { asked, source, status: parts.status, headers: parts.headers, pieces })
             }
         };
         drop(held);

@@ -109,7 +109,7 @@ pub struct HardState {
 /// - an entry at or before `commit` never changes (leader completeness, thesis 3.6.3).
 #[derive(Clone, Debug)]
 pub struct Log {
-    /// The position before the first entry in memory. A snapshot covers everything up to here.
+    /// The position before the first entry in memory. The state machine has everything up to here.
     base: Position,
     entries: VecDeque<Entry>,
     /// The size of all entries in memory.
@@ -131,7 +131,7 @@ impl Log {
         log
     }
 
-    /// Returns the position before the first entry in memory. A snapshot covers everything up to there.
+    /// Returns the position before the first entry in memory. The state machine has everything up to there.
     #[must_use]
     pub const fn base(&self) -> Position {
         self.base
@@ -216,7 +216,7 @@ impl Log {
         self.entries.push_back(entry);
     }
 
-    /// Compacts the log: removes the entries up to and including `index`, which a snapshot covers.
+    /// Compacts the log: removes the entries up to and including `index`.
     ///
     /// # Panics
     /// If one of them was not applied.
@@ -225,6 +225,10 @@ impl Log {
         while let Some(entry) = self.entries.pop_front_if(|entry| entry.index <= index) {
             self.bytes -= entry.size();
             self.base = entry.position();
+        }
+        // A ring goes through all of its memory, however few entries it has.
+        if self.entries.capacity() > 4 * self.entries.len().max(1024) {
+            self.entries.shrink_to(2 * self.entries.len());
         }
     }
 

@@ -1,7 +1,8 @@
 //! Snapshots and log compaction, as far as consensus is concerned.
 //!
 //! The owner takes snapshots of its state machine, stores them, and then lets [`Raft::compact`] remove the entries that
-//! they cover. [`Raft::snapshot_meta`] returns what has to be stored with a snapshot.
+//! they cover. [`Raft::snapshot_meta`] returns what has to be stored with a snapshot. Between snapshots, [`Raft::trim`]
+//! keeps the log in memory small.
 //!
 //! A follower whose next entry was compacted gets a snapshot. The leader sends it in pieces, a window of them at a
 //! time, and the follower acknowledges those that are on its disk. Lost pieces are sent again from where the follower
@@ -47,7 +48,7 @@ pub enum SnapshotRequest {
     },
 }
 
-/// The most entries that one call of [`Raft::compact`] removes.
+/// The most entries that one call of [`Raft::compact`] or [`Raft::trim`] removes.
 const MAX_COMPACTED_AT_ONCE: u64 = 4096;
 
 /// The number of election timeouts after which a silent follower holds back no compaction, and its snapshot transfer is
@@ -174,13 +175,8 @@ impl Raft {
     /// The last `trailing` entries stay, and so do those that a lagging follower needs, within `kept_bytes`.
     pub fn compact(&mut self, snapshot: Index, trailing: u64, kept_bytes: usize) -> bool {
         let mut from = Index(snapshot.0.saturating_sub(trailing)).next();
-        if let Role::Leader(leader) = &self.role {
-            let timeout = self.silence_timeout();
-            let alive = leader.progress.values().filter(|progress| self.now.since(progress.heard) < timeout);
-            let needed = alive.map(super::Progress::needs_from).min().unwrap_or(from);
-            if needed < from {
-                from = needed.max(self.log.tail_within(needed.prev(), kept_bytes)).min(from);
-            }
+        if let Some(needed) = self.needed_by_followers().filter(|needed| *needed < from) {
+            from = needed.max(self.log.tail_within(needed.prev(), kept_bytes)).min(from);
         }
         let up_to = from.prev().min(self.log.applied());
         let base = self.log.base().index;
@@ -189,6 +185,40 @@ impl Raft {
             self.log.compact(now);
         }
         now < up_to
+    }
+
+    /// Removes the oldest entries from memory, up to `applied` at most, while all take more than `bytes`. Returns whether there
+    /// may be more to remove. They are on the disk, for a restart; a follower that comes to need them gets a snapshot of the
+    /// state machine as it is then.
+    ///
+    /// Entries that a lagging follower needs stay, within `kept_bytes`.
+    pub fn trim(&mut self, applied: Index, bytes: usize, kept_bytes: usize) -> bool {
+        let mut left = self.log.bytes();
+        if left <= bytes {
+            return false;
+        }
+        let (base, needed) = (self.log.base().index, self.needed_by_followers());
+        let at_once = Index(base.0.saturating_add(MAX_COMPACTED_AT_ONCE));
+        let most = applied.min(self.log.applied()).min(self.stable.durable()).min(at_once);
+        let mut up_to = base;
+        for entry in self.log.from(base.next()).take_while(|entry| entry.index <= most) {
+            if left <= bytes || left <= kept_bytes && needed.is_some_and(|needed| entry.index >= needed) {
+                break;
+            }
+            left -= entry.size();
+            up_to = entry.index;
+        }
+        self.log.compact(up_to);
+        up_to == at_once
+    }
+
+    /// Returns the first entry that a follower needs which has answered lately; `None` if there is none, or this server does not
+    /// lead.
+    fn needed_by_followers(&self) -> Option<Index> {
+        let Role::Leader(leader) = &self.role else { return None };
+        let timeout = self.silence_timeout();
+        let alive = leader.progress.values().filter(|progress| self.now.since(progress.heard) < timeout);
+        alive.map(super::Progress::needs_from).min()
     }
 
     fn silence_timeout(&self) -> Duration {

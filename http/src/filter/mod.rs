@@ -93,7 +93,7 @@ impl Filter {
         let mut all = other_tags(request, params);
         if let Some(expression) = params.first("filter").filter(|expression| !expression.is_empty()) {
             let expression = text(expression);
-            match memory.convert(move || parse(fields, &expression)).await? {
+            match Box::pin(memory.convert(move || parse(fields, &expression))).await? {
                 Ok(expression) => all.push(expression),
                 Err(why) => return Err(Refusal::bad_request(format!("Invalid filter: {why}")).into_response()),
             }

@@ -15,12 +15,18 @@ use crate::store::Command;
 use crate::store::kv::Sweeping;
 use crate::time::Duration;
 
-/// The pause between two sweeps of the store's backlog.
+/// The pause between two sweeps of the store's backlog and of the log.
 const SWEEP_PAUSE: Duration = Duration::from_millis(10);
+
+/// The size of the entries that stay in memory when the store has them and no follower waits for them: some 100,000 small writes.
+/// A server that was away for more gets a snapshot.
+const LOG_BYTES: usize = 16 << 20;
 
 impl Agent {
     /// Closes the batch. The order of the steps matters.
     pub(super) fn close_batch(&mut self) {
+        let published = self.view.store().index();
+
         // 1. Nothing below may answer a call that relied on the last leader.
         self.follow_leader();
 
@@ -54,7 +60,7 @@ impl Agent {
         self.flush_raft(ready.write);
 
         // 7. No client waits for these. The replies to internal calls may open another batch.
-        self.maybe_sweep();
+        self.maybe_sweep(published);
         self.handle_internal_replies();
     }
 
@@ -143,7 +149,7 @@ impl Agent {
         }
     }
 
-    /// Publishes a new view, unless it would give the same answers as the last one.
+    /// Publishes a new view, unless the last one gives the same answers and holds no swept rows.
     fn publish(&mut self) {
         self.membership.refresh_view(&self.cx);
         self.cx.protocols = Arc::clone(&self.membership.view().protocols);
@@ -151,7 +157,7 @@ impl Agent {
         if self.cx.chooses_rarely(&mut self.rng, 16) {
             view = view.without_lease();
         }
-        if !view.is_equivalent_to(&self.view) {
+        if std::mem::take(&mut self.has_swept) || !view.is_equivalent_to(&self.view) {
             self.view = Arc::new(view);
             self.cx.output(Output::Publish(Arc::clone(&self.view)));
         }
@@ -171,12 +177,16 @@ impl Agent {
         }
     }
 
-    /// Sweeps a part of the store's backlog, if that is due.
-    fn maybe_sweep(&mut self) {
+    /// Sweeps a part of the store's backlog, if that is due, and lets go of entries up to `published`, which an earlier batch has
+    /// applied: so an observer sees each entry committed.
+    fn maybe_sweep(&mut self, published: Index) {
         if self.next_sweep.is_none_or(|due| due <= self.cx.now) {
+            let bytes = if self.cx.chooses_rarely(&mut self.rng, 1024) { 0 } else { LOG_BYTES };
+            let has_entries = self.raft.trim(published, bytes, self.cx.config.snapshots.kept_bytes);
             let limits = &self.cx.config.limits;
             let has_more = self.store.sweep(Sweeping { large_change: limits.large_change, rows: limits.sweep_rows });
-            self.next_sweep = has_more.then(|| self.cx.now + SWEEP_PAUSE);
+            self.has_swept = self.next_sweep.is_some();
+            self.next_sweep = (has_more || has_entries).then(|| self.cx.now + SWEEP_PAUSE);
         }
     }
 }

@@ -68,6 +68,7 @@ use crate::raft::{InitialState, Raft, Status};
 use crate::recovery::Recovered;
 use crate::registrations::Registrations;
 use crate::rng::Rng;
+use crate::rpc::Body;
 use crate::store::Store;
 use crate::time::{Duration, Instant};
 use crate::view::AgentStatistics;
@@ -98,9 +99,13 @@ pub struct Agent {
     /// The time of the next sweep of the store's backlog.
     next_sweep: Option<Instant>,
     view: Arc<View>,
+    /// Rows were swept since the view was published, which only it keeps in memory.
+    has_swept: bool,
     dropped_messages: u64,
     /// An input was handled since the last batch was closed.
     open_batch: bool,
+    /// An input was handled since the timers last ran.
+    owes_timeouts: bool,
 }
 
 impl Agent {
@@ -152,7 +157,7 @@ impl Agent {
             registered: services.registrations.counts(),
         };
         let mut agent = Self {
-            view: Arc::new(View::new(&config, &raft, false, &store, membership.view(), statistics)),
+            view: Arc::new(View::new(&config, &raft, false, Arc::new(store.clone()), membership.view(), statistics)),
             cx: Context::new(config, now),
             rng,
             raft,
@@ -168,8 +173,10 @@ impl Agent {
             led_since: Instant::ZERO,
             next_announcement: now,
             next_sweep: None,
+            has_swept: false,
             dropped_messages: 0,
             open_batch: true,
+            owes_timeouts: false,
         };
         // A restarted server answers stale reads from all that it knew to be committed.
         agent.apply_committed();
@@ -184,6 +191,11 @@ impl Agent {
         let now = self.cx.now.max(now);
         self.cx.now = now;
         self.open_batch = true;
+        // Most inputs of a busy agent are of these kinds. For all of them in a batch, the timers run once.
+        self.owes_timeouts = match &input {
+            Input::Message(envelope) => matches!(envelope.body, Body::Forward(_) | Body::ForwardReply { .. }),
+            input => matches!(input, Input::Call { .. }),
+        };
         match input {
             Input::Call { id, call } => self.admit(Caller::Client(id), call, None),
             Input::Hangup { id } => self.hang_up(Caller::Client(id)),
@@ -206,7 +218,9 @@ impl Agent {
             Input::Timeout => {}
         }
         self.perform_actions();
-        self.handle_timeouts(now);
+        if !self.owes_timeouts {
+            self.handle_timeouts(now);
+        }
     }
 
     /// Runs all timers that are due, whatever the input was.
@@ -237,6 +251,9 @@ impl Agent {
     /// they belong to.
     pub fn poll_output(&mut self) -> Option<Output> {
         while !self.cx.has_outputs() && self.open_batch {
+            if std::mem::take(&mut self.owes_timeouts) {
+                self.handle_timeouts(self.cx.now);
+            }
             self.open_batch = false;
             self.close_batch();
             // A call may have been moved to a stage whose deadline has passed already.

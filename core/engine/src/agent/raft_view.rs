@@ -30,6 +30,8 @@ pub(super) struct RaftView<'a> {
 }
 
 impl<'a> RaftView<'a> {
+    /// Most callers need a few of the fields, and inlining spares them the others.
+    #[inline(always)]
     pub(super) fn of(raft: &'a Raft) -> Self {
         let status = raft.status();
         Self {

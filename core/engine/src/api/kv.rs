@@ -11,7 +11,7 @@ use crate::id::{Index, SessionId};
 /// A key: any bytes, in byte order. The decoded path of a request, which need not be UTF-8.
 pub type Key = Bytes;
 
-/// Entries, shared with the store they were read from.
+/// Entries, which share their keys and values with the store they were read from.
 pub type Entries = Vec<Arc<Entry>>;
 
 /// A key with its value and metadata.

@@ -371,11 +371,10 @@ impl Response {
     }
 
     /// Returns whether the result consists of the store's own rows, which take no memory besides. What another agent has sent
-    /// does not.
+    /// does not. Nor do entries of keys, which are made for each read.
     #[must_use]
     pub fn shares_rows(&self) -> bool {
         let holders = match self {
-            Self::KvEntries(read) => read.value.last().map(Arc::strong_count),
             Self::Nodes(read) => read.value.last().map(Arc::strong_count),
             Self::Instances(read) => read.value.last().map(|instance| Arc::strong_count(&instance.service)),
             Self::Checks(read) => read.value.last().map(Arc::strong_count),

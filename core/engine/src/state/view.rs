@@ -30,7 +30,7 @@ use crate::time::{Duration, Instant};
 #[derive(Clone, Debug)]
 pub struct View {
     config: Arc<Config>,
-    store: Store,
+    store: Arc<Store>,
     status: Status,
     leader: Option<SocketAddr>,
     members: Arc<Configuration>,
@@ -70,14 +70,14 @@ impl View {
         config: &Arc<Config>,
         raft: &Raft,
         is_ready: bool,
-        store: &Store,
+        store: Arc<Store>,
         pool_view: &Arc<PoolView>,
         statistics: AgentStatistics,
     ) -> Self {
         let (applied_index, applied_members) = raft.membership().at(raft.applied().index);
         Self {
             config: Arc::clone(config),
-            store: store.clone(),
+            store,
             status: raft.status(),
             leader: raft.leader_address().map(|(_, address)| address).filter(|_| is_ready || !raft.is_leader()),
             members: Arc::clone(raft.members()),
@@ -90,6 +90,11 @@ impl View {
             pool_view: Arc::clone(pool_view),
             statistics,
         }
+    }
+
+    /// Returns its store, for the next view.
+    pub(crate) const fn shared_store(&self) -> &Arc<Store> {
+        &self.store
     }
 
     /// Makes a view that leaves default reads to the agent, as if the leader had no lease.
@@ -229,7 +234,7 @@ impl View {
             configuration: Configuration::clone(configuration),
             configuration_index: *configuration_index,
         };
-        crate::snapshot::image(&meta, self.store.clone(), self.config.snapshots.piece_bytes)
+        crate::snapshot::image(&meta, Store::clone(&self.store), self.config.snapshots.piece_bytes)
     }
 
     /// Returns the leader's address. A view that is old names this server no more: it may have been deposed since, while
@@ -264,7 +269,7 @@ impl View {
 
     /// Returns the replicated state, for statistics.
     #[must_use]
-    pub const fn store(&self) -> &Store {
+    pub fn store(&self) -> &Store {
         &self.store
     }
 

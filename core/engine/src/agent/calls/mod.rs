@@ -347,6 +347,11 @@ impl Calls {
         self.queued.len() > 1
     }
 
+    /// Returns whether more calls are woken, and no long read waits for its turn.
+    pub(super) fn has_only_woken(&self) -> bool {
+        !self.woken.is_empty() && self.queued.is_empty()
+    }
+
     /// Returns the next of the reads that take long.
     pub(super) fn next_queued(&self) -> Option<Ticket> {
         self.queued.first_key_value().map(|((_, ticket), ())| *ticket)

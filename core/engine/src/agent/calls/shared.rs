@@ -1,13 +1,13 @@
-//! The answer to a long read, for others that ask for the same.
+//! The answer to a long read or a list of entries, for others that ask for the same.
 //!
-//! Clients that block on one long list wake together. The first one reads the list, and the others share its result
+//! Clients that block on one list wake together. The first one reads the list, and the others share its result
 //! until the list changes.
 
 use crate::api::{ReadOptions, Request, kv};
 use crate::id::Index;
 use crate::store::{QueryResult, Store, StoreChange, StoreQuery};
 
-/// The last answer to a long read, as long as it holds.
+/// The last such answer, as long as it holds.
 #[derive(Debug, Default)]
 pub(in crate::agent) struct SharedResult(Option<(Request, QueryResult)>);
 

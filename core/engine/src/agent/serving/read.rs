@@ -1,12 +1,14 @@
 //! Requests that a server answers without the log: reads, prepared queries, renewals and operations on gossip keys.
 
+use std::sync::Arc;
+
 use super::authorization::caller_token;
 use crate::acl::Authority;
 use crate::agent::Agent;
 use crate::agent::action::{Action, InternalCall, Served};
 use crate::agent::calls::failover::{Failover, NEXT_DATACENTER_AFTER};
 use crate::agent::calls::{Caller, OpenCall, Stage};
-use crate::api::{Call, Error, Kind, Read, ReadMeta, Reply, Request, Response, Source, acl, session, snapshot};
+use crate::api::{Call, Error, Kind, Read, ReadMeta, Reply, Request, Response, Source, acl, kv, session, snapshot};
 use crate::authorize;
 use crate::id::{Index, Ticket};
 use crate::store::StoreQuery;
@@ -47,6 +49,10 @@ impl Agent {
         let evaluation = evaluate(store, authority, request, self.read_meta(), if_unchanged, |query| match has_turn {
             true => self.shared_result.read(store, request, self.calls.has_others_queued()),
             false if store.takes_long(query) => None,
+            // Entries are made for each read.
+            false if matches!(query, StoreQuery::Kv(kv::Request::List { .. })) => {
+                self.shared_result.read(store, request, self.calls.has_only_woken())
+            }
             false => store.read(query),
         });
         // A queued read is counted already.
@@ -146,6 +152,9 @@ impl Agent {
         let registered = self.services.counts(&self.cx);
         let statistics =
             AgentStatistics { dropped: self.dropped_messages, snapshot: self.storage.snapshots.newest(), registered };
-        View::new(&self.cx.config, &self.raft, self.serves_as_leader(), &self.store, self.membership.view(), statistics)
+        // Most batches apply nothing, and a clone of the store touches each of its tables.
+        let is_current = self.view.store().index() == self.store.index() && !self.has_swept;
+        let store = if is_current { Arc::clone(self.view.shared_store()) } else { Arc::new(self.store.clone()) };
+        View::new(&self.cx.config, &self.raft, self.serves_as_leader(), store, self.membership.view(), statistics)
     }
 }

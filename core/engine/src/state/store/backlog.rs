@@ -16,7 +16,8 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 use super::lock::Delay;
-use crate::api::kv::{Entry, Key};
+use super::rows::{Fields, Rows};
+use crate::api::kv::Key;
 use crate::api::session::{Behavior, Session};
 use crate::id::{Index, SessionId};
 
@@ -129,7 +130,7 @@ impl Backlog {
     }
 
     /// Returns what has become of a row.
-    pub(super) fn pending(&self, row: &Entry) -> PendingChange {
+    pub(super) fn pending(&self, row: &Fields<'_>) -> PendingChange {
         if self.is_empty() {
             return PendingChange::default();
         }
@@ -143,8 +144,15 @@ impl Backlog {
         }
     }
 
+    /// Returns the key of a row with the lock delay that has begun for it, if one has.
+    pub(super) fn delayed(&self, row: &Fields<'_>) -> Option<(&Key, Delay)> {
+        let end = self.history(row).0?;
+        let key = end.keys.get(row.key).expect("the end of a session has the keys of its unsettled rows");
+        Some((key, Delay::after(end.index, &end.session)?))
+    }
+
     /// Returns the changes of a row in their order: the end of its holder's session, and the deletion of a tree with its prefix.
-    fn history(&self, row: &Entry) -> (Option<&End>, Option<(&Key, &Tree)>) {
+    fn history(&self, row: &Fields<'_>) -> (Option<&End>, Option<(&Key, &Tree)>) {
         let tree_at = |length: &usize| {
             let (prefix, trees) = self.trees.get_key_value(row.key.get(..*length)?)?;
             trees.iter().find(|tree| tree.index > row.modify_index).map(|tree| (prefix, tree))
@@ -161,7 +169,7 @@ impl Backlog {
     }
 
     /// Takes note that a row is settled, and returns what had become of it.
-    pub(super) fn settle(&mut self, row: &Entry) -> PendingChange {
+    pub(super) fn settle(&mut self, row: &Fields<'_>) -> PendingChange {
         let pending = self.pending(row);
         let (end, tree) = self.history(row);
         let (end, tree) = (end.map(|end| end.index), tree.map(|(prefix, tree)| (prefix.clone(), tree.index)));
@@ -203,17 +211,17 @@ impl Backlog {
 
     /// Returns the keys of the next rows that the table is to settle, after a look at `limit` rows at most, and how many it has looked
     /// at; `None` if all are settled.
-    pub(super) fn next_keys(&mut self, rows: &OrdMap<Key, Arc<Entry>>, limit: usize) -> Option<(usize, Vec<Key>)> {
+    pub(super) fn next_keys(&mut self, rows: &Rows, limit: usize) -> Option<(usize, Vec<Key>)> {
         if let Some((prefix, _)) = self.trees.get_min() {
             let prefix = prefix.clone();
             let tree = self.trees.get_mut(&prefix).and_then(|trees| trees.first_mut()).expect("no list is empty");
             let begin = tree.swept.as_deref().map_or(Bound::Included(&*prefix), Bound::Excluded);
-            let rest = rows.range::<_, [u8]>((begin, Bound::Unbounded)).take_while(|(key, _)| key.starts_with(&prefix));
-            let seen: Vec<&Arc<Entry>> = rest.take(limit).map(|(_, row)| row).collect();
+            let rest = rows.between(begin, Bound::Unbounded).take_while(|row| row.key.starts_with(&prefix));
+            let seen: Vec<_> = rest.take(limit).collect();
             let last = seen.last().expect("a tree is there until all its rows are settled");
-            tree.swept = Some(last.key.clone());
+            tree.swept = Some(last.owned_key());
             let older = seen.iter().filter(|row| row.modify_index < tree.index);
-            return Some((seen.len(), older.map(|row| row.key.clone()).collect()));
+            return Some((seen.len(), older.map(|row| row.owned_key()).collect()));
         }
         let (session, _) = self.ends.get_min()?;
         let session = *session;

@@ -2,6 +2,7 @@
 
 use super::catalog::{Catalog, Name};
 use super::prepared::Queries;
+use super::rows::Fields;
 use super::{Store, acl, kv};
 use crate::api::acl::{Policy, Role, Token};
 use crate::api::catalog::{Check, Node, Service};
@@ -81,7 +82,7 @@ impl Contents {
             return Err("a key is there twice");
         }
         store.kv = kv::Table::with_totals(index, Index(0));
-        self.entries.into_iter().try_for_each(|entry| store.kv.load(entry, &store.sessions))?;
+        self.entries.iter().try_for_each(|entry| store.kv.load(Fields::of(entry), &store.sessions))?;
         if !self.nodes.is_empty() {
             store.catalog = Catalog::with_totals(index, Index(0));
         }
@@ -135,7 +136,7 @@ impl Store {
             checks: catalog.checks_after(None).map(|(_, check)| check.clone()).collect(),
             coordinates: catalog.coordinates_after(None).map(|(_, node)| node.clone()).collect(),
             sessions: sessions.after(None).map(|(_, session)| Session::clone(session)).collect(),
-            entries: kv.entries_after(None).map(|(_, entry)| Entry::clone(&entry)).collect(),
+            entries: kv.entries_after(None).map(|row| row.entry()).collect(),
             queries: queries.after(None).map(|(_, query)| Query::clone(query)).collect(),
             tokens: tokens.after(None).map(|(_, token)| Token::clone(token)).collect(),
             policies: tokens.policies.after(None).map(|policy| Policy::clone(policy)).collect(),

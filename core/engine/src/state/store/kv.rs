@@ -1,21 +1,21 @@
 //! The table of keys: entries, their locks, and tombstones.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use imbl::{OrdMap, OrdSet};
+use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
 
 use super::backlog::{Backlog, PendingChange};
 use super::lock::{Delay, Locks};
+use super::rows::{Fields, Row, Rows};
 use super::session::Sessions;
-use super::table::{after, merge, under};
+use super::table::merge;
 use super::tombstone::Tombstones;
 use super::{Applied, StoreChange};
-use crate::api::kv::{Entry, Key};
+use crate::api::kv::Key;
 use crate::api::session::Session;
 use crate::api::{Error, Read, Response};
 use crate::id::{Index, SessionId};
@@ -101,14 +101,14 @@ impl Default for Sweeping {
 
 /// The table of keys. Invariants:
 ///
-/// - each entry is stored under its own key, and `1 <= create_index <= modify_index <= changed`;
+/// - for each entry, `1 <= create_index <= modify_index <= changed`;
 /// - no key has both an entry and a tombstone;
 /// - `locks` knows the holder of every entry that has one.
 ///
 /// All of this holds for the entries as everybody sees them: `rows` may be older, and `backlog` knows what has become of them.
 #[derive(Clone, Default)]
 pub(super) struct Table {
-    rows: OrdMap<Key, Arc<Entry>>,
+    rows: Rows,
     backlog: Backlog,
     tombstones: Tombstones,
     locks: Locks,
@@ -139,65 +139,57 @@ impl Table {
     pub(super) fn apply(&mut self, index: Index, command: Command, sessions: &Sessions) -> Applied {
         let mut changes = Vec::new();
         let response = match self.write(index, command, sessions, &mut changes) {
-            Ok(_) => Ok(Response::Done(true)),
+            Ok(()) => Ok(Response::Done(true)),
             Err(Refusal::NoSession(session)) => Err(Error::InvalidSession(session.to_string())),
             Err(Refusal::Stale | Refusal::Held | Refusal::Delayed | Refusal::NotHeld) => Ok(Response::Done(false)),
         };
         Applied { response, touched: changes }
     }
 
-    /// Applies a command, alone or as one of several at the same index, and adds its changes to `changes`. Returns the
-    /// entry that it has written, if any.
+    /// Applies a command, alone or as one of several at the same index, and adds its changes to `changes`.
     pub(super) fn write(
         &mut self,
         index: Index,
         command: Command,
         sessions: &Sessions,
         changes: &mut Vec<StoreChange>,
-    ) -> Result<Option<Arc<Entry>>, Refusal> {
+    ) -> Result<(), Refusal> {
         let before = changes.len();
-        let written = match command {
+        match command {
             Command::Put { key, value, flags, mode } => {
-                let entry = self.put(index, key, value, flags, mode, sessions)?;
-                changes.push(StoreChange::Key(entry.key.clone()));
-                Some(entry)
+                self.put(index, &key, &value, flags, mode, sessions)?;
+                changes.push(StoreChange::Key(key));
             }
-            Command::Delete { key, cas } => {
-                self.delete(index, &key, cas, changes)?;
-                None
-            }
-            Command::DeleteTree { prefix } => {
-                self.delete_tree(index, &prefix, changes);
-                None
-            }
-        };
+            Command::Delete { key, cas } => self.delete(index, &key, cas, changes)?,
+            Command::DeleteTree { prefix } => self.delete_tree(index, &prefix, changes),
+        }
         if changes.len() > before {
             self.changed = index;
         }
-        Ok(written)
+        Ok(())
     }
 
     /// Returns the entry of a key.
-    pub(super) fn entry(&self, key: &[u8]) -> Option<Cow<'_, Arc<Entry>>> {
+    pub(super) fn entry(&self, key: &[u8]) -> Option<Row<'_>> {
         self.seen(self.rows.get(key)?).ok()
     }
 
     /// Returns whether a read of what begins with `prefix` goes through at least so many rows, be they deleted or not.
     pub(super) fn has_rows(&self, prefix: &[u8], count: usize) -> bool {
-        count == 0 || under(&self.rows, prefix).nth(count - 1).is_some()
+        self.rows.has(prefix, count)
     }
 
     /// Returns all entries whose keys begin with `prefix`, in byte order.
-    pub(super) fn entries_under<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = Cow<'a, Arc<Entry>>> {
-        under(&self.rows, prefix).filter_map(|(_, row)| self.seen(row).ok())
+    pub(super) fn entries_under<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = Row<'a>> {
+        self.rows.under(prefix).filter_map(|row| self.seen(row).ok())
     }
 
     /// Returns a row as everybody sees it, or when it was deleted.
-    fn seen<'a>(&self, row: &'a Arc<Entry>) -> Result<Cow<'a, Arc<Entry>>, Index> {
-        match self.backlog.pending(row) {
+    fn seen<'a>(&self, row: Row<'a>) -> Result<Row<'a>, Index> {
+        match self.backlog.pending(&row) {
             PendingChange { deleted: Some(index), .. } => Err(index),
-            PendingChange { released: Some(index), .. } => Ok(Cow::Owned(Arc::new(released(row, index)))),
-            _ => Ok(Cow::Borrowed(row)),
+            PendingChange { released: Some(index), .. } => Ok(row.released(index)),
+            _ => Ok(row),
         }
     }
 
@@ -206,22 +198,22 @@ impl Table {
         match self.rows.get(key).map(|row| self.seen(row)) {
             None => (self.tombstones.of(key), Response::KvEntries(Read::new(Vec::new()))),
             Some(Err(deleted)) => (deleted.max(self.tombstones.floor()), Response::KvEntries(Read::new(Vec::new()))),
-            Some(Ok(entry)) => (entry.modify_index, Response::KvEntries(Read::new(vec![entry.into_owned()]))),
+            Some(Ok(row)) => (row.modify_index, Response::KvEntries(Read::new(vec![Arc::new(row.entry())]))),
         }
     }
 
     /// Returns all entries whose keys begin with `prefix`.
     pub(super) fn list(&self, prefix: &[u8]) -> (Index, Response) {
         let mut found = Vec::new();
-        let latest = self.visit_under(prefix, |entry| found.push(entry.into_owned()));
+        let latest = self.visit_under(prefix, |row| found.push(Arc::new(row.entry())));
         (latest, Response::KvEntries(Read::new(found)))
     }
 
     /// Visits all entries whose keys begin with `prefix`, in byte order. Returns the last index at which one of them changed, or
     /// may have been deleted.
-    fn visit_under<'a>(&'a self, prefix: &'a [u8], mut visit: impl FnMut(Cow<'a, Arc<Entry>>)) -> Index {
+    fn visit_under<'a>(&'a self, prefix: &'a [u8], mut visit: impl FnMut(Row<'a>)) -> Index {
         let mut latest = Index(0);
-        for (_, row) in under(&self.rows, prefix) {
+        for row in self.rows.under(prefix) {
             match self.seen(row) {
                 Err(deleted) => latest = latest.max(deleted),
                 Ok(entry) => {
@@ -239,28 +231,25 @@ impl Table {
     /// folded subtree that was. That allocates nothing, and needs no search for the separator, as all keys that begin
     /// with a folded one are adjacent.
     pub(super) fn keys(&self, prefix: &[u8], separator: &[u8]) -> (Index, Response) {
-        let mut found = Vec::new();
-        let mut folded: Option<Key> = None;
-        let latest = self.visit_under(prefix, |entry| {
-            let key = &entry.key;
-            if folded.as_ref().is_some_and(|folded| key.starts_with(folded)) {
+        let (mut all, mut lengths, mut folded) = (Vec::new(), Vec::new(), None);
+        let latest = self.visit_under(prefix, |row| {
+            if folded.is_some_and(|folded| row.key.starts_with(folded)) {
                 return;
             }
-            match position(&key[prefix.len()..], separator) {
-                Some(at) => {
-                    let fold = key.slice(..prefix.len() + at + separator.len());
-                    folded = Some(fold.clone());
-                    found.push(fold);
-                }
-                None => found.push(key.clone()),
-            }
+            folded =
+                position(&row.key[prefix.len()..], separator).map(|at| &row.key[..prefix.len() + at + separator.len()]);
+            let key = folded.unwrap_or(row.key);
+            all.extend_from_slice(key);
+            lengths.push(key.len());
         });
-        (latest, Response::KvKeys(Read::new(found)))
+        // The keys share one allocation.
+        let mut all = Bytes::from(all);
+        (latest, Response::KvKeys(Read::new(lengths.into_iter().map(|length| all.split_to(length)).collect())))
     }
 
     /// Returns the entries after this key; without one, all entries. Finds the first in O(log n).
-    pub(super) fn entries_after(&self, key: Option<&Key>) -> impl Iterator<Item = (&Key, Cow<'_, Arc<Entry>>)> {
-        after(&self.rows, key).filter_map(|(key, row)| Some((key, self.seen(row).ok()?)))
+    pub(super) fn entries_after(&self, key: Option<&Key>) -> impl Iterator<Item = Row<'_>> {
+        self.rows.after(key.map(|key| &**key)).filter_map(|row| self.seen(row).ok())
     }
 
     /// Returns an empty table with the totals of an image, whose rows follow.
@@ -269,22 +258,24 @@ impl Table {
     }
 
     /// Adds an entry from an image, if it is consistent with the rest.
-    pub(super) fn load(&mut self, entry: Entry, sessions: &Sessions) -> Result<(), &'static str> {
-        let Entry { create_index, modify_index, session, .. } = entry;
+    pub(super) fn load(&mut self, entry: Fields<'_>, sessions: &Sessions) -> Result<(), &'static str> {
+        let Fields { create_index, modify_index, session, .. } = entry;
         if create_index == Index(0) || create_index > modify_index || modify_index > self.changed {
             return Err("an entry was written at an index that cannot be");
         }
         if session.is_some_and(|session| !sessions.exists(session)) {
             return Err("a lock is held by a session that does not exist");
         }
-        self.locks.set_holder(&entry.key, None, session);
-        self.rows.insert(entry.key.clone(), Arc::new(entry));
+        if session.is_some() {
+            self.locks.set_holder(&entry.owned_key(), None, session);
+        }
+        self.rows.insert(entry);
         Ok(())
     }
 
     /// Adds a tombstone from an image, if it is consistent with the rest. All entries must be loaded before.
     pub(super) fn load_tombstone(&mut self, key: Key, index: Index) -> Result<(), &'static str> {
-        if self.rows.contains_key(&key) {
+        if self.rows.get(&key).is_some() {
             return Err("a key is both there and deleted");
         }
         if index <= self.tombstones.floor() || index > self.changed {
@@ -336,37 +327,34 @@ impl Table {
     }
 
     /// Writes to the row of a key what has become of it, and returns that. Nobody sees a difference.
-    fn settle(&mut self, key: &[u8]) -> PendingChange {
+    fn settle(&mut self, key: &Key) -> PendingChange {
         if self.backlog.is_empty() {
             return PendingChange::default();
         }
-        let Some(row) = self.rows.get(key).cloned() else { return PendingChange::default() };
-        let pending = self.backlog.settle(&row);
+        let Some(row) = self.rows.get(key) else { return PendingChange::default() };
+        let (pending, holder) = (self.backlog.settle(&row), row.session);
         if let Some(delay) = pending.delay {
-            self.locks.delay(row.key.clone(), delay);
+            self.locks.delay(key.clone(), delay);
         }
         if let Some(index) = pending.deleted {
             self.rows.remove(key);
-            self.locks.set_holder(&row.key, row.session, None);
-            self.tombstones.insert(row.key.clone(), index);
+            self.locks.set_holder(key, holder, None);
+            self.tombstones.insert(key.clone(), index);
         } else if let Some(index) = pending.released {
-            self.rows.insert(row.key.clone(), Arc::new(released(&row, index)));
+            self.rows.release(key, index);
         }
         pending
     }
 
     /// Returns the lock delay of a key.
     pub(super) fn delay_of(&self, key: &[u8]) -> Option<Delay> {
-        let pending = self.rows.get(key).map(|row| self.backlog.pending(row)).unwrap_or_default();
+        let pending = self.rows.get(key).map(|row| self.backlog.pending(&row)).unwrap_or_default();
         pending.delay.or_else(|| self.locks.delay_of(key))
     }
 
     /// Returns the keys with a lock delay that come after this one; without one, all of them.
     pub(super) fn delays_after(&self, key: Option<&Key>) -> impl Iterator<Item = (&Key, Delay)> {
-        merge(
-            self.locks.delays_after(key),
-            self.unsettled_after(key).filter_map(|(key, pending)| Some((key, pending.delay?))),
-        )
+        merge(self.locks.delays_after(key), self.unsettled_after(key).filter_map(|row| self.backlog.delayed(&row)))
     }
 
     /// Returns the lock delays that began after this index, each at least once.
@@ -390,10 +378,9 @@ impl Table {
         self.locks.end_delay(key, since);
     }
 
-    /// Returns the unsettled rows after this key, with what has become of them; without one, all of them.
-    fn unsettled_after(&self, key: Option<&Key>) -> impl Iterator<Item = (&Key, PendingChange)> {
-        let rows = (!self.backlog.is_empty()).then(|| after(&self.rows, key));
-        rows.into_iter().flatten().map(|(key, row)| (key, self.backlog.pending(row)))
+    /// Returns the rows after this key that may be unsettled; without one, all of them.
+    fn unsettled_after(&self, key: Option<&Key>) -> impl Iterator<Item = Row<'_>> {
+        (!self.backlog.is_empty()).then(|| self.rows.after(key.map(|key| &**key))).into_iter().flatten()
     }
 
     /// Reaps the tombstones up to and including `up_to`.
@@ -424,9 +411,10 @@ impl Table {
     }
 
     /// Returns the deleted keys after this one, by key, with their tombstones' indexes; without one, all of them.
-    pub(super) fn tombstones_after(&self, key: Option<&Key>) -> impl Iterator<Item = (&Key, Index)> {
-        let buried = self.tombstones.after(key).map(|(key, index)| (key, *index));
-        let unsettled = self.unsettled_after(key).filter_map(|(key, pending)| Some((key, pending.deleted?)));
+    pub(super) fn tombstones_after(&self, key: Option<&Key>) -> impl Iterator<Item = (&[u8], Index)> {
+        let buried = self.tombstones.after(key).map(|(key, index)| (&**key, *index));
+        let unsettled =
+            self.unsettled_after(key).filter_map(|row| Some((row.key, self.backlog.pending(&row).deleted?)));
         merge(buried, unsettled.filter(|(_, index)| *index > self.floor()))
     }
 
@@ -452,36 +440,34 @@ impl Table {
     fn put(
         &mut self,
         index: Index,
-        key: Key,
-        value: Bytes,
+        key: &Key,
+        value: &[u8],
         flags: u64,
         mode: Mode,
         sessions: &Sessions,
-    ) -> Result<Arc<Entry>, Refusal> {
-        self.settle(&key);
-        let existing = self.rows.get(&key).map(|entry| &**entry);
-        let (lock_index, session) = lock_after(mode, existing, sessions)?;
+    ) -> Result<(), Refusal> {
+        self.settle(key);
+        let existing = self.rows.get(key);
+        let (lock_index, session) = lock_after(mode, existing.as_deref(), sessions)?;
         if let Mode::Lock { judged_at, .. } = mode {
-            if self.locks.delay_of(&key).is_some_and(|delay| delay.since > judged_at) {
+            if self.locks.delay_of(key).is_some_and(|delay| delay.since > judged_at) {
                 return Err(Refusal::Delayed);
             }
-            self.locks.clear_delay(&key);
+            self.locks.clear_delay(key);
         }
-        self.locks.set_holder(&key, existing.and_then(|entry| entry.session), session);
+        self.locks.set_holder(key, existing.and_then(|entry| entry.session), session);
         let create_index = existing.map_or(index, |entry| entry.create_index);
-        let entry = Entry { key: key.clone(), value, flags, create_index, modify_index: index, lock_index, session };
         if existing.is_none() {
-            self.tombstones.remove(&key);
+            self.tombstones.remove(key);
         }
-        let entry = Arc::new(entry);
-        self.rows.insert(key, Arc::clone(&entry));
-        Ok(entry)
+        self.rows.insert(Fields { key, value, flags, create_index, modify_index: index, lock_index, session });
+        Ok(())
     }
 
     fn delete(
         &mut self,
         index: Index,
-        key: &[u8],
+        key: &Key,
         cas: Option<Index>,
         changes: &mut Vec<StoreChange>,
     ) -> Result<(), Refusal> {
@@ -496,7 +482,7 @@ impl Table {
     /// Deletes all keys with a prefix: at once, or step by step if there are many.
     fn delete_tree(&mut self, index: Index, prefix: &Key, changes: &mut Vec<StoreChange>) {
         let few: Vec<Key> =
-            self.entries_under(prefix).take(self.sweeping.large_change).map(|it| it.key.clone()).collect();
+            self.entries_under(prefix).take(self.sweeping.large_change).map(|row| row.owned_key()).collect();
         if few.len() < self.sweeping.large_change {
             return few.iter().for_each(|key| self.remove(index, key, changes));
         }
@@ -509,13 +495,13 @@ impl Table {
                 *held.entry(holder).or_insert(0) += count;
             }
         };
-        for (key, row) in under(&self.rows, prefix) {
-            let pending = self.backlog.pending(row);
+        for row in self.rows.under(prefix) {
+            let pending = self.backlog.pending(&row);
             if pending.deleted.is_some() {
                 continue;
             }
             if row.modify_index == index {
-                written.push(key.clone());
+                written.push(row.owned_key());
                 continue;
             }
             keys += 1;
@@ -533,12 +519,13 @@ impl Table {
         }
     }
 
-    fn remove(&mut self, index: Index, key: &[u8], changes: &mut Vec<StoreChange>) {
+    fn remove(&mut self, index: Index, key: &Key, changes: &mut Vec<StoreChange>) {
         self.settle(key);
-        let (key, entry) = self.rows.remove_with_key(key).expect("only what is there is removed");
-        self.locks.set_holder(&key, entry.session, None);
+        let holder = self.rows.get(key).expect("only what is there is removed").session;
+        self.rows.remove(key);
+        self.locks.set_holder(key, holder, None);
         self.tombstones.insert(key.clone(), index);
-        changes.push(StoreChange::Key(key));
+        changes.push(StoreChange::Key(key.clone()));
     }
 }
 
@@ -550,13 +537,12 @@ fn common_prefix(sets: &[OrdSet<Key>]) -> Key {
     first.slice(..common)
 }
 
-/// Returns an entry whose lock was released at `index` by the end of its holder's session.
-fn released(entry: &Entry, index: Index) -> Entry {
-    Entry { session: None, modify_index: index, ..entry.clone() }
-}
-
 /// Returns the lock index and the holder after a put, or the reason why it must not take place.
-fn lock_after(mode: Mode, existing: Option<&Entry>, sessions: &Sessions) -> Result<(u64, Option<SessionId>), Refusal> {
+fn lock_after(
+    mode: Mode,
+    existing: Option<&Fields<'_>>,
+    sessions: &Sessions,
+) -> Result<(u64, Option<SessionId>), Refusal> {
     let holder = existing.and_then(|entry| entry.session);
     let lock_index = existing.map_or(0, |entry| entry.lock_index);
     // No entry has modify index 0, so `cas=0` holds for missing keys alone.

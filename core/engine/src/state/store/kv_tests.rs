@@ -69,7 +69,7 @@ fn large_tree_is_cleared_away_in_steps() {
         let left = store.kv.rows.len() + store.kv.tombstones.len();
         assert!(left <= KEYS && store.kv.rows.len() + steps * sweeping.rows >= KEYS, "more than a step's rows");
     }
-    assert!(store.kv.rows.is_empty() && steps >= KEYS / sweeping.rows - 1, "{steps} steps");
+    assert!(store.kv.rows.len() == 0 && steps >= KEYS / sweeping.rows - 1, "{steps} steps");
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn locks_that_end_together_are_released_in_steps() {
         };
         entries.len() == KEYS && entries.iter().all(|entry| (entry.session, entry.modify_index) == (None, end))
     };
-    let unsettled = |store: &Store| store.kv.rows.values().filter(|row| row.session.is_some()).count();
+    let unsettled = |store: &Store| store.kv.rows.after(None).filter(|row| row.session.is_some()).count();
     assert!(is_released(&store) && unsettled(&store) == KEYS, "everybody sees it, and nothing is written");
     assert_eq!(put(&mut store, "locks/7", "2", 0, lock(B)), Ok(true));
     assert_eq!(row(&store, "locks/7"), Some(("2".into(), 0, created.0, end.0 + 1, 2, Some(B))));
@@ -256,9 +256,9 @@ fn step() -> impl Strategy<Value = Step> {
 fn seen(table: &Table) -> impl PartialEq + std::fmt::Debug {
     let prefixes = ["", "a", "b", "/", "ab", "a/", "b/a", "aaa"].map(str::as_bytes);
     let answers = prefixes.map(|key| (table.get(key), table.list(key), table.keys(key, b"/")));
-    let entries: Vec<Entry> = table.entries_after(None).map(|(_, entry)| Entry::clone(&entry)).collect();
-    let tombstones: Vec<(Key, Index)> = table.tombstones_after(None).map(|(key, index)| (key.clone(), index)).collect();
-    let rest: Vec<Key> = table.tombstones_after(Some(&key("a/"))).map(|(key, _)| key.clone()).collect();
+    let entries: Vec<_> = table.entries_after(None).map(|row| row.entry()).collect();
+    let tombstones: Vec<_> = table.tombstones_after(None).map(|(key, index)| (key.to_vec(), index)).collect();
+    let rest: Vec<_> = table.tombstones_after(Some(&key("a/"))).map(|(key, _)| key.to_vec()).collect();
     let delays: Vec<(Key, Delay)> = table.delays_after(None).map(|(key, delay)| (key.clone(), delay)).collect();
     assert!(delays.iter().all(|(key, delay)| table.delay_of(key) == Some(*delay) && table.has_delay(*delay)));
     (answers, entries, (tombstones, rest), delays, (table.len(), table.floor(), table.tombstone_range()))
@@ -277,7 +277,7 @@ proptest! {
             index = if is_next || has_ended { index.next() } else { index };
             has_ended = matches!(step, Step::End(..));
             for table in [&mut now, &mut later] {
-                let mut write = |command| drop(table.write(index, command, &sessions, &mut Vec::new()));
+                let mut write = |command| _ = table.write(index, command, &sessions, &mut Vec::new());
                 let put = |key, mode| Command::Put { key, value: Bytes::new(), flags: 0, mode };
                 match step.clone() {
                     Step::Put(key) => write(put(key, Mode::Set)),

@@ -47,6 +47,7 @@ mod lock;
 pub mod prepared;
 mod query;
 mod restore;
+mod rows;
 mod session;
 mod table;
 mod tombstone;

@@ -12,14 +12,17 @@ pub(super) fn under<'a, V: Clone>(
     rows: &'a OrdMap<Key, V>,
     prefix: &[u8],
 ) -> impl Iterator<Item = (&'a Key, &'a V)> + use<'a, V> {
-    // What follows all of them: the prefix without the highest bytes at its end, the last byte of which is one higher.
-    let end = prefix.iter().rposition(|byte| *byte < u8::MAX).map(|last| {
+    rows.range::<_, [u8]>((Bound::Included(prefix), end_of(prefix).as_ref().map(Vec::as_slice)))
+}
+
+/// Returns the end of the keys that begin with `prefix`: the prefix without the highest bytes at its end, the last byte of which is
+/// one higher.
+pub(super) fn end_of(prefix: &[u8]) -> Bound<Vec<u8>> {
+    prefix.iter().rposition(|byte| *byte < u8::MAX).map_or(Bound::Unbounded, |last| {
         let mut end = prefix[..=last].to_vec();
         end[last] += 1;
-        end
-    });
-    let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-    rows.range::<_, [u8]>((Bound::Included(prefix), end))
+        Bound::Excluded(end)
+    })
 }
 
 /// Returns the rows after `key` in order; without one, all rows. Finds the first in O(log n).
@@ -31,10 +34,10 @@ pub(super) fn after<'a, K: Ord + Clone, V: Clone>(
 }
 
 /// Returns the rows of two sources in order, each of which has its rows in order, and none of the other's.
-pub(super) fn merge<'a, V>(
-    one: impl Iterator<Item = (&'a Key, V)>,
-    other: impl Iterator<Item = (&'a Key, V)>,
-) -> impl Iterator<Item = (&'a Key, V)> {
+pub(super) fn merge<K: Ord, V>(
+    one: impl Iterator<Item = (K, V)>,
+    other: impl Iterator<Item = (K, V)>,
+) -> impl Iterator<Item = (K, V)> {
     let (mut one, mut other) = (one.peekable(), other.peekable());
     std::iter::from_fn(move || match (one.peek(), other.peek()) {
         (Some((first, _)), Some((second, _))) if second < first => other.next(),

@@ -11,15 +11,15 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use lictor_base::codec;
 use serde::{Deserialize, Serialize};
 
 use super::catalog::{Catalog, Name, Topics, complete_record};
 use super::kv::{self, Mode, Refusal, Table};
+use super::rows::{Fields, Row};
 use super::session::Sessions;
 use super::{Applied, QueryResult, Store, StoreChange, done};
-use crate::api::kv::{Entry, Key};
+use crate::api::kv::Key;
 use crate::api::txn::{self, CatalogOp, CatalogVerb, KvOp, OpError, OpResult, Outcome, Verb};
 use crate::api::{Error, Response};
 use crate::id::{Index, SessionId, UuidError};
@@ -264,8 +264,8 @@ impl<'a> Draft<'a> {
             kv::Command::Delete { key, .. } | kv::Command::DeleteTree { prefix: key } => (key.clone(), true),
         };
         match self.table.write(self.index, command, self.sessions, &mut self.changes) {
-            Ok(None) => Ok(()),
-            Ok(Some(entry)) => self.results.add_without_value(&entry),
+            Ok(()) if deletes => Ok(()),
+            Ok(()) => self.results.add_without_value(&self.table.entry(&key).expect("it was just written")),
             Err(refusal) => Err(reason(&key, deletes, refusal)),
         }
     }
@@ -279,14 +279,13 @@ struct Results {
 }
 
 impl Results {
-    fn add(&mut self, entry: &Arc<Entry>) -> Result<(), String> {
-        self.push(OpResult::Kv { entry: Arc::clone(entry), with_value: true })
+    fn add(&mut self, row: &Row<'_>) -> Result<(), String> {
+        self.push(OpResult::Kv { entry: Arc::new(row.entry()), with_value: true })
     }
 
     /// Adds an entry without its value, which is not even copied.
-    fn add_without_value(&mut self, entry: &Entry) -> Result<(), String> {
-        let entry = Entry { value: Bytes::new(), ..entry.clone() };
-        self.push(OpResult::Kv { entry: Arc::new(entry), with_value: false })
+    fn add_without_value(&mut self, entry: &Fields<'_>) -> Result<(), String> {
+        self.push(OpResult::Kv { entry: Arc::new(entry.without_value()), with_value: false })
     }
 
     fn push(&mut self, result: OpResult) -> Result<(), String> {

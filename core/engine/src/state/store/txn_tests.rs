@@ -7,7 +7,10 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use uuid::Uuid;
 
+use bytes::Bytes;
+
 use super::*;
+use crate::api::kv::Entry;
 use crate::api::kv::Request;
 use crate::api::session::Session;
 use crate::api::{Read, ReadOptions, Response};
@@ -328,7 +331,7 @@ proptest! {
             prop_assert_eq!((s.kv_changed(), answer.changed), (changed, changed));
             // What differs was touched.
             for key in ["a", "ab", "b", "ba"] {
-                let differs = before.kv.entry(key.as_bytes()) != s.kv.entry(key.as_bytes());
+                let differs = before.kv.entry(key.as_bytes()).as_deref() != s.kv.entry(key.as_bytes()).as_deref();
                 prop_assert!(!differs || touched.contains(&StoreChange::Key(key.into())), "{} was not touched", key);
             }
         }

@@ -11,7 +11,6 @@ use crate::api::acl::{
 };
 use crate::api::catalog::{Check, HealthCheckDefinition, Meta, Node, Service, ServiceAddress, ServiceDetails, Weights};
 use crate::api::coordinate::NodeCoordinate;
-use crate::api::kv::Entry;
 use crate::api::operator::Autopilot;
 use crate::api::prepared::{self, Failover, Query, Template};
 use crate::api::session::{Behavior, CheckLists, Session, Ttl};
@@ -20,6 +19,7 @@ use crate::id::{Index, SessionId};
 use crate::protocol::Protocol;
 use crate::store::Delay;
 use crate::store::catalog::CatalogTopic;
+use crate::store::rows::Fields;
 use crate::time::Duration;
 
 /// The reason why bytes are no row.
@@ -151,7 +151,7 @@ structs! {
     CheckLists { node, service }
     Ttl { text, nanos }
     Delay { since, length }
-    Entry { create_index, modify_index, lock_index, flags, session, key, value }
+    Fields<'a> { create_index, modify_index, lock_index, flags, session, key, value }
     Node { create_index, modify_index, name, id, address, tagged_addresses, meta }
     Service { create_index, modify_index, node, id, name, address, port, enable_tag_override, tags, meta | details }
     ServiceDetails { weights, tagged_addresses }

@@ -258,8 +258,8 @@ impl Decoder {
             }
             Row::Session { session } => self.session(session.into_owned())?,
             Row::Entry { entry } => {
-                self.ascend(&entry.key)?;
-                self.store.kv.load(entry.into_owned(), &self.store.sessions)?;
+                self.ascend(entry.key)?;
+                self.store.kv.load(entry, &self.store.sessions)?;
             }
             Row::Tombstone { index, key } => {
                 let key = Key::copy_from_slice(key);
@@ -356,11 +356,11 @@ impl Decoder {
     }
 
     /// Checks that the key of a row follows that of the previous one.
-    fn ascend(&mut self, key: &Key) -> Result<(), &'static str> {
-        if self.key.as_ref().is_some_and(|last| last >= key) {
+    fn ascend(&mut self, key: &[u8]) -> Result<(), &'static str> {
+        if self.key.as_deref().is_some_and(|last| last >= key) {
             return Err("keys do not come in their order");
         }
-        self.key = Some(key.clone());
+        self.key = Some(Key::copy_from_slice(key));
         Ok(())
     }
 

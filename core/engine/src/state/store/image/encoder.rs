@@ -2,7 +2,6 @@
 
 use std::borrow::{Borrow, Cow};
 use std::fmt;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use uuid::Uuid;
@@ -187,20 +186,13 @@ fn kv_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
             piece.fill(rows, after, Next::Sessions, Next::Entries(None))
         }
         Next::Entries(after) => {
-            let rows = store.kv.entries_after(after.as_ref());
-            let rows = rows.map(|(key, entry)| {
-                let entry = match entry {
-                    Cow::Borrowed(entry) => Cow::Borrowed(&**entry),
-                    Cow::Owned(entry) => Cow::Owned(Arc::unwrap_or_clone(entry)),
-                };
-                (key, Row::Entry { entry })
-            });
-            piece.fill(rows, after, Next::Entries, Next::Tombstones(None))
+            let rows = store.kv.entries_after(after.as_ref()).map(|row| (row.key, Row::Entry { entry: *row }));
+            piece.fill_keys(rows, after, Next::Entries, Next::Tombstones(None))
         }
         Next::Tombstones(after) => {
             let rows = store.kv.tombstones_after(after.as_ref());
             let rows = rows.map(|(key, index)| (key, Row::Tombstone { index, key }));
-            piece.fill(rows, after, Next::Tombstones, Next::Staged(None))
+            piece.fill_keys(rows, after, Next::Tombstones, Next::Staged(None))
         }
         Next::Staged(after) => {
             let rows = store.staging.iter().flat_map(|staging| staging.after(*after));
@@ -371,6 +363,18 @@ impl Piece {
             last = Some(key);
         }
         then
+    }
+
+    /// Adds rows as [`fill`](Self::fill) does, whose keys are borrowed bytes.
+    fn fill_keys<'a>(
+        &mut self,
+        rows: impl Iterator<Item = (&'a [u8], Row<'a>)>,
+        after: &Option<Key>,
+        more: fn(Option<Key>) -> Next,
+        then: Next,
+    ) -> Next {
+        let more = |last: Option<&[u8]>| more(last.map(Key::copy_from_slice).or_else(|| after.clone()));
+        self.fill(rows, &None, more, then)
     }
 
     /// Adds a single row if it fits. Returns `then` if it did, else `again`.

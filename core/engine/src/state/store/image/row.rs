@@ -8,7 +8,6 @@ use super::codec::{Appended, BadRow, Field, Input, Output, Size};
 use crate::api::acl::{Policy, Role, Token};
 use crate::api::catalog::{Check, HealthCheckDefinition, Node, Service, ServiceDetails};
 use crate::api::coordinate::NodeCoordinate;
-use crate::api::kv::Entry;
 use crate::api::operator::Autopilot;
 use crate::api::prepared::Query;
 use crate::api::session::Session;
@@ -16,6 +15,7 @@ use crate::id::Index;
 use crate::protocol::Protocol;
 use crate::store::Delay;
 use crate::store::catalog::CatalogTopic;
+use crate::store::rows::Fields;
 
 /// Defines all rows: the number of each kind, and its fields in the order of their encoding.
 macro_rules! rows {
@@ -65,7 +65,7 @@ rows! {
     3 Kv { changed: Index, floor: Index }
     4 Restoring { id: Uuid, last_step: Index }
     5 Session { session: Cow<'a, Session> }
-    6 Entry { entry: Cow<'a, Entry> }
+    6 Entry { entry: Fields<'a> }
     7 Tombstone { index: Index, key: &'a [u8] }
     8 Staged { number: u32, bytes: &'a [u8] }
     9 Catalog { changed: Index, floor: Index }

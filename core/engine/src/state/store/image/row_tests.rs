@@ -26,16 +26,16 @@ fn kv_rows() -> Vec<Row<'static>> {
         ttl: Ttl { text: "10s".to_owned(), nanos: 10_000_000_000 },
         ..Session::plain()
     };
-    let entry = Entry {
-        key: "key".into(),
-        value: "value".into(),
+    let entry = Fields {
+        key: b"key",
+        value: b"value",
         flags: 4,
         create_index: Index(1),
         modify_index: Index(2),
         lock_index: 3,
         session: None,
     };
-    let locked = Entry { session: Some(SessionId(ID)), value: "".into(), ..entry.clone() };
+    let locked = Fields { session: Some(SessionId(ID)), value: b"", ..entry };
     vec![
         Row::Meta { meta: b"meta" },
         Row::State { applied: Index(1), shift: 2, restored_at: Index(3), restored: Some(ID) },
@@ -46,8 +46,8 @@ fn kv_rows() -> Vec<Row<'static>> {
         Row::Sessions { changed: Index(12) },
         Row::NodeSessions { changed: Index(13), node: "n" },
         Row::LockDelay { delay: Delay { since: Index(14), length: Duration::from_secs(15) }, key: b"key" },
-        Row::Entry { entry: Cow::Owned(entry) },
-        Row::Entry { entry: Cow::Owned(locked) },
+        Row::Entry { entry },
+        Row::Entry { entry: locked },
         Row::Tombstone { index: Index(8), key: b"key" },
         Row::Staged { number: 9, bytes: b"piece" },
         Row::End { pieces: 10, rows: 11, checksums: 12 },

@@ -1,0 +1,306 @@
+//! The rows of the table of keys, as they lie in memory.
+//!
+//! Most keys have a short value, no flags and no lock. Such a row is one allocation, with 36 bytes beside its key and its value,
+//! and 24 bytes in the tree. An [`Entry`] takes five times that, so one is made only for whoever reads the row.
+
+use std::borrow::Borrow;
+use std::cmp::Ordering;
+use std::ops::{Bound, Deref};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use imbl::OrdMap;
+
+use super::table::end_of;
+use crate::api::kv::{Entry, Key};
+use crate::id::{Index, SessionId};
+
+/// The longest value that lies beside its key. The tree finds its leaves by the keys that began them, and holds on to those
+/// after they were replaced: so they must not be large.
+const PACKED_VALUE_BYTES: usize = 256;
+
+/// The length of the key, the create index and the modify index.
+const HEADER_BYTES: usize = 4 + 8 + 8;
+
+/// An [`Entry`] that borrows its key and its value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Fields<'a> {
+    pub(super) key: &'a [u8],
+    pub(super) value: &'a [u8],
+    pub(super) flags: u64,
+    pub(super) create_index: Index,
+    pub(super) modify_index: Index,
+    pub(super) lock_index: u64,
+    pub(super) session: Option<SessionId>,
+}
+
+impl<'a> Fields<'a> {
+    pub(super) fn of(entry: &'a Entry) -> Self {
+        let Entry { ref key, ref value, flags, create_index, modify_index, lock_index, session } = *entry;
+        Self { key, value, flags, create_index, modify_index, lock_index, session }
+    }
+
+    /// Returns a copy of the key, which does not keep the row in memory.
+    pub(super) fn owned_key(&self) -> Key {
+        Key::copy_from_slice(self.key)
+    }
+
+    /// Returns the entry without its value.
+    pub(super) fn without_value(&self) -> Entry {
+        self.with(self.owned_key(), Bytes::new())
+    }
+
+    fn with(&self, key: Key, value: Bytes) -> Entry {
+        let Self { flags, create_index, modify_index, lock_index, session, .. } = *self;
+        Entry { key, value, flags, create_index, modify_index, lock_index, session }
+    }
+}
+
+/// A header, a key and a short value, one after the other. It is ordered by the key.
+#[derive(Clone, Debug)]
+struct Packed(Arc<[u8]>);
+
+impl Packed {
+    fn new(fields: &Fields<'_>, value: &[u8]) -> Self {
+        let length = u32::try_from(fields.key.len()).expect("a key is far below 4 GiB").to_le_bytes();
+        let (created, modified) = (fields.create_index.0.to_le_bytes(), fields.modify_index.0.to_le_bytes());
+        Self([&length[..], &created, &modified, fields.key, value].concat().into())
+    }
+
+    fn header<const N: usize>(&self, at: usize) -> [u8; N] {
+        *self.0[at..].first_chunk().expect("each row has a header")
+    }
+
+    fn key(&self) -> &[u8] {
+        &self.0[HEADER_BYTES..][..u32::from_le_bytes(self.header(0)) as usize]
+    }
+}
+
+impl Borrow<[u8]> for Packed {
+    fn borrow(&self) -> &[u8] {
+        self.key()
+    }
+}
+
+impl Ord for Packed {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.key().cmp(other.key())
+    }
+}
+
+impl PartialOrd for Packed {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Packed {
+    fn eq(&self, other: &Self) -> bool {
+        self.key() == other.key()
+    }
+}
+
+impl Eq for Packed {}
+
+/// The fields that most rows do without.
+#[derive(Debug)]
+struct Rare {
+    flags: u64,
+    lock_index: u64,
+    session: Option<SessionId>,
+    long_value: Option<Bytes>,
+}
+
+/// A row of the table.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Row<'a> {
+    fields: Fields<'a>,
+    packed: &'a Packed,
+    long_value: Option<&'a Bytes>,
+}
+
+impl<'a> Deref for Row<'a> {
+    type Target = Fields<'a>;
+
+    fn deref(&self) -> &Fields<'a> {
+        &self.fields
+    }
+}
+
+impl<'a> Row<'a> {
+    fn of((packed, rare): (&'a Packed, &'a Option<Arc<Rare>>)) -> Self {
+        let (key, rare) = (packed.key(), rare.as_deref());
+        let long_value = rare.and_then(|rare| rare.long_value.as_ref());
+        let fields = Fields {
+            key,
+            value: long_value.map_or(&packed.0[HEADER_BYTES + key.len()..], |value| value),
+            flags: rare.map_or(0, |rare| rare.flags),
+            create_index: Index(u64::from_le_bytes(packed.header(4))),
+            modify_index: Index(u64::from_le_bytes(packed.header(12))),
+            lock_index: rare.map_or(0, |rare| rare.lock_index),
+            session: rare.and_then(|rare| rare.session),
+        };
+        Self { fields, packed, long_value }
+    }
+
+    /// Returns the row after its lock was released at `index` by the end of its holder's session.
+    pub(super) fn released(self, index: Index) -> Self {
+        Self { fields: Fields { session: None, modify_index: index, ..self.fields }, ..self }
+    }
+
+    /// Returns the entry, which shares its key and its value with the row.
+    pub(super) fn entry(&self) -> Entry {
+        let mut rest = Bytes::from_owner(Arc::clone(&self.packed.0));
+        let key = rest.slice(HEADER_BYTES..HEADER_BYTES + self.key.len());
+        bytes::Buf::advance(&mut rest, HEADER_BYTES + key.len());
+        self.with(key, self.long_value.map_or(rest, Bytes::clone))
+    }
+}
+
+/// All rows, in the byte order of their keys. A clone costs O(1).
+#[derive(Clone, Debug, Default)]
+pub(super) struct Rows(OrdMap<Packed, Option<Arc<Rare>>>);
+
+impl PartialEq for Rows {
+    fn eq(&self, other: &Self) -> bool {
+        self.after(None).map(|row| row.fields).eq(other.after(None).map(|row| row.fields))
+    }
+}
+
+impl Rows {
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Option<Row<'_>> {
+        self.0.get_key_value(key).map(Row::of)
+    }
+
+    /// Returns the rows after a key; without one, all rows. Finds the first in O(log n).
+    pub(super) fn after<'a>(&'a self, key: Option<&[u8]>) -> impl Iterator<Item = Row<'a>> + use<'a> {
+        self.between(key.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)
+    }
+
+    /// Returns the rows whose keys begin with `prefix`. Finds the first and the last in O(log n).
+    pub(super) fn under<'a>(&'a self, prefix: &[u8]) -> impl Iterator<Item = Row<'a>> + use<'a> {
+        self.between(Bound::Included(prefix), end_of(prefix).as_ref().map(Vec::as_slice))
+    }
+
+    /// Returns whether at least so many keys begin with `prefix`, without a look at them.
+    pub(super) fn has(&self, prefix: &[u8], count: usize) -> bool {
+        let end = end_of(prefix);
+        let mut rows = self.0.range::<_, [u8]>((Bound::Included(prefix), end.as_ref().map(Vec::as_slice)));
+        count == 0 || rows.nth(count - 1).is_some()
+    }
+
+    /// Returns the rows whose keys lie between two bounds.
+    pub(super) fn between<'a>(
+        &'a self,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+    ) -> impl Iterator<Item = Row<'a>> + use<'a> {
+        self.0.range::<_, [u8]>((from, to)).map(Row::of)
+    }
+
+    /// Adds a row, or replaces that of its key. Its bytes are copied: those of a command or a snapshot may be part of much more.
+    pub(super) fn insert(&mut self, fields: Fields<'_>) {
+        let long_value = (fields.value.len() > PACKED_VALUE_BYTES).then(|| Bytes::copy_from_slice(fields.value));
+        self.put(fields, long_value);
+    }
+
+    /// Releases the lock of a key at `index`, because its holder's session has ended.
+    pub(super) fn release(&mut self, key: &[u8], index: Index) {
+        let Some((packed, rare)) = self.0.get_key_value(key).map(|(packed, rare)| (packed.clone(), rare.clone()))
+        else {
+            return;
+        };
+        let row = Row::of((&packed, &rare)).released(index);
+        self.put(row.fields, row.long_value.cloned());
+    }
+
+    fn put(&mut self, fields: Fields<'_>, long_value: Option<Bytes>) {
+        let Fields { flags, lock_index, session, .. } = fields;
+        let packed = Packed::new(&fields, if long_value.is_some() { &[] } else { fields.value });
+        let is_plain = (flags, lock_index, session) == (0, 0, None) && long_value.is_none();
+        self.0.insert(packed, (!is_plain).then(|| Arc::new(Rare { flags, lock_index, session, long_value })));
+    }
+
+    pub(super) fn remove(&mut self, key: &[u8]) {
+        self.0.remove(key);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::sample::select;
+    use uuid::Uuid;
+
+    use super::*;
+
+    fn entry() -> impl Strategy<Value = Entry> {
+        let sizes = select(&[0, 1, PACKED_VALUE_BYTES, PACKED_VALUE_BYTES + 1][..]);
+        let rare = (select(&[0, u64::MAX][..]), 0..2u64, prop::option::of(0..2u128));
+        (vec(select(&[0, b'a', 255][..]), 0..4), sizes, any::<(u8, u64, u64)>(), rare).prop_map(
+            |(key, size, (byte, created, modified), (flags, lock_index, session))| Entry {
+                key: key.into(),
+                value: vec![byte; size].into(),
+                flags,
+                create_index: Index(created),
+                modify_index: Index(modified),
+                lock_index,
+                session: session.map(|id| SessionId(Uuid::from_u128(id))),
+            },
+        )
+    }
+
+    proptest! {
+        #[test]
+        fn rows_give_back_the_entries(changes in vec((entry(), 0..5), 1..60)) {
+            let (mut rows, mut model) = (Rows::default(), BTreeMap::<Key, Entry>::new());
+            for (entry, change) in changes {
+                let (key, index) = (entry.key.clone(), entry.modify_index);
+                match change {
+                    0 => {
+                        rows.remove(&key);
+                        model.remove(&key);
+                    }
+                    1 => {
+                        rows.release(&key, index);
+                        model.entry(key.clone()).and_modify(|old| (old.session, old.modify_index) = (None, index));
+                    }
+                    _ => {
+                        rows.insert(Fields::of(&entry));
+                        model.insert(key.clone(), entry);
+                    }
+                }
+                prop_assert_eq!(rows.get(&key).map(|row| row.entry()), model.get(&key).cloned());
+                let under: Vec<_> = model.values().filter(|entry| entry.key.starts_with(&key)).cloned().collect();
+                prop_assert!(rows.has(&key, under.len()) && !rows.has(&key, under.len() + 1));
+                prop_assert_eq!(rows.under(&key).map(|row| row.entry()).collect::<Vec<_>>(), under);
+            }
+            prop_assert!(rows.after(None).map(|row| row.fields).eq(model.values().map(Fields::of)));
+        }
+    }
+
+    #[test]
+    fn rows_differ_by_more_than_their_keys() {
+        let with = |value| {
+            let (create_index, modify_index, mut rows) = (Index(1), Index(1), Rows::default());
+            rows.insert(Fields {
+                key: b"a",
+                value,
+                flags: 0,
+                create_index,
+                modify_index,
+                lock_index: 0,
+                session: None,
+            });
+            rows
+        };
+        assert!(with(b"1") == with(b"1") && with(b"1") != with(b"2"));
+    }
+}
