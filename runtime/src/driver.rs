@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 
-use lictor_core::agent::Agent;
+use lictor_core::agent::{Agent, View};
 use lictor_core::api::{Error, Reply};
 use lictor_core::exec::child;
 use lictor_core::gossip::Transmit;
@@ -44,6 +44,10 @@ pub(crate) struct Driver {
     disk: DiskLink,
     io: Io,
     callers: HashMap<CallId, oneshot::Sender<Reply>>,
+    /// The replies of this batch. They leave last: each wakes a thread, which may take this one's processor.
+    replies: Vec<(oneshot::Sender<Reply>, Reply)>,
+    /// Views that were replaced. Nobody should wait while they are freed.
+    old_views: Vec<Arc<View>>,
     notices: NoticeLog,
     observer: Observer,
     /// The last write that was submitted to the disk, and the last one that is known to be durable.
@@ -71,6 +75,8 @@ impl Driver {
             disk,
             io,
             callers: HashMap::new(),
+            replies: Vec::new(),
+            old_views: Vec::new(),
             written: WriteSeq::default(),
             durable: WriteSeq::default(),
             stopping: None,
@@ -173,8 +179,13 @@ impl Driver {
     fn drain_outputs(&mut self) {
         loop {
             while let Some(output) = self.agent.poll_output() {
+                let is_next_batch = matches!(output, Output::Publish(_)) && !self.old_views.is_empty();
+                if is_next_batch || self.replies.len() >= BATCH {
+                    self.finish_batch();
+                }
                 self.carry_out(output);
             }
+            self.finish_batch();
             let answers = self.disk.take_answers();
             if answers.is_empty() {
                 return;
@@ -189,20 +200,25 @@ impl Driver {
         }
     }
 
+    /// Sends the messages and the replies that were collected.
+    fn finish_batch(&mut self) {
+        self.io.peers.flush();
+        for (caller, reply) in self.replies.drain(..) {
+            // A caller that has just left has already sent a hang-up.
+            let _ = caller.send(reply);
+        }
+        self.old_views.clear();
+    }
+
     fn carry_out(&mut self, output: Output) {
         match output {
             // Outputs are carried out in order, so a view is always out before the replies that follow it.
             Output::Publish(view) => {
                 self.notices.log_restoration(&view);
                 self.notices.log_tokens(&view);
-                self.shared.view.store(view);
+                self.old_views.push(self.shared.view.swap(view));
             }
-            Output::Reply { id, reply } => {
-                if let Some(caller) = self.callers.remove(&id) {
-                    // A caller that has just left has already sent a hang-up.
-                    let _ = caller.send(reply);
-                }
-            }
+            Output::Reply { id, reply } => self.replies.extend(self.callers.remove(&id).map(|caller| (caller, reply))),
             Output::Authenticate(encryption) => self.io.peers.authenticate(encryption),
             Output::Message { to, envelope } => self.io.peers.send(to, envelope),
             Output::Persist(write) => {

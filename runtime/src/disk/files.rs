@@ -15,6 +15,9 @@ use super::system::{self, FilesError, Open, allocate, failed, is_full};
 /// Consecutive writes are combined up to this size.
 const COALESCE_BYTES: usize = 256 << 10;
 
+/// The largest write for which it pays to write zeros ahead, and so all bytes twice.
+const SMALL_BYTES: usize = 32 << 10;
+
 /// Most files that stay open. The log is written at its end, so the newest names are the ones in use.
 const OPEN_FILES: usize = 8;
 
@@ -113,7 +116,12 @@ impl Files {
 
     fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), FilesError> {
         let quota = self.quota.clone();
-        self.open(name)?.write_at(&quota, offset, bytes)
+        let open = self.open(name)?;
+        open.write_at(&quota, offset, bytes)?;
+        if bytes.len() <= SMALL_BYTES {
+            open.write_ahead(offset + bytes.len() as u64);
+        }
+        Ok(())
     }
 
     fn truncate(&mut self, name: &FileName, size: u64) -> Result<(), FilesError> {

@@ -15,6 +15,12 @@ use super::Quota;
 const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
 
+/// How far zeros are [written ahead](Open::write_ahead).
+const AHEAD_BYTES: u64 = 256 << 10;
+
+/// Zeros for one write. The system caches a larger one in larger pages, each of which makes later syncs slower.
+static ZEROS: [u8; 16 << 10] = [0; 16 << 10];
+
 #[cfg(test)]
 thread_local! {
     /// Number of the next syncs of files on this thread that find no space.
@@ -64,6 +70,8 @@ pub(super) struct Open {
     pub(super) size: u64,
     /// Whether something other than a write changed its size, so that `fdatasync` may not be enough.
     pub(super) resized: bool,
+    /// The offset from which on nothing was ever written.
+    blank_from: u64,
 }
 
 impl Open {
@@ -75,7 +83,7 @@ impl Open {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 create_folders(directory, name)?;
                 let file = options().create_new(true).open(&path).map_err(failed("create", &path))?;
-                Ok(Self { file, path, entry_durable: false, size: 0, resized: false })
+                Ok(Self { file, path, entry_durable: false, size: 0, resized: false, blank_from: 0 })
             }
             Err(error) => Err(failed("open", &path)(error)),
         }
@@ -85,7 +93,7 @@ impl Open {
     pub(super) fn existing(path: &Path) -> io::Result<Self> {
         let file = options().open(path)?;
         let size = file.metadata()?.len();
-        Ok(Self { file, path: path.to_owned(), entry_durable: true, size, resized: false })
+        Ok(Self { file, path: path.to_owned(), entry_durable: true, size, resized: false, blank_from: size })
     }
 
     /// Returns whether at most its content still has to be made durable.
@@ -107,16 +115,29 @@ impl Open {
     pub(super) fn write_at(&mut self, quota: &Quota, offset: u64, bytes: &[u8]) -> Result<(), FilesError> {
         let end = offset + bytes.len() as u64;
         let room = self.has_quota(quota, end)?;
+        // Even a write that fails may leave a part.
+        self.blank_from = self.blank_from.max(end);
         let written = if room { self.file.write_all_at(bytes, offset) } else { Err(Errno::DQUOT.into()) };
         written.map_err(failed("write", &self.path))?;
         self.size = self.size.max(end);
         Ok(())
     }
 
+    /// Writes zeros into the reserved space behind `end`, if the writes have reached its blank part. That changes no byte. But a
+    /// sync of a block that was only reserved must also store that it is written, which takes as long again.
+    pub(super) fn write_ahead(&mut self, end: u64) {
+        if end < self.blank_from {
+            return;
+        }
+        self.blank_from = self.size.min((end + AHEAD_BYTES).next_multiple_of(ZEROS.len() as u64)).max(end);
+        // Nothing depends on them, and a disk that fails does so at the sync.
+        let _ = write_zeros(&self.file, end, self.blank_from);
+    }
+
     /// Truncates the file, or extends it with zeros. Frees space that was reserved after its end.
     pub(super) fn set_len(&mut self, size: u64) -> Result<(), FilesError> {
         self.file.set_len(size).map_err(failed("truncate", &self.path))?;
-        (self.size, self.resized) = (size, true);
+        (self.size, self.resized, self.blank_from) = (size, true, size);
         Ok(())
     }
 
@@ -246,12 +267,11 @@ pub(super) fn allocate(file: &File, before: u64, size: u64) -> io::Result<()> {
 }
 
 fn write_zeros(file: &File, from: u64, to: u64) -> io::Result<()> {
-    let zeros = vec![0; 256 << 10];
     let mut at = from;
     while at < to {
-        let length = zeros.len().min(usize::try_from(to - at).unwrap_or(usize::MAX));
-        file.write_all_at(&zeros[..length], at)?;
-        at += length as u64;
+        let end = to.min((at + 1).next_multiple_of(ZEROS.len() as u64));
+        file.write_all_at(&ZEROS[..(end - at) as usize], at)?;
+        at = end;
     }
     Ok(())
 }

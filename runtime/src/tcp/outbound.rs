@@ -47,6 +47,8 @@ pub(crate) struct Peers {
     /// Most lanes. A limit is needed because replies go to the address that a message names.
     limit: usize,
     protection: Protection,
+    /// Queues with frames of which their tasks were not told yet.
+    unflushed: Vec<Arc<Queue>>,
 }
 
 /// Destination of messages.
@@ -65,7 +67,7 @@ struct Lane {
 impl Peers {
     /// Returns an empty set. Its tasks run on `runtime`, for at most `limit` destinations at the same time.
     pub(crate) fn new(runtime: tokio::runtime::Handle, limit: usize, protection: Protection) -> Self {
-        Self { runtime, lanes: HashMap::new(), limit, protection }
+        Self { runtime, lanes: HashMap::new(), limit, protection, unflushed: Vec::new() }
     }
 
     /// Authenticates connections by these keys from now on. Open connections are replaced when they are used next.
@@ -73,7 +75,12 @@ impl Peers {
         self.protection.keys.replace(encryption);
     }
 
-    /// Sends a message, or drops it if the queue is full. Never blocks.
+    /// Wakes the tasks that have something new to send. Woken for each message, they would make a system call for each.
+    pub(crate) fn flush(&mut self) {
+        self.unflushed.drain(..).for_each(|queue| queue.arrived.notify_one());
+    }
+
+    /// Sends a message by the next [`flush`](Self::flush), or drops it if the queue is full. Never blocks.
     pub(crate) fn send(&mut self, address: SocketAddr, envelope: Envelope) {
         self.send_with_proof(address, Proof::Server, envelope);
     }
@@ -95,13 +102,14 @@ impl Peers {
         let Some(mut frame) = encode(address, &envelope) else { return };
         if let Some(lane) = self.lanes.get(&to) {
             match lane.queue.push(frame, bulk) {
-                Ok(()) => return,
+                Ok(is_first) => return self.unflushed.extend(is_first.then(|| lane.queue.clone())),
                 Err(Closed(unsent)) => frame = unsent,
             }
         }
-        if let Some(lane) = self.open_lane(to) {
+        if let Some(queue) = self.open_lane(to).map(|lane| lane.queue.clone()) {
             // A new task does not end before its idle time has passed.
-            let _ = lane.queue.push(frame, bulk);
+            let _ = queue.push(frame, bulk);
+            self.unflushed.push(queue);
         }
     }
 
@@ -117,6 +125,7 @@ impl Peers {
             if let Ok(Some(frame)) = encoding.await {
                 // It was announced, so the queue is open.
                 let _ = queue.push(frame, false);
+                queue.arrived.notify_one();
             }
             queue.lock().announced -= 1;
             drop(turn);
@@ -193,8 +202,8 @@ impl Queue {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a frame, or drops it if the queue is full.
-    fn push(&self, frame: Bytes, bulk: bool) -> Result<(), Closed> {
+    /// Adds a frame, or drops it if the queue is full. Returns whether it is the only one, so that the task may be asleep.
+    fn push(&self, frame: Bytes, bulk: bool) -> Result<bool, Closed> {
         let mut waiting = self.lock();
         if waiting.closed {
             return Err(Closed(frame));
@@ -202,14 +211,10 @@ impl Queue {
         let was_empty = waiting.is_empty();
         let frames = if bulk { &mut waiting.bulk } else { &mut waiting.frames };
         if frames.bytes + frame.len() > QUEUE_BYTES && !frames.frames.is_empty() {
-            return Ok(());
+            return Ok(false);
         }
         frames.push(frame);
-        drop(waiting);
-        if was_empty {
-            self.arrived.notify_one();
-        }
-        Ok(())
+        Ok(was_empty)
     }
 
     /// Keeps the queue open for a frame that will follow. Returns false if it is closed.
@@ -566,6 +571,7 @@ mod tests {
             // One address refuses connections, and the other one becomes idle.
             peers.send(moved, hello());
             peers.send(there, hello());
+            peers.flush();
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut bytes = Vec::new();
             stream.read_to_end(&mut bytes).await.unwrap();
@@ -575,6 +581,7 @@ mod tests {
         }
         // A new lane removes the closed ones.
         peers.send(SocketAddr::from(([127, 0, 0, 1], 2)), hello());
+        peers.flush();
         assert_eq!(peers.lanes.len(), 1);
     }
 
@@ -585,11 +592,13 @@ mod tests {
         let destination = |n: usize| Destination { address: address(n), proof: Proof::Agent };
         for n in 0..LANES + 10 {
             peers.send(address(n), hello());
+            peers.flush();
         }
         assert_eq!(peers.lanes.len(), LANES);
         assert!(!peers.lanes.contains_key(&destination(LANES)));
         tokio::time::sleep(2 * IDLE).await;
         peers.send(address(LANES), hello());
+        peers.flush();
         assert!(peers.lanes.contains_key(&destination(LANES)) && peers.lanes.len() == 1);
     }
 }

@@ -52,11 +52,13 @@ async fn received(from: &PeerTls, to: &PeerTls) -> Vec<Body> {
     let (listening, address, inbox) = listen(&protection(to));
     let mut peers = Peers::new(Handle::current(), CONNECTIONS, protection(from));
     peers.send(address, envelope(Body::Announce));
+    peers.flush();
     let start = Instant::now();
     let mut bodies = Vec::new();
     while !bodies.contains(&Body::LeaderQuery) {
         assert!(start.elapsed() < TIMEOUT, "only {bodies:?} arrived");
         peers.send(address, envelope(Body::LeaderQuery));
+        peers.flush();
         sleep(Duration::from_millis(5)).await;
         bodies.extend(inbox.try_iter().filter_map(|event| match event {
             Event::Message(Input::Message(envelope), _) => Some(envelope.body),
@@ -96,6 +98,7 @@ async fn reaches(peers: &mut Peers, address: SocketAddr, inbox: &Receiver<Event>
     while inbox.try_recv().is_ok() {}
     for _ in 0..tries {
         peers.send(address, envelope(Body::LeaderQuery));
+        peers.flush();
         sleep(Duration::from_millis(10)).await;
         if inbox.try_iter().any(|event| matches!(event, Event::Message(Input::Message(_), _))) {
             return true;
@@ -137,6 +140,7 @@ async fn connections_follow_the_primary_key() {
     peers.authenticate(second([2]));
     receiver.keys.replace(second([2]));
     peers.send(address, envelope(Body::Announce));
+    peers.flush();
     let start = Instant::now();
     while !inbox
         .try_iter()
@@ -165,6 +169,7 @@ async fn long_answers_arrive() {
     assert!(answer(1).is_long() && !Body::Announce.is_long());
     for n in 1..=3 {
         peers.send(address, envelope(answer(n)));
+        peers.flush();
     }
     let (start, mut arrived) = (Instant::now(), Vec::new());
     while arrived.len() < 3 {
