@@ -1,6 +1,7 @@
 //! `lictor agent`: runs the core with its HTTP front end.
 
 mod acl;
+mod allocator;
 mod args;
 mod autopilot;
 mod bounded;
@@ -144,10 +145,12 @@ async fn start(args: Args, plan: Arc<Plan>, log: Log, files: Option<u64>) -> Res
     let handle = |signals: &[Signal]| Signals::new(signals).map_err(|error| failed(error.to_string()));
     let (requests, mut ending) = (handle(&REQUESTS)?, handle(&ENDING)?);
     let (given, printed) = (plan.clone(), log.clone());
+    let starting = move || allocator::on_own_thread(|| Running::start(&given, &printed, files));
     let running = tokio::select! {
-        running = beside(move || Running::start(&given, &printed, files)) => running.map_err(failed)?,
+        running = beside(starting) => running.map_err(failed)?,
         signal = ending.next_ending() => return Ok(interrupted(signal)),
     };
+    tokio::spawn(allocator::collect());
     let watches = Watches::new(running.connector.clone());
     let agent = Agent { args: Arc::new(args), plan, log, requests, running, watches };
     Ok(agent.run(ending).await)

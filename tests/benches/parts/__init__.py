@@ -1,0 +1,1 @@
+"""The parts of `compare`. Each has `run(options)`; `programs`, `load` and `report` are what they share."""

@@ -1,0 +1,111 @@
+"""Sends requests: as many as a program answers in some time, or a given number."""
+
+import concurrent.futures
+import dataclasses
+import itertools
+import json
+import re
+import socket
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+
+VALUE = "v" * 64
+# The requests are made once, so that wrk leaves the processors to what is measured.
+PUTS = """
+local requests, n = {}, 0
+init = function()
+  local headers = { ["Content-Type"] = "application/x-www-form-urlencoded" }
+  for key = 0, 9999 do requests[key] = wrk.format("PUT", wrk.path .. key, headers, "%s") end
+end
+request = function()
+  n = (n + 7919) %% 10000
+  return requests[n]
+end
+"""
+MILLISECONDS = {"us": 0.001, "ms": 1, "s": 1000}
+
+
+@dataclasses.dataclass
+class Figures:
+    """Requests a second, and their latency in milliseconds."""
+
+    rate: float
+    p50: float = 0
+    p99: float = 0
+
+
+def wrk(url, connections, seconds, *flags, before=()):
+    command = [*before, "wrk", "-t1", f"-c{connections}", f"-d{seconds}s", "--timeout=10s", "--latency", *flags, url]
+    output = subprocess.run(command, check=True, capture_output=True, text=True).stdout
+    if "Non-2xx" in output or "Socket errors" in output:
+        sys.exit(f"requests have failed:\n{output}")
+    latencies = (re.search(rf" {share}%\s+([\d.]+)(\w+)", output) for share in (50, 99))
+    return Figures(float(re.search(r"Requests/sec:\s*([\d.]+)", output)[1]), *(float(it[1]) * MILLISECONDS[it[2]] for it in latencies))
+
+
+def puts(prefix, connections, seconds, body=VALUE, before=()):
+    """Writes to 10,000 keys whose URLs begin with a prefix, one after the other."""
+    with tempfile.NamedTemporaryFile("w", suffix=".lua") as script:
+        script.write(PUTS % body)
+        script.flush()
+        return wrk(prefix, connections, seconds, "-s", script.name, before=before)
+
+
+def put_all(program, count, request, connections=64):
+    """Sends so many PUTs, of the path and the body that `request` gives for each number. Returns the seconds that it took."""
+
+    def encode(number):
+        path, body = request(number)
+        body = json.dumps(body) if isinstance(body, dict) else body
+        return f"PUT {path} HTTP/1.1\r\nHost: {program.address}\r\nContent-Length: {len(body)}\r\n\r\n{body}"
+
+    def send(first):
+        numbers = iter(range(first, count, connections))
+        with socket.create_connection((program.address, program.port)) as stream:
+            # An agent takes the requests of a connection one after the other, however many have arrived.
+            while batch := [encode(number) for number in itertools.islice(numbers, 200)]:
+                stream.sendall("".join(batch).encode())
+                answers = b""
+                while answers.count(b"HTTP/1.1 ") < len(batch) or not answers.rstrip().endswith(b"true"):
+                    # Woken for each answer, this thread would take the agent's processor.
+                    time.sleep(0.02)
+                    more = stream.recv(1 << 20)
+                    answers += more
+                    if not more or re.search(rb"HTTP/1.1 [^2]", answers):
+                        sys.exit(f"a PUT has failed: {answers[-500:]!r}")
+
+    began = time.monotonic()
+    with concurrent.futures.ThreadPoolExecutor(connections) as threads:
+        list(threads.map(send, range(connections)))
+    return time.monotonic() - began
+
+
+def put_keys(program, count, size):
+    """Writes so many keys of 12 bytes, with values of a size. Returns the seconds that it took."""
+    return put_all(program, count, lambda number: (f"/v1/kv/key/{number:08}", "v" * size))
+
+
+def registration(node, service, instance="", status="passing", output="", **fields):
+    """Returns the path and the body that register an instance of a service with a check."""
+    instance = instance or service
+    check = {"Name": f"check-{instance}", "ServiceID": instance, "Status": status, "Output": output}
+    body = {"Node": node, "Address": "10.0.0.1", "Service": {"ID": instance, "Service": service, **fields}, "Check": check}
+    return "/v1/catalog/register", body
+
+
+def latency(program, path, times=21):
+    """Returns the median time of a GET in milliseconds, and the size of its answer."""
+    connection, taken = program.connect(), []
+    for _ in range(times):
+        began = time.monotonic()
+        connection.request("GET", path)
+        answer = connection.getresponse()
+        size = len(answer.read())
+        taken.append((time.monotonic() - began) * 1000)
+        if answer.status != 200:
+            sys.exit(f"GET {path} was answered with {answer.status}")
+    connection.close()
+    return statistics.median(taken), size

@@ -1,0 +1,41 @@
+"""Prints figures."""
+
+import statistics
+
+
+def head(*titles, texts=1):
+    """Begins a table, of which so many first columns have texts."""
+    print()
+    row(*titles)
+    print("|" + "---|" * texts + "---:|" * (len(titles) - texts))
+
+
+def row(*cells):
+    print("| " + " | ".join(str(cell) for cell in cells) + " |", flush=True)
+
+
+def number(value):
+    """Formats three significant digits."""
+    rounded = float(f"{value:.3g}")
+    return f"{rounded:,.0f}" if rounded >= 100 else f"{rounded:g}"
+
+
+def ratio(ours, theirs):
+    """Formats the median of the rounds' ratios, with the lowest and the highest."""
+    ratios = [one / other for one, other in zip(ours, theirs)]
+    return f"{statistics.median(ratios):.2f} ({min(ratios):.2f}–{max(ratios):.2f})"
+
+
+def in_turns(rounds, measures):
+    """Takes each of some named measures in each round, and another one first each time. Returns the results of each."""
+    results = {name: [] for name in measures}
+    names = list(measures)
+    for turn in range(rounds):
+        first = turn % len(names)
+        for name in names[first:] + names[:first]:
+            results[name].append(measures[name]())
+    return results
+
+
+def median(results, field):
+    return statistics.median(getattr(result, field) for result in results)
