@@ -44,6 +44,8 @@ use std::process::ExitCode;
 use clap::{Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use lictor_client::{client, line, lock_client};
 use lictor_runtime::guard;
+#[cfg(test)]
+use lictor_test_signals as _;
 
 /// Allocator. Every request allocates and frees memory, and this one halves the cost of that.
 #[global_allocator]

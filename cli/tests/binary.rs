@@ -2,6 +2,8 @@
 
 use std::process::{Command, Output};
 
+use lictor_test_signals as _;
+
 fn lictor(args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_lictor")).args(args).output().expect("the binary runs")
 }

@@ -34,6 +34,9 @@ pub mod tls;
 mod udp;
 mod whole_file;
 
+#[cfg(test)]
+use lictor_test_signals as _;
+
 pub use check_runner::run_once;
 pub use clock::Clock;
 pub use disk::{FilesError, Quota};

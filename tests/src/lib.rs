@@ -13,6 +13,8 @@ pub mod load;
 pub mod netns;
 pub mod wait;
 
+use lictor_test_signals as _;
+
 pub use agent::Agent;
 pub use http::{Answer, Http};
 pub use wait::until;

@@ -3,6 +3,8 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use lictor_test_signals as _;
+
 /// Longest wait for anything.
 const TIMEOUT: Duration = Duration::from_secs(15);
 

@@ -8,3 +8,5 @@ mod load;
 mod one;
 mod recovery;
 mod three;
+
+use lictor_test_signals as _;

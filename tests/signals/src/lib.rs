@@ -1,0 +1,46 @@
+//! Gives every child process of a test default signal handling and an empty signal mask.
+//!
+//! Ignored and blocked signals survive `exec`. `nohup` ignores SIGHUP, and a script's background job ignores SIGINT and
+//! SIGQUIT, so a child would miss the signals that its test sends.
+//!
+//! A test binary that starts processes links this crate with `use lictor_test_signals as _;`, or through `lictor-tests`.
+//! The reset runs before `main`, so it also covers children that the code under test starts.
+
+#![expect(unsafe_code, reason = "signal dispositions and code that runs before `main` have no safe interface")]
+
+use std::{mem, ptr};
+
+use libc::{SIG_DFL, SIG_IGN, SIGHUP, SIGINT, SIGQUIT, c_int, sighandler_t};
+
+// SAFETY: The loader calls each entry of this section as a C function. `reset` does not need Rust's runtime.
+#[used]
+#[unsafe(link_section = ".init_array")]
+static RESET: extern "C" fn() = reset;
+
+/// Stops ignoring and blocking signals. Runs on the only thread, whose mask all later threads inherit.
+extern "C" fn reset() {
+    for signal in (1..=libc::SIGRTMAX()).filter(|signal| is_ignored(*signal)) {
+        // `exec` resets a handler to the default. Children therefore get the default, while the test binary itself
+        // still survives a hangup under `nohup`.
+        let is_from_terminal = [SIGHUP, SIGINT, SIGQUIT].contains(&signal);
+        let handler = if is_from_terminal { discard as extern "C" fn(c_int) as sighandler_t } else { SIG_DFL };
+        // SAFETY: The handler is the default, or a function that does nothing.
+        unsafe { libc::signal(signal, handler) };
+    }
+    // SAFETY: Zeroes are a valid `sigset_t`, and the pointers are valid or null where that is allowed.
+    unsafe {
+        let mut empty = mem::zeroed();
+        libc::sigemptyset(&raw mut empty);
+        libc::sigprocmask(libc::SIG_SETMASK, &raw const empty, ptr::null_mut());
+    }
+}
+
+fn is_ignored(signal: c_int) -> bool {
+    // SAFETY: Zeroes are a valid `sigaction`. Without a new action, the call only reads the current one.
+    unsafe {
+        let mut action: libc::sigaction = mem::zeroed();
+        libc::sigaction(signal, ptr::null(), &raw mut action) == 0 && action.sa_sigaction == SIG_IGN
+    }
+}
+
+extern "C" fn discard(_: c_int) {}
