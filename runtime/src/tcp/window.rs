@@ -161,7 +161,12 @@ mod tests {
             }
             // A filter that accepts no packet, as behind a partition.
             let nothing = SockFilter::new((libc::BPF_RET | libc::BPF_K) as u16, 0, 0, 0);
-            SockRef::from(&reader).attach_filter(&[nothing]).unwrap();
+            match SockRef::from(&reader).attach_filter(&[nothing]) {
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                    return println!("skipped, as this kernel lets only root filter a TCP socket: {error}");
+                }
+                attached => attached.unwrap(),
+            }
             let end = timeout(UNREAD / 2, send(&mut sender, 100)).await.expect("the connection is still open");
             assert_eq!(end.unwrap_err().kind(), io::ErrorKind::TimedOut);
         };
