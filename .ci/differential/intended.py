@@ -1,0 +1,408 @@
+"""The intended differences between Lictor and Consul 1.7.3. Any other difference fails the test.
+
+Each entry has a name, a reason, the requests and verdicts to which it applies, and a predicate for the exact situation.
+"""
+
+import json
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from compare import DENIED, UNKNOWN_TOKEN, Case, Difference
+from effects import Target, may_read, may_write, owns, sees_everything_on, service_of, targets
+from rows import Row
+from tokens import AGENT
+
+
+@dataclass(frozen=True)
+class Intended:
+    name: str
+    reason: str
+    kinds: tuple[str, ...]
+    # Triples of the aspect, Consul's verdict and Lictor's verdict.
+    verdicts: tuple[tuple[str, str, str], ...]
+    applies: Callable[[Case, Difference], object]
+    # Whether Lictor must refuse in this situation. Otherwise a hole that both sides have would pass as agreement.
+    is_required: bool = False
+
+    def matches(self, case: Case, difference: Difference) -> bool:
+        verdict = (difference.aspect, difference.consul, difference.lictor)
+        return case.request.kind in self.kinds and verdict in self.verdicts and bool(self.applies(case, difference))
+
+
+def status(consul: str, lictor: str) -> tuple[tuple[str, str, str], ...]:
+    """Returns the verdicts for any of Consul's statuses with any of Lictor's. Alternatives are separated by `|`."""
+    return tuple(("status", left, right) for left in consul.split("|") for right in lictor.split("|"))
+
+
+def operation(consul: str, lictor: str) -> tuple[tuple[str, str, str], ...]:
+    return tuple(("operation", left, right) for _, left, right in status(consul, lictor))
+
+
+HIDES, SHOWS = (("reply", "has", "lacks"),), (("reply", "lacks", "has"),)
+DROPS, KEEPS = (("state", "has", "lacks"),), (("state", "lacks", "has"),)
+
+
+def any_target(predicate: Callable[[Case, Target], object]) -> Callable[[Case, Difference], bool]:
+    """Applies a predicate to the operation that differs, or else to everything that the request names."""
+    return lambda case, d: any(
+        predicate(case, t) for t in ([targets(case)[d.position]] if d.aspect == "operation" else targets(case))
+    )
+
+
+def the_row(predicate: Callable[[Case, Row], object]) -> Callable[[Case, Difference], object]:
+    return lambda case, difference: difference.row and predicate(case, difference.row)
+
+
+def consul_says(*texts: str) -> Callable[[Case, Difference], bool]:
+    return lambda case, _: any(text in case.consul.text for text in texts)
+
+
+def twin(row: Row, rows: frozenset[Row] | tuple[Row, ...]) -> Row | None:
+    """Returns the other side's version of a row."""
+    return next((other for other in rows if other[:3] == row[:3] and other != row), None)
+
+
+def both_states(case: Case) -> frozenset[Row]:
+    return case.consul_after | case.lictor_after
+
+
+def has_new_status(case: Case, row: Row) -> bool:
+    other = twin(row, both_states(case))
+    is_registered_again = any(t.kind == "check" and t.id == row.id and t.stored for t in targets(case))
+    return (
+        other is not None
+        and is_registered_again
+        and (other.owner, other.field("Notes")) == (row.owner, row.field("Notes"))
+        and other.name == row.name
+    )
+
+
+def follows_renamed_service(case: Case, row: Row) -> bool:
+    renamed = [
+        t
+        for t in targets(case)
+        if t.kind == "service" and t.stored and t.stored.name != t.name and t.id.lower() == row.owner.lower()
+    ]
+    other = twin(row, both_states(case))
+    return (
+        row.kind == "check"
+        and other is not None
+        and other.detail == row.detail
+        and any(t.stored and {row.name, other.name} == {t.name, t.stored.name} for t in renamed)
+    )
+
+
+def shares_node_id(case: Case, row: Row) -> bool:
+    bodies = (
+        [op["Node"]["Node"] for op in case.request.body if "Node" in op]
+        if case.request.kind == "txn"
+        else [case.request.body]
+    )
+    former = [
+        node
+        for node in case.before
+        if node.kind == "node"
+        and any(node.field("ID") == body.get("ID", "-") != "" and node.node != body["Node"] for body in bodies)
+    ]
+    # The sessions of the node that Consul deletes take their locks and queries with them.
+    sessions = {
+        session.id
+        for session in case.before
+        if session.kind == "session" and any(session.node == node.node for node in former)
+    }
+    was = twin(row, case.before) or row
+    return any(row.node == node.node for node in former) or was.owner in sessions or row.owner in sessions
+
+
+def error(text: str, position: int) -> str:
+    """Returns the errors of one operation of a transaction."""
+    return " ".join(item["What"] for item in json.loads(text)["Errors"] or [] if item["OpIndex"] == position)
+
+
+def may_delete(case: Case, deleted: Target) -> bool:
+    return case.token.writes("node", deleted.node) or (deleted.stored is not None and owns(case, deleted.stored))
+
+
+def is_missing(case: Case, t: Target) -> bool:
+    """Returns whether a deleted object, or the service of a written check, does not exist."""
+    return t.kind in ("service", "check") and (
+        not t.stored if t.is_delete else t.is_write and bool(t.owner) and not service_of(case, t)
+    )
+
+
+def may_learn_absence(case: Case, t: Target) -> bool:
+    could_write = case.token.writes("node", t.node) or (bool(t.name) and case.token.writes("service", t.name))
+    return could_write and sees_everything_on(case.token, t.node)
+
+
+def is_allowed_by_effect(case: Case, t: Target) -> bool:
+    if t.is_delete:
+        return may_delete(case, t) or (not t.stored and may_learn_absence(case, t))
+    return may_learn_absence(case, t) if is_missing(case, t) else may_write(case, t)
+
+
+def is_hidden(case: Case, t: Target) -> bool:
+    if t.kind == "key":
+        return not case.token.reads("key", t.id)
+    return not case.token.reads("node", t.node) or (t.stored is not None and not may_read(case.token, t.stored))
+
+
+def has_other_node(case: Case, difference: Difference) -> bool:
+    is_allowed = all(may_write(case, t) for t in targets(case))
+    return "doesn't match register request node" in case.consul.text and (is_allowed or difference.lictor == DENIED)
+
+
+def names_service_in_other_case(case: Case, difference: Difference) -> bool:
+    spellings = {t.id for t in targets(case) if t.kind == "service"} | {
+        row.id for row in case.before if row[:2] == ("service", case.request.body["Node"])
+    }
+    is_spelled_otherwise = any(
+        t.owner not in spellings and t.owner.lower() in map(str.lower, spellings) for t in targets(case)
+    )
+    return (
+        "Unknown service" in case.consul.text
+        and is_spelled_otherwise
+        and all(may_write(case, t) for t in targets(case))
+    )
+
+
+def touches_unnamed_query(case: Case, _: Difference) -> bool:
+    stored = case.stored("query", "", case.request.target)
+    is_created = case.request.kind == "query create" and "Name" not in case.request.body
+    return (is_created or (stored is not None and not stored.name)) and not case.token.writes("query", "")
+
+
+def has_maintenance_id(case: Case, _: Difference) -> bool:
+    return any(
+        row.id.startswith(("_node_maintenance", "_service_maintenance:")) and row.field("Status") != "critical"
+        for row in case.consul.rows
+    )
+
+
+HEALTH = ("agent health id", "agent health name")
+LOCAL_REGISTER = ("service register", "check register")
+
+INTENDED = [
+    # Holes in Consul 1.7.3 that Lictor closes.
+    Intended(
+        "replacing another owner's object",
+        "Consul checks the owner that the request names. Lictor also checks the owner of the object that would be replaced.",
+        ("catalog register", "txn", *LOCAL_REGISTER),
+        status("200|500", DENIED) + operation("ok|failed", "denied"),
+        any_target(
+            lambda case, t: t.kind in ("service", "check") and t.is_write and t.stored and not owns(case, t.stored)
+        ),
+        is_required=True,
+    ),
+    Intended(
+        "the owner of a check or service in a transaction",
+        "Consul trusts the service name in the operation. Lictor goes by the stored service, and lets `node` write delete from a node.",
+        ("txn",),
+        operation("ok|failed", "denied") + operation("denied", "ok|failed"),
+        lambda case, d: (
+            (t := targets(case)[d.position]).verb != "get"
+            and (t.kind == "check" or (t.kind == "service" and t.is_delete))
+            and is_allowed_by_effect(case, t) == (d.lictor != "denied")
+        ),
+        is_required=True,
+    ),
+    Intended(
+        "reading a hidden object in a transaction",
+        "Consul fails only if the object is missing, which tells any caller whether it exists. Lictor always fails.",
+        ("txn",),
+        operation("ok|failed", "denied") + operation("ok", "failed"),
+        any_target(lambda case, t: t.verb == "get" and is_hidden(case, t)),
+        is_required=True,
+    ),
+    Intended(
+        "a query without a name",
+        "Consul lets any caller store, change and delete it. Lictor needs `query` write for the empty name.",
+        ("query create", "query update", "query delete"),
+        status("200|500", DENIED),
+        touches_unnamed_query,
+        is_required=True,
+    ),
+    Intended(
+        "node checks in an agent's health reply",
+        "The notes and output of a node's checks need `node` read. Consul shows them with `service` read alone.",
+        HEALTH,
+        HIDES + SHOWS,
+        lambda case, d: (
+            d.row
+            and d.row.kind == "check"
+            and not d.row.owner
+            and not case.token.reads("node", AGENT)
+            and (d.lictor == "lacks" or not d.row.field("Notes"))
+            and twin(d.row, case.consul.rows + case.lictor.rows)
+        ),
+    ),
+    Intended(
+        "transaction results from an unreadable node",
+        "Services and their checks need `node` read in a transaction's results, as in every other reply of the catalog.",
+        ("txn",),
+        HIDES,
+        lambda case, d: (
+            d.row
+            and d.row.kind in ("service", "check")
+            and any(
+                t.kind == d.row.kind and t.id.lower() == d.row.id.lower() and not case.token.reads("node", t.node)
+                for t in targets(case)
+            )
+        ),
+    ),
+    Intended(
+        "services of a node are filtered by name",
+        "Consul 1.7.3 applies `service` rules to the ID of each instance here, instead of its name. Later releases fixed that.",
+        ("catalog/node",),
+        HIDES + SHOWS,
+        lambda case, d: (
+            d.row
+            and d.row.kind == "service"
+            and case.token.reads("service", d.row.name) == (d.lictor == "has") != case.token.reads("service", d.row.id)
+        ),
+    ),
+    # Both refuse, with different statuses.
+    Intended(
+        "deregistering what does not exist",
+        "Consul tells any caller that an ID is unknown. In Lictor that takes `node` write, and is then no error.",
+        ("catalog deregister",),
+        status("500", f"200|{DENIED}"),
+        any_target(
+            lambda case, t: (
+                not t.stored
+                and "Unknown" in case.consul.text
+                and (case.lictor.status == 200) == case.token.writes("node", t.node)
+            )
+        ),
+    ),
+    Intended(
+        "registering a check of a missing service",
+        "Consul tells any caller that the service is unknown. Lictor answers as for a service that the caller may not read.",
+        ("catalog register",),
+        status("500", DENIED),
+        any_target(
+            lambda case, t: (
+                "Unknown service" in case.consul.text and is_missing(case, t) and not may_learn_absence(case, t)
+            )
+        ),
+    ),
+    Intended(
+        "firing an event with an unknown token",
+        "Lictor answers 403, as for every other request.",
+        ("event fire",),
+        status("500", UNKNOWN_TOKEN),
+        consul_says(UNKNOWN_TOKEN),
+    ),
+    Intended(
+        "coordinate of an unreadable node",
+        "Lictor answers as for a node without a coordinate.",
+        ("coordinate node",),
+        status(DENIED, "404"),
+        lambda case, _: not case.token.reads("node", case.request.target),
+    ),
+    # Differences that do not depend on the token.
+    Intended(
+        "the service `consul` of a server",
+        "A server lists it among its own services, as in Consul 0.7.",
+        ("agent services",),
+        SHOWS,
+        the_row(lambda case, row: row.id == "consul" and case.token.reads("service", "consul")),
+    ),
+    Intended(
+        "force-leave of an unknown node",
+        "The node is gone, so the request succeeds, as in Consul 0.7.",
+        ("force-leave",),
+        status("500", "200"),
+        consul_says("No node found"),
+    ),
+    Intended(
+        "maintenance of an unknown service",
+        "The status is 404, as in Consul 0.7 and in current releases.",
+        ("service maintenance",),
+        status("500", "404"),
+        any_target(lambda _, t: not t.stored or t.stored.id != t.id),
+    ),
+    Intended(
+        "a check that is registered again",
+        "The check gets the status in the request. Consul keeps the previous one.",
+        LOCAL_REGISTER,
+        DROPS + KEEPS,
+        the_row(has_new_status),
+    ),
+    Intended(
+        "checks of a renamed service",
+        "They get the new name. Consul leaves the old one, and goes on applying its rules.",
+        ("service register",),
+        DROPS + KEEPS,
+        the_row(follows_renamed_service),
+    ),
+    Intended(
+        "two nodes with one ID",
+        "Consul deletes the other node that has the ID. Lictor does so only when a registration creates a node.",
+        ("catalog register", "txn"),
+        DROPS + KEEPS,
+        the_row(shares_node_id),
+    ),
+    Intended(
+        "a check that names another node",
+        "A registration may hold checks of other nodes, as in Consul 0.7. Each needs the rule for its own node or service.",
+        ("catalog register",),
+        status("500", f"200|{DENIED}"),
+        has_other_node,
+    ),
+    Intended(
+        "a check that spells its service's ID in another case",
+        "The catalog ignores the case of IDs on both sides. Consul's permission check does not, and finds no service.",
+        ("catalog register",),
+        status("500", "200"),
+        names_service_in_other_case,
+    ),
+    Intended(
+        "a service operation without a name",
+        "Lictor reads and deletes a service by its ID alone. Consul rejects the operation before it checks the token.",
+        ("txn",),
+        operation("failed", "ok"),
+        lambda case, d: (
+            "Must provide service name" in error(case.consul.text, d.position)
+            and ((t := targets(case)[d.position]).verb == "get" or is_allowed_by_effect(case, t))
+        ),
+    ),
+    Intended(
+        "setting a service on a missing node in a transaction",
+        "Consul 1.7.3 loses the error, and reports success without storing the service.",
+        ("txn",),
+        operation("ok", "failed"),
+        lambda case, d: (
+            targets(case)[d.position][:2] == ("service", "set")
+            and "Missing node" in error(case.lictor.text, d.position)
+        ),
+    ),
+    Intended(
+        "a check whose ID looks like maintenance",
+        "Lictor goes by the check's status. Consul counts it as critical whatever its status is.",
+        HEALTH,
+        status("503", "200|429"),
+        has_maintenance_id,
+    ),
+    Intended(
+        "maintenance survives replace-existing-checks",
+        "Registering a service again does not put it back into use. Consul removes the maintenance check with the others.",
+        ("service register",),
+        KEEPS,
+        the_row(
+            lambda case, row: (
+                "replace-existing" in case.request.path
+                and row.id == f"_service_maintenance:{row.owner}"
+                and twin(row, case.consul_after) is None
+                and any(old.id == row.id for old in case.before)
+            )
+        ),
+    ),
+    Intended(
+        "an anonymous query without a session",
+        "Lictor does not require a session for it, as the documents of the API do not.",
+        ("query create", "query update"),
+        status("500", "200"),
+        consul_says("Must be bound to a session"),
+    ),
+]
