@@ -48,10 +48,11 @@ fn request(method: &Method, body: &[u8]) -> Result<Request, Refusal> {
 
 /// Returns the refusal for an error. One for a token without the permission has Consul's text and status.
 fn refusal(request_reads: bool, error: &Error) -> Refusal {
-    let text = match (error, request_reads) {
-        (Error::PermissionDenied, true) => "Reading keyring denied by ACLs",
-        (Error::PermissionDenied, false) => "Modifying keyring denied due to ACLs",
-        (error, _) => return Refusal::of(error),
+    let denied = if request_reads { "Reading keyring denied by ACLs" } else { "Modifying keyring denied due to ACLs" };
+    let text = match error {
+        Error::PermissionDenied => denied.to_owned(),
+        Error::Lacks { token, rule } => format!("{denied}: {token} lacks {rule}"),
+        error => return Refusal::of(error),
     };
     Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, text)
 }

@@ -105,6 +105,7 @@ fn status_of(error: &Error) -> StatusCode {
         | Error::NotCollected => StatusCode::NOT_FOUND,
         Error::AclDisabled => StatusCode::UNAUTHORIZED,
         Error::PermissionDenied
+        | Error::Lacks { .. }
         | Error::NoSuchAclRecord
         | Error::Bootstrapped { .. }
         | Error::UnknownToken

@@ -309,7 +309,8 @@ pub enum Error {
         /// What an operator writes into a file of the leader to allow it again.
         reset_index: Index,
     },
-    /// [`PermissionDenied`](Self::PermissionDenied) with its cause. It is for agents and their logs: no client gets it.
+    /// [`PermissionDenied`](Self::PermissionDenied) with the missing rule (403). Clients get it where the `acl` object
+    /// configures access control.
     #[error("Permission denied: {token} lacks {rule}")]
     Lacks {
         /// The token, in words without its secret.
@@ -320,7 +321,13 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns the error as clients get it, and agents that do not know [`Lacks`](Self::Lacks).
+    /// Returns whether the token exists but lacks a rule: [`PermissionDenied`](Self::PermissionDenied) or [`Lacks`](Self::Lacks).
+    #[must_use]
+    pub const fn is_permission_denied(&self) -> bool {
+        matches!(self, Self::PermissionDenied | Self::Lacks { .. })
+    }
+
+    /// Returns the error without the missing rule of [`Lacks`](Self::Lacks).
     pub(crate) fn without_cause(self) -> Self {
         if let Self::Lacks { .. } = self { Self::PermissionDenied } else { self }
     }

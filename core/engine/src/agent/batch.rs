@@ -61,6 +61,7 @@ impl Agent {
 
         // 7. No client waits for these. The replies to internal calls may open another batch.
         self.maybe_sweep(published);
+        self.lookahead.drop_outdated(self.raft.status().term, &self.store);
         self.handle_internal_replies();
     }
 
@@ -167,6 +168,8 @@ impl Agent {
         for (caller, reply) in self.calls.take_replies() {
             self.access.report_refusal(&mut self.cx, &reply);
             match caller {
+                Caller::Client(id) if self.cx.config.acl.refuses_openly => self.cx.output(Output::Reply { id, reply }),
+                // Clients of Consul 0.7 compare the whole text.
                 Caller::Client(id) => self.cx.output(Output::Reply { id, reply: reply.map_err(Error::without_cause) }),
                 Caller::Internal(id) => self.calls.internal.handle_reply(id, reply),
                 Caller::Peer { peer, address, origin, id, knows, .. } => {

@@ -47,6 +47,7 @@ use std::sync::Arc;
 
 use access::Access;
 use calls::shared::SharedResult;
+use calls::write::Lookahead;
 use calls::{Caller, Calls};
 use context::Context;
 use leadership::Leadership;
@@ -86,6 +87,7 @@ pub struct Agent {
     store: Store,
     calls: Calls,
     shared_result: SharedResult,
+    lookahead: Lookahead,
     membership: Membership,
     leadership: Leadership,
     storage: Storage,
@@ -164,6 +166,7 @@ impl Agent {
             store,
             calls: Calls::new(run_id),
             shared_result: SharedResult::default(),
+            lookahead: Lookahead::default(),
             membership,
             leadership: Leadership::default(),
             storage,

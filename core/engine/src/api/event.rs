@@ -57,6 +57,14 @@ pub struct EventList {
     pub events: Vec<Event>,
 }
 
+impl EventList {
+    /// Keeps the `wanted` events. The index becomes that of the newest one that is left, or 1 if none is.
+    pub(crate) fn retain(&mut self, wanted: impl FnMut(&Event) -> bool) {
+        self.events.retain(wanted);
+        self.index = self.events.last().map_or(1, |newest| index_of(newest.id));
+    }
+}
+
 /// Returns the index of an event: the two halves of its ID, combined by XOR. Never 0.
 #[must_use]
 pub fn index_of(id: Uuid) -> u64 {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use read::{Evaluation, IfUnchanged};
+use read::{Evaluation, IfUnchanged, Reader};
 
 use crate::api::acl::Token;
 use crate::api::agent::AgentInfo;
@@ -184,7 +184,7 @@ impl View {
         let token = call.token.as_deref().filter(|token| !token.is_empty()).or(self.config.acl.token.as_deref());
         let authority = match authorize::authorize(&self.config, &self.store, now, token, &call.request) {
             Ok(authority) => authority,
-            // The engine logs the cause, which the client must not learn.
+            // The engine logs the refusal.
             Err(Error::Lacks { .. }) => return None,
             Err(error) => return Some(Err(error)),
         };
@@ -196,7 +196,9 @@ impl View {
             request.to_mut().name_this_agent(&self.config.name);
         }
         let fetch = |query: StoreQuery<'_>| self.store.read(query);
-        match read::evaluate(&self.store, &authority, &request, self.read_meta(now), IfUnchanged::Defer, fetch) {
+        let reader = Reader { authority: &authority, secret: token.unwrap_or(acl::ANONYMOUS) };
+        match read::evaluate(&self.store, reader, &request, self.read_meta(now), IfUnchanged::Defer, fetch) {
+            Evaluation::Answer(Err(Error::Lacks { .. })) => None,
             Evaluation::Answer(reply) => Some(reply),
             Evaluation::Block { .. } | Evaluation::Deferred => None,
         }

@@ -88,7 +88,7 @@ impl TokenClients {
     fn check_token_error(&mut self, world: &mut World, open: &OpenCall, error: &Error) -> CheckOutcome {
         let applied = world.record.model.applied();
         match error {
-            Error::PermissionDenied => {
+            Error::PermissionDenied | Error::Lacks { .. } => {
                 self.counts.denied += 1;
                 let denied = self.ever(world, open, applied, |at| {
                     let rights = self.rights(world, open, at);

@@ -126,6 +126,9 @@ pub(super) struct OpenCall {
     pub(super) block_until: Option<Instant>,
     /// A hash of the filtered result on which it blocked; `None` if its caller may read everything.
     pub(super) seen: Option<u64>,
+    /// Whether a blocked call must be evaluated again whatever the store's indexes say: its permissions have changed, or an event or a
+    /// cached answer has arrived.
+    pub(super) is_outdated: bool,
     /// The caller's permissions, if the call is about this agent.
     pub(super) authority: Option<Authority>,
     /// The term whose leader a forwarded call is meant for; `None` if it is meant for any server, or was not forwarded.
@@ -205,6 +208,7 @@ impl Calls {
             leader_deadline,
             block_until: None,
             seen: None,
+            is_outdated: false,
             authority: None,
             asked_in,
             reset_index: None,
@@ -285,7 +289,7 @@ impl Calls {
     /// Blocks a call until its result may have changed, and until `until` at most.
     pub(super) fn block(&mut self, ticket: Ticket, interest: Option<Interest>, until: Instant, seen: Option<u64>) {
         if let Some(open) = self.open.get_mut(&ticket) {
-            open.seen = seen;
+            (open.seen, open.is_outdated) = (seen, false);
             open.block_until = Some(until);
             if let Some(interest) = interest {
                 self.watches.add(ticket, interest);

@@ -12,7 +12,7 @@ use crate::api::{Call, Error, Kind, Read, ReadMeta, Reply, Request, Response, So
 use crate::authorize;
 use crate::id::{Index, Ticket};
 use crate::store::StoreQuery;
-use crate::view::read::{Evaluation, IfUnchanged, evaluate};
+use crate::view::read::{Evaluation, IfUnchanged, Reader, evaluate};
 use crate::view::{AgentStatistics, View, queries};
 use crate::watch::Interest;
 
@@ -28,7 +28,10 @@ impl Agent {
                 Served::Now(self.leadership.renew(self.cx.now, &self.store, id))
             }
             (Request::Acl(acl::Request::Permit(permission)), _) => {
-                Served::Now(Ok(Response::Done(authorize::permits(authority, *permission))))
+                Served::Now(match authorize::permit(authority, *permission) {
+                    Err(lacks) if self.cx.config.acl.refuses_openly => Err(lacks),
+                    verdict => Ok(Response::Done(verdict.is_ok())),
+                })
             }
             (Request::Keyring(request), _) => {
                 self.membership.serve_keyring(&mut self.cx, (ticket, call.token.clone(), request), caller.is_remote())
@@ -43,10 +46,11 @@ impl Agent {
         let until = self.block_until(ticket).unwrap_or(self.cx.now);
         let Some(open) = self.calls.get(ticket) else { return };
         let (store, request) = (&self.store, &open.call.request);
-        let if_unchanged =
-            if until > self.cx.now { IfUnchanged::Block { seen: open.seen } } else { IfUnchanged::Answer };
+        let block = IfUnchanged::Block { seen: open.seen, has_new_rules: open.is_outdated };
+        let if_unchanged = if until > self.cx.now { block } else { IfUnchanged::Answer };
+        let reader = Reader { authority, secret: caller_token(&self.cx.config, &open.call) };
         let has_turn = matches!(open.stage, Stage::Queued(_));
-        let evaluation = evaluate(store, authority, request, self.read_meta(), if_unchanged, |query| match has_turn {
+        let evaluation = evaluate(store, reader, request, self.read_meta(), if_unchanged, |query| match has_turn {
             true => self.shared_result.read(store, request, self.calls.has_others_queued()),
             false if store.takes_long(query) => None,
             // Entries are made for each read.

@@ -9,6 +9,7 @@ use crate::agent::calls::write::Validated;
 use crate::agent::calls::{Caller, Stage, write};
 use crate::agent::leadership::Leadership;
 use crate::api::{Error, Request, Response, acl, coordinate, operator};
+use crate::authorize;
 use crate::error::Busy;
 use crate::id::{Index, PeerId, Ticket};
 use crate::io::Output;
@@ -37,8 +38,29 @@ impl Agent {
             {
                 self.read_reset_file(ticket);
             }
-            _ => self.propose(ticket, authority),
+            request if authority.may_manage() || !authorize::depends_on_rows(request) => {
+                self.propose(ticket, authority)
+            }
+            _ => self.propose_unless_overtaken(ticket, authority),
         }
+    }
+
+    /// Proposes a write, unless an entry that is not yet applied would take away its permission. Then the call waits for that entry and
+    /// is authorized again.
+    fn propose_unless_overtaken(&mut self, ticket: Ticket, authority: &Authority) {
+        let (log, term) = (self.raft.log(), self.raft.status().term);
+        let last = log.last().index;
+        if last > self.store.index() {
+            let ahead = self.lookahead.store(term, &self.store, |index| log.from(index));
+            let Some(open) = self.calls.get(ticket) else { return };
+            let allows = |store| authorize::allows(&self.cx.config, store, &open.call.request, authority);
+            if !allows(ahead) && allows(&self.store) {
+                lictor_base::reached!("a write waits for an entry that changes the rows that it would replace");
+                let deadline = open.leader_deadline;
+                return self.calls.enter(ticket, Stage::CatchingUp(last), Some(deadline));
+            }
+        }
+        self.propose(ticket, authority);
     }
 
     /// Asks for the file that may allow another bootstrap of access control. All calls that wait for it share one read.

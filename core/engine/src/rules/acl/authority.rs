@@ -123,12 +123,12 @@ impl Authority {
     /// Returns whether the caller may write every possible key with this prefix.
     #[must_use]
     pub fn may_write_keys_below(&self, prefix: &[u8]) -> bool {
-        match &self.kind {
-            Kind::Everything => true,
-            Kind::Limited { policies, default, .. } => {
-                Prefixes::write_all(&policies.iter().map(|policy| &policy.keys), prefix, *default)
-            }
-        }
+        self.grants_all(|policy| &policy.keys, prefix, Access::Write)
+    }
+
+    /// Returns whether the caller may read every possible service.
+    pub(crate) fn may_read_all_services(&self) -> bool {
+        self.grants_all(|policy| &policy.services, b"", Access::Read)
     }
 
     /// Returns whether the caller may read a service. Everybody may read what belongs to no service, and by the rules of
@@ -242,6 +242,15 @@ impl Authority {
             Kind::Everything => Access::Write,
             Kind::Limited { policies, default, .. } => {
                 Prefixes::access(policies.iter().map(|policy| rules(policy)), name).unwrap_or(*default)
+            }
+        }
+    }
+
+    fn grants_all(&self, rules: impl Fn(&Policy) -> &Prefixes, prefix: &[u8], wanted: Access) -> bool {
+        match &self.kind {
+            Kind::Everything => true,
+            Kind::Limited { policies, default, .. } => {
+                Prefixes::grant_all(&policies.iter().map(|policy| rules(policy)), prefix, wanted, *default)
             }
         }
     }

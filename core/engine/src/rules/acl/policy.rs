@@ -82,18 +82,19 @@ impl Prefixes {
         found.reduce(|a, b| if a.0 == b.0 { (a.0, stricter(a.1, b.1)) } else { a.max(b) }).map(|(_, access)| access)
     }
 
-    /// Returns whether the rules of several policies let every name with this prefix be written.
-    pub(super) fn write_all<'a>(
+    /// Returns whether the rules of several policies grant at least `wanted` for every name with this prefix.
+    pub(super) fn grant_all<'a>(
         all: &(impl Iterator<Item = &'a Self> + Clone),
         prefix: &[u8],
+        wanted: Access,
         default: Access,
     ) -> bool {
-        let writes = |access: Option<Access>| access.unwrap_or(default) == Access::Write;
-        writes(Self::access_by_prefix(all.clone(), prefix))
+        let grants = |access: Option<Access>| access.unwrap_or(default) >= wanted;
+        grants(Self::access_by_prefix(all.clone(), prefix))
             && all.clone().all(|rules| {
                 starting_with(&rules.prefixes, prefix)
-                    .all(|(name, _)| writes(Self::access_by_prefix(all.clone(), name)))
-                    && starting_with(&rules.names, prefix).all(|(name, _)| writes(Self::access(all.clone(), name)))
+                    .all(|(name, _)| grants(Self::access_by_prefix(all.clone(), name)))
+                    && starting_with(&rules.names, prefix).all(|(name, _)| grants(Self::access(all.clone(), name)))
             })
     }
 
@@ -299,7 +300,7 @@ mod tests {
             let ends = ["", "a", "b", "aa", "ab", "ba", "bb"].into_iter();
             let mut below = ends.flat_map(|end| [format!("{name}{end}"), format!("{name}{end}x")]);
             let writes_each = below.all(|name| merged.of(name.as_bytes()) == Some(Access::Write));
-            prop_assert_eq!(Prefixes::write_all(&all.iter(), name.as_bytes(), Access::Deny), writes_each);
+            prop_assert_eq!(Prefixes::grant_all(&all.iter(), name.as_bytes(), Access::Write, Access::Deny), writes_each);
         }
 
         #[test]

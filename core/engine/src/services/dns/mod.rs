@@ -412,7 +412,13 @@ impl Query {
             // What may not be seen is not there.
             (
                 _,
-                Err(Error::NoSuchQuery | Error::NoPathToDatacenter | Error::PermissionDenied | Error::UnknownToken),
+                Err(
+                    Error::NoSuchQuery
+                    | Error::NoPathToDatacenter
+                    | Error::PermissionDenied
+                    | Error::Lacks { .. }
+                    | Error::UnknownToken,
+                ),
             ) => records.between(self.subject.is_above_others()),
             _ => Answer { code: Code::Failed, ..Answer::default() },
         };

@@ -1,159 +1,232 @@
-//! Who may change the catalog.
+//! Authorization of catalog writes, by their effect on the stored rows.
 //!
-//! By the rules of Consul 0.7, services are guarded and nodes are not. Where rules for nodes are enforced, a node's entry and
-//! its own checks need permission to write the node, and the checks of a service permission to write the service.
+//! Every row has one owner: a node owns its entry and its own checks, and a service owns its instances and their checks. Writing a row
+//! needs write access to the owner that the row has in the store and to the owner that it will have. Deleting a row needs write access
+//! to its owner or to its node. Rows that go with a deleted row need no permission of their own.
+//!
+//! Registrations, deregistrations and transactions all use [`Judge`]. A refusal never tells a missing row from one that the caller
+//! may not read, and it names a stored owner only if the caller may read that owner.
+//!
+//! Consul 0.7 has no rules for nodes, so without `acl_enforce_version_8` only services are guarded.
 
+use super::need::rule;
 use crate::acl::Authority;
 use crate::api::catalog::{Check, Deregistration, Node, Registration, Service};
-use crate::api::txn::{CatalogOp, CatalogVerb, Record};
+use crate::api::txn::{CatalogVerb, Record};
 use crate::store::Store;
+use crate::store::catalog::Name;
 
-/// Returns whether the caller may register all of this.
-pub(super) fn may_register(authority: &Authority, store: &Store, registration: &Registration) -> bool {
-    let Registration { node, service, checks } = registration;
-    // A missing name is reported first.
-    let named = service.as_ref().filter(|service| !service.name.is_empty());
-    if named.is_some_and(|service| !authority.may_write_service(&service.name)) {
-        return false;
+/// The result of a permission check. The error is the rule that the caller lacks.
+pub(super) type Verdict = Result<(), String>;
+
+/// The permission checks of one request.
+pub(super) struct Judge<'a> {
+    authority: &'a Authority,
+    store: &'a Store,
+    /// The services that earlier parts of the request write, by node and ID. The caller may write all of them.
+    written: Vec<(Name, Name)>,
+}
+
+impl<'a> Judge<'a> {
+    pub(super) const fn new(authority: &'a Authority, store: &'a Store) -> Self {
+        Self { authority, store, written: Vec::new() }
     }
-    if !authority.has_version_8() {
-        return true;
-    }
-    let may_write_known = |node: &str, id: &str| match store.service(node, id) {
-        Some(known) => authority.may_write_service(&known.name),
-        None => true,
-    };
-    // Agents tell their node's entry again with each service.
-    let is_known = store.find_node(node).is_some_and(|known| is_same(known, node));
-    let may_write_check = |check: &Check| {
-        // A check may name another node than the registration does.
-        let of = if check.node.is_empty() { &node.name } else { &check.node };
-        match check.service_id.as_str() {
-            "" => authority.may_write_node(of),
-            id if *of == node.name && service.as_ref().is_some_and(|service| id_of(service) == id) => true,
-            id => may_write_known(of, id),
+
+    /// Checks a registration. With `keeps_node`, an existing node stays as it is.
+    pub(super) fn register(mut self, registration: &Registration, keeps_node: bool) -> Verdict {
+        let Registration { node, service, checks } = registration;
+        if !self.authority.has_version_8() {
+            return service.iter().try_for_each(|service| self.write_named_service(&service.name));
         }
-    };
-    (is_known || authority.may_write_node(&node.name))
-        && service.as_ref().is_none_or(|service| may_write_known(&node.name, id_of(service)))
-        && store.renamed_by(node).is_none_or(|former| authority.may_write_node(&former.name))
-        && checks.iter().all(may_write_check)
-}
+        if let Some(service) = service {
+            self.set_service(&node.name, service)?;
+        }
+        // A service or check may come with an unchanged copy of its node.
+        let is_unchanged = self.store.node(&node.name).is_some_and(|stored| keeps_node || is_same(stored, node));
+        if !is_unchanged || service.is_none() && checks.is_empty() {
+            self.write_node(&node.name)?;
+        }
+        if let Some(former) = self.store.renamed_by(node) {
+            self.write_stored_node(&former.name)?;
+        }
+        // A check may name another node than the registration does.
+        checks.iter().try_for_each(|check| self.set_check(or_else(&check.node, &node.name), check))
+    }
 
-/// Returns whether the caller may remove this.
-pub(super) fn may_deregister(authority: &Authority, store: &Store, what: &Deregistration) -> bool {
-    let Deregistration { node, service_id, check_id } = what;
-    if authority.may_write_node(node) {
-        return true;
+    /// Checks a deregistration.
+    pub(super) fn deregister(self, Deregistration { node, service_id, check_id }: &Deregistration) -> Verdict {
+        // The store looks at the fields in this order.
+        let owner = match (service_id.as_str(), check_id.as_str()) {
+            ("", "") => return self.write_node(node),
+            ("", id) => self.owner_of_check(node, id),
+            (id, _) => self.owner_of_service(node, id),
+        };
+        self.delete_from_node(node, owner)
     }
-    // In the order in which the store looks.
-    match (service_id.as_str(), check_id.as_str()) {
-        ("", "") => false,
-        ("", id) => store.check(node, id).is_some_and(|check| may_write_service_of(authority, check)),
-        (id, _) => store.service(node, id).is_some_and(|service| authority.may_write_service(&service.name)),
-    }
-}
 
-/// Returns whether the caller may carry out an operation of a transaction: on what is there, and on what takes its place.
-pub(super) fn may_operate(authority: &Authority, store: &Store, CatalogOp { verb, record }: &CatalogOp) -> bool {
-    if *verb == CatalogVerb::Get {
-        return true;
+    /// Checks an operation of a transaction that writes or deletes. Operations must be checked in their order.
+    pub(super) fn operate(&mut self, verb: &CatalogVerb, record: &Record) -> Verdict {
+        let deletes = matches!(verb, CatalogVerb::Delete | CatalogVerb::DeleteCas);
+        match record {
+            Record::Node(node) if deletes => self.delete_node(node),
+            Record::Node(node) => self.write_node(&node.name),
+            Record::Service(service) if deletes => {
+                let owner = self.owner_of_service(&service.node, or_else(&service.id, &service.name));
+                self.delete_in_transaction(&service.node, owner, &service.name)
+            }
+            Record::Service(service) => self.set_service(&service.node, service),
+            Record::Check(check) if deletes => {
+                let owner = self.owner_of_check(&check.node, or_else(&check.id, &check.name));
+                self.delete_in_transaction(&check.node, owner, &check.service_name)
+            }
+            Record::Check(check) => self.set_check(&check.node, check),
+        }
     }
-    let may_write = |name: &str| name.is_empty() || authority.may_write_service(name);
-    let may_change = |node: &str, id: &str| store.service(node, id).is_none_or(|service| may_write(&service.name));
-    match record {
-        // It may be named by its ID alone.
-        Record::Node(node) if matches!(verb, CatalogVerb::Delete | CatalogVerb::DeleteCas) => {
-            match store.find_node(node) {
-                Some(known) => {
-                    authority.may_write_node(&known.name)
-                        && store.services_of(&known.name).all(|service| may_write(&service.name))
-                }
-                None => authority.may_write_node(&node.name),
+
+    fn set_service(&mut self, node: &str, service: &Service) -> Verdict {
+        let id = or_else(&service.id, &service.name);
+        self.write_named_service(&service.name)?;
+        if let Some(Owner::Service(stored)) = self.owner_of_service(node, id) {
+            self.write_stored_service(stored)?;
+        }
+        self.written.push((Name::of(node), Name::of(id)));
+        Ok(())
+    }
+
+    fn set_check(&self, node: &str, check: &Check) -> Verdict {
+        if check.service_id.is_empty() {
+            self.write_node(node)?;
+            // The store keeps this name, and lists the check among those of that service.
+            self.write_named_service(&check.service_name)?;
+        } else if !self.written.contains(&(Name::of(node), Name::of(&check.service_id))) {
+            match self.owner_of_service(node, &check.service_id) {
+                Some(Owner::Service(name)) => self.write_stored_service(name)?,
+                // The store reports that the service is missing.
+                _ if self.may_learn_absence(node, &check.service_name) => {}
+                _ => return Err(HIDDEN_OWNER.to_owned()),
             }
         }
-        Record::Node(node) => authority.may_write_node(&node.name),
-        Record::Service(service) => may_write(&service.name) && may_change(&service.node, &service.id),
-        Record::Check(check) => {
-            let known = store.check(&check.node, &check.id);
-            let is_of_node = check.service_id.is_empty() && known.is_none_or(|known| known.service_id.is_empty());
-            (!is_of_node || authority.may_write_node(&check.node))
-                && may_change(&check.node, &check.service_id)
-                && known.is_none_or(|known| may_write(&known.service_name))
+        match self.owner_of_check(node, or_else(&check.id, &check.name)) {
+            Some(Owner::Service(name)) => self.write_stored_service(name),
+            Some(Owner::Node) if self.authority.may_read_node(node) => self.write_node(node),
+            Some(Owner::Node) => Err(HIDDEN_OWNER.to_owned()),
+            None => Ok(()),
+        }
+    }
+
+    fn delete_node(&self, node: &Node) -> Verdict {
+        let mut targets = nodes_named_by(self.store, node).peekable();
+        if !node.name.is_empty() || targets.peek().is_none() {
+            self.write_node(&node.name)
+                .map_err(|rule| if node.name.is_empty() { HIDDEN_OWNER.into() } else { rule })?;
+        }
+        targets.try_for_each(|target| {
+            self.write_stored_node(&target.name)?;
+            // Without rules for nodes, nothing else would protect the services.
+            let guarded = self.store.services_of(&target.name).filter(|_| !self.authority.has_version_8());
+            guarded.into_iter().try_for_each(|service| self.write_stored_service(&service.name))
+        })
+    }
+
+    /// Checks the deletion of a service or check by a transaction. `claimed` is the service that the operation names.
+    fn delete_in_transaction(&self, node: &str, owner: Option<Owner<'_>>, claimed: &str) -> Verdict {
+        match owner {
+            Some(Owner::Service(name)) if !self.authority.has_version_8() => self.write_stored_service(name),
+            None if self.may_learn_absence(node, claimed) => Ok(()),
+            None if !self.authority.has_version_8() => Err(HIDDEN_OWNER.to_owned()),
+            owner => self.delete_from_node(node, owner),
+        }
+    }
+
+    /// Checks the deletion of a service or check that has this owner, or does not exist.
+    fn delete_from_node(&self, node: &str, owner: Option<Owner<'_>>) -> Verdict {
+        match owner {
+            Some(Owner::Service(name)) if self.authority.may_write_service(name) => Ok(()),
+            _ => self.write_node(node).map_err(|rule| rule + ", or write access to the service that owns this ID"),
+        }
+    }
+
+    /// Returns whether a write to a missing row may go ahead: the caller could write such a row, and no row is hidden from the caller.
+    fn may_learn_absence(&self, node: &str, claimed_service: &str) -> bool {
+        let may_write = self.authority.may_write_node(node)
+            || !claimed_service.is_empty() && self.authority.may_write_service(claimed_service);
+        may_write && sees_whole_node(self.authority, node)
+    }
+
+    fn owner_of_service(&self, node: &str, id: &str) -> Option<Owner<'a>> {
+        self.store.service(node, id).map(|service| Owner::Service(&service.name))
+    }
+
+    fn owner_of_check(&self, node: &str, id: &str) -> Option<Owner<'a>> {
+        let check = self.store.check(node, id)?;
+        if check.service_id.is_empty() {
+            return Some(Owner::Node);
+        }
+        // The check keeps the former name of a service that was renamed.
+        self.owner_of_service(node, &check.service_id).or(Some(Owner::Service(&check.service_name)))
+    }
+
+    fn write_node(&self, name: &str) -> Verdict {
+        require(self.authority.may_write_node(name), || rule("node", name, "write"))
+    }
+
+    /// Checks write access to a service that the request names. An empty name is left to validation.
+    fn write_named_service(&self, name: &str) -> Verdict {
+        require(name.is_empty() || self.authority.may_write_service(name), || rule("service", name, "write"))
+    }
+
+    fn write_stored_node(&self, name: &str) -> Verdict {
+        if self.authority.may_read_node(name) { self.write_node(name) } else { Err(HIDDEN_OWNER.to_owned()) }
+    }
+
+    fn write_stored_service(&self, name: &str) -> Verdict {
+        if self.authority.may_read_service(name) {
+            self.write_named_service(name)
+        } else {
+            Err(HIDDEN_OWNER.to_owned())
         }
     }
 }
 
-fn may_write_service_of(authority: &Authority, check: &Check) -> bool {
-    !check.service_id.is_empty() && authority.may_write_service(&check.service_name)
+/// The owner of a stored service or check.
+#[derive(Clone, Copy)]
+enum Owner<'a> {
+    /// The node that the row is on.
+    Node,
+    /// The service with this name.
+    Service(&'a str),
 }
 
-/// Returns the ID under which a service is stored.
-fn id_of(service: &Service) -> &str {
-    if service.id.is_empty() { &service.name } else { &service.id }
+/// The missing rule, when its name would reveal an object that the caller may not read.
+const HIDDEN_OWNER: &str = "write access to the service or node that owns an ID in the request";
+
+/// Returns whether the caller may read every service and check that a node could have.
+pub(super) fn sees_whole_node(authority: &Authority, node: &str) -> bool {
+    authority.may_read_node(node) && authority.may_read_all_services()
+}
+
+/// Returns the stored nodes that an operation may refer to. Several nodes can share an ID, and an earlier operation of the same
+/// transaction can change which of them the store finds first.
+pub(super) fn nodes_named_by<'a>(store: &'a Store, node: &'a Node) -> impl Iterator<Item = &'a Node> {
+    let by_id = (node.name.is_empty() && !node.id.is_empty()).then(|| store.nodes());
+    let by_id = by_id.into_iter().flatten().filter(|stored| stored.id.eq_ignore_ascii_case(&node.id));
+    store.node(&node.name).into_iter().chain(by_id).map(|stored| &**stored)
+}
+
+pub(super) fn require(is_allowed: bool, rule: impl FnOnce() -> String) -> Verdict {
+    if is_allowed { Ok(()) } else { Err(rule()) }
+}
+
+/// Returns a field, or the default that the store fills in if the field is empty.
+pub(super) fn or_else<'a>(field: &'a str, default: &'a str) -> &'a str {
+    if field.is_empty() { default } else { field }
 }
 
 /// Returns whether a registration leaves a node's entry as it is.
-fn is_same(known: &Node, node: &Node) -> bool {
-    let told = |node: &Node| (node.name.clone(), node.id.clone(), node.address.clone(), node.meta.clone());
-    told(known) == told(node) && known.tagged_addresses == node.tagged_addresses
+fn is_same(stored: &Node, node: &Node) -> bool {
+    *stored == Node { create_index: stored.create_index, modify_index: stored.modify_index, ..node.clone() }
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use super::*;
-    use crate::acl::{Enforced, Policy};
-    use crate::id::Index;
-    use crate::store::Command;
-
-    /// May write services and the node `own`, and read the others.
-    fn owner() -> Authority {
-        let rules = r#"node "" { policy = "read" } node "OWN" { policy = "write" } service "" { policy = "write" }"#;
-        let policy = Arc::new(Policy::parse(rules).unwrap());
-        Authority::limited(policy, false).enforcing(Enforced { version_8: true, key_list: false })
-    }
-
-    fn node(name: &str) -> Node {
-        Node { name: name.to_owned(), id: format!("id of {name}"), address: "x".to_owned(), ..Node::default() }
-    }
-
-    fn store() -> Store {
-        let mut store = Store::default();
-        for (at, name) in (1..).zip(["own", "other"]) {
-            let registration = Registration { node: node(name), ..Registration::default() };
-            store.apply(Index(at), Command::Register(Box::new(registration)));
-        }
-        store
-    }
-
-    #[test]
-    fn a_check_needs_permission_for_the_node_that_it_names() {
-        for (named, is_allowed) in [("", true), ("own", true), ("other", false)] {
-            let check = Check { node: named.to_owned(), id: "up".to_owned(), ..Check::default() };
-            let registration = Registration { node: node("own"), service: None, checks: vec![check] };
-            assert_eq!(may_register(&owner(), &store(), &registration), is_allowed, "{named}");
-        }
-    }
-
-    #[test]
-    fn a_node_is_as_safe_under_its_id_as_under_its_name() {
-        for (name, is_allowed) in [("own", true), ("other", false)] {
-            for named in [node(name), Node { name: String::new(), ..node(name) }] {
-                let op = CatalogOp { verb: CatalogVerb::Delete, record: Record::Node(Arc::new(named)) };
-                assert_eq!(may_operate(&owner(), &store(), &op), is_allowed, "{op:?}");
-            }
-        }
-    }
-
-    #[test]
-    fn rules_do_not_tell_names_apart_by_their_case() {
-        assert!(owner().may_write_node("Own") && !owner().may_write_node("OTHER"));
-        let rules =
-            r#"service "pay" { policy = "deny" } service "Pay" { policy = "write" } key "A" { policy = "write" }"#;
-        let authority = Authority::limited(Arc::new(Policy::parse(rules).unwrap()), false);
-        assert!(!authority.may_write_service("PAY"), "the stricter of two rules for one name counts");
-        assert!(authority.may_write_key(b"A") && !authority.may_write_key(b"a"));
-    }
-}
+#[path = "catalog_tests.rs"]
+mod tests;

@@ -1,15 +1,16 @@
 //! Filters answers: results that the caller may not read are left out, as if they did not exist.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
-use super::catalog::may_operate as may_operate_catalog;
 use super::need::governed_by;
+use super::{denied_ops, lacks, merge};
 use crate::acl::{Access, Authority};
 use crate::api::acl::Records;
-use crate::api::catalog::{Check, Node, Service};
+use crate::api::catalog::{Check, Meta, Node, Service};
 use crate::api::prepared::{self, Queries, Query};
-use crate::api::txn::{self, KvOp, Op, OpError, OpResult, Outcome, Record, Verb};
+use crate::api::txn::{OpResult, Outcome, Record};
 use crate::api::{Error, Read, Request, Response, catalog, health, kv, session};
 use crate::id::Index;
 use crate::prepared::REDACTED;
@@ -33,12 +34,22 @@ pub(crate) fn filter(
     let Ok(response) = &mut answer.reply else { return Ok(()) };
     match response {
         Response::KvEntries(Read { value: entries, .. }) => entries.retain(|entry| authority.may_read_key(&entry.key)),
-        Response::KvKeys(Read { value: keys, .. }) => keys.retain(|key| authority.may_read_key(key)),
-        Response::ServiceNames(Read { value: names, .. }) => names.retain(|name, _| authority.may_read_service(name)),
-        Response::Instances(Read { value: instances, .. }) => {
-            instances.retain(|instance| {
-                authority.may_read_node(&instance.node.name) && authority.may_read_service(&instance.service.name)
+        Response::KvKeys(Read { value: keys, .. }) => {
+            keys.retain(|key| match is_folder(request, key) {
+                true => store.has_key_under(key, |key| authority.may_read_key(key)),
+                false => authority.may_read_key(key),
             });
+        }
+        Response::ServiceNames(Read { value: names, .. }) => {
+            if let Request::Catalog(catalog::Request::Services { node_meta, .. }) = request
+                && !node_meta.is_empty()
+            {
+                *names = services_on_readable_nodes(authority, store, node_meta);
+            }
+            names.retain(|name, _| authority.may_read_service(name));
+        }
+        Response::Instances(Read { value: instances, .. }) => {
+            instances.retain(|instance| may_read_instance(authority, &instance.node, &instance.service));
         }
         Response::NodeServices(Read { value: node, .. }) => {
             node.take_if(|node| !authority.may_read_node(&node.node.name));
@@ -48,9 +59,7 @@ pub(crate) fn filter(
         }
         Response::Checks(Read { value: checks, .. }) => checks.retain(|check| may_read_check(authority, check)),
         Response::HealthOf(Read { value: instances, .. }) => {
-            instances.retain(|instance| {
-                authority.may_read_node(&instance.node.name) && authority.may_read_service(&instance.service.name)
-            });
+            instances.retain(|instance| may_read_instance(authority, &instance.node, &instance.service));
         }
         Response::Nodes(Read { value: nodes, .. }) => nodes.retain(|node| authority.may_read_node(&node.name)),
         Response::NodeCoordinates(Read { value: coordinates, .. }) => {
@@ -70,10 +79,32 @@ pub(crate) fn filter(
         // A response without a rule is shown to nobody.
         _ => return Err(Error::PermissionDenied),
     }
-    if was_there && answer.is_empty() {
+    if answer.is_empty() && (was_there || !may_read_target(authority, request)) {
         answer.index = answer.index.max(index_of_nothing(store, request));
     }
     Ok(())
+}
+
+/// Returns whether a name in a key listing was cut at the separator, and so stands for all keys below it.
+fn is_folder(request: &Request, name: &[u8]) -> bool {
+    let Request::Kv(kv::Request::Keys { prefix, separator, .. }) = request else { return false };
+    !separator.is_empty() && name.strip_prefix(&prefix[..]).is_some_and(|rest| rest.ends_with(separator))
+}
+
+/// Returns the services, with their tags, of the readable nodes that have this metadata. Counting other nodes would reveal their metadata.
+fn services_on_readable_nodes(authority: &Authority, store: &Store, meta: &Meta) -> BTreeMap<String, Vec<String>> {
+    let has_meta = |node: &Node| meta.iter().all(|(key, value)| node.meta.get(key) == Some(value));
+    let nodes = store.nodes().filter(|node| has_meta(node) && authority.may_read_node(&node.name));
+    let mut names: BTreeMap<&String, BTreeSet<&String>> = BTreeMap::new();
+    for service in nodes.flat_map(|node| store.services_of(&node.name)) {
+        names.entry(&service.name).or_default().extend(service.tags.iter().flatten());
+    }
+    names.into_iter().map(|(name, tags)| (name.clone(), tags.into_iter().cloned().collect())).collect()
+}
+
+/// Returns whether the caller may read an instance of a service together with its node.
+pub(crate) fn may_read_instance(authority: &Authority, node: &Node, service: &Service) -> bool {
+    authority.may_read_node(&node.name) && authority.may_read_service(&service.name)
 }
 
 fn sees_secrets(authority: &Authority) -> bool {
@@ -84,8 +115,11 @@ fn sees_secrets(authority: &Authority) -> bool {
 fn index_of_nothing(store: &Store, request: &Request) -> Index {
     let changed = match request {
         Request::Kv(_) => store.kv_changed(),
-        Request::Catalog(catalog::Request::Service { .. })
-        | Request::Health(health::Request::Checks { .. } | health::Request::Service { .. }) => store.catalog_changed(),
+        // This list has a precise index even when it is empty.
+        Request::Health(health::Request::State { state, .. }) if state == health::ANY => Index(0),
+        Request::Catalog(catalog::Request::Service { .. } | catalog::Request::Node { .. }) | Request::Health(_) => {
+            store.catalog_changed()
+        }
         _ => Index(0),
     };
     changed.max(store.restored_at())
@@ -110,12 +144,16 @@ pub(crate) fn redact_outcome(authority: &Authority, outcome: &mut Outcome) {
     if !authority.may_manage() {
         outcome.results.retain(|result| match result {
             OpResult::Kv { entry, .. } => authority.may_read_key(&entry.key),
-            OpResult::Catalog(Record::Node(node)) => authority.may_read_node(&node.name),
-            OpResult::Catalog(Record::Service(service)) => {
-                authority.may_read_node(&service.node) && authority.may_read_service(&service.name)
-            }
-            OpResult::Catalog(Record::Check(check)) => may_read_check(authority, check),
+            OpResult::Catalog(record) => may_read_record(authority, record),
         });
+    }
+}
+
+pub(super) fn may_read_record(authority: &Authority, record: &Record) -> bool {
+    match record {
+        Record::Node(node) => authority.may_read_node(&node.name),
+        Record::Service(service) => authority.may_read_node(&service.node) && authority.may_read_service(&service.name),
+        Record::Check(check) => may_read_check(authority, check),
     }
 }
 
@@ -143,7 +181,7 @@ pub(crate) fn filter_local(authority: &Authority, response: &mut Response) {
                 (check.output, check.notes) = Default::default();
             }
         }
-        Response::Events(list) => list.events.retain(|event| authority.may_read_event(&event.name)),
+        Response::Events(list) => list.retain(|event| authority.may_read_event(&event.name)),
         _ => {}
     }
 }
@@ -188,7 +226,21 @@ pub(crate) fn fingerprint(authority: &Authority, store: &Store, request: &Reques
 
 /// Returns the index from which on an answer is news to the caller. What it may not read never is, as if it were not there.
 pub(crate) fn visible_change(authority: &Authority, request: &Request, changed: Index) -> Index {
-    let is_visible = match request {
+    if may_read_target(authority, request) { changed } else { Index(0) }
+}
+
+/// Returns the index at which the rules of the token with this secret last changed, if the answer to a request is a filtered list.
+/// The index of a single key stays its modify index, which clients use for check-and-set.
+pub(crate) fn rules_index(store: &Store, secret: &str, request: &Request) -> Index {
+    match request {
+        Request::Kv(kv::Request::Get { .. }) | Request::Txn(_) | Request::Acl(_) => Index(0),
+        _ => store.rules_changed(secret),
+    }
+}
+
+/// Returns whether the caller may read the key, service or node that a request names. True if it names none.
+fn may_read_target(authority: &Authority, request: &Request) -> bool {
+    match request {
         Request::Kv(kv::Request::Get { key, .. }) => authority.may_read_key(key),
         Request::Catalog(catalog::Request::Service { name, .. })
         | Request::Health(health::Request::Service { name, .. } | health::Request::Checks { service: name, .. }) => {
@@ -199,45 +251,7 @@ pub(crate) fn visible_change(authority: &Authority, request: &Request, changed: 
         }
         Request::Session(session::Request::Node { node, .. }) => authority.may_read_sessions(node),
         _ => true,
-    };
-    if is_visible { changed } else { Index(0) }
-}
-
-/// Returns the operations of a transaction that are not allowed and prevent it. Reading what the caller may not read is
-/// not among them: it returns nothing.
-pub(crate) fn denied_ops(authority: &Authority, store: &Store, txn: &txn::Request) -> Vec<OpError> {
-    if authority.may_manage() {
-        return Vec::new();
     }
-    let denied = |op: &Op| match op {
-        Op::Kv(op) => !may_operate(authority, op),
-        Op::Catalog(op) => !may_operate_catalog(authority, store, op),
-    };
-    let denied_positions = txn.ops.iter().enumerate().filter(|(_, op)| denied(op)).map(|(position, _)| position);
-    denied_positions.map(|op| OpError { op, what: Error::PermissionDenied.to_string() }).collect()
-}
-
-fn may_operate(authority: &Authority, op: &KvOp) -> bool {
-    match op.verb {
-        Verb::DeleteTree => authority.may_write_keys_below(&op.key),
-        Verb::Get | Verb::GetTree => true,
-        // The missing key is reported first.
-        _ if op.key.is_empty() => true,
-        // Whether they fail would reveal something about the key.
-        Verb::CheckIndex | Verb::CheckSession | Verb::CheckNotExists => authority.may_read_key(&op.key),
-        Verb::Set | Verb::Cas | Verb::Lock | Verb::Unlock | Verb::Delete | Verb::DeleteCas | Verb::Unknown(_) => {
-            authority.may_write_key(&op.key)
-        }
-    }
-}
-
-/// Merges the errors of a transaction in the order of its operations. That an operation is not allowed takes precedence
-/// over other errors.
-pub(crate) fn merge(mut faults: Vec<OpError>, denied: Vec<OpError>) -> Vec<OpError> {
-    faults.retain(|fault| denied.iter().all(|denied| denied.op != fault.op));
-    faults.extend(denied);
-    faults.sort_by_key(|fault| fault.op);
-    faults
 }
 
 /// Removes queries that the caller may not read, and redacts the tokens of the others. A query that no rule applies to
@@ -249,7 +263,11 @@ fn filter_queries(authority: &Authority, request: &Request, queries: &mut Querie
     let is_list = matches!(request, Request::Prepared(prepared::Request::List { .. }));
     queries.retain(|query| governed_by(query).map_or(!is_list, |name| authority.may_read_query(name)));
     queries.iter_mut().for_each(redact);
-    if queries.is_empty() && !is_list { Err(Error::PermissionDenied) } else { Ok(()) }
+    if queries.is_empty() && !is_list { Err(lacks_query(authority)) } else { Ok(()) }
+}
+
+fn lacks_query(authority: &Authority) -> Error {
+    lacks(authority, "query read access to the query's name".to_owned())
 }
 
 /// Returns a query as the caller may see it.
@@ -262,7 +280,7 @@ pub(crate) fn show_query(authority: &Authority, mut query: Arc<Query>) -> Result
     }
     // As in Consul, a rule or a management token must allow it.
     if !governed_by(&query).is_some_and(|name| authority.may_read_query(name)) {
-        return Err(Error::PermissionDenied);
+        return Err(lacks_query(authority));
     }
     redact(&mut query);
     Ok(query)

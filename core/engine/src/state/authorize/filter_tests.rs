@@ -5,7 +5,7 @@ use crate::acl::{Access, Policy};
 use crate::api::catalog::{Check, Filter, Instance, Node, NodeServices, Registration, Service};
 use crate::api::kv::Entry;
 use crate::api::prepared::Template;
-use crate::api::txn::{KvOp, Op, OpResult};
+use crate::api::txn::{self, KvOp, Op, OpError, OpResult, Verb};
 use crate::api::{self, Read, ReadOptions, Response, kv};
 use crate::store::{Command, StoreQuery, kv as stored};
 
@@ -71,6 +71,28 @@ fn unreadable_keys_are_left_out() {
     assert_eq!(seen(&list(), entries), Response::KvEntries(Read::new(vec![entry("own/a"), entry("pub/b")])));
     let keys = Response::KvKeys(Read::new(vec!["own/".into(), "pu".into(), "pub/".into()]));
     assert_eq!(seen(&list(), keys), Response::KvKeys(Read::new(vec!["own/".into(), "pub/".into()])));
+}
+
+#[test]
+fn folder_is_listed_if_any_key_in_it_is_readable() {
+    let mut store = Store::default();
+    for (index, key) in (2..).zip(["a/hidden", "a/z/app/x", "b/hidden", "open/secret/x", "top"]) {
+        let put = stored::Command::Put { key: key.into(), value: "v".into(), flags: 0, mode: stored::Mode::Set };
+        store.apply(Index(index), Command::Kv(put));
+    }
+    let mut policy = Policy::default();
+    for (prefix, access) in [("a/z/app/", Access::Read), ("open/", Access::Read), ("open/secret/", Access::Deny)] {
+        policy.keys.insert(prefix, access);
+    }
+    let authority = Authority::limited(Arc::new(policy), false);
+    for (prefix, separator, expected) in
+        [("", "/", "a/"), ("a/", "/", "a/z/"), ("", "pp", "a/z/app"), ("", "", "a/z/app/x")]
+    {
+        let request = kv::Request::Keys { prefix: prefix.into(), separator: separator.into(), read: read() }.into();
+        let mut answer = store.read(StoreQuery::of(&request).unwrap()).unwrap();
+        filter(&authority, &store, &request, &mut answer).unwrap();
+        assert_eq!(answer.reply, Ok(Response::KvKeys(Read::new(vec![expected.into()]))), "{prefix} {separator}");
+    }
 }
 
 #[test]
@@ -174,11 +196,11 @@ fn txn_operations_need_their_own_permission() {
         let ops = ["own/a", "pub/b", "secret"].map(|key| op(verb.clone(), key)).to_vec();
         assert_eq!(denied(ops), [1, 2], "{verb:?}");
     }
-    for verb in [Verb::CheckIndex, Verb::CheckSession, Verb::CheckNotExists] {
+    for verb in [Verb::Get, Verb::CheckIndex, Verb::CheckSession, Verb::CheckNotExists] {
         let ops = ["own/a", "pub/b", "secret"].map(|key| op(verb.clone(), key)).to_vec();
         assert_eq!(denied(ops), [2], "{verb:?}");
     }
-    assert!(denied(vec![op(Verb::Get, "secret"), op(Verb::GetTree, "")]).is_empty());
+    assert!(denied(vec![op(Verb::GetTree, "secret"), op(Verb::GetTree, "")]).is_empty());
     assert_eq!(denied(vec![op(Verb::DeleteTree, ""), op(Verb::Set, "")]), [0], "what lacks a key is told as that");
 }
 
@@ -188,7 +210,7 @@ fn txn_result_is_filtered() {
     let outcome =
         || Outcome { results: vec![result("pub/a"), result("secret"), result("own/b")], ..Outcome::default() };
     let request = |ops| Request::Txn(txn::Request { ops, read: read() });
-    let reads = request(vec![op(Verb::Get, "pub/a"), op(Verb::Get, "secret"), op(Verb::GetTree, "own/")]);
+    let reads = request(vec![op(Verb::Get, "pub/a"), op(Verb::GetTree, "secret"), op(Verb::GetTree, "own/")]);
     let expected = Outcome { results: vec![result("pub/a"), result("own/b")], ..Outcome::default() };
     assert_eq!(seen(&reads, Response::Txn(outcome())), Response::Txn(expected));
     let checks = request(vec![op(Verb::Get, "pub/a"), op(Verb::CheckIndex, "secret"), op(Verb::Get, "")]);
@@ -222,14 +244,14 @@ fn unnamed_query_is_readable_by_id() {
     };
     assert_eq!(shown(query("prod-a", "secret")), Ok(Response::Queries(Read::new(vec![query("prod-a", "<hidden>")]))));
     assert_eq!(shown(query("", "secret")), Ok(Response::Queries(Read::new(vec![query("", "<hidden>")]))));
-    assert_eq!(shown(query("test", "")), Err(Error::PermissionDenied));
+    assert_eq!(shown(query("test", "")), Err(lacks_query(&somebody())));
 }
 
 #[test]
 fn explained_query_is_filtered_and_redacted() {
     let explained = |authority: &Authority, query| show_query(authority, query);
     assert_eq!(explained(&somebody(), query("prod-a", "secret")), Ok(query("prod-a", "<hidden>")));
-    assert_eq!(explained(&somebody(), query("test", "")), Err(Error::PermissionDenied));
-    assert_eq!(explained(&somebody(), query("", "")), Err(Error::PermissionDenied));
+    assert_eq!(explained(&somebody(), query("test", "")), Err(lacks_query(&somebody())));
+    assert_eq!(explained(&somebody(), query("", "")), Err(lacks_query(&somebody())));
     assert_eq!(explained(&Authority::everything(), query("", "secret")), Ok(query("", "secret")));
 }

@@ -13,13 +13,15 @@ mod filter;
 mod need;
 #[cfg(test)]
 mod need_tests;
+mod txn;
 
 use std::sync::Arc;
 
 pub(crate) use filter::{
-    denied_ops, filter, filter_local, fingerprint, merge, redact_outcome, show_query, visible_change,
+    filter, filter_local, fingerprint, may_read_instance, redact_outcome, rules_index, show_query, visible_change,
 };
 pub(crate) use need::{Need, rule};
+pub(crate) use txn::{denied_ops, merge};
 
 use crate::acl::{Access, Authority, Policy};
 use crate::api::acl::{self, Permission};
@@ -50,7 +52,45 @@ pub(crate) fn authorize(
             Some(token) if !has_expired(config, now, token.expires()) => Ok(Authority::everything()),
             _ => Err(Error::UnknownToken),
         },
-        need => grant(need, config, store, authority(config, store, now, token)?),
+        need => {
+            let caller = grant(need, config, store, authority(config, store, now, token)?)?;
+            if token.is_some_and(|token| deletes_token(store, request, token)) {
+                return Err(Error::Invalid(
+                    "Deletion of the request's authorization token is not permitted".to_owned(),
+                ));
+            }
+            Ok(caller)
+        }
+    }
+}
+
+/// Returns whether a request deletes the token with this secret.
+fn deletes_token(store: &Store, request: &Request, secret: &str) -> bool {
+    match request {
+        // The store refuses that with a text of its own.
+        _ if secret == acl::ANONYMOUS => false,
+        Request::Acl(acl::Request::Destroy { id }) => id == secret,
+        Request::Acl(acl::Request::Change(change)) => {
+            store.token(secret).is_some_and(|token| **change == acl::Change::DeleteToken(token.accessor()))
+        }
+        _ => false,
+    }
+}
+
+/// Returns whether the permission that a write needs depends on stored rows that other writes can change.
+pub(crate) fn depends_on_rows(request: &Request) -> bool {
+    match request {
+        Request::Catalog(_) | Request::Prepared(_) => true,
+        Request::Txn(txn) => txn.ops.iter().any(|op| op.on_key().is_none()),
+        _ => false,
+    }
+}
+
+/// Returns whether permissions suffice for a write to this store, including all operations of a transaction.
+pub(crate) fn allows(config: &Config, store: &Store, request: &Request, caller: &Authority) -> bool {
+    match request {
+        Request::Txn(txn) => denied_ops(caller, store, txn).is_empty(),
+        _ => Need::of(request).under(&config.acl).check(caller, store, &config.name).is_ok(),
     }
 }
 
@@ -63,17 +103,16 @@ pub(crate) fn check(config: &Config, store: &Store, request: &Request, caller: A
 }
 
 fn grant(need: Need<'_>, config: &Config, store: &Store, caller: Authority) -> Result<Authority, Error> {
-    if need.is_met(&caller, store, &config.name) {
-        Ok(caller)
-    } else {
-        Err(lacks(&caller, need.missing_rule(&caller, &config.name)))
+    match need.check(&caller, store, &config.name) {
+        Ok(()) => Ok(caller),
+        Err(rule) => Err(lacks(&caller, rule)),
     }
 }
 
 /// Returns the error for a caller without a rule.
 pub(crate) fn lacks(caller: &Authority, rule: String) -> Error {
     let token = caller.holder().map_or_else(
-        || "a token that no server has told of".to_owned(),
+        || "a token that no server could resolve".to_owned(),
         |holder| format!("the token {}", holder.label),
     );
     Error::Lacks { token, rule }
@@ -191,17 +230,21 @@ pub(crate) fn without_tokens(config: &Config, request: &acl::Request) -> Option<
     (is_about_tokens(request) && !keeps_tokens(config)).then_some(Err(Error::NoPathToDatacenter))
 }
 
-/// Returns whether the caller has a permission that no other request stands for.
-pub(crate) fn permits(authority: &Authority, permission: Permission) -> bool {
-    match permission {
-        Permission::ReadExec => authority.exec_access() >= Access::Read,
-        Permission::WriteExec => authority.exec_access() >= Access::Write,
-        Permission::Snapshot => authority.acl_access() >= Access::Write,
-        // Whoever does not have it gets an error before.
+/// Checks a permission that no other request stands for.
+///
+/// # Errors
+/// Fails if the caller lacks it.
+pub(crate) fn permit(authority: &Authority, permission: Permission) -> Result<(), Error> {
+    let (is_allowed, rule) = match permission {
+        Permission::ReadExec => (authority.exec_access() >= Access::Read, r#"exec = "read""#),
+        Permission::WriteExec => (authority.exec_access() >= Access::Write, r#"exec = "write""#),
+        Permission::Snapshot => (authority.acl_access() >= Access::Write, r#"acl = "write""#),
+        // The `Need` of the request covers these.
         Permission::ReadAgent
         | Permission::WriteAgent
         | Permission::ReadAcl
         | Permission::WriteAcl
-        | Permission::ReadOperator => true,
-    }
+        | Permission::ReadOperator => return Ok(()),
+    };
+    if is_allowed { Ok(()) } else { Err(lacks(authority, rule.to_owned())) }
 }

@@ -1,6 +1,6 @@
 //! The permission that each request needs.
 
-use super::catalog as changes;
+use super::catalog::{Judge, Verdict, require};
 use crate::acl::{Access, Authority};
 use crate::api::acl::Permission;
 use crate::api::catalog::{Deregistration, Registration};
@@ -28,6 +28,8 @@ pub(crate) enum Need<'a> {
     ReadAgent,
     /// Permission to have this very agent join and leave.
     WriteAgent,
+    /// Permission to remove a failed member: [`under`](Self::under) chooses the rule.
+    ForceLeave,
     /// An existing token. The answer leaves out what it may not read; a transaction reports each operation that it does
     /// not allow.
     Token,
@@ -65,6 +67,8 @@ pub(crate) enum Need<'a> {
         /// The ID of an existing query.
         id: Option<&'a str>,
     },
+    /// Permission to write the prepared query with this ID, if it exists.
+    DeleteQuery(&'a str),
     /// Permission to read the cluster's configuration.
     ReadOperator,
     /// Permission to change the cluster's configuration.
@@ -133,6 +137,8 @@ impl<'a> Need<'a> {
     /// Returns what is left of the need by these settings: by those of Consul 0.7, agents answer everybody.
     pub(crate) const fn under(self, acl: &Acl) -> Self {
         match self {
+            Self::ForceLeave if acl.refuses_openly => Self::WriteOperator,
+            Self::ForceLeave => Self::WriteAgent.under(acl),
             Self::ReadKey(_) if !acl.refuses_openly => Self::Token,
             Self::Ownership | Self::AgentToken | Self::ReadAgent | Self::WriteAgent if !acl.enforced.version_8 => {
                 Self::Nothing
@@ -141,95 +147,69 @@ impl<'a> Need<'a> {
         }
     }
 
-    /// Returns whether the caller's permissions suffice, on the agent of the node `here`.
-    pub(super) fn is_met(&self, authority: &Authority, store: &Store, here: &str) -> bool {
+    /// Checks the caller's permissions, on the agent of the node `here`. The error is the missing rule. It names only objects that the
+    /// request names or that the caller may read.
+    pub(super) fn check(&self, authority: &Authority, store: &Store, here: &str) -> Verdict {
+        let general = |has: Access, kind: &str, wanted: Access| {
+            require(has >= wanted, || format!("{kind} = {:?}", if wanted == Access::Write { "write" } else { "read" }))
+        };
         match *self {
-            Self::Nothing | Self::Token | Self::AgentToken | Self::OwnToken(_) => true,
-            Self::SetAgentToken => authority.may_set_agent_tokens(here),
-            Self::ReadKey(key) => authority.may_read_key(key),
-            Self::ReadAgent => authority.agent_access(here) >= Access::Read,
-            Self::WriteAgent => authority.agent_access(here) >= Access::Write,
-            Self::ListKeys(prefix) => authority.may_list_keys(prefix),
+            Self::Nothing | Self::Token | Self::AgentToken | Self::OwnToken(_) => Ok(()),
+            Self::SetAgentToken => require(authority.may_set_agent_tokens(here), || rule("agent", here, "write")),
+            Self::ReadAgent => require(authority.agent_access(here) >= Access::Read, || rule("agent", here, "read")),
+            Self::WriteAgent => require(authority.agent_access(here) >= Access::Write, || rule("agent", here, "write")),
+            Self::ReadKey(key) => require(authority.may_read_key(key), || rule("key", key, "read")),
+            Self::WriteKey(key) => require(authority.may_write_key(key), || rule("key", key, "write")),
+            Self::ListKeys(prefix) => require(authority.may_list_keys(prefix), || rule("key_prefix", prefix, "list")),
+            Self::WriteKeysBelow(prefix) => require(authority.may_write_keys_below(prefix), || {
+                rule("key_prefix", prefix, "write") + " without an exception"
+            }),
             Self::WriteJob(request) => {
                 let root = JobPath::new(request.prefix(), request.session()).root();
-                authority.may_write_keys_below(root.as_bytes())
+                require(authority.may_write_keys_below(root.as_bytes()), || {
+                    rule("key_prefix", request.prefix(), "write")
+                })
             }
-            Self::Register(registration) => changes::may_register(authority, store, registration),
-            Self::RegisterKeepingNode(registration) => {
-                let node = store.node(&registration.node.name).map_or(&registration.node, |node| node).clone();
-                changes::may_register(authority, store, &Registration { node, ..registration.clone() })
-            }
-            Self::Deregister(what) => changes::may_deregister(authority, store, what),
-            Self::WriteNode(name) => authority.may_write_node(name),
-            Self::WriteSessions(node) => authority.may_write_sessions(node),
-            Self::WriteSession(id) => {
-                let session = SessionId::parse(id).and_then(|id| store.session(id));
-                session.is_none_or(|session| authority.may_write_sessions(&session.node))
-            }
-            Self::WriteKey(key) => authority.may_write_key(key),
-            Self::WriteKeysBelow(prefix) => authority.may_write_keys_below(prefix),
-            Self::FireEvent(name) => authority.may_write_event(name),
+            Self::Register(registration) => Judge::new(authority, store).register(registration, false),
+            Self::RegisterKeepingNode(registration) => Judge::new(authority, store).register(registration, true),
+            Self::Deregister(what) => Judge::new(authority, store).deregister(what),
+            Self::WriteNode(name) => require(authority.may_write_node(name), || rule("node", name, "write")),
+            Self::WriteSessions(node) => require(authority.may_write_sessions(node), || rule("session", node, "write")),
+            Self::WriteSession(id) => match SessionId::parse(id).and_then(|id| store.session(id)) {
+                Some(session) if authority.may_read_sessions(&session.node) => {
+                    Need::WriteSessions(&session.node).check(authority, store, here)
+                }
+                session => require(session.is_none(), || "session write access to the session's node".to_owned()),
+            },
+            Self::FireEvent(name) => require(authority.may_write_event(name), || rule("event", name, "write")),
             Self::WriteQuery { name, id } => {
-                let known = id.and_then(parse).and_then(|id| store.prepared_query(id));
-                // By the rules of Consul 0.7, everybody may write queries without a name.
-                let unnamed = authority.has_version_8().then_some("");
-                let new = name.or(unnamed.filter(|_| id.is_none()));
-                let names = new.into_iter().chain(known.and_then(|query| governed_by(query).or(unnamed)));
-                names.into_iter().all(|name| authority.may_write_query(name))
+                write_query(authority, name)?;
+                id.map_or(Ok(()), |id| write_stored_query(authority, store, id))
             }
-            Self::ReadOperator => authority.operator_access() >= Access::Read,
-            Self::WriteOperator => authority.operator_access() >= Access::Write,
-            Self::ReadKeyring => authority.keyring_access() >= Access::Read,
-            Self::WriteKeyring => authority.keyring_access() >= Access::Write,
-            Self::ReadAcl => authority.acl_access() >= Access::Read,
-            Self::CopyToken(_) | Self::Manage => authority.acl_access() >= Access::Write,
-            Self::Ownership => authority.may_manage(),
+            Self::DeleteQuery(id) => write_stored_query(authority, store, id),
+            Self::ReadOperator => general(authority.operator_access(), "operator", Access::Read),
+            Self::WriteOperator | Self::ForceLeave => general(authority.operator_access(), "operator", Access::Write),
+            Self::ReadKeyring => general(authority.keyring_access(), "keyring", Access::Read),
+            Self::WriteKeyring => general(authority.keyring_access(), "keyring", Access::Write),
+            Self::ReadAcl => general(authority.acl_access(), "acl", Access::Read),
+            Self::CopyToken(_) | Self::Manage => general(authority.acl_access(), "acl", Access::Write),
+            Self::Ownership => require(authority.may_manage(), || "the policy global-management".to_owned()),
         }
     }
+}
 
-    /// Returns the rule that a caller lacks. It names only what the request does: the caller's agent learns it.
-    pub(super) fn missing_rule(&self, authority: &Authority, here: &str) -> String {
-        match *self {
-            Self::ReadAgent => rule("agent", here, "read"),
-            Self::WriteAgent | Self::SetAgentToken => rule("agent", here, "write"),
-            Self::ReadKey(key) => rule("key", key, "read"),
-            Self::WriteKey(key) => rule("key", key, "write"),
-            Self::ListKeys(prefix) => rule("key_prefix", prefix, "list"),
-            Self::WriteKeysBelow(prefix) => rule("key_prefix", prefix, "write") + " without an exception",
-            Self::WriteJob(request) => rule("key_prefix", request.prefix(), "write"),
-            Self::Register(Registration { service: Some(service), .. })
-                if !authority.may_write_service(&service.name) =>
-            {
-                rule("service", &service.name, "write")
-            }
-            Self::Register(Registration { node, checks, .. }) => {
-                let mut services = checks.iter().map(|check| &check.service_name).filter(|name| !name.is_empty());
-                match services.find(|name| !authority.may_write_service(name)) {
-                    Some(name) => rule("service", name, "write"),
-                    None if !authority.may_write_node(&node.name) => rule("node", &node.name, "write"),
-                    None => "write for a service or node that the registration changes".to_owned(),
-                }
-            }
-            Self::RegisterKeepingNode(registration) => Self::Register(registration).missing_rule(authority, here),
-            Self::Deregister(what) => rule("node", &what.node, "write"),
-            Self::WriteNode(name) => rule("node", name, "write"),
-            Self::WriteSessions(node) => rule("session", node, "write"),
-            Self::WriteSession(_) => "session write for the session's node".to_owned(),
-            Self::FireEvent(name) => rule("event", name, "write"),
-            Self::WriteQuery { name: Some(name), .. } if !authority.may_write_query(name) => {
-                rule("query", name, "write")
-            }
-            Self::WriteQuery { .. } => "query write for the query's name".to_owned(),
-            Self::ReadOperator => r#"operator = "read""#.to_owned(),
-            Self::WriteOperator => r#"operator = "write""#.to_owned(),
-            Self::ReadKeyring => r#"keyring = "read""#.to_owned(),
-            Self::WriteKeyring => r#"keyring = "write""#.to_owned(),
-            Self::ReadAcl => r#"acl = "read""#.to_owned(),
-            Self::CopyToken(_) | Self::Manage => r#"acl = "write""#.to_owned(),
-            Self::Nothing | Self::Token | Self::AgentToken | Self::OwnToken(_) | Self::Ownership => {
-                "the policy global-management".to_owned()
-            }
-        }
+/// Checks write access to a prepared query with this name, or without one. Consul 0.7 lets everybody write a query without a name.
+fn write_query(authority: &Authority, name: Option<&str>) -> Verdict {
+    let name = name.or(authority.has_version_8().then_some(""));
+    name.map_or(Ok(()), |name| require(authority.may_write_query(name), || rule("query", name, "write")))
+}
+
+/// Checks write access to the prepared query with this ID, if it exists.
+fn write_stored_query(authority: &Authority, store: &Store, id: &str) -> Verdict {
+    match parse(id).and_then(|id| store.prepared_query(id)).map(|query| governed_by(query)) {
+        Some(Some(name)) if !authority.may_read_query(name) => Err("query write access to the query's name".to_owned()),
+        Some(name) => write_query(authority, name),
+        None => Ok(()),
     }
 }
 
@@ -247,7 +227,8 @@ pub(super) fn governed_by(query: &prepared::Query) -> Option<&str> {
 fn of_agent(request: &agent::Request) -> Need<'_> {
     match request {
         agent::Request::AgentInfo => Need::ReadAgent,
-        agent::Request::Join { .. } | agent::Request::ForceLeave { .. } | agent::Request::Leave => Need::WriteAgent,
+        agent::Request::Join { .. } | agent::Request::Leave => Need::WriteAgent,
+        agent::Request::ForceLeave { .. } => Need::ForceLeave,
         agent::Request::Members { .. }
         | agent::Request::Services
         | agent::Request::Checks
@@ -307,7 +288,7 @@ fn of_prepared(request: &prepared::Request) -> Need<'_> {
     match request {
         prepared::Request::Create(query) => Need::WriteQuery { name: governed_by(query), id: None },
         prepared::Request::Update { id, query } => Need::WriteQuery { name: governed_by(query), id: Some(id) },
-        prepared::Request::Delete { id } => Need::WriteQuery { name: None, id: Some(id) },
+        prepared::Request::Delete { id } => Need::DeleteQuery(id),
         prepared::Request::Get { .. } | prepared::Request::List { .. } => Need::Token,
         // The query itself may name the token to use: see `view/queries.rs`.
         prepared::Request::Execute { .. } | prepared::Request::Remote { .. } | prepared::Request::Explain { .. } => {

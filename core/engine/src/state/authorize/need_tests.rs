@@ -60,7 +60,7 @@ fn the_agent() -> Vec<(Request, Need<'static>)> {
         (agent::Request::AgentInfo, Need::ReadAgent),
         (agent::Request::Members { wan: false }, Need::AgentToken),
         (agent::Request::Join { addresses: Vec::new(), wan: false }, Need::WriteAgent),
-        (agent::Request::ForceLeave { node: text("n"), prune: false }, Need::WriteAgent),
+        (agent::Request::ForceLeave { node: text("n"), prune: false }, Need::ForceLeave),
         (agent::Request::Leave, Need::WriteAgent),
         (agent::Request::Services, Need::AgentToken),
         (agent::Request::Checks, Need::AgentToken),
@@ -173,7 +173,7 @@ fn queries() -> Vec<(Request, Need<'static>)> {
         (prepared::Request::Create(named("")).into(), Need::WriteQuery { name: None, id: None }),
         (prepared::Request::Create(for_all).into(), Need::WriteQuery { name: Some(""), id: None }),
         (update(named("q")).into(), Need::WriteQuery { name: Some("q"), id: Some("i") }),
-        (prepared::Request::Delete { id: text("i") }.into(), Need::WriteQuery { name: None, id: Some("i") }),
+        (prepared::Request::Delete { id: text("i") }.into(), Need::DeleteQuery("i")),
         (prepared::Request::Get { id: text("i"), read: read() }.into(), Need::Token),
         (prepared::Request::List { read: read() }.into(), Need::Token),
         (execute.into(), Need::Nothing),
@@ -265,11 +265,11 @@ fn needs_are_met_by_matching_rules() {
         Need::CopyToken("t"),
     ];
     for need in met {
-        assert!(need.is_met(&authority, &store, "n"), "{need:?}");
+        assert!(need.check(&authority, &store, "n").is_ok(), "{need:?}");
     }
     for need in unmet {
-        assert!(!need.is_met(&authority, &store, "n"), "{need:?}");
-        assert!(need.is_met(&Authority::everything(), &store, "n"), "{need:?}");
+        assert!(need.check(&authority, &store, "n").is_err(), "{need:?}");
+        assert!(need.check(&Authority::everything(), &store, "n").is_ok(), "{need:?}");
     }
 }
 
@@ -283,7 +283,7 @@ fn query_update_needs_old_and_new_name() {
     policy.queries.insert("test-", Access::Write);
     let authority = limited(policy);
     let (known, unknown) = (id.to_string(), Uuid::from_u128(8).to_string());
-    let is_met = |name, id| Need::WriteQuery { name, id }.is_met(&authority, &store, "n");
+    let is_met = |name, id| Need::WriteQuery { name, id }.check(&authority, &store, "n").is_ok();
     assert!(is_met(Some("test-a"), None));
     assert!(!is_met(Some("prod-b"), None));
     assert!(!is_met(Some("test-a"), Some(&known)), "it would take the name away from others");
@@ -334,6 +334,7 @@ fn remote_tokens_follow_down_policy() {
 fn permissions_follow_their_own_rules() {
     let policy = Policy { exec: Some(Access::Read), ..Policy::default() };
     let authority = limited(policy);
+    let permits = |authority: &Authority, permission| permit(authority, permission).is_ok();
     assert!(permits(&authority, Permission::ReadExec) && !permits(&authority, Permission::WriteExec));
     let nothing = limited(Policy::default());
     for permission in [Permission::ReadExec, Permission::WriteExec] {
@@ -353,8 +354,9 @@ fn registrations_need_rules_for_nodes_where_those_are_enforced() {
     let (web, mut with_check) = (registered("web"), registered("web"));
     let check =
         |service_id: &str| catalog::Check { id: text("c"), service_id: text(service_id), ..catalog::Check::default() };
-    let is_met =
-        |authority: &Authority, store: &Store, what: &Registration| Need::Register(what).is_met(authority, store, "x");
+    let is_met = |authority: &Authority, store: &Store, what: &Registration| {
+        Need::Register(what).check(authority, store, "x").is_ok()
+    };
     assert!(!is_met(&service_only, &store, &web) && is_met(&both, &store, &web), "the node is new");
     store.apply(Index(1), Command::Register(Box::new(web.clone())));
     assert!(is_met(&service_only, &store, &web), "the node is told again as it is");
@@ -367,7 +369,7 @@ fn registrations_need_rules_for_nodes_where_those_are_enforced() {
     let removal =
         |service_id: &str| Deregistration { node: text("n"), service_id: text(service_id), check_id: String::new() };
     let may_remove =
-        |authority: &Authority, what: &Deregistration| Need::Deregister(what).is_met(authority, &store, "x");
+        |authority: &Authority, what: &Deregistration| Need::Deregister(what).check(authority, &store, "x").is_ok();
     assert!(may_remove(&service_only, &removal("web")) && !may_remove(&service_only, &removal("")));
     assert!(may_remove(&both, &removal("")));
 }

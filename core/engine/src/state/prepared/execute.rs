@@ -45,10 +45,22 @@ pub fn execute(store: &Store, asking: Asking<'_>, rng: &mut Rng) -> Result<Execu
 
 /// Finds the instances that a query stands for.
 pub fn find(store: &Store, query: &Query, asking: Asking<'_>, rng: &mut Rng) -> ExecutedQuery {
+    find_visible(store, query, asking, rng, |_| true)
+}
+
+/// Finds the instances as [`find`] does, among those that are visible to the caller. Others do not count towards the limit.
+pub(crate) fn find_visible(
+    store: &Store,
+    query: &Query,
+    asking: Asking<'_>,
+    rng: &mut Rng,
+    is_visible: impl Fn(&Instance) -> bool,
+) -> ExecutedQuery {
     let Query { service: lookup, dns_ttl, .. } = query;
     let mut instances = instances_of(store, &lookup.service);
     instances.retain(|instance| {
         !lookup.connect
+            && is_visible(instance)
             && is_allowed(instance, lookup)
             && has_all(&instance.node.meta, &lookup.node_meta)
             && has_all(&instance.service.meta, &lookup.service_meta)

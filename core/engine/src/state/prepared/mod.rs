@@ -8,6 +8,7 @@
 pub mod execute;
 pub mod template;
 
+pub(crate) use execute::find_visible;
 pub use execute::{Asking, candidates, execute, explain, find};
 
 use std::sync::Arc;

@@ -552,6 +552,11 @@ impl Store {
         self.kv.has_rows(prefix, count)
     }
 
+    /// Returns whether any key that begins with `prefix` is `wanted`.
+    pub(crate) fn has_key_under(&self, prefix: &[u8], wanted: impl Fn(&[u8]) -> bool) -> bool {
+        self.kv.entries_under(prefix).any(|row| wanted(row.key))
+    }
+
     /// Returns the number of keys.
     #[must_use]
     pub fn kv_len(&self) -> usize {

@@ -4,7 +4,7 @@
 use super::{View, is_certain};
 use crate::acl::Authority;
 use crate::api::catalog::Filter;
-use crate::api::prepared::{Request, THIS_CLIENT};
+use crate::api::prepared::{Query, Request, THIS_CLIENT};
 use crate::api::{Call, Error, Read, ReadMeta, ReadOptions, Reply, Request as AnyRequest, Response, health};
 use crate::authorize;
 use crate::config::Config;
@@ -81,15 +81,20 @@ pub(crate) fn execute(
     authority: Result<Authority, Error>,
 ) -> Reply {
     let datacenter = &config.datacenter;
-    let mut value = match &call.request {
+    let mut find = |query: &Query, asking: Asking<'_>, authority: Authority| {
+        let is_visible =
+            |instance: &health::Instance| authorize::may_read_instance(&authority, &instance.node, &instance.service);
+        prepared::find_visible(store, query, asking, rng, is_visible)
+    };
+    let value = match &call.request {
         AnyRequest::Prepared(Request::Execute { name, limit, near, agent, client, .. }) => {
             let asking = Asking { name, limit: *limit, near: near.as_deref(), agent, client: *client, datacenter };
-            prepared::execute(store, asking, rng)?
+            find(&*prepared::explain(store, name)?, asking, authority?)
         }
         AnyRequest::Prepared(Request::Remote { query, limit, .. }) => {
             // No node there is near one here.
             let asking = Asking { name: &query.name, limit: *limit, near: None, agent: "", client: None, datacenter };
-            prepared::find(store, query, asking, rng)
+            find(query, asking, authority?)
         }
         AnyRequest::Prepared(Request::Explain { name, .. }) => {
             // That there is none is said first.
@@ -99,8 +104,5 @@ pub(crate) fn execute(
         }
         other => unreachable!("{other:?} executes no prepared query"),
     };
-    if !authority?.may_read_service(&value.service) {
-        value.instances.clear();
-    }
     Ok(Response::Executed(Read { meta, value }))
 }

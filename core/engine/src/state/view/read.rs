@@ -13,8 +13,17 @@ pub(crate) enum IfUnchanged {
     Answer,
     /// It is left to the agent, as a view cannot wait.
     Defer,
-    /// It blocks. `seen` comes from its last [`Evaluation::Block`].
-    Block { seen: Option<u64> },
+    /// It blocks. `seen` comes from its last [`Evaluation::Block`], and `has_new_rules` says that the caller's permissions have changed
+    /// since then.
+    Block { seen: Option<u64>, has_new_rules: bool },
+}
+
+/// The caller of a read.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reader<'a> {
+    pub(crate) authority: &'a Authority,
+    /// The secret of the caller's token.
+    pub(crate) secret: &'a str,
 }
 
 /// The outcome of [`evaluate`].
@@ -33,7 +42,7 @@ pub(crate) enum Evaluation {
 /// `fetch` reads the store, and is called only if the indexes alone do not decide. It returns `None` to defer the read.
 pub(crate) fn evaluate(
     store: &Store,
-    authority: &Authority,
+    Reader { authority, secret }: Reader<'_>,
     request: &Request,
     meta: ReadMeta,
     if_unchanged: IfUnchanged,
@@ -44,25 +53,30 @@ pub(crate) fn evaluate(
     };
     let if_unchanged = if read.index == Index(0) { IfUnchanged::Answer } else { if_unchanged };
     let sees_all = authority.may_manage();
-    let is_untouched = || !store.may_have_changed(query, read.index);
+    // A filtered result changes with the caller's rules, too.
+    let rules_index = authorize::rules_index(store, secret, request);
+    let is_untouched = || rules_index <= read.index && !store.may_have_changed(query, read.index);
     match if_unchanged {
         IfUnchanged::Defer if is_untouched() => return Evaluation::Deferred,
-        IfUnchanged::Block { seen } if (sees_all || seen.is_some()) && is_untouched() => {
+        IfUnchanged::Block { seen, has_new_rules: false } if (sees_all || seen.is_some()) && is_untouched() => {
             return Evaluation::Block { seen };
         }
         _ => {}
     }
 
     let Some(mut result) = fetch(query) else { return Evaluation::Deferred };
-    let is_new = || authorize::visible_change(authority, request, result.changed) > read.index;
+    result.index = result.index.max(rules_index);
+    let is_new = || authorize::visible_change(authority, request, result.changed).max(rules_index) > read.index;
     // A change that is hidden from the caller must not wake it, so what it may read is compared with what it saw.
     let visible = || (!sees_all).then(|| authorize::fingerprint(authority, store, request, &result));
     match if_unchanged {
         IfUnchanged::Defer if !is_new() => return Evaluation::Deferred,
-        IfUnchanged::Block { seen: None } if !is_new() => return Evaluation::Block { seen: visible() },
-        IfUnchanged::Block { seen: before @ Some(_) } => {
+        // The caller could read everything when it blocked, and no longer can.
+        IfUnchanged::Block { seen: None, has_new_rules: true } if !sees_all => {}
+        IfUnchanged::Block { seen: None, .. } if !is_new() => return Evaluation::Block { seen: visible() },
+        IfUnchanged::Block { seen: before @ Some(_), has_new_rules } => {
             let seen = visible();
-            if result.changed <= read.index || seen == before {
+            if seen == before || !has_new_rules && result.changed.max(rules_index) <= read.index {
                 return Evaluation::Block { seen };
             }
         }

@@ -356,10 +356,11 @@ fn transaction_names_denied_operations() {
         ask(vec![op(Verb::Set, "app/b"), op(Verb::Set, "secret"), op(Verb::Get, ""), op(Verb::DeleteTree, "")]);
     let faults = ["1: Permission denied", "2: Must provide key", "3: Permission denied"].map(str::to_owned);
     assert_eq!(denied, (none.clone(), faults.to_vec()));
-    let mixed = ask(vec![op(Verb::Set, "app/a"), op(Verb::Get, "secret"), op(Verb::GetTree, "app")]);
+    let mixed = ask(vec![op(Verb::Set, "app/a"), op(Verb::GetTree, "secret"), op(Verb::GetTree, "app")]);
     assert_eq!(mixed, (vec!["app/a".to_owned(), "app/a".to_owned()], none.clone()), "beside a write");
-    let reads = ask(vec![op(Verb::Get, "secret"), op(Verb::GetTree, "app")]);
+    let reads = ask(vec![op(Verb::GetTree, "secret"), op(Verb::GetTree, "app")]);
     assert_eq!(reads, (vec!["app/a".to_owned()], none));
+    assert_eq!(ask(vec![op(Verb::Get, "secret")]), ask(vec![op(Verb::Get, "absent")]), "a hidden key looks absent");
     assert_eq!(value(&world.ask_as(1, ROOT, get("app/b", Consistency::Default))), None, "all or nothing");
     assert_eq!(value(&world.ask_as(1, ROOT, get("secret", Consistency::Default))).as_deref(), Some("1"));
 }

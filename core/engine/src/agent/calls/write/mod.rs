@@ -3,6 +3,7 @@
 //! Whatever is random or depends on the time is fixed here, so that every server applies the same.
 
 mod acl_change;
+mod lookahead;
 mod prepared;
 mod session;
 mod token;
@@ -10,6 +11,7 @@ mod txn;
 
 use uuid::Uuid;
 
+pub(in crate::agent) use lookahead::Lookahead;
 pub(super) use prepared::check_query;
 pub(super) use session::check_session;
 pub(super) use token::check_token;
@@ -69,6 +71,12 @@ impl WriteValidator<'_> {
         Ok(Validated::Propose(match request {
             Request::Kv(request) => return self.kv(request),
             Request::Txn(request) => return Ok(self.txn(request)),
+            // Any token may ask for this, so it must not reach the log.
+            Request::Session(sessions::Request::Destroy { id })
+                if !self.authority.may_manage() && !self.store.session_exists(id.parse()?) =>
+            {
+                return Ok(Validated::Answer(Response::Done(true)));
+            }
             Request::Session(request) => self.session(request)?,
             Request::Prepared(request) => self.prepared(request)?,
             Request::Acl(request) => self.acl(request)?,

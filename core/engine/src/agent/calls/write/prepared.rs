@@ -28,6 +28,13 @@ impl WriteValidator<'_> {
     pub(super) fn prepared(&self, request: &Request) -> Result<Command, Error> {
         check_query(request)?;
         let query = |id, query: &Query| Box::new(Query { id, ..query.clone() });
+        if let Request::Update { id, .. } | Request::Delete { id } = request
+            && let Some(id) = parse(id).filter(|id| self.store.prepared_query(*id).is_none())
+            && !self.authority.may_manage()
+        {
+            // Any token may ask for this, so it must not reach the log.
+            return Err(no_query(id));
+        }
         let change = match request {
             Request::Create(wanted) => {
                 prepared::check(wanted)?;

@@ -13,8 +13,10 @@
 //! | `rules.rs` | what a token allows |
 //! | `change.rs` | commands |
 //! | `query.rs` | reads |
+//! | `changed.rs` | the index at which the rules of a token last changed |
 
 mod change;
+mod changed;
 mod named;
 mod query;
 mod rules;

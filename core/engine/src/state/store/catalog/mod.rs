@@ -29,7 +29,7 @@ use imbl::{OrdMap, OrdSet};
 
 pub(super) use register::Topics;
 pub use topic::{CatalogTopic, Name};
-pub(super) use txn::complete as complete_record;
+pub(crate) use txn::complete as complete_record;
 
 use modify_indexes::ModifyIndexes;
 use tables::Row;

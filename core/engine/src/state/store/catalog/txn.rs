@@ -133,7 +133,7 @@ impl fmt::Display for Record {
 }
 
 /// Returns the record that an operation writes or names, with its IDs filled in, if it says what it must.
-pub(in crate::state::store) fn complete(verb: &CatalogVerb, record: &Record) -> Result<Record, Error> {
+pub(crate) fn complete(verb: &CatalogVerb, record: &Record) -> Result<Record, Error> {
     let writes = matches!(verb, CatalogVerb::Set | CatalogVerb::Cas);
     let is_named = !record.node().is_empty() || matches!(record, Record::Node(node) if !writes && !node.id.is_empty());
     if !is_named {
