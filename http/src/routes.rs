@@ -286,7 +286,7 @@ pub(crate) static SUBJECTS: &[(&str, &[Route])] = &[
         row("GET", "acl/roles", records::roles, "stale consistent index wait policy", "`acl` read", "guide/acl.md#policies-roles-and-identities",
             "Lists all roles."),
         row("PUT", "agent/token/<which>", agent::set_token, "", "`agent` write", "guide/acl.md#the-tokens-of-an-agent",
-            "Sets the agent's token `default`, `agent`, `agent_recovery` or `replication`. Body: `{\"Token\": \"…\"}`."),
+            "Sets the agent's token `default`, `agent`, `agent_recovery`, `replication`, `dns` or `config_file_service_registration`. Body: `{\"Token\": \"…\"}`."),
         row("POST", "acl/rules/translate", records::translate, "", "`acl` read", "guide/acl.md#tokens-of-consul-07",
             "Returns the rules in the body, those of a token, as the rules of a policy."),
         row("GET", "acl/rules/translate/<accessor>", records::translate_token, "stale consistent index wait", "`acl` read", "guide/acl.md#tokens-of-consul-07",

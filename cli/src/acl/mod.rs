@@ -53,7 +53,7 @@ enum Commands {
     SetAgentToken {
         #[command(flatten)]
         common: Common,
-        /// Which one: default, agent, recovery or replication.
+        /// Which one: default, agent, recovery, replication, dns or config_file_service_registration.
         #[arg(value_name = "TYPE")]
         which: String,
         /// The secret, @FILE, or - for standard input. An empty one takes the token away.
@@ -101,10 +101,12 @@ fn execute(command: Option<Commands>) -> Outcome {
         Commands::SetAgentToken { common, which, secret } => {
             let name = match &*which {
                 "master" | "recovery" => "agent_master",
-                "default" | "agent" | "replication" => &which,
+                "default" | "agent" | "replication" | "dns" | "config_file_service_registration" => &which,
                 _ => {
                     return Err(CommandError(
-                        "Unknown token type: there are default, agent, recovery and replication".to_owned(),
+                        "Unknown token type: there are default, agent, recovery, replication, dns and \
+                         config_file_service_registration"
+                            .to_owned(),
                     ));
                 }
             };

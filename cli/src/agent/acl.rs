@@ -38,6 +38,8 @@ pub(super) fn plan(
         agent_token: given(&config.acl_agent_token),
         agent_master_token: given(&config.acl_agent_master_token),
         replication_token: given(&config.acl_replication_token),
+        dns_token: given(&config.acl_dns_token),
+        config_file_token: given(&config.acl_config_file_token),
         enforced: Enforced {
             // Whoever writes the object of later releases expects what they do.
             version_8: config.acl_enforce_version_8.unwrap_or(config.acl_enabled == Some(true)),

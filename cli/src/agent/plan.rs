@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 use addresses::socket_permissions;
 pub(crate) use addresses::{PeerAddresses, api_addresses, ip, joinable, parse_ip};
 use lictor_core::api::agent::{Definitions, Settings};
-use lictor_core::config::{Config, Encryption, Exec, Gossip, Limits, Local};
+use lictor_core::config::{ApiScripts, Config, Encryption, Exec, Gossip, Limits, Local};
 use lictor_core::id::PeerId;
 use lictor_core::protocol::Protocol;
 use lictor_core::raft::{self, Configuration};
@@ -306,6 +306,11 @@ fn gossip_options(config: &PartialConfig, address: SocketAddr, settings: &Settin
 fn local(config: &PartialConfig, addresses: &PeerAddresses) -> Result<Local, String> {
     let node_meta = config.node_meta.clone().unwrap_or_default();
     validate::node_meta(&node_meta)?;
+    let (script_checks, api_scripts) = match (config.enable_script_checks, config.enable_local_script_checks) {
+        (Some(true), _) => (true, ApiScripts::Allowed),
+        (None, None) => (true, ApiScripts::NeedAgentWrite),
+        (_, in_files) => (in_files == Some(true), ApiScripts::Refused),
+    };
     Ok(Local {
         wan_address: addresses.advertise_wan,
         definitions: Definitions {
@@ -313,7 +318,8 @@ fn local(config: &PartialConfig, addresses: &PeerAddresses) -> Result<Local, Str
             checks: config.checks.clone().unwrap_or_default(),
         },
         node_meta,
-        script_checks: config.enable_script_checks()?,
+        script_checks,
+        api_scripts,
         output_interval: config.check_update_interval()?,
         reap_interval: config.check_reap_interval()?,
         ..Local::default()

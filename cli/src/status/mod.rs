@@ -25,7 +25,8 @@ const NODES_ASKED: usize = 100;
     disable_help_flag = true,
     long_about = "Displays the health of the servers, how many more may fail, and which checks are critical.\n\nThe exit status \
                   follows from the servers alone: 0 if all are healthy, 1 if one is not, 2 without a leader,\nand 3 if the agent does \
-                  not tell. With access control, the token needs read for operator, nodes and services.\n\n    $ lictor status"
+                  not tell. With access control, the token needs read for operator, nodes and services,\nand \
+                  for the agent to show what the servers refuse to register for it.\n\n    $ lictor status"
 )]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -48,6 +49,8 @@ struct Cluster {
     leadership: Leadership,
     /// `None` if no server answers.
     catalog: Option<Catalog>,
+    /// Why the servers refuse what the agent that was asked has registered.
+    sync_failure: Option<String>,
 }
 
 #[derive(Debug)]
@@ -138,7 +141,10 @@ impl Cluster {
             Leadership::Unreachable(_) => None,
             _ => unless_unavailable(Catalog::ask(client))?,
         };
-        Ok(Self { datacenter, members, leadership, catalog })
+        // A token without `agent` read still gets the rest of the screen.
+        let own: serde_json::Value = get(client, "agent/self", &[]).unwrap_or_default();
+        let sync_failure = own["Stats"]["catalog"]["sync_failure"].as_str().map(str::to_owned);
+        Ok(Self { datacenter, members, leadership, catalog, sync_failure })
     }
 
     fn verdict(&self) -> Verdict {

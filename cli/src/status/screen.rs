@@ -36,7 +36,12 @@ pub(super) fn of(cluster: &Cluster) -> String {
         let titles = ["SERVER", "ADDRESS", "ROLE", "STATE", "VERSION"].map(str::to_owned).to_vec();
         screen += &(table(&[vec![titles], rows].concat()) + "\n");
     }
-    screen + &clients(cluster) + &services(cluster)
+    screen += &(clients(cluster) + &services(cluster));
+    if let Some(cause) = &cluster.sync_failure {
+        // Writing to a `String` cannot fail.
+        let _ = writeln!(screen, "This agent is out of sync with the catalog: {}", one_line(cause));
+    }
+    screen
 }
 
 /// Tells how the servers are, and what the next loss would do.
@@ -270,6 +275,7 @@ mod tests {
             members: from_value(members).unwrap(),
             leadership: Leadership::Led(Health { failure_tolerance, servers: health.collect() }),
             catalog: Some(Catalog { services: 4, critical: Vec::new() }),
+            sync_failure: None,
         }
     }
 

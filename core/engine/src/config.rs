@@ -213,6 +213,8 @@ pub struct Local {
     pub definitions: Definitions,
     /// Whether checks may run commands.
     pub script_checks: bool,
+    /// Who may register such checks through the API, if [`script_checks`](Self::script_checks) allows them at all.
+    pub api_scripts: ApiScripts,
     /// The time between two full comparisons with the catalog in a cluster of up to 128 agents; every doubling of the
     /// cluster adds as much again (Consul's minute). Zero disables any synchronization, for an agent that is to stay
     /// silent, such as one whose messages a test counts.
@@ -244,11 +246,25 @@ pub struct Local {
     pub checks: usize,
 }
 
+/// The policy for checks that run commands and are registered through the API. Docker checks count as such.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ApiScripts {
+    /// The caller needs `agent` write where rules for agents are enforced. This applies if neither setting is given.
+    #[default]
+    NeedAgentWrite,
+    /// The permission for the check's service or node is enough (`enable_script_checks`).
+    Allowed,
+    /// Only configuration files may define them (`enable_local_script_checks`).
+    Refused,
+}
+
 impl Default for Local {
     fn default() -> Self {
         Self {
             definitions: Definitions::default(),
             script_checks: true,
+            api_scripts: ApiScripts::default(),
             sync_interval: Duration::from_secs(60),
             output_interval: Duration::from_secs(300),
             min_interval: Duration::from_secs(1),
@@ -407,6 +423,11 @@ pub struct Acl {
     /// The management token with which the leader copies the tokens of another datacenter (`acl_replication_token`); `None` for no
     /// copies.
     pub replication_token: Option<String>,
+    /// The token for DNS queries (`acl.tokens.dns`); if absent, [`Acl::token`].
+    pub dns_token: Option<String>,
+    /// The token for services and checks in configuration files that name none (`acl.tokens.config_file_service_registration`);
+    /// if absent, [`Acl::token`].
+    pub config_file_token: Option<String>,
     /// The rules that are enforced besides those of Consul 0.7.
     pub enforced: Enforced,
     /// Time for which an agent that stores no tokens remembers what one allows (`acl_ttl`), if not the default.
@@ -451,6 +472,8 @@ impl Acl {
             AgentToken::Agent => &mut self.agent_token,
             AgentToken::Recovery => &mut self.agent_master_token,
             AgentToken::Replication => &mut self.replication_token,
+            AgentToken::Dns => &mut self.dns_token,
+            AgentToken::ConfigFileRegistration => &mut self.config_file_token,
         };
         *token = (!secret.is_empty()).then(|| secret.to_owned());
     }

@@ -67,6 +67,7 @@ pub mod config;
 mod disk;
 pub mod error;
 pub mod io;
+pub mod log_text;
 pub mod notice;
 mod peers;
 mod rules;

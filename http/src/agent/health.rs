@@ -72,7 +72,8 @@ fn respond<const BY_NAME: bool, const AS_WORD: bool>(reply: &Reply, target: Targ
 }
 
 fn instance(service: &Service, checks: &[Check], datacenter: &str) -> Value {
-    let shown = checks.iter().map(|check| {
+    // A check without an ID stands for one that the caller may not read.
+    let shown = checks.iter().filter(|check| !check.id.is_empty()).map(|check| {
         let mut json = CheckJson::from(check);
         // As in Consul, where this route alone names no type.
         json.kind = "";

@@ -74,6 +74,8 @@ pub(crate) fn set_token(form: Form<'_>) -> Parsing {
         "agent" | "acl_agent_token" => AgentToken::Agent,
         "agent_recovery" | "agent_master" | "acl_agent_master_token" => AgentToken::Recovery,
         "replication" | "acl_replication_token" => AgentToken::Replication,
+        "dns" => AgentToken::Dns,
+        "config_file_service_registration" => AgentToken::ConfigFileRegistration,
         other => return Err(Refusal::new(StatusCode::NOT_FOUND, format!("Token {other:?} is unknown")).into()),
     };
     form.call_here(Request::SetToken { which, secret }, Shape::Empty)

@@ -143,8 +143,8 @@ impl Resolver {
         client: IpAddr,
         next: impl FnOnce(&Self, Lookup) -> T + Send + 'static,
     ) -> Option<T> {
-        let call = query.call(&self.options.names);
         let view = self.handle.view();
+        let call = query.call_with_token(&self.options.names, view.config().acl.dns_token.as_deref());
         let (query, call, next) = if view.goes_through_much(&call.request) {
             // Whoever waits for a turn would keep an old state of the store in memory.
             drop(view);

@@ -182,8 +182,10 @@ settings! {
         checks | "check": Vec<CheckDefinition>, on reload;
         /// Commands that the agent runs when a key, a service or the like changes.
         watches: Vec<watch::Definition>, on reload;
-        /// Allows checks that run commands. Only if you set it to true yourself, other machines can register them by HTTP, too.
-        enable_script_checks: bool = true, "-enable-script-checks";
+        /// Allows checks that run commands, from files and over HTTP. If neither script setting is given, files may define them, and registering one over HTTP needs `agent` write.
+        enable_script_checks: bool, default "not set", "-enable-script-checks";
+        /// Allows checks that run commands from files only, unless `enable_script_checks` is true.
+        enable_local_script_checks: bool, default "not set", "-enable-local-script-checks";
         /// Time after which the servers get a new output of a check whose status has not changed.
         check_update_interval: Duration = Duration::from_mins(5);
         /// How often the agent looks for services that it has to deregister, as they have been critical for too long.
@@ -214,6 +216,10 @@ settings! {
         acl_agent_master_token | "acl.tokens.agent_master" | "acl.tokens.agent_recovery": String;
         /// Token with all rights, with which servers of other datacenters copy the tokens.
         acl_replication_token | "acl.tokens.replication": String;
+        /// Token for DNS queries.
+        acl_dns_token as "acl.tokens.dns": String, default "`acl_token`";
+        /// Token that registers the services and checks in configuration files that have no `token`.
+        acl_config_file_token as "acl.tokens.config_file_service_registration": String, default "`acl_token`";
         /// Time for which an agent remembers what a token allows.
         acl_ttl | "acl.token_ttl": Duration, default "30s";
         /// Shortens `acl_ttl`: a token is remembered together with its policies.

@@ -65,10 +65,8 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
     because("a server may come back after any time", &["server_rejoin_age_max"], &[]),
     because("a datacenter is not divided into segments or partitions", &["partition", "segment", "segments"], &["segment="]),
     because("it is a setting of Consul Enterprise", &["acl.tokens.managed_service_provider"], &[]),
-    because("acl_token is used", &["acl.tokens.config_file_service_registration", "acl.tokens.dns"], &[]),
     because("acl_replication_token alone enables it", &["acl.enable_token_replication", "enable_acl_replication"], &[]),
     because("an agent knows from its own configuration whether access control is on", &["acl.disabled_ttl"], &[]),
-    because("set enable_script_checks", &["enable_local_script_checks"], &["enable-local-script-checks"]),
     because("the last 4 KiB of each check's output are kept", &[
         "check_output_max_size", "discard_check_output",
     ], &["check_output_max_size="]),

@@ -25,6 +25,10 @@ use crate::time::{Duration, Instant};
 /// The state file with the tokens that were given.
 const FILE: &str = "tokens";
 
+/// The state file with the kinds of token that release 0.2.0 does not know. That release would reject all of [`FILE`] if they were
+/// in it.
+const LATER_FILE: &str = "more-tokens";
+
 /// The file in the leader's data directory by which an operator allows another bootstrap.
 pub(super) const RESET_FILE: &str = "acl-bootstrap-reset";
 
@@ -50,7 +54,10 @@ impl Access {
     /// Takes up the tokens that a previous run was given.
     pub(super) fn restore(&mut self, cx: &mut Context, files: &BTreeMap<FileName, Bytes>) {
         if cx.config.acl.persists_tokens {
-            self.given = cx.read_state(files, FILE).unwrap_or_default();
+            for file in [FILE, LATER_FILE] {
+                let given: BTreeMap<AgentToken, String> = cx.read_state(files, file).unwrap_or_default();
+                self.given.extend(given);
+            }
             self.given.iter().for_each(|(which, secret)| Arc::make_mut(&mut cx.config).acl.set_token(*which, secret));
         }
     }
@@ -66,7 +73,9 @@ impl Access {
         }
         self.given.insert(which, secret);
         self.given.retain(|_, secret| !secret.is_empty());
-        cx.write_state(FILE, &self.given, WhenDurable::Answer(ticket));
+        let mut in_file = self.given.clone();
+        in_file.retain(|other, _| file_of(*other) == file_of(which));
+        cx.write_state(file_of(which), &in_file, WhenDurable::Answer(ticket));
         Served::Later(None)
     }
 
@@ -94,6 +103,14 @@ impl Access {
             cx.notify(Notice::UselessToken { name: token.name.clone(), index: *index, reason });
         }
         self.useless = useless.clone();
+    }
+}
+
+/// Returns the state file that stores a kind of token.
+const fn file_of(which: AgentToken) -> &'static str {
+    match which {
+        AgentToken::Default | AgentToken::Agent | AgentToken::Recovery | AgentToken::Replication => FILE,
+        AgentToken::Dns | AgentToken::ConfigFileRegistration => LATER_FILE,
     }
 }
 

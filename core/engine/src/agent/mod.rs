@@ -157,6 +157,7 @@ impl Agent {
             dropped: 0,
             snapshot: storage.snapshots.newest(),
             registered: services.registrations.counts(),
+            sync_failure: None,
         };
         let mut agent = Self {
             view: Arc::new(View::new(&config, &raft, false, Arc::new(store.clone()), membership.view(), statistics)),

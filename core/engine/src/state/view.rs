@@ -49,7 +49,7 @@ pub struct View {
 }
 
 /// Numbers that only statistics show.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct AgentStatistics {
     /// The number of invalid messages that were dropped.
     pub(crate) dropped: u64,
@@ -57,6 +57,8 @@ pub(crate) struct AgentStatistics {
     pub(crate) snapshot: Option<Position>,
     /// The numbers of services and checks of the agent.
     pub(crate) registered: Counts,
+    /// The cause of a refusal that keeps the catalog out of sync with them.
+    pub(crate) sync_failure: Option<Arc<str>>,
 }
 
 impl View {
@@ -113,6 +115,7 @@ impl View {
             && Arc::ptr_eq(&self.pool_view, &other.pool_view)
             && (self.statistics.dropped, self.statistics.registered)
                 == (other.statistics.dropped, other.statistics.registered)
+            && self.statistics.sync_failure == other.statistics.sync_failure
     }
 
     /// Returns the answer to a call, if this view alone suffices: for a stale read, or a default read on a leader
@@ -330,6 +333,9 @@ impl View {
             ("exec".to_owned(), section(&[("collects", "true".to_owned())])),
             ("serf_lan".to_owned(), self.pool_view.lan.clone()),
         ]);
+        if let Some(cause) = &self.statistics.sync_failure {
+            stats.insert("catalog".to_owned(), section(&[("sync_failure", cause.to_string())]));
+        }
         stats.extend(self.pool_view.wan.clone().map(|wan| ("serf_wan".to_owned(), wan)));
         let consul = if self.config.server {
             stats.insert("raft".to_owned(), self.raft_stats(now));

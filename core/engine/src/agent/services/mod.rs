@@ -4,11 +4,13 @@
 //! | file | subject |
 //! |---|---|
 //! | `registrations.rs` | services and checks: see [`crate::registrations`] |
+//! | `permissions.rs` | who may read and change them |
 //! | `events.rs` | user events: fired, received, listed |
 //! | `exec.rs` | remote execution: see [`crate::exec`] |
 
 pub(super) mod events;
 mod exec;
+mod permissions;
 mod registrations;
 
 use std::collections::BTreeMap;

@@ -1,75 +1,44 @@
 //! Services and checks that are registered with this agent.
 
 use super::Services;
-use crate::acl::Authority;
+use super::permissions::Target;
+use crate::acl::{Access, Authority};
 use crate::agent::action::{Action, InternalCall, Served};
 use crate::agent::context::Context;
 use crate::agent::file_tasks::WhenDurable;
-use crate::api::health::SERVER_SERVICE;
-use crate::api::{Call, Error, Request, Response, agent, catalog};
-use crate::authorize::{lacks, rule};
+use crate::api::health::{CRITICAL, PASSING, SERVER_SERVICE, WARNING};
+use crate::api::{Call, Error, Reply, Response, agent, catalog};
+use crate::config::Config;
 use crate::id::Ticket;
 use crate::io::{Notice, Output};
-use crate::registrations::{Counts, RegistrationsOutput, StateFileChange, is_same_id};
+use crate::registrations::{
+    Counts, NODE_MAINTENANCE, RegistrationsOutput, StateFileChange, is_same_id, mark_unprivileged, runs_program,
+};
 use crate::time::Instant;
 
 impl Services {
-    /// Checks a caller's permission for what a request names: the services and checks of this agent, and its node.
-    ///
-    /// # Errors
-    /// With the rule that it lacks.
-    pub(crate) fn check_access(&self, node: &str, request: &Request, authority: &Authority) -> Result<(), Error> {
-        let Request::Agent(request) = request else { return Ok(()) };
-        let need = |is_allowed, kind, name: &str, access| {
-            if is_allowed { Ok(()) } else { Err(lacks(authority, rule(kind, name, access))) }
-        };
-        let read = |name: &str| need(authority.may_read_service(name), "service", name, "read");
-        let write = |name: &str| need(authority.may_write_service(name), "service", name, "write");
-        let of_node = || need(authority.may_write_node(node), "node", node, "write");
-        // A missing service or check is reported by the request itself.
-        let of_service = |id: &str| self.registrations.service(id).map_or(Ok(()), |service| write(&service.name));
-        let of_check = |id: &str| match self.registrations.check(id) {
-            Some(check) if check.service_name.is_empty() => of_node(),
-            Some(check) => write(&check.service_name),
-            None => Ok(()),
-        };
-        match request {
-            _ if !authority.has_version_8() => Ok(()),
-            agent::Request::Service { id, .. } => match self.registrations.service(id) {
-                Some(service) => read(&service.name),
-                None if id == SERVER_SERVICE => read(id),
-                None => Ok(()),
-            },
-            agent::Request::ServicesNamed(name) => read(name),
-            agent::Request::RegisterService(definition) | agent::Request::ReplaceService(definition) => {
-                write(&definition.name)?;
-                of_service(if definition.id.is_empty() { &definition.name } else { &definition.id })
-            }
-            agent::Request::DeregisterService { id } | agent::Request::ServiceMaintenance { id, .. } => of_service(id),
-            agent::Request::RegisterCheck(definition) => {
-                if definition.service_id.is_empty() { of_node() } else { of_service(&definition.service_id) }?;
-                of_check(if definition.id.is_empty() { &definition.name } else { &definition.id })
-            }
-            agent::Request::DeregisterCheck { id } | agent::Request::UpdateCheck { id, .. } => of_check(id),
-            agent::Request::NodeMaintenance { .. } => of_node(),
-            _ => Ok(()),
-        }
-    }
-
     /// Carries out a request about this agent's services and checks. A change is answered once it is durable.
     pub(crate) fn serve_registrations(
         &mut self,
         cx: &mut Context,
         ticket: Ticket,
-        token: &str,
-        request: agent::Request,
+        (token, authority): (&str, &Authority),
+        mut request: agent::Request,
     ) -> Served {
+        match self.permissions(&cx.config, authority).check(&request) {
+            Ok(Target::Accessible) => {}
+            Ok(Target::Unknown) => return Served::Now(unknown(&cx.config, request)),
+            Err(error) => return Served::Now(Err(error)),
+        }
+        if authority.agent_access(&cx.config.name) < Access::Write {
+            mark_scripts(&cx.config, &mut request);
+        }
         let reply = match request {
             agent::Request::Services => Ok(Response::LocalServices(self.local_services(cx, |_| true))),
             agent::Request::Checks => Ok(Response::LocalChecks(self.local_checks(|_| true))),
-            agent::Request::Service { id, .. } => self.health(self.local_service(cx, &id), id),
+            agent::Request::Service { id, .. } => self.health(authority, self.local_service(cx, &id), id),
             agent::Request::ServicesNamed(name) => {
-                self.health(self.local_services(cx, |service| service.name == name), name)
+                self.health(authority, self.local_services(cx, |service| service.name == name), name)
             }
             agent::Request::UpdateCheck { id, status, output } => {
                 self.registrations.update_check(cx.now, &id, &status, output).map(|()| Response::Done(true))
@@ -77,15 +46,15 @@ impl Services {
             agent::Request::DeregisterService { id } if cx.config.server && is_same_id(&id, SERVER_SERVICE) => {
                 Err(Error::ProtectedService)
             }
-            agent::Request::DeregisterService { id }
-                if cx.config.acl.refuses_openly && self.registrations.service(&id).is_none() =>
+            agent::Request::DeregisterService { ref id }
+                if cx.config.acl.refuses_openly && self.registrations.service(id).is_none() =>
             {
-                Err(Error::Invalid(format!("Unknown service {id:?}")))
+                unknown(&cx.config, request)
             }
-            agent::Request::DeregisterCheck { id }
-                if cx.config.acl.refuses_openly && self.registrations.check(&id).is_none() =>
+            agent::Request::DeregisterCheck { ref id }
+                if cx.config.acl.refuses_openly && self.registrations.check(id).is_none() =>
             {
-                Err(Error::Invalid(format!("Unknown check {id:?}")))
+                unknown(&cx.config, request)
             }
             request => match self.change(cx.now, request, token) {
                 Ok(changes) => {
@@ -128,9 +97,12 @@ impl Services {
         self.registrations.service(id).cloned().or_else(|| self.server_service(cx).filter(|own| own.id == id))
     }
 
-    /// Returns whether a service exists, and has this hash of its content.
-    pub(crate) fn has_hash(&self, cx: &Context, id: &str, hash: &str) -> bool {
-        !hash.is_empty() && self.local_service(cx, id).is_some_and(|service| service.content_hash() == hash)
+    /// Returns whether a service exists that the caller may read, and has this hash of its content.
+    pub(crate) fn has_hash(&self, cx: &Context, authority: &Authority, id: &str, hash: &str) -> bool {
+        let is_visible =
+            |service: &catalog::Service| !authority.has_version_8() || authority.may_read_service(&service.name);
+        !hash.is_empty()
+            && self.local_service(cx, id).filter(is_visible).is_some_and(|service| service.content_hash() == hash)
     }
 
     /// Returns some checks, each with the tags of its service.
@@ -141,11 +113,29 @@ impl Services {
     }
 
     /// Returns the services that were `found` by a name or ID, each with its checks and those of the node.
-    fn health(&self, found: impl IntoIterator<Item = catalog::Service>, asked: String) -> Result<Response, Error> {
+    ///
+    /// The node's checks count for the health of a service even if the caller may not read them. Then only the status of a failing
+    /// one is left, in a check without an ID.
+    fn health(
+        &self,
+        authority: &Authority,
+        found: impl IntoIterator<Item = catalog::Service>,
+        asked: String,
+    ) -> Result<Response, Error> {
+        let visible = |check: catalog::Check| {
+            if !check.service_id.is_empty() || authority.may_read_node(&check.node) {
+                return Some(check);
+            }
+            let kind = if check.id == NODE_MAINTENANCE { check.kind } else { String::new() };
+            (check.status != PASSING).then(|| catalog::Check {
+                status: check.status,
+                kind,
+                ..catalog::Check::default()
+            })
+        };
         let with_checks = |service: catalog::Service| {
-            let checks =
-                self.local_checks(|check| check.service_id.is_empty() || is_same_id(&check.service_id, &service.id));
-            (service, checks)
+            let checks = self.local_checks(|check| check.service_id.is_empty() || check.service_id == service.id);
+            (service, checks.into_iter().filter_map(visible).collect())
         };
         let found: Vec<_> = found.into_iter().map(with_checks).collect();
         if found.is_empty() { Err(Error::ServiceNotRegistered(asked)) } else { Ok(Response::LocalHealth(found)) }
@@ -186,13 +176,13 @@ impl Services {
 
     /// Drains the outputs of checks and anti-entropy.
     pub(crate) fn poll_registrations(&mut self, cx: &mut Context) {
+        self.registrations.follow_tokens(&cx.config.acl);
         while let Some(output) = self.registrations.poll_output() {
             match output {
                 RegistrationsOutput::RunCheck(probe) => cx.output(Output::RunCheck(probe)),
                 RegistrationsOutput::CancelCheck(probe) => cx.output(Output::CancelCheck(probe)),
                 RegistrationsOutput::Ask { number, token, request } => {
-                    let own = (!token.is_empty()).then_some(token);
-                    let token = own.or_else(|| clients_token(cx, &request));
+                    let token = (!token.is_empty()).then_some(token);
                     let call = Call { datacenter: None, token, request: *request };
                     cx.act(Action::Call(InternalCall::Registrations(number), call));
                 }
@@ -208,13 +198,38 @@ impl Services {
     }
 }
 
-/// Returns the token with which the catalog is told of registrations that clients have made without one.
-/// Registrations of the node itself come with the agent's own.
-fn clients_token(cx: &Context, request: &Request) -> Option<String> {
-    let is_of_clients = match request {
-        Request::Catalog(catalog::Request::Register(told)) => told.service.is_some() || !told.checks.is_empty(),
-        Request::Catalog(catalog::Request::Deregister(_)) => true,
-        _ => false,
+/// Returns the reply to a request for a service or check that is absent, or that the caller may not know of.
+fn unknown(config: &Config, request: agent::Request) -> Reply {
+    Err(match request {
+        agent::Request::DeregisterService { id } if id.is_empty() && !config.acl.refuses_openly => {
+            Error::MissingServiceId
+        }
+        agent::Request::DeregisterCheck { id } if id.is_empty() && !config.acl.refuses_openly => Error::MissingCheckId,
+        agent::Request::DeregisterService { .. } | agent::Request::DeregisterCheck { .. }
+            if !config.acl.refuses_openly =>
+        {
+            return Ok(Response::Done(true));
+        }
+        agent::Request::DeregisterService { id } => Error::Invalid(format!("Unknown service {id:?}")),
+        agent::Request::DeregisterCheck { id } => Error::Invalid(format!("Unknown check {id:?}")),
+        agent::Request::Service { id, .. } | agent::Request::ServiceMaintenance { id, .. } => {
+            Error::ServiceNotRegistered(id)
+        }
+        agent::Request::UpdateCheck { id, status, .. } if [PASSING, WARNING, CRITICAL].contains(&&*status) => {
+            Error::NoTtl(id)
+        }
+        agent::Request::UpdateCheck { status, .. } => Error::BadCheckStatus(status),
+        agent::Request::RegisterCheck(check) => Error::NoSuchService(check.service_id),
+        other => unreachable!("{other:?} names no service or check by its ID"),
+    })
+}
+
+/// Marks the script checks of a registration whose caller has no `agent` write.
+fn mark_scripts(config: &Config, request: &mut agent::Request) {
+    let checks = match request {
+        agent::Request::RegisterService(service) | agent::Request::ReplaceService(service) => &mut service.checks[..],
+        agent::Request::RegisterCheck(check) => std::slice::from_mut(&mut **check),
+        _ => return,
     };
-    cx.config.acl.token.clone().filter(|_| is_of_clients)
+    checks.iter_mut().filter(|check| runs_program(check, &config.local)).for_each(mark_unprivileged);
 }

@@ -49,7 +49,7 @@ impl Agent {
                 return Ok(authority);
             }
             let authority = authorize::check(&self.cx.config, &self.store, &call.request, authority)?;
-            self.services.check_access(&self.cx.config.name, &call.request, &authority)?;
+            self.services.check_access(&self.cx.config, &call.request, &authority)?;
             Ok(authority)
         }))
     }

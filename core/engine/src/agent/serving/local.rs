@@ -21,7 +21,7 @@ impl Agent {
     /// Carries out an authorized request about this agent.
     pub(super) fn serve_local(&mut self, ticket: Ticket, authority: Authority) {
         let Some(open) = self.calls.get_mut(ticket) else { return };
-        open.authority = Some(authority);
+        open.authority = Some(authority.clone());
         let may_wait = open.block_until.is_none_or(|until| self.cx.now < until);
         let Call { request, token, .. } = open.call.clone();
         if matches!(request, Request::Agent(agent::Request::Leave)) && !self.membership.is_leaving() {
@@ -50,7 +50,7 @@ impl Agent {
                 self.access.set_token(&mut self.cx, ticket, which, secret)
             }
             Request::Agent(agent::Request::Service { id, known, wait })
-                if may_wait && self.services.has_hash(&self.cx, &id, &known) =>
+                if may_wait && self.services.has_hash(&self.cx, &authority, &id, &known) =>
             {
                 return self.block_locally(ticket, wait);
             }
@@ -58,7 +58,12 @@ impl Agent {
                 if !request.is_read() && !matches!(request, agent::Request::UpdateCheck { .. }) {
                     self.calls.wake_local();
                 }
-                self.services.serve_registrations(&mut self.cx, ticket, &token.unwrap_or_default(), request)
+                self.services.serve_registrations(
+                    &mut self.cx,
+                    ticket,
+                    (&token.unwrap_or_default(), &authority),
+                    request,
+                )
             }
             // It asks for the permission that was just checked.
             Request::Acl(_) => Served::Now(Ok(Response::Done(true))),

@@ -154,8 +154,12 @@ impl Agent {
     /// Returns a view of the store as it is now.
     pub(in crate::agent) fn take_view(&self) -> View {
         let registered = self.services.counts(&self.cx);
-        let statistics =
-            AgentStatistics { dropped: self.dropped_messages, snapshot: self.storage.snapshots.newest(), registered };
+        let statistics = AgentStatistics {
+            dropped: self.dropped_messages,
+            snapshot: self.storage.snapshots.newest(),
+            registered,
+            sync_failure: self.services.registrations.sync_failure(),
+        };
         // Most batches apply nothing, and a clone of the store touches each of its tables.
         let is_current = self.view.store().index() == self.store.index() && !self.has_swept;
         let store = if is_current { Arc::clone(self.view.shared_store()) } else { Arc::new(self.store.clone()) };

@@ -94,4 +94,8 @@ pub enum AgentToken {
     Recovery,
     /// The token with which a leader copies the tokens of another datacenter.
     Replication,
+    /// The token for DNS queries.
+    Dns,
+    /// The token for services and checks in configuration files that name none.
+    ConfigFileRegistration,
 }

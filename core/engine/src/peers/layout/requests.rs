@@ -188,7 +188,7 @@ enums! {
         5 Role(link),
         6 Roles { policy },
     }
-    acl::AgentToken { 0 Default, 1 Agent, 2 Recovery, 3 Replication }
+    acl::AgentToken { 0 Default, 1 Agent, 2 Recovery, 3 Replication; V9: 4 Dns, 5 ConfigFileRegistration }
     Permission { 0 ReadExec, 1 WriteExec, 2 Snapshot, 3 ReadAgent, 4 WriteAgent; V9: 5 ReadAcl, 6 WriteAcl, 7 ReadOperator }
     exec::Request {
         0 Open { prefix, session },

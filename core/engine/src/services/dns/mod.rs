@@ -305,9 +305,15 @@ impl Query {
         Self { most, ..self }
     }
 
-    /// Returns the call that answers the question.
+    /// Returns the call that answers the question with the agent's default token.
     #[must_use]
     pub fn call(&self, options: &Options) -> Call {
+        self.call_with_token(options, None)
+    }
+
+    /// Returns the call that answers the question with `token` (`acl.tokens.dns`), or with the agent's default token if there is none.
+    #[must_use]
+    pub fn call_with_token(&self, options: &Options, token: Option<&str>) -> Call {
         let read = ReadOptions { consistency: self.consistency, ..ReadOptions::default() };
         let filter = Filter::default();
         let request = match &self.subject {
@@ -339,7 +345,7 @@ impl Query {
         // Each agent knows the datacenters, so none of them is asked whether it is there.
         let datacenter = self.datacenter.clone().filter(|_| self.subject != Subject::Between);
         // An empty token stands for the agent's default one.
-        Call { datacenter, token: Some(String::new()), request }
+        Call { datacenter, token: Some(token.unwrap_or_default().to_owned()), request }
     }
 
     /// Makes an answer of the agent's reply. If that is too old, the leader has to be asked.

@@ -5,10 +5,14 @@ use std::sync::Arc;
 
 use super::Registrations;
 use super::definition::StatusSource;
+use super::registry::{self, Origin};
 use super::sync::is_same_id;
 use crate::api::catalog::Check;
 use crate::api::health::{CRITICAL, PASSING, WARNING};
 use crate::time::Instant;
+
+/// The text in place of the name and the output of an aliased check that belongs to another owner.
+const HIDDEN: &str = "<hidden>";
 
 /// What an alias check stands for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,7 +30,7 @@ impl Registrations {
             return;
         }
         let aliases = self.registry.checks().iter().filter_map(|(id, check)| match &check.source {
-            StatusSource::Alias(alias) => Some((id.clone(), self.health_of(alias, &mut BTreeSet::new()))),
+            StatusSource::Alias(alias) => Some((id.clone(), self.health_of(check, alias, &mut BTreeSet::new()))),
             _ => None,
         });
         for (id, (status, output)) in aliases.collect::<Vec<_>>() {
@@ -35,12 +39,17 @@ impl Registrations {
         self.are_aliases_stale = false;
     }
 
-    /// Returns the status and the output of an alias, in Consul's words. An alias of an alias stands for what that one
-    /// stands for; what was `seen` on the way does not count again.
-    fn health_of<'a>(&'a self, alias: &'a Alias, seen: &mut BTreeSet<&'a Alias>) -> (&'static str, String) {
+    /// Returns the status and the output of the check `reader`, which is `alias`, in Consul's words. An alias of an alias stands for
+    /// what that one stands for; what was `seen` on the way does not count again.
+    fn health_of<'a>(
+        &'a self,
+        reader: &registry::Check,
+        alias: &'a Alias,
+        seen: &mut BTreeSet<&'a Alias>,
+    ) -> (&'static str, String) {
         let Alias { service, node } = alias;
         if !node.is_empty() && !is_same_id(node, &self.node.name) {
-            return self.health_elsewhere(service, node);
+            return self.health_elsewhere(service, node, self.tokens.of_alias(&reader.token, reader.origin));
         }
         if !service.is_empty() && self.registry.service(service).is_none() {
             return (CRITICAL, format!("Service {service} could not be found on node {node}"));
@@ -51,16 +60,21 @@ impl Registrations {
         worst(checks.filter_map(|check| {
             let (status, output) = match &check.source {
                 StatusSource::Alias(other) if seen.contains(other) => return None,
-                StatusSource::Alias(other) => self.health_of(other, seen),
+                StatusSource::Alias(other) => self.health_of(check, other, seen),
                 _ => (known(&check.entry.status), check.entry.output.clone()),
             };
+            // No token guards this read, so a client's alias learns only the status of another owner's checks.
+            let is_foreign = !is_same_id(&check.entry.service_name, &reader.entry.service_name);
+            if self.enforces_rules && reader.origin == Origin::Client && is_foreign {
+                return Some((HIDDEN, status, HIDDEN.to_owned()));
+            }
             Some((&*check.entry.name, status, output))
         }))
     }
 
     /// Returns the same for what is on another node.
-    fn health_elsewhere(&self, service: &str, node: &str) -> (&'static str, String) {
-        let (checks, services) = match self.other_nodes.get(node).map(|known| &known.health) {
+    fn health_elsewhere(&self, service: &str, node: &str, token: &str) -> (&'static str, String) {
+        let (checks, services) = match self.other_nodes.get(node, token).map(|known| &known.health) {
             Some(Ok(health)) => health,
             Some(Err(error)) => return (CRITICAL, format!("Failure checking aliased node or service: {error}")),
             None => return (CRITICAL, format!("the health of node {node} is not known yet")),

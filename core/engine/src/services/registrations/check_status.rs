@@ -2,6 +2,7 @@
 
 use crate::api::health::{CRITICAL, PASSING, WARNING};
 use crate::check_run::{CheckKind, CheckResult};
+use crate::log_text::redact;
 use crate::time::Duration;
 
 /// Returns the status and the output for a result. `limit` is that of the output's text.
@@ -15,8 +16,8 @@ pub(super) fn of(kind: &CheckKind, timeout: Duration, limit: usize, result: Chec
                 _ => CRITICAL,
             };
             let (method, url) = match kind {
-                CheckKind::Http { method, url, .. } => (method.as_str(), url.as_str()),
-                _ => ("GET", ""),
+                CheckKind::Http { method, url, .. } => (method.as_str(), redact(url, &[])),
+                _ => ("GET", "".into()),
             };
             let body = String::from_utf8_lossy(&body[body.len().saturating_sub(limit)..]);
             (state, format!("HTTP {method} {url}: {status} {reason} Output: {body}"))
@@ -50,7 +51,7 @@ pub(super) fn of(kind: &CheckKind, timeout: Duration, limit: usize, result: Chec
             }
         }
         CheckResult::TimedOut => (CRITICAL, format!("Timed out ({}) running check", duration(timeout))),
-        CheckResult::Failed { reason } => (CRITICAL, truncate(reason, limit)),
+        CheckResult::Failed { reason } => (CRITICAL, truncate(redact(&reason, &[]).into_owned(), limit)),
     }
 }
 

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::registry::Origin;
 use super::schedule::Due;
 use super::sync::{
-    CatalogState, Deregistered, Item, MAX_WRITE_BYTES, MAX_WRITE_CHECKS, ReadAnswer, Sync, SyncAction, Write,
-    is_same_id, is_transient,
+    CatalogState, Deregistered, Item, MAX_WRITE_BYTES, MAX_WRITE_CHECKS, NodeRow, ReadAnswer, Sync, SyncAction, Write,
+    folded, is_same_id, is_transient,
 };
 use super::{RegistrationEvent, Registrations, RegistrationsOutput};
 use crate::api::catalog::{self, Check, Deregistration, Node, Registration, Service};
@@ -70,9 +71,10 @@ impl Registrations {
                 }
             }
             Err(error) if is_transient(&error) => self.fail(now, error),
+            Err(error) if self.sync.try_other_form(&write, &error, self.tokens.default.is_some()) => {}
             Err(error) => {
-                self.sync.handle_refused(now, &write, &mut self.rng);
                 let what = write.items.first().map_or_else(|| "the node".to_owned(), |(item, _)| describe(item));
+                self.sync.handle_refused(now, &write, &error, &what, &mut self.rng);
                 self.notify(RegistrationEvent::Refused {
                     what,
                     error,
@@ -90,21 +92,33 @@ impl Registrations {
 
     /// Returns the next write that no open write conflicts with, its token and its request.
     fn next_write(&mut self, now: Instant) -> Option<(Write, String, Request)> {
-        if self.sync.lacks_node_only() {
-            let write = Write { service: String::new(), items: Vec::new(), registers: true, since: now };
+        if self.sync.node() == NodeRow::Differs {
+            let write = self.write(now, String::new(), Vec::new(), true);
             return Some((write, String::new(), self.registration(None, Vec::new())));
         }
         let item = self.item_to_write()?;
         if let Some(deregistered) = self.sync.deregistered(&item) {
-            return Some(self.deregister(now, &item, deregistered));
+            let Deregistered { token, is_second_attempt, service } = deregistered;
+            let token = if *is_second_attempt { self.tokens.of(token, Origin::Client) } else { "" };
+            let (write, request) = self.deregister(now, &item, service);
+            return Some((write, token.to_owned(), request));
         }
         let (service, token) = match &item {
-            Item::Service(id) => (id.clone(), self.registry.service(id)?.token.clone()),
+            Item::Service(id) => {
+                let service = self.registry.service(id)?;
+                (id.clone(), self.tokens.of(&service.token, service.origin).to_owned())
+            }
             Item::Check(id) => {
                 let check = self.registry.check(id)?;
-                (check.entry.service_id.clone(), check.token.clone())
+                (check.entry.service_id.clone(), self.tokens.of(&check.token, check.origin).to_owned())
             }
         };
+        if self.sync.take_displaced(&item) {
+            let (mut write, request) = self.deregister(now, &item, &service);
+            // No change has revision 0, so the item stays dirty.
+            write.items = vec![(item, 0)];
+            return Some((write, String::new(), request));
+        }
         let mut items: Vec<Item> = Vec::new();
         items.extend(matches!(item, Item::Service(_)).then(|| item.clone()));
         items.extend(self.checks_to_write(&service, &token));
@@ -131,12 +145,8 @@ impl Registrations {
     /// Returns the registered item that has the same ID for the catalog, which ignores case.
     fn same_id_item(&self, item: &Item) -> Option<Item> {
         match item {
-            Item::Service(id) => {
-                self.registry.services().keys().find(|other| is_same_id(other, id)).cloned().map(Item::Service)
-            }
-            Item::Check(id) => {
-                self.registry.checks().keys().find(|other| is_same_id(other, id)).cloned().map(Item::Check)
-            }
+            Item::Service(id) => self.services_like(id).next().map(|service| Item::Service(service.id.clone())),
+            Item::Check(id) => self.checks_like(id).next().map(|check| Item::Check(check.id.clone())),
         }
     }
 
@@ -146,8 +156,10 @@ impl Registrations {
         let mut bytes = 0;
         for id in self.registry.checks_of(service) {
             let item = Item::Check(id.clone());
-            let Some(check) = self.registry.check(id).filter(|check| check.token == token) else { continue };
-            if !self.sync.is_dirty(&item) || self.sync.is_busy("", Some(&item)) {
+            let Some(check) = self.registry.check(id) else { continue };
+            let is_ready =
+                self.sync.is_dirty(&item) && !self.sync.is_busy("", Some(&item)) && !self.sync.is_displaced(&item);
+            if !is_ready || self.tokens.of(&check.token, check.origin) != token {
                 continue;
             }
             bytes += wire::size(&check.entry);
@@ -197,20 +209,18 @@ impl Registrations {
         (self.write(now, service, items, true), token, request)
     }
 
-    /// Returns a write that deregisters a service or a check.
-    fn deregister(&self, now: Instant, item: &Item, deregistered: &Deregistered) -> (Write, String, Request) {
+    /// Returns a write that deregisters a service, or a check of the service `of`.
+    fn deregister(&self, now: Instant, item: &Item, of: &str) -> (Write, Request) {
         let node = self.node.name.clone();
         let (service, deregistration) = match item {
             Item::Service(id) => {
                 (id.clone(), Deregistration { node, service_id: id.clone(), ..Deregistration::default() })
             }
-            Item::Check(id) => (
-                deregistered.service.clone(),
-                Deregistration { node, check_id: id.clone(), ..Deregistration::default() },
-            ),
+            Item::Check(id) => {
+                (of.to_owned(), Deregistration { node, check_id: id.clone(), ..Deregistration::default() })
+            }
         };
-        let write = self.write(now, service, vec![item.clone()], false);
-        (write, deregistered.token.clone(), catalog::Request::Deregister(deregistration).into())
+        (self.write(now, service, vec![item.clone()], false), catalog::Request::Deregister(deregistration).into())
     }
 
     fn write(&self, since: Instant, service: String, items: Vec<Item>, registers: bool) -> Write {
@@ -221,17 +231,26 @@ impl Registrations {
                 (item, revision)
             })
             .collect();
-        Write { service, items, registers, since }
+        Write { service, items, registers, node: self.sync.node(), since }
     }
 
     fn registration(&self, service: Option<Service>, checks: Vec<Check>) -> Request {
-        catalog::Request::Register(Box::new(Registration { node: self.node.clone(), service, checks })).into()
+        let node = match (self.sync.node(), &self.catalog_node) {
+            (NodeRow::Repeat, Some(in_catalog)) => Node::clone(in_catalog),
+            _ => self.node.clone(),
+        };
+        let registration = Box::new(Registration { node, service, checks });
+        match self.sync.node() {
+            NodeRow::Keep => catalog::Request::RegisterKeepingNode(registration).into(),
+            _ => catalog::Request::Register(registration).into(),
+        }
     }
 
     /// Finds all differences between the registrations and the catalog.
     fn compare(&mut self, now: Instant, catalog_state: &CatalogState) {
         let node = catalog_state.node.as_ref().map(|node| &*node.node);
         self.sync.note_node(node.is_some_and(|node| is_same_node(node, &self.node)));
+        self.catalog_node = catalog_state.node.as_ref().map(|node| node.node.clone());
         let services: BTreeMap<&str, &Service> = catalog_state
             .node
             .iter()
@@ -240,20 +259,66 @@ impl Registrations {
             .collect();
         let checks: BTreeMap<&str, &Check> =
             catalog_state.checks.iter().map(|check| (check.id.as_str(), &**check)).collect();
-        self.compare_services(&services);
-        self.compare_checks(&checks);
+        let is_in_catalog = |item: &Item| match item {
+            Item::Service(id) => services.contains_key(id.as_str()),
+            Item::Check(id) => checks.contains_key(id.as_str()),
+        };
         for item in self.sync.deregistered_items() {
-            let still_there = match &item {
-                Item::Service(id) => services.contains_key(id.as_str()),
-                Item::Check(id) => checks.contains_key(id.as_str()),
-            };
-            if !still_there {
+            // The agent's token may be unable to see what another token has registered.
+            let had_token = self.sync.deregistered(&item).is_some_and(|deregistered| !deregistered.token.is_empty());
+            if !is_in_catalog(&item) && !had_token {
                 self.sync.settle(&item);
             }
         }
+        let mut refused = Vec::new();
+        for (item, deregistered) in self.sync.refused_items() {
+            match deregistered {
+                _ if self.sync.deregistered(&item).is_some() => {}
+                None if self.same_id_item(&item).is_some() => refused.push(item),
+                Some(last) if is_in_catalog(&item) => {
+                    self.sync.mark_deregistered(item, Deregistered { is_second_attempt: false, ..last });
+                }
+                _ => self.sync.settle(&item),
+            }
+        }
+        self.compare_services(&services);
+        self.compare_checks(&checks);
+        self.find_displaced(refused, &services, &checks);
         if self.sync.finish_comparison(now, self.options.sync_interval, &mut self.rng) {
             self.notify(RegistrationEvent::ServersReachable);
         }
+    }
+
+    /// Finds the refused items whose ID belongs to another owner in the catalog, for example after a restore. The token of such an item
+    /// need not be allowed to replace that row.
+    fn find_displaced(
+        &mut self,
+        refused: Vec<Item>,
+        services: &BTreeMap<&str, &Service>,
+        checks: &BTreeMap<&str, &Check>,
+    ) {
+        let mut displaced = BTreeSet::new();
+        if !refused.is_empty() {
+            let services = services.iter().filter(|(id, _)| !is_same_id(id, SERVER_SERVICE));
+            let checks = checks.iter().filter(|(id, _)| !is_same_id(id, SERF_CHECK_ID));
+            let owners: BTreeMap<Item, &str> = services
+                .map(|(id, service)| (Item::Service(folded(id)), service.name.as_str()))
+                .chain(checks.map(|(id, check)| (Item::Check(folded(id)), check.service_name.as_str())))
+                .collect();
+            displaced.extend(refused.into_iter().filter(|item| {
+                let (key, owner) = match item {
+                    Item::Service(id) => (Item::Service(folded(id)), self.service(id).map(|service| &service.name)),
+                    Item::Check(id) => (Item::Check(folded(id)), self.check(id).map(|check| &check.service_name)),
+                };
+                owners.get(&key).zip(owner).is_some_and(|(stored, owner)| !is_same_id(stored, owner))
+            }));
+        }
+        for item in &displaced {
+            let Item::Service(id) = item else { continue };
+            // The catalog removes a service together with its checks.
+            self.registry.checks_of(id).for_each(|check| self.sync.retry(Item::Check(check.clone())));
+        }
+        self.sync.set_displaced(displaced);
     }
 
     fn compare_services(&mut self, catalog_state: &BTreeMap<&str, &Service>) {
@@ -298,14 +363,14 @@ fn note_comparison(sync: &mut Sync, item: Item, same: bool) {
     if same {
         sync.settle(&item);
     } else if !sync.is_dirty(&item) {
-        sync.touch(item);
+        sync.retry(item);
     }
 }
 
 /// Marks an item for deregistration that is in the catalog and not registered here.
 fn mark_unknown(sync: &mut Sync, item: Item, service: &str) {
     if sync.deregistered(&item).is_none() {
-        sync.mark_deregistered(item, Deregistered { token: String::new(), service: service.to_owned() });
+        sync.mark_deregistered(item, Deregistered { service: service.to_owned(), ..Deregistered::default() });
     }
 }
 
@@ -317,7 +382,8 @@ fn describe(item: &Item) -> String {
 }
 
 fn is_same_node(a: &Node, b: &Node) -> bool {
-    (&a.id, &a.address, &a.tagged_addresses, &a.meta) == (&b.id, &b.address, &b.tagged_addresses, &b.meta)
+    (&a.name, &a.id, &a.address, &a.tagged_addresses, &a.meta)
+        == (&b.name, &b.id, &b.address, &b.tagged_addresses, &b.meta)
 }
 
 /// Compares tags. Missing ones equal an empty list.

@@ -17,7 +17,7 @@ use crate::api::agent::{CheckDefinition, CheckOptions, Definitions, LaterKinds, 
 use crate::api::catalog::{Meta, Service, ServiceAddress, Weights};
 use crate::api::health::{CRITICAL, PASSING, WARNING};
 use crate::check_run::{CheckKind, Command, Connection, OUTPUT_BYTES};
-use crate::config;
+use crate::config::{self, ApiScripts};
 use crate::time::Duration;
 use crate::wire;
 
@@ -37,6 +37,11 @@ const META_VALUE_BYTES: usize = 512;
 const NO_KIND: &str = "Must provide TTL or Script/DockerContainerID/HTTP/TCP and Interval";
 const NO_SCRIPTS: &str = "Scripts are disabled on this agent; to enable, configure 'enable_script_checks' or \
                           'enable_local_script_checks' to true";
+const NO_API_SCRIPTS: &str =
+    "Scripts are disabled on this agent from remote calls; to enable, configure 'enable_script_checks' to true";
+
+/// The pseudo-header of a script check whose client had no `agent` write. State files keep it, as they do the options of a check.
+const UNPRIVILEGED: &str = ":without-agent-write";
 
 /// The source of a check's status.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -147,7 +152,7 @@ pub(super) fn validate_service(
         if !is_state(&check.status) && !check.status.is_empty() {
             return Err(invalid("Status for checks must 'passing', 'warning', 'critical'"));
         }
-        check_scripts_allowed(&check, options)?;
+        check_scripts_allowed(&check, options, origin)?;
         if check.id.is_empty() {
             check.id = format!("service:{}", service.id);
             if several {
@@ -182,7 +187,7 @@ pub(super) fn validate_check(
     if let Some(missing) = what_is_missing(definition, options) {
         return Err(invalid(missing));
     }
-    check_scripts_allowed(definition, options)?;
+    check_scripts_allowed(definition, options, origin)?;
     let mut check = definition.clone();
     if check.id.is_empty() {
         check.id.clone_from(&check.name);
@@ -340,14 +345,28 @@ fn command(check: &CheckDefinition) -> Option<Command> {
     }
 }
 
-/// Returns an error if the check runs a command and this agent does not allow that.
-fn check_scripts_allowed(check: &CheckDefinition, options: &config::Local) -> Result<(), Error> {
-    match status_source(check, options) {
+/// Returns whether a check runs a program, on the agent's machine or in a container there.
+pub(crate) fn runs_program(check: &CheckDefinition, options: &config::Local) -> bool {
+    matches!(
+        status_source(check, options),
         Some(StatusSource::Run(RunPlan { kind: CheckKind::Command(_) | CheckKind::Docker { .. }, .. }))
-            if !options.script_checks =>
-        {
-            Err(invalid(NO_SCRIPTS))
-        }
+    )
+}
+
+/// Records that the client of a script check had no `agent` write, so that a restart with stricter settings does not run the script.
+pub(crate) fn mark_unprivileged(check: &mut CheckDefinition) {
+    check.header.insert(UNPRIVILEGED.to_owned(), Vec::new());
+}
+
+/// Returns an error if the check runs a program and this agent does not allow that for its origin.
+fn check_scripts_allowed(check: &CheckDefinition, options: &config::Local, origin: Origin) -> Result<(), Error> {
+    match (origin, options.api_scripts) {
+        _ if !runs_program(check, options) => Ok(()),
+        _ if !options.script_checks => Err(invalid(NO_SCRIPTS)),
+        (Origin::Client, ApiScripts::Refused) => Err(invalid(NO_API_SCRIPTS)),
+        (Origin::Client, ApiScripts::NeedAgentWrite) if check.header.contains_key(UNPRIVILEGED) => Err(invalid(
+            "a check that runs a program needs a token with agent write, unless 'enable_script_checks' is true",
+        )),
         _ => Ok(()),
     }
 }

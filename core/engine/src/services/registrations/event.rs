@@ -6,6 +6,7 @@ use super::check_status::truncate;
 use crate::api::Error;
 use crate::api::health::PASSING;
 use crate::file::FileName;
+use crate::log_text::redact;
 use crate::state_file::Unreadable;
 use crate::time::Duration;
 
@@ -105,7 +106,7 @@ impl fmt::Display for RegistrationEvent {
                 write!(f, "check '{check}' is now {status}")?;
                 match output.trim() {
                     reason if reason.is_empty() || status == PASSING => Ok(()),
-                    reason => write!(f, ": {}", truncate(reason.to_owned(), REASON_BYTES)),
+                    reason => write!(f, ": {}", truncate(redact(reason, &[]).into_owned(), REASON_BYTES)),
                 }
             }
             Self::Maintenance { service, enabled } => {

@@ -121,6 +121,6 @@ impl Registrations {
 }
 
 /// Returns the ID of the maintenance check of a service or, with an empty ID, of the node.
-pub(super) fn id_of(service: &str) -> String {
+pub(crate) fn id_of(service: &str) -> String {
     if service.is_empty() { NODE_MAINTENANCE.to_owned() } else { format!("{SERVICE_MAINTENANCE}{service}") }
 }

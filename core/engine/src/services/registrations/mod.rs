@@ -28,6 +28,7 @@
 //! | `schedule.rs` | when checks run and expire |
 //! | `check_status.rs` | status and output that follow from a result |
 //! | `sync.rs`, `compare.rs` | anti-entropy |
+//! | `tokens.rs` | the token that acts for a service or check |
 
 mod alias;
 mod check_status;
@@ -45,13 +46,17 @@ mod restore;
 mod schedule;
 mod state;
 mod sync;
+mod tokens;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 pub use definition::{check_definitions, judge, names_a_kind};
+pub(crate) use definition::{mark_unprivileged, runs_program};
 pub use event::RegistrationEvent;
+pub(crate) use maintenance::id_of as maintenance_id;
 pub use maintenance::{NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 pub use persisted::StateFileChange;
 pub use registry::{Counts, Origin};
@@ -69,6 +74,7 @@ use registry::Registry;
 use schedule::{Due, Schedule};
 use sync::Sync;
 pub(crate) use sync::is_same_id;
+use tokens::Tokens;
 
 /// An action that the registrations ask of the agent around them.
 #[derive(Clone, Debug, PartialEq)]
@@ -100,6 +106,11 @@ pub struct Registrations {
     options: config::Local,
     /// The node's entry in the catalog.
     node: Node,
+    /// The node's row as the last comparison has read it.
+    catalog_node: Option<Arc<Node>>,
+    tokens: Tokens,
+    /// Whether rules for agents, nodes and the agent's own services are enforced.
+    enforces_rules: bool,
     registry: Registry,
     schedule: Schedule,
     sync: Sync,
@@ -126,6 +137,9 @@ impl Registrations {
         let definitions = std::mem::take(&mut options.definitions);
         let mut local = Self {
             node: node(config),
+            catalog_node: None,
+            tokens: Tokens::default(),
+            enforces_rules: config.acl.is_on() && config.acl.enforced.version_8,
             started: options.time_of_day.map(|time| (now, time)),
             options,
             registry: Registry::default(),
@@ -139,6 +153,7 @@ impl Registrations {
             is_sync_paused: config.local.sync_interval.is_zero(),
             outputs: VecDeque::new(),
         };
+        local.tokens.update(&config.acl);
         local.restore(now, &definitions, files);
         local
     }
@@ -165,6 +180,12 @@ impl Registrations {
         self.sync.is_settled()
     }
 
+    /// Returns the cause of a refusal by the servers that keeps the catalog out of sync, if there is one.
+    #[must_use]
+    pub fn sync_failure(&self) -> Option<Arc<str>> {
+        self.sync.failure()
+    }
+
     /// Sets the number of agents in the cluster. The more there are, the less often each one compares everything.
     pub fn note_cluster(&mut self, agents: usize) {
         self.sync.note_cluster(agents);
@@ -185,6 +206,21 @@ impl Registrations {
     #[must_use]
     pub fn check(&self, id: &str) -> Option<&Check> {
         self.registry.check(id).map(|check| &check.entry)
+    }
+
+    /// Returns the services whose ID is the same for the catalog, which ignores case.
+    pub(crate) fn services_like(&self, id: &str) -> impl Iterator<Item = &Service> {
+        self.registry.services_like(id).map(|service| &service.entry)
+    }
+
+    /// Returns the checks whose ID is the same for the catalog, which ignores case.
+    pub(crate) fn checks_like(&self, id: &str) -> impl Iterator<Item = &Check> {
+        self.registry.checks_like(id).map(|check| &check.entry)
+    }
+
+    /// Takes the agent's current tokens, which stand in for services and checks that have none.
+    pub(crate) fn follow_tokens(&mut self, acl: &config::Acl) {
+        self.tokens.update(acl);
     }
 
     /// Handles a change of the agent's tokens.

@@ -36,13 +36,13 @@ pub(super) struct OtherNode {
     due: Instant,
 }
 
-/// Other nodes by their names in lower case.
+/// Other nodes by their names in lower case, and by the token that reads them.
 #[derive(Debug, Default)]
-pub(super) struct OtherNodes(BTreeMap<String, OtherNode>);
+pub(super) struct OtherNodes(BTreeMap<(String, String), OtherNode>);
 
 impl OtherNodes {
-    pub(super) fn get(&self, name: &str) -> Option<&OtherNode> {
-        self.0.get(&name.to_lowercase())
+    pub(super) fn get(&self, name: &str, token: &str) -> Option<&OtherNode> {
+        self.0.get(&(name.to_lowercase(), token.to_owned()))
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
@@ -58,31 +58,34 @@ impl Registrations {
         }
         let own = self.node.name.to_lowercase();
         let aliases = self.registry.checks().values().filter_map(|check| match &check.source {
-            StatusSource::Alias(Alias { node, .. }) => Some(node.to_lowercase()),
+            StatusSource::Alias(Alias { node, .. }) => {
+                Some((node.to_lowercase(), self.tokens.of_alias(&check.token, check.origin).to_owned()))
+            }
             _ => None,
         });
         let mut known = std::mem::take(&mut self.other_nodes.0);
-        for name in aliases.filter(|name| !name.is_empty() && *name != own) {
+        for key in aliases.filter(|(name, _)| !name.is_empty() && *name != own) {
             let new =
                 || OtherNode { health: Err(Error::NoAnswer), index: Index(0), checks: None, asked: None, due: now };
-            let node = known.remove(&name).unwrap_or_else(new);
-            self.other_nodes.0.entry(name).or_insert(node);
+            let node = known.remove(&key).unwrap_or_else(new);
+            self.other_nodes.0.entry(key).or_insert(node);
         }
-        let due: Vec<String> =
-            self.other_nodes.0.iter().filter(|(_, node)| node.due <= now).map(|(name, _)| name.clone()).collect();
-        for name in due {
+        let due: Vec<_> =
+            self.other_nodes.0.iter().filter(|(_, node)| node.due <= now).map(|(key, _)| key.clone()).collect();
+        for key in due {
             let number = self.sync.next_number();
-            let node = self.other_nodes.0.get_mut(&name).expect("it is there");
+            let node = self.other_nodes.0.get_mut(&key).expect("it is there");
             (node.asked, node.checks, node.due) = (Some(number), None, now + TIMEOUT);
             let read = ReadOptions { consistency: Consistency::Stale, index: node.index, wait: Some(WAIT) };
-            self.ask(number, "", health::Request::Node { name, read });
+            let (name, token) = key;
+            self.ask(number, &token, health::Request::Node { name, read });
         }
     }
 
     /// Takes the answer to a question about another node. Returns it if it belongs to another question.
     pub(super) fn handle_other_node(&mut self, now: Instant, number: u64, reply: Reply) -> Option<Reply> {
         let asked = self.other_nodes.0.iter_mut().find(|(_, node)| node.asked == Some(number));
-        let Some((name, node)) = asked else { return Some(reply) };
+        let Some((key, node)) = asked else { return Some(reply) };
         node.asked = None;
         let failure = match reply {
             Ok(Response::Checks(read)) => {
@@ -91,9 +94,9 @@ impl Registrations {
                 node.index = if read.meta.index < node.index { Index(0) } else { read.meta.index };
                 // That a service is gone shows in none of the checks.
                 let read = ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() };
-                let (name, next) = (name.clone(), self.sync.next_number());
+                let ((name, token), next) = (key.clone(), self.sync.next_number());
                 node.asked = Some(next);
-                self.ask(next, "", catalog::Request::Node { name, read });
+                self.ask(next, &token, catalog::Request::Node { name, read });
                 return None;
             }
             Ok(Response::NodeServices(read)) => {
@@ -103,7 +106,7 @@ impl Registrations {
                 return None;
             }
             Ok(_) => Error::NoAnswer,
-            Err(error) => error,
+            Err(error) => error.without_cause(),
         };
         (node.health, node.index, node.due) = (Err(failure), Index(0), now + PAUSE_AFTER_FAILURE);
         self.are_aliases_stale = true;

@@ -45,6 +45,12 @@ impl Registrations {
         Ok(changes)
     }
 
+    /// Returns the checks that a client's definition of a service would register, with their IDs filled in. An invalid definition
+    /// registers none.
+    pub(crate) fn checks_defined_by(&self, definition: &ServiceDefinition) -> Vec<CheckDefinition> {
+        validate_service(definition, &self.options, Origin::Client).map(|valid| valid.checks).unwrap_or_default()
+    }
+
     /// Registers a service, and deregisters those of its checks that the definition does not have. Maintenance mode stays.
     ///
     /// # Errors
@@ -239,8 +245,9 @@ impl Registrations {
         if service.as_ref().is_some_and(|service| service.origin == Origin::Client) {
             changes.push(delete(SERVICES, id));
         }
-        let token = service.map(|service| service.token).unwrap_or_default();
-        self.sync.mark_deregistered(Item::Service(id.to_owned()), Deregistered { token, service: String::new() });
+        let token =
+            service.map(|service| self.tokens.of(&service.token, service.origin).to_owned()).unwrap_or_default();
+        self.sync.mark_deregistered(Item::Service(id.to_owned()), Deregistered { token, ..Deregistered::default() });
         changes
     }
 
@@ -261,7 +268,8 @@ impl Registrations {
             if check.is_persisted {
                 changes.push(delete(STATES, id));
             }
-            deregistered = Deregistered { token: check.token, service: check.entry.service_id };
+            self.tokens.of(&check.token, check.origin).clone_into(&mut deregistered.token);
+            deregistered.service = check.entry.service_id;
         }
         self.sync.mark_deregistered(Item::Check(id.to_owned()), deregistered);
         changes

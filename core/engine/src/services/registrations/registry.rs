@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::definition::StatusSource;
 use super::repeats::Repeats;
+use super::sync::folded;
 use crate::api::catalog;
 use crate::time::{Duration, Instant};
 
@@ -64,7 +65,29 @@ pub(super) struct Registry {
     services: BTreeMap<String, Service>,
     checks: BTreeMap<String, Check>,
     of_service: BTreeMap<String, BTreeSet<String>>,
+    service_ids: Spellings,
+    check_ids: Spellings,
     counts: Counts,
+}
+
+/// An index of IDs that ignores case. Each entry is the folded ID and the ID as it was registered.
+#[derive(Debug, Default)]
+struct Spellings(BTreeSet<(String, String)>);
+
+impl Spellings {
+    fn insert(&mut self, id: &str) {
+        self.0.insert((folded(id), id.to_owned()));
+    }
+
+    fn remove(&mut self, id: &str) {
+        self.0.remove(&(folded(id), id.to_owned()));
+    }
+
+    /// Returns the IDs that differ from `id` in case at most.
+    fn of(&self, id: &str) -> impl Iterator<Item = &String> {
+        let key = folded(id);
+        self.0.range((key.clone(), String::new())..).take_while(move |(other, _)| *other == key).map(|(_, id)| id)
+    }
 }
 
 /// Number of services and checks.
@@ -111,6 +134,16 @@ impl Registry {
         self.services.get(id)
     }
 
+    /// Returns the services whose ID differs from `id` in case at most.
+    pub(super) fn services_like(&self, id: &str) -> impl Iterator<Item = &Service> {
+        self.service_ids.of(id).filter_map(|id| self.services.get(id))
+    }
+
+    /// Returns the checks whose ID differs from `id` in case at most.
+    pub(super) fn checks_like(&self, id: &str) -> impl Iterator<Item = &Check> {
+        self.check_ids.of(id).filter_map(|id| self.checks.get(id))
+    }
+
     pub(super) fn service_mut(&mut self, id: &str) -> Option<&mut Service> {
         self.services.get_mut(id)
     }
@@ -130,10 +163,12 @@ impl Registry {
     }
 
     pub(super) fn put_service(&mut self, service: Service) {
+        self.service_ids.insert(&service.entry.id);
         self.services.insert(service.entry.id.clone(), service);
     }
 
     pub(super) fn remove_service(&mut self, id: &str) -> Option<Service> {
+        self.service_ids.remove(id);
         self.services.remove(id)
     }
 
@@ -142,11 +177,13 @@ impl Registry {
         self.remove_check(&id);
         self.of_service.entry(check.entry.service_id.clone()).or_default().insert(id.clone());
         self.counts.of(&check.source).into_iter().for_each(|count| *count += 1);
+        self.check_ids.insert(&id);
         self.checks.insert(id, check);
     }
 
     pub(super) fn remove_check(&mut self, id: &str) -> Option<Check> {
         let check = self.checks.remove(id)?;
+        self.check_ids.remove(id);
         self.counts.of(&check.source).into_iter().for_each(|count| *count -= 1);
         if let Some(ids) = self.of_service.get_mut(&check.entry.service_id) {
             ids.remove(id);
@@ -163,6 +200,7 @@ impl Registry {
             self.of_service.iter().flat_map(|(service, ids)| ids.iter().map(move |id| (service, id))).collect();
         let there: BTreeSet<_> = self.checks.iter().map(|(id, check)| (&check.entry.service_id, id)).collect();
         assert_eq!(indexed, there);
+        assert_eq!((self.service_ids.0.len(), self.check_ids.0.len()), (self.services.len(), self.checks.len()));
         let of_kind =
             |wanted: fn(&StatusSource) -> bool| self.checks.values().filter(|check| wanted(&check.source)).count();
         assert_eq!(self.counts.ttls, of_kind(|kind| matches!(kind, StatusSource::Ttl(_))));

@@ -8,13 +8,15 @@
 //!
 //! - The reads of a comparison begin once all writes have been answered, and writes begin once all reads have. So the
 //!   result of the reads contains all writes.
+//! - The node is written first and alone, with the agent's token. Later writes carry their own tokens and leave the node unchanged.
 //! - Writes of one service and its checks follow each other: first the service, then the checks.
 //! - After a failure, nothing is written before a comparison has succeeded, as the fate of the failed write is unknown.
 //! - The number of open requests is limited.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::acl::without_case;
 use crate::api::Error;
 use crate::api::catalog::{Check, NodeServices};
 use crate::rng::Rng;
@@ -24,6 +26,8 @@ use crate::time::{Duration, Instant};
 const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 /// Longest pause after a leader has come back (Consul's `syncStaggerIntv`).
 const MAX_STAGGER: Duration = Duration::from_secs(2);
+/// Shortest time between a comparison and one that a refusal calls for.
+const RECHECK_PAUSE: Duration = Duration::from_secs(1);
 /// Timeout of requests. They fail by themselves long before.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Limit of open writes.
@@ -57,16 +61,47 @@ impl Item {
 
 /// Returns whether two IDs are the same for the catalog, which ignores case.
 pub(crate) fn is_same_id(a: &str, b: &str) -> bool {
-    a == b || a.chars().flat_map(char::to_lowercase).eq(b.chars().flat_map(char::to_lowercase))
+    a == b || without_case(a) == without_case(b)
+}
+
+/// Returns the spelling that all IDs share which are the same for the catalog.
+pub(super) fn folded(id: &str) -> String {
+    without_case(id).into_owned()
 }
 
 /// An item that was deregistered here and may still be in the catalog.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Deregistered {
-    /// Token of the registration.
+    /// Token of the registration, for a second attempt if the agent's token is refused; empty for the default token.
     pub(super) token: String,
+    /// Whether the agent's token was refused.
+    pub(super) is_second_attempt: bool,
     /// ID of the service that a check belonged to.
     pub(super) service: String,
+}
+
+/// What is known of the node's row in the catalog. Every registration names the node, and changing the row needs `node` write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NodeRow {
+    /// The row is missing or out of date. Nothing else is written before the node.
+    Differs,
+    /// The row is up to date, so a registration that repeats it needs no rule for the node.
+    Same,
+    /// The agent's token may not write the row. Registrations still carry the node, as their tokens may be allowed to write it.
+    Refused,
+    /// Such a registration was refused, too. Registrations ask the servers to keep the row as it is.
+    Keep,
+    /// The protocol in force has no such request. Registrations repeat the row that the last comparison has read.
+    Repeat,
+}
+
+/// A write that the servers refused.
+#[derive(Debug)]
+struct Refusal {
+    /// The refused object and the servers' reason.
+    cause: Arc<str>,
+    /// The deregistration, if it was one.
+    deregistered: Option<Deregistered>,
 }
 
 /// An open write.
@@ -76,8 +111,10 @@ pub(super) struct Write {
     pub(super) service: String,
     /// The items that it writes, each with its revision.
     pub(super) items: Vec<(Item, u64)>,
-    /// Whether it registers something, and the node with it.
+    /// Whether it registers something.
     pub(super) registers: bool,
+    /// What was known of the node's row when the write began.
+    pub(super) node: NodeRow,
     pub(super) since: Instant,
 }
 
@@ -116,8 +153,16 @@ pub(super) struct Sync {
     /// Items that may differ in the catalog, with the revision of their last change.
     dirty: BTreeMap<Item, u64>,
     deregistered: BTreeMap<Item, Deregistered>,
-    /// Whether the catalog's entry for the node is up to date.
-    node_known: bool,
+    node: NodeRow,
+    /// Items whose last write was refused, until they change or the catalog agrees.
+    refusals: BTreeMap<Item, Refusal>,
+    /// Refused items whose ID belongs to another owner in the catalog. The agent's token removes that row before the next attempt.
+    displaced: BTreeSet<Item>,
+    /// Why the servers refused the node.
+    node_refusal: Option<Arc<str>>,
+    /// Why the servers refused the reads of the last comparison.
+    read_refusal: Option<Arc<str>>,
+    last_comparison: Instant,
     writes: BTreeMap<u64, Write>,
     comparison: Option<Comparison>,
     /// Whether the last comparison succeeded and no write has failed since.
@@ -137,7 +182,12 @@ impl Sync {
         Self {
             dirty: BTreeMap::new(),
             deregistered: BTreeMap::new(),
-            node_known: false,
+            node: NodeRow::Differs,
+            refusals: BTreeMap::new(),
+            displaced: BTreeSet::new(),
+            node_refusal: None,
+            read_refusal: None,
+            last_comparison: now,
             writes: BTreeMap::new(),
             comparison: None,
             is_consistent: false,
@@ -157,6 +207,12 @@ impl Sync {
 
     /// Notes that a registered item may differ in the catalog.
     pub(super) fn touch(&mut self, item: Item) {
+        self.refusals.remove(&item);
+        self.retry(item);
+    }
+
+    /// Schedules another write of a registered item. An earlier refusal counts until that write succeeds.
+    pub(super) fn retry(&mut self, item: Item) {
         self.deregistered.remove(&item);
         self.revision += 1;
         self.dirty.insert(item, self.revision);
@@ -190,6 +246,32 @@ impl Sync {
     pub(super) fn settle(&mut self, item: &Item) {
         self.dirty.remove(item);
         self.deregistered.remove(item);
+        self.refusals.remove(item);
+    }
+
+    /// Returns the refused items, each with its deregistration if that is what was refused.
+    pub(super) fn refused_items(&self) -> Vec<(Item, Option<Deregistered>)> {
+        self.refusals.iter().map(|(item, refusal)| (item.clone(), refusal.deregistered.clone())).collect()
+    }
+
+    /// Sets the items whose rows in the catalog are removed before they are written again.
+    pub(super) fn set_displaced(&mut self, items: BTreeSet<Item>) {
+        self.displaced = items;
+    }
+
+    pub(super) fn is_displaced(&self, item: &Item) -> bool {
+        self.displaced.contains(item)
+    }
+
+    /// Returns whether the item's row has to be removed first, and forgets that.
+    pub(super) fn take_displaced(&mut self, item: &Item) -> bool {
+        self.displaced.remove(item)
+    }
+
+    /// Returns the cause of one refusal that still keeps the catalog out of sync.
+    pub(super) fn failure(&self) -> Option<Arc<str>> {
+        let of_item = || self.refusals.values().next().map(|refusal| &refusal.cause);
+        self.read_refusal.as_ref().or(self.node_refusal.as_ref()).or_else(of_item).cloned()
     }
 
     /// Returns the items that may differ, services first.
@@ -202,12 +284,12 @@ impl Sync {
     }
 
     pub(super) fn note_node(&mut self, known: bool) {
-        self.node_known = known;
+        self.node = if known { NodeRow::Same } else { NodeRow::Differs };
+        self.node_refusal.take_if(|_| known);
     }
 
-    /// Returns whether only the node itself has to be registered.
-    pub(super) fn lacks_node_only(&self) -> bool {
-        !self.node_known && self.dirty.is_empty() && self.writes.is_empty()
+    pub(super) const fn node(&self) -> NodeRow {
+        self.node
     }
 
     /// Returns whether an open write concerns this service or its checks, or this check.
@@ -244,8 +326,11 @@ impl Sync {
             self.comparison = Some(Comparison { numbers, since: now, ..Comparison::default() });
             return SyncAction::Read(numbers);
         }
-        let idle = self.dirty.is_empty() && self.node_known;
-        if self.is_consistent && !idle && self.writes.len() < MAX_WRITES { SyncAction::Write } else { SyncAction::Wait }
+        let may_write = match self.node {
+            NodeRow::Differs => self.writes.is_empty(),
+            _ => !self.dirty.is_empty() && self.writes.len() < MAX_WRITES,
+        };
+        if self.is_consistent && may_write { SyncAction::Write } else { SyncAction::Wait }
     }
 
     pub(super) fn poll_timeout(&self) -> Instant {
@@ -300,8 +385,8 @@ impl Sync {
 
     /// Notes that a write has succeeded. Items that have changed since stay dirty.
     pub(super) fn handle_written(&mut self, write: &Write) {
-        if write.registers {
-            self.node_known = true;
+        if write.registers && matches!(write.node, NodeRow::Differs | NodeRow::Refused) {
+            self.note_node(true);
         }
         for (item, revision) in &write.items {
             if self.dirty.get(item) == Some(revision) {
@@ -321,15 +406,47 @@ impl Sync {
         }
     }
 
-    /// Notes that the servers refused a write for good. Its items are left alone until a comparison shows that they
-    /// still differ. After the first refusal, that comparison comes soon.
-    pub(super) fn handle_refused(&mut self, now: Instant, write: &Write, rng: &mut Rng) {
+    /// Prepares another form of a refused write, if one is left. Returns whether its items are written again at once.
+    /// `has_default_token` says whether a deregistration without a token of its own can fall back to the default one.
+    pub(super) fn try_other_form(&mut self, write: &Write, error: &Error, has_default_token: bool) -> bool {
+        if !write.registers {
+            let Some(first) = write.items.first().and_then(|(item, _)| self.deregistered.get_mut(item)) else {
+                return false;
+            };
+            let has_token = has_default_token || !first.token.is_empty();
+            return is_denial(error) && has_token && !std::mem::replace(&mut first.is_second_attempt, true);
+        }
+        let next = match write.node {
+            NodeRow::Refused if is_denial(error) => NodeRow::Keep,
+            NodeRow::Keep if matches!(error, Error::NotYet { .. }) => NodeRow::Repeat,
+            _ => return false,
+        };
+        if self.node == write.node {
+            self.node = next;
+        }
+        true
+    }
+
+    /// Notes that the servers refused a write for good. Its items count as out of sync, and are left alone until a comparison
+    /// shows that they still differ. After the first refusal, that comparison comes soon.
+    pub(super) fn handle_refused(&mut self, now: Instant, write: &Write, error: &Error, what: &str, rng: &mut Rng) {
+        let cause: Arc<str> = format!("the servers refused {what}: {error}").into();
+        let mut is_new = false;
         for (item, revision) in &write.items {
             if self.dirty.get(item) == Some(revision) {
-                self.settle(item);
+                self.dirty.remove(item);
+                let refusal = Refusal { cause: Arc::clone(&cause), deregistered: self.deregistered.remove(item) };
+                is_new |= self.refusals.insert(item.clone(), refusal).is_none();
             }
         }
-        self.node_known |= write.registers;
+        if write.node == NodeRow::Differs {
+            (self.node, self.node_refusal) = (NodeRow::Refused, Some(cause));
+        }
+        // The catalog may have changed since the last comparison: an operator removed the node, or restored a snapshot.
+        let may_be_stale = is_denial(error) || *error == Error::MissingServiceRegistration;
+        if is_new && write.registers && may_be_stale {
+            self.next_comparison = self.next_comparison.min(now.max(self.last_comparison + RECHECK_PAUSE));
+        }
         self.refused.0 = true;
         if !self.refused.1 {
             self.next_comparison = self
@@ -341,6 +458,9 @@ impl Sync {
     /// Notes that a request failed that may succeed later. Returns the error if it should be reported.
     pub(super) fn fail(&mut self, now: Instant, error: Error, rng: &mut Rng) -> Option<Error> {
         self.comparison = None;
+        if !is_transient(&error) {
+            self.read_refusal = Some(format!("the servers refused to read the catalog: {error}").into());
+        }
         let retry_at = now + RETRY_INTERVAL + rng.duration(Duration::ZERO, self.scaled(RETRY_INTERVAL));
         if self.is_consistent || self.next_comparison <= now {
             self.next_comparison = retry_at;
@@ -355,6 +475,7 @@ impl Sync {
         let interval = self.scaled(interval);
         self.next_comparison = now + interval + rng.duration(Duration::ZERO, interval);
         self.is_consistent = true;
+        (self.last_comparison, self.read_refusal) = (now, None);
         self.refused = (false, self.refused.0);
         std::mem::take(&mut self.unreachable_reported)
     }
@@ -384,7 +505,8 @@ impl Sync {
     /// Returns whether the catalog is known to agree with all registrations.
     pub(super) fn is_settled(&self) -> bool {
         self.is_consistent
-            && self.node_known
+            && self.node == NodeRow::Same
+            && self.refusals.is_empty()
             && self.dirty.is_empty()
             && self.writes.is_empty()
             && self.comparison.is_none()
@@ -396,11 +518,7 @@ impl Sync {
         assert!(self.comparison.is_none() || self.writes.is_empty());
         assert!(self.writes.len() <= MAX_WRITES);
         let services: Vec<_> = self.writes.values().map(|write| &write.service).filter(|id| !id.is_empty()).collect();
-        assert_eq!(
-            services.iter().collect::<std::collections::BTreeSet<_>>().len(),
-            services.len(),
-            "two writes of one service"
-        );
+        assert_eq!(services.iter().collect::<BTreeSet<_>>().len(), services.len(), "two writes of one service");
     }
 }
 
@@ -424,6 +542,11 @@ pub(super) fn is_transient(error: &Error) -> bool {
             | Error::NoAnswer
             | Error::ShuttingDown
     )
+}
+
+/// Returns whether the servers refused a request because of its token.
+fn is_denial(error: &Error) -> bool {
+    matches!(error, Error::Lacks { .. } | Error::PermissionDenied | Error::UnknownToken | Error::RootToken)
 }
 
 /// Returns the factor for intervals in a cluster of this size. It grows by one with every doubling beyond

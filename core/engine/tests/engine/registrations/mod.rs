@@ -4,3 +4,6 @@ mod agent;
 mod anti_entropy;
 mod bench;
 mod checks;
+mod guarded;
+mod permissions;
+mod tokens;

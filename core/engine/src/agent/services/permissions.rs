@@ -1,0 +1,245 @@
+//! Authorization of requests about the agent's own services and checks.
+//!
+//! The permission follows from the stored objects that a request would read, create, replace or delete, after its defaults are filled
+//! in. IDs are compared as the catalog compares them, without regard to case.
+//!
+//! A request that names an object by its ID gets the same answer whether the object is absent or unreadable. That answer depends only
+//! on the ID and the token: "not found" if the ID looks like one that the token could read, and a refusal otherwise. A registration
+//! is the exception, as it cannot succeed with an ID that is taken.
+
+use super::Services;
+use crate::acl::{Access, Authority};
+use crate::api::agent::{self, CheckDefinition, LaterKinds, ServiceDefinition};
+use crate::api::health::{SERF_CHECK_ID, SERVER_SERVICE};
+use crate::api::{Error, Request};
+use crate::authorize::{lacks, rule};
+use crate::config::{ApiScripts, Config};
+use crate::registrations::{
+    NODE_MAINTENANCE, Registrations, SERVICE_MAINTENANCE, is_same_id, maintenance_id, runs_program,
+};
+
+/// The prefix of the IDs that are generated for the checks of a service.
+const SERVICE_CHECK: &str = "service:";
+
+/// The number of characters at the start of an ID in which the name of a service is looked for.
+const NAME_CHARS: usize = 256;
+
+/// The result of looking up an object by its ID for an authorized caller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Target {
+    /// The request goes ahead.
+    Accessible,
+    /// The object is absent or unreadable. The request reports it as absent and has no effect.
+    Unknown,
+}
+
+/// A caller's permissions, applied to the registrations of this agent. An *owner* is the name of a service, or empty for the node.
+pub(super) struct Permissions<'a> {
+    config: &'a Config,
+    registrations: &'a Registrations,
+    authority: &'a Authority,
+}
+
+impl Services {
+    /// Checks that a caller may make a request about the services and checks of this agent.
+    ///
+    /// # Errors
+    /// Fails with the missing rule.
+    pub(crate) fn check_access(&self, config: &Config, request: &Request, authority: &Authority) -> Result<(), Error> {
+        let Request::Agent(request) = request else { return Ok(()) };
+        self.permissions(config, authority).check(request).map(drop)
+    }
+
+    pub(super) const fn permissions<'a>(&'a self, config: &'a Config, authority: &'a Authority) -> Permissions<'a> {
+        Permissions { config, registrations: &self.registrations, authority }
+    }
+}
+
+impl Permissions<'_> {
+    /// Authorizes a request, and returns whether the caller may know of the object that it names.
+    ///
+    /// # Errors
+    /// Fails with the missing rule.
+    pub(super) fn check(&self, request: &agent::Request) -> Result<Target, Error> {
+        match request {
+            _ if !self.authority.has_version_8() => {}
+            agent::Request::Service { id, .. } => return self.service(id, Access::Read),
+            agent::Request::DeregisterService { id } => return self.service(id, Access::Write),
+            agent::Request::DeregisterCheck { id } | agent::Request::UpdateCheck { id, .. } => {
+                return self.stored_check(id);
+            }
+            agent::Request::RegisterCheck(definition) => return self.register_check(definition),
+            agent::Request::ServiceMaintenance { id, .. } => {
+                if self.service(id, Access::Write)? == Target::Unknown {
+                    return Ok(Target::Unknown);
+                }
+                self.replace_checks(&maintenance_id(id))?;
+            }
+            agent::Request::NodeMaintenance { .. } => {
+                self.require("", Access::Write)?;
+                self.replace_checks(NODE_MAINTENANCE)?;
+            }
+            agent::Request::ServicesNamed(name) => self.require_named(name, Access::Read)?,
+            // The checks that `ReplaceService` deletes belong to the service that it replaces.
+            agent::Request::RegisterService(definition) | agent::Request::ReplaceService(definition) => {
+                self.register_service(definition)?;
+            }
+            _ => {}
+        }
+        Ok(Target::Accessible)
+    }
+
+    fn register_service(&self, definition: &ServiceDefinition) -> Result<(), Error> {
+        self.require_named(&definition.name, Access::Write)?;
+        let id = if definition.id.is_empty() { &definition.name } else { &definition.id };
+        self.replace_services(id)?;
+        self.registrations.checks_defined_by(definition).iter().try_for_each(|check| self.put_check(&check.id, check))
+    }
+
+    fn register_check(&self, definition: &CheckDefinition) -> Result<Target, Error> {
+        if definition.service_id.is_empty() {
+            self.require("", Access::Write)?;
+        } else if self.service(&definition.service_id, Access::Write)? == Target::Unknown {
+            return Ok(Target::Unknown);
+        }
+        self.put_check(if definition.id.is_empty() { &definition.name } else { &definition.id }, definition)?;
+        Ok(Target::Accessible)
+    }
+
+    /// Checks what the registration of a check needs besides write access to its new owner.
+    fn put_check(&self, id: &str, check: &CheckDefinition) -> Result<(), Error> {
+        self.replace_checks(id)?;
+        let maintained = strip_prefix(id, SERVICE_MAINTENANCE);
+        match maintained.filter(|service| !is_same_id(service, &check.service_id)) {
+            // The check would occupy the ID that maintenance mode of another service needs.
+            Some(service) => self.replace_services(service).and_then(|()| self.require("", Access::Write))?,
+            None if is_same_id(id, SERF_CHECK_ID) || is_same_id(id, NODE_MAINTENANCE) => {
+                self.require("", Access::Write)?
+            }
+            None => {}
+        }
+        let local = &self.config.local;
+        let is_guarded = local.script_checks && local.api_scripts == ApiScripts::NeedAgentWrite;
+        if is_guarded && runs_program(check, local) && self.authority.agent_access(&self.config.name) < Access::Write {
+            let rule = self.rule_here("agent", Access::Write);
+            return Err(lacks(self.authority, format!("{rule}, which a check needs to run a program")));
+        }
+        self.read_aliased(check)
+    }
+
+    /// Checks that the caller may read what an alias check stands for on this node. The servers guard other nodes.
+    fn read_aliased(&self, check: &CheckDefinition) -> Result<(), Error> {
+        let LaterKinds { alias_service: id, alias_node: node, .. } = &check.later;
+        if !check.ttl.is_zero() || !node.is_empty() && !is_same_id(node, &self.config.name) {
+            return Ok(());
+        }
+        if id.is_empty() {
+            return if node.is_empty() { Ok(()) } else { self.require("", Access::Read) };
+        }
+        let is_readable = match self.service_name(id) {
+            Some(name) => self.allows(name, Access::Read),
+            None => *id == check.service_id || self.suggests_readable_service(id),
+        };
+        if is_readable { Ok(()) } else { Err(self.lacks_for("the aliased service", Access::Read)) }
+    }
+
+    /// Checks that the caller may write every service that the catalog stores under this ID.
+    fn replace_services(&self, id: &str) -> Result<(), Error> {
+        let of_server = (self.config.server && is_same_id(id, SERVER_SERVICE)).then_some(SERVER_SERVICE);
+        let mut names = self.registrations.services_like(id).map(|service| service.name.as_str()).chain(of_server);
+        names.try_for_each(|name| self.require(name, Access::Write))
+    }
+
+    /// Checks that the caller may write every check that the catalog stores under this ID.
+    fn replace_checks(&self, id: &str) -> Result<(), Error> {
+        self.registrations.checks_like(id).try_for_each(|check| self.require(&check.service_name, Access::Write))
+    }
+
+    /// Authorizes access to the service with this ID.
+    fn service(&self, id: &str, access: Access) -> Result<Target, Error> {
+        match self.service_name(id).filter(|name| self.allows(name, Access::Read)) {
+            Some(name) => self.require(name, access).map(|()| Target::Accessible),
+            None if self.suggests_readable_service(id) => Ok(Target::Unknown),
+            None => Err(self.lacks_for("the service with this ID", access)),
+        }
+    }
+
+    /// Authorizes a change of the check with this ID.
+    fn stored_check(&self, id: &str) -> Result<Target, Error> {
+        let owner = self.registrations.check(id).map(|check| &check.service_name);
+        if let Some(owner) = owner.filter(|owner| self.allows(owner, Access::Read)) {
+            return self.require(owner, Access::Write).map(|()| Target::Accessible);
+        }
+        let looks_readable = match strip_prefix(id, SERVICE_CHECK).or_else(|| strip_prefix(id, SERVICE_MAINTENANCE)) {
+            Some(service) => self.suggests_readable_service(service),
+            None => self.allows("", Access::Read) || self.suggests_readable_service(id),
+        };
+        if looks_readable {
+            return Ok(Target::Unknown);
+        }
+        Err(lacks(self.authority, "service or node write for the owner of the check with this ID".to_owned()))
+    }
+
+    fn service_name(&self, id: &str) -> Option<&str> {
+        let of_server = (self.config.server && id == SERVER_SERVICE).then_some(SERVER_SERVICE);
+        self.registrations.service(id).map(|service| service.name.as_str()).or(of_server)
+    }
+
+    /// Returns whether an ID is the name of a readable service, or begins with one and a separator, as `web-1` does. The answer
+    /// does not depend on what is registered.
+    fn suggests_readable_service(&self, id: &str) -> bool {
+        let separators = id.char_indices().take(NAME_CHARS).filter(|(at, letter)| *at > 0 && !letter.is_alphanumeric());
+        separators.map(|(at, _)| &id[..at]).chain([id]).any(|name| self.authority.may_read_service(name))
+    }
+
+    fn allows(&self, owner: &str, access: Access) -> bool {
+        match (owner, access) {
+            ("", Access::Write) => self.authority.may_write_node(&self.config.name),
+            ("", _) => self.authority.may_read_node(&self.config.name),
+            (service, Access::Write) => self.authority.may_write_service(service),
+            (service, _) => self.authority.may_read_service(service),
+        }
+    }
+
+    /// Requires access to the owner of a stored object. The error names the owner only if the caller may read it.
+    fn require(&self, owner: &str, access: Access) -> Result<(), Error> {
+        match owner {
+            _ if self.allows(owner, access) => Ok(()),
+            "" => Err(lacks(self.authority, self.rule_here("node", access))),
+            service if self.allows(service, Access::Read) => self.require_named(service, access),
+            _ => Err(self.lacks_for("the service that owns an ID in the request", access)),
+        }
+    }
+
+    /// Requires access to a service whose name the caller knows.
+    fn require_named(&self, name: &str, access: Access) -> Result<(), Error> {
+        let is_allowed = match access {
+            Access::Write => self.authority.may_write_service(name),
+            _ => self.authority.may_read_service(name),
+        };
+        if is_allowed { Ok(()) } else { Err(lacks(self.authority, rule("service", name, word(access)))) }
+    }
+
+    fn lacks_for(&self, service: &str, access: Access) -> Error {
+        lacks(self.authority, format!("service {} for {service}", word(access)))
+    }
+
+    /// Returns a rule for this node or its agent, with the node's name only if the caller may read that.
+    fn rule_here(&self, kind: &str, access: Access) -> String {
+        let node = &self.config.name;
+        if self.authority.may_read_node(node) || self.authority.agent_access(node) >= Access::Read {
+            rule(kind, node, word(access))
+        } else {
+            format!("{kind} {} for the node of this agent", word(access))
+        }
+    }
+}
+
+fn word(access: Access) -> &'static str {
+    if access == Access::Write { "write" } else { "read" }
+}
+
+/// Returns the rest of an ID that begins with `prefix` in any case.
+fn strip_prefix<'a>(id: &'a str, prefix: &str) -> Option<&'a str> {
+    id.split_at_checked(prefix.len()).filter(|(start, _)| is_same_id(start, prefix)).map(|(_, rest)| rest)
+}

@@ -1,0 +1,121 @@
+//! Text for logs and for the output of checks: without secrets, and of a bounded length.
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+/// The `tracing` target of lines that a client without any permission can cause. The log limits the rate of each such call site.
+pub const RATE_LIMITED: &str = "lictor::rate_limited";
+
+/// The text in place of a secret.
+const MASK: &str = "***";
+
+/// The lowercase texts that a token follows: in a query, in a header, and in the paths that may name one. A path for accessors
+/// counts too, because a secret that is sent there by mistake looks like an accessor.
+const BEFORE_TOKEN: [&str; 11] = [
+    "token=",
+    "x-consul-token: ",
+    "authorization: bearer ",
+    "v1/acl/info/",
+    "v1/acl/destroy/",
+    "v1/acl/clone/",
+    "v1/acl/token/",
+    "v1/acl/rules/translate/",
+    "v1/agent/token/",
+    "/acls/tokens/",
+    "/acls/",
+];
+
+/// The words after those paths that are part of a route.
+const ROUTE_WORDS: [&str; 10] = [
+    "self",
+    "tokens",
+    "policies",
+    "roles",
+    "default",
+    "agent",
+    "agent_recovery",
+    "replication",
+    "dns",
+    "config_file_service_registration",
+];
+
+/// Replaces secrets in a text by `***`: passwords in URLs, tokens in queries, headers and paths, and each of the `known` secrets
+/// where it stands as a word of its own.
+///
+/// ```
+/// use lictor_core::log_text::redact;
+///
+/// assert_eq!(redact("GET http://app:hunter2@db/?token=abc", &[]), "GET http://app:***@db/?token=***");
+/// ```
+#[must_use]
+pub fn redact<'t>(text: &'t str, known: &[&str]) -> Cow<'t, str> {
+    let mut secrets: Vec<Range<usize>> = passwords(text).chain(tokens(text)).collect();
+    for secret in known.iter().filter(|secret| !secret.is_empty()) {
+        let is_word = |range: &Range<usize>| {
+            !text[..range.start].ends_with(char::is_alphanumeric)
+                && !text[range.end..].starts_with(char::is_alphanumeric)
+        };
+        secrets.extend(text.match_indices(secret).map(|(at, _)| at..at + secret.len()).filter(is_word));
+    }
+    secrets.retain(|range| !range.is_empty());
+    if secrets.is_empty() {
+        return text.into();
+    }
+    secrets.sort_by_key(|range| range.start);
+    let (mut redacted, mut done) = (String::new(), 0);
+    for range in secrets {
+        if range.start >= done {
+            redacted.extend([&text[done..range.start], MASK]);
+        }
+        done = done.max(range.end);
+    }
+    (redacted + &text[done..]).into()
+}
+
+/// Shortens a text to `limit` bytes, followed by its original length. Call [`redact`] first: it cannot recognize half a URL.
+#[must_use]
+pub fn truncate(text: &str, limit: usize) -> Cow<'_, str> {
+    if text.len() <= limit {
+        return text.into();
+    }
+    format!("{}... ({} bytes)", &text[..text.floor_char_boundary(limit)], text.len()).into()
+}
+
+/// Returns the positions of passwords in URLs. A password may contain characters that a valid URL would escape.
+fn passwords(text: &str) -> impl Iterator<Item = Range<usize>> {
+    text.match_indices("://").filter_map(|(at, mark)| {
+        let start = at + mark.len();
+        let url = text[start..].split("://").next()?.split(char::is_whitespace).next()?;
+        let authority = url.split(['/', '?', '#']).next()?;
+        let colon = authority.find(':')?;
+        let end = authority.rfind('@').or_else(|| {
+            let after = &authority[colon + 1..];
+            let is_host = authority.starts_with('[') || after.bytes().all(|byte| byte.is_ascii_digit());
+            url.rfind('@').filter(|_| !is_host)
+        })?;
+        (colon < end).then_some(start + colon + 1..start + end)
+    })
+}
+
+/// Returns the positions of the tokens that follow one of [`BEFORE_TOKEN`].
+fn tokens(text: &str) -> Vec<Range<usize>> {
+    let lowercase = text.to_ascii_lowercase();
+    let mut found = Vec::new();
+    for before in BEFORE_TOKEN {
+        let ends = |letter: char| letter.is_whitespace() || matches!(letter, '"' | ',' | '&');
+        let mut from = 0;
+        while let Some(at) = lowercase[from..].find(before) {
+            let start = from + at + before.len();
+            from = text[start..].find(ends).map_or(text.len(), |length| start + length);
+            // A colon separates a URL from the error that follows it.
+            let value = text[start..from].trim_end_matches(':');
+            let first = value.split(['/', '?']).next().unwrap_or_default();
+            if before.ends_with('/') && ROUTE_WORDS.contains(&first) {
+                from = start;
+            } else {
+                found.push(start..start + value.len());
+            }
+        }
+    }
+    found
+}
