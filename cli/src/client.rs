@@ -502,11 +502,8 @@ fn token_in(file: &Path) -> Result<String, Error> {
     let failed = |why: String| Error::Unsupported(format!("Error loading token file {name}: {why}"));
     let text = lictor_runtime::read_file(file, LONGEST_TOKEN)
         .map_err(|error| failed(format!("open {name}: {}", go_file_reason(&error))))?;
-    let text = String::from_utf8(text).map_err(|_| failed("it is not UTF-8".to_owned()))?;
-    match text.trim() {
-        "" => Err(failed("it is empty".to_owned())),
-        token => Ok(token.to_owned()),
-    }
+    non_empty(Some(lictor_core::text_file::token(&text).map_err(failed)?))
+        .ok_or_else(|| failed("it is empty".to_owned()))
 }
 
 /// Returns a method's name in the errors of Go's client.

@@ -6,7 +6,6 @@ use std::fmt::Write as _;
 /// Returns text as one line. Characters that end a line or control a terminal are written as escapes, such as `\n`; tabs stay.
 #[must_use]
 pub fn one_line(text: &str) -> Cow<'_, str> {
-    let is_special = |c: char| c.is_control() && c != '\t' || matches!(c, '\u{2028}' | '\u{2029}');
     if !text.contains(is_special) {
         return text.into();
     }
@@ -24,9 +23,48 @@ pub fn one_line(text: &str) -> Cow<'_, str> {
     line.into()
 }
 
+/// Returns text of several lines that is safe to print: every line is escaped as by [`one_line`], and the line endings stay.
+#[must_use]
+pub fn printable(text: &str) -> String {
+    let escaped = text.split_inclusive('\n').flat_map(|line| {
+        let content = line.strip_suffix("\r\n").or_else(|| line.strip_suffix('\n')).unwrap_or(line);
+        [one_line(content), line[content.len()..].into()]
+    });
+    escaped.collect()
+}
+
+/// Returns JSON that is safe to print and has the same value. JSON itself escapes only the control characters below the space.
+#[must_use]
+pub fn printable_json(json: &str) -> String {
+    let mut escaped = String::with_capacity(json.len());
+    for c in json.chars() {
+        if c > ' ' && is_special(c) {
+            // Writing to a `String` cannot fail.
+            let _ = write!(escaped, "\\u{:04x}", u32::from(c));
+        } else {
+            escaped.push(c);
+        }
+    }
+    escaped
+}
+
+/// Returns whether a character ends a line, controls a terminal or reverses the direction of the text after it.
+fn is_special(c: char) -> bool {
+    c.is_control() && c != '\t' || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn printed_text_keeps_its_lines_and_controls_no_terminal() {
+        assert_eq!(printable("a\r\n\tb\u{1b}[2K\r#\u{202e}\n"), "a\r\n\tb\\x1b[2K\\r#\\u{202e}\n");
+        let value = serde_json::json!({ "Rules": "\u{1b}\u{7f}\u{9b}\u{2066}\u{e4}" });
+        let json = printable_json(&format!("{value:#}"));
+        assert_eq!(printable(&json), json);
+        assert_eq!(serde_json::from_str::<serde_json::Value>(&json).unwrap(), value);
+    }
 
     #[test]
     fn text_of_others_makes_no_line_of_its_own() {

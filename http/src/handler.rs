@@ -15,13 +15,12 @@ use hyper::service::{Service, service_fn};
 use lictor_core::api::acl::Permission;
 use lictor_core::api::agent::CheckDefinition;
 use lictor_core::api::{self, Call, Response};
-use tracing::{Level, debug, enabled, error, warn};
+use tracing::warn;
 use warp::Filter;
 use warp::http::header::{AUTHORIZATION, CONTENT_LENGTH, EXPECT};
 use warp::http::request::Parts;
 use warp::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri};
 
-use crate::acl::strangers::Strangers;
 use crate::agent::metrics::Served;
 use crate::api_call::{ApiCall, Backend, Form, Parsed, Parsing, Unparsed};
 use crate::body::{self, Announced, Body};
@@ -38,6 +37,7 @@ use crate::params::Params;
 use crate::path;
 use crate::remarks::Remarks;
 use crate::reply::{self, HttpResponse, Refusal};
+use crate::request_log::{Logged, RequestLog};
 use crate::routes::{self, Found, Route};
 use crate::snapshot;
 use crate::ui::{self, Ui, Visit};
@@ -112,17 +112,6 @@ fn token(headers: &HeaderMap) -> Option<String> {
     Some(String::from_utf8_lossy(token).into_owned())
 }
 
-/// Returns a path for the log, without the token that it may contain. The query, which may contain one as well, is
-/// never logged.
-fn logged_path(path: &str) -> Cow<'_, str> {
-    let Some(decoded) = path::decode(path) else { return "(malformed)".into() };
-    let clean = path::clean(&decoded).map_or(decoded, Cow::Owned);
-    match routes::find(&Method::GET, &clean) {
-        Found::Route(route, _) if route.names_token => format!("/v1/{}...", route.path).into(),
-        _ => path.into(),
-    }
-}
-
 /// Returns whether a registration has a check that runs a program on the agent's machine, or in a container there.
 fn runs_programs(request: &api::Request) -> bool {
     let runs = |check: &CheckDefinition| !check.script.is_empty() || !check.args.is_empty();
@@ -170,7 +159,7 @@ pub(crate) struct Handler {
     headers: Vec<(HeaderName, HeaderValue)>,
     remote_scripts: bool,
     remarks: Remarks,
-    strangers: Strangers,
+    log: RequestLog,
     ui: Option<Ui>,
 }
 
@@ -245,7 +234,7 @@ pub(crate) fn service(
         headers: headers.collect(),
         remote_scripts: options.remote_scripts,
         remarks: Remarks::default(),
-        strangers: Strangers::default(),
+        log: RequestLog::default(),
         ui,
     });
     let filter = warp::ext::get::<Arc<Head>>().and(warp::body::stream()).then(move |head: Arc<Head>, body| {
@@ -289,23 +278,11 @@ impl Handler {
         let response = self.handle(head, body, &mut route).await.unwrap_or_else(|refused| refused);
         let served = Served::new(&head.method, route, &response, start);
         self.hooks.served(&served);
-        let (status, elapsed) = (response.status(), served.duration);
-        let has_failed = status.is_server_error() && !response.headers().contains_key(reply::HEALTH_REASON);
-        let is_refused = status == StatusCode::FORBIDDEN;
-        if is_refused {
+        if response.status() == StatusCode::FORBIDDEN {
             self.refused.fetch_add(1, Ordering::Relaxed);
         }
-        if !enabled!(Level::DEBUG) && !has_failed && !is_refused {
-            return response;
-        }
-        let (method, path) = (&head.method, logged_path(head.uri.path()));
-        let reason = response.extensions().get::<reply::Reason>().map(|reason| &reason.0);
-        let is_repeated = reason == Some(&api::Error::UnknownToken) && !self.strangers.count(head.client.ip);
-        if (has_failed || is_refused) && !is_repeated {
-            let reason = reason.map_or_else(|| "see the answer".to_owned(), ToString::to_string);
-            error!("http: Request {method} {path}, error: {reason} from={}", head.client);
-        }
-        debug!("http: {method} {path} {} ({elapsed:?})", status.as_u16());
+        let Head { method, uri, token, client, .. } = head;
+        self.log.write(Logged { method, uri, token: token.as_deref(), client }, &response, served.duration);
         response
     }
 
@@ -446,25 +423,5 @@ impl Handler {
             Response::Done(true) => Ok(()),
             _ => Err(api::Error::PermissionDenied),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn logged_paths_contain_no_token() {
-        for path in [
-            "/v1/acl/info/secret",
-            "/v1/acl/destroy/secret/",
-            "/v1/acl/clone/secret",
-            "//v1/acl/./info//secret",
-            "/v1/%61cl/info/%73ecret",
-            "/v1/acl/info/secret%zz",
-        ] {
-            assert!(!logged_path(path).contains("ecret"), "{path}: {}", logged_path(path));
-        }
-        assert_eq!(logged_path("/v1/kv/a%20b"), "/v1/kv/a%20b");
     }
 }

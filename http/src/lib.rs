@@ -76,6 +76,7 @@ mod reference;
 mod remarks;
 mod reply;
 mod request_line;
+mod request_log;
 mod respond;
 mod room;
 mod routes;

@@ -3,10 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
+use lictor_core::log_text::{redact, truncate};
 use tracing::warn;
 
 /// Most remarks that are logged.
 const LOGGED: usize = 256;
+
+/// Most bytes of a remark that are logged and remembered.
+const REMARK_BYTES: usize = 512;
 
 /// Remarks that were logged.
 #[derive(Debug, Default)]
@@ -17,7 +21,7 @@ impl Remarks {
     pub(crate) fn log(&self, remarks: Vec<String>) {
         for remark in remarks {
             if self.is_new(&remark) {
-                warn!("http: a client registers {remark}");
+                warn!("http: a client registers {}", truncate(&redact(&remark, &[]), REMARK_BYTES));
             }
         }
     }
@@ -26,7 +30,7 @@ impl Remarks {
         let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         // The name before it differs from service to service.
         let what = remark.split_once("': ").map_or(remark, |(_, what)| what);
-        logged.len() < LOGGED && logged.insert(what.to_owned())
+        logged.len() < LOGGED && logged.insert(truncate(what, REMARK_BYTES).into_owned())
     }
 }
 

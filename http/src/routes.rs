@@ -26,8 +26,6 @@ pub(crate) struct Route {
     pub(crate) page: &'static str,
     /// What the route does, for readers.
     pub(crate) summary: &'static str,
-    /// Whether the name is a token, which must not be logged.
-    pub(crate) names_token: bool,
 }
 
 /// Makes a row. `path` is a template: it may end with a name in angle brackets, and what follows that.
@@ -45,7 +43,7 @@ const fn row(
         end += 1;
     }
     let (path, name) = path.split_at(end);
-    Route { methods, path, name, parse, params, needs, page, summary, names_token: false }
+    Route { methods, path, name, parse, params, needs, page, summary }
 }
 
 /// All routes by subject, the most frequent first. Rows of one path stand together. A request by another method goes to the first of
@@ -315,11 +313,11 @@ pub(crate) static SUBJECTS: &[(&str, &[Route])] = &[
         row("PUT", "acl/update", acl::update, "", "`acl` write", "guide/acl.md#tokens-of-consul-07",
             "Replaces the name, type and rules of the token whose `ID` is in the body."),
         row("PUT", "acl/destroy/<ID>", acl::destroy, "", "`acl` write", "guide/acl.md#tokens-of-consul-07",
-            "Deletes a token.").with_token(),
+            "Deletes a token."),
         row("PUT", "acl/clone/<ID>", acl::clone, "", "`acl` write", "guide/acl.md",
-            "Creates a token with the rules of this one, and returns its `ID`.").with_token(),
+            "Creates a token with the rules of this one, and returns its `ID`."),
         row("GET", "acl/info/<ID>", acl::info, "stale consistent index wait", "", "guide/acl.md",
-            "Returns a token in a list, which is empty if there is none.").with_token(),
+            "Returns a token in a list, which is empty if there is none."),
         row("GET", "acl/list", acl::list, "stale consistent index wait", "`acl` write", "guide/acl.md",
             "Lists all tokens with their rules."),
         row("GET", "acl/replication", acl::replication, "dc", "", "guide/datacenters.md#tokens",
@@ -377,11 +375,6 @@ pub(crate) fn find<'p>(method: &Method, path: &'p [u8]) -> Found<'p> {
 }
 
 impl Route {
-    /// Marks a row whose name is a token.
-    const fn with_token(self) -> Self {
-        Self { names_token: true, ..self }
-    }
-
     /// Returns the name at the end of a path; `None` if the path is another one.
     fn name_in<'p>(&self, path: &'p [u8]) -> Option<&'p [u8]> {
         path.strip_prefix(self.path.as_bytes()).filter(|name| name.is_empty() || self.path.ends_with('/'))

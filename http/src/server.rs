@@ -96,7 +96,7 @@ impl Server {
                         }
                     };
                     if let Err(error) = ended {
-                        debug!("http: connection ended: {error}");
+                        debug!(target: lictor_core::log_text::RATE_LIMITED, "http: connection ended: {error}");
                     }
                 }
             };
@@ -208,7 +208,7 @@ async fn secure(
         secured = handshake(stream) => match secured {
             Ok(stream) => stream.map(Either::Right),
             Err(why) => {
-                warn!("http: refused a client from {from}: {why}");
+                warn!(target: lictor_core::log_text::RATE_LIMITED, "http: refused a client from {from}: {why}");
                 None
             }
         },

@@ -82,6 +82,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("file", &[]),
     ("check_run", &[]),
     ("log_text", &[]),
+    ("text_file", &[]),
     ("state_file", &["wire"]),
     ("keyring", &[]),
     ("api", &["acl", "hcl", "error"]),

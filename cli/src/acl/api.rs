@@ -8,6 +8,7 @@ use serde_json::ser::{PrettyFormatter, Serializer};
 use super::{Outcome, print};
 use crate::client::{Answer, Client, Error, Options};
 use crate::error::CommandError;
+use crate::line::printable_json;
 
 /// Length of an ID.
 const ID_CHARS: usize = 36;
@@ -185,7 +186,7 @@ impl Api {
         }
         let mut out = Serializer::with_formatter(Vec::new(), PrettyFormatter::with_indent(b"    "));
         value.serialize(&mut out).expect("JSON can be written to memory");
-        String::from_utf8_lossy(&out.into_inner()).into_owned()
+        printable_json(&String::from_utf8_lossy(&out.into_inner()))
     }
 }
 

@@ -11,10 +11,12 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use lictor_core::acl::{MAX_RULES_BYTES, Policy, Syntax, translate};
+use lictor_core::text_file;
 use serde_json::json;
 
 use crate::error::{self, CommandError};
-use crate::{help, kv, text};
+use crate::line::printable;
+use crate::{help, kv};
 use api::{Api, Common, Kind};
 
 /// Manages tokens, policies and roles
@@ -84,7 +86,9 @@ enum Commands {
 type Outcome = Result<String, CommandError>;
 
 pub(crate) fn run(args: Args) -> ExitCode {
-    error::status(execute(args.command).map(|text| say!("{}", text.trim_end())))
+    // Rules, descriptions and the errors that quote them are written by other users.
+    let done = execute(args.command).map(|text| say!("{}", printable(text.trim_end())));
+    error::status(done.map_err(|CommandError(why)| CommandError(printable(&why))))
 }
 
 fn execute(command: Option<Commands>) -> Outcome {
@@ -94,8 +98,8 @@ fn execute(command: Option<Commands>) -> Outcome {
         Commands::Role { command } => role::run(command.ok_or_else(|| missing(&["acl", "role"]))?),
         Commands::Token { command } => token::run(command.ok_or_else(|| missing(&["acl", "token"]))?),
         Commands::Bootstrap { common, file } => {
-            let secret = file.map(|file| argument(if file == "-" { file } else { format!("@{file}") })).transpose()?;
-            let body = json!({ "BootstrapSecret": secret.unwrap_or_default().trim() });
+            let secret = file.map(|file| secret_in(if file == "-" { file } else { format!("@{file}") })).transpose()?;
+            let body = json!({ "BootstrapSecret": secret.unwrap_or_default() });
             Api::new(common, Kind::Token)?.write("acl/bootstrap", &body, "Failed ACL bootstrapping")
         }
         Commands::SetAgentToken { common, which, secret } => {
@@ -110,7 +114,7 @@ fn execute(command: Option<Commands>) -> Outcome {
                     ));
                 }
             };
-            let body = json!({ "Token": argument(secret)?.trim() });
+            let body = json!({ "Token": secret_in(secret)? });
             Api::new(common, Kind::Token)?.put(
                 &format!("agent/token/{name}"),
                 &body,
@@ -119,7 +123,7 @@ fn execute(command: Option<Commands>) -> Outcome {
             Ok(format!("ACL token {which:?} set successfully"))
         }
         Commands::TranslateRules { common, token_accessor, token_secret, rules } if token_accessor || token_secret => {
-            Api::new(common, Kind::Token)?.rules_of(argument(rules)?.trim(), token_secret)
+            Api::new(common, Kind::Token)?.rules_of(&secret_in(rules)?, token_secret)
         }
         Commands::TranslateRules { rules, .. } => translated(&argument(rules)?),
     }
@@ -132,6 +136,15 @@ fn translated(rules: &str) -> Outcome {
 
 /// Returns the text that an argument stands for: itself, a file behind `@`, or standard input for `-`.
 fn argument(given: String) -> Outcome {
+    text_file::decode(&bytes_of(given)?).map_err(CommandError::error)
+}
+
+/// Returns the token that an argument stands for, in the same way.
+fn secret_in(given: String) -> Outcome {
+    text_file::token(&bytes_of(given)?).map_err(CommandError::error)
+}
+
+fn bytes_of(given: String) -> Result<Vec<u8>, CommandError> {
     // A file may be in UTF-16.
-    text::decoded(&kv::put::value(given.into(), 2 * MAX_RULES_BYTES as u64 + 2)?).map_err(CommandError::error)
+    kv::put::value(given.into(), 2 * MAX_RULES_BYTES as u64 + 2)
 }

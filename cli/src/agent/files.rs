@@ -4,13 +4,14 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use lictor_core::text_file;
+
 use super::certificates::Certificates;
 use super::definitions;
 use super::hcl::{self, Content};
 use super::plan::Plan;
 use super::settings::{NAMED, ParsedFile, PartialConfig, consequence};
 use crate::client::go_file_reason;
-use crate::text::decoded;
 
 /// Most bytes of a file. One that defines a hundred thousand services has less.
 const LONGEST: u64 = 64 << 20;
@@ -147,7 +148,7 @@ fn read_file(file: &Path, format: Option<Format>) -> Result<ParsedFile, String> 
     let name = file.display();
     let text = lictor_runtime::read_file(file, LONGEST)
         .map_err(|error| format!("Error reading '{name}': {}", reason(file, &error)))?;
-    let text = decoded(&text).map_err(|why| format!("Error decoding '{name}': {why}"))?;
+    let text = text_file::decode(&text).map_err(|why| format!("Error decoding '{name}': {why}"))?;
     parse(&name.to_string(), &text, format.or(Format::of(file)).unwrap_or(Format::Json))
 }
 

@@ -3,13 +3,16 @@
 
 mod file;
 mod listeners;
+mod rate_limit;
 
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 pub(crate) use file::{LogFile, RotatingFile};
+use lictor_core::log_text::{RATE_LIMITED, redact, truncate};
 use listeners::Listeners;
 pub(crate) use listeners::Subscription;
+use rate_limit::RateLimit;
 use tracing::level_filters::LevelFilter;
 use tracing::subscriber::Interest;
 use tracing::{Event, Level as Severity, Metadata, Subscriber};
@@ -28,6 +31,9 @@ const OWN_TARGETS: &str = "lictor";
 
 /// Most lines that wait for the banner.
 const MOST_HELD: usize = 4096;
+
+/// Most bytes of the text of a line.
+const LINE_BYTES: usize = 16 << 10;
 
 /// Log level, ordered by verbosity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -112,6 +118,7 @@ struct Shared {
     /// Lines that wait for the banner; `None` once it is printed.
     held: Mutex<Option<Vec<String>>>,
     listeners: Listeners,
+    rate_limit: RateLimit,
 }
 
 impl Log {
@@ -120,6 +127,7 @@ impl Log {
             console: AtomicU8::new(level as u8),
             held: Mutex::new(Some(Vec::new())),
             listeners: Listeners::default(),
+            rate_limit: RateLimit::default(),
         }))
     }
 
@@ -190,6 +198,9 @@ impl<S: Subscriber> Layer<S> for Printer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let severity = *event.metadata().level();
         let Some(text) = text(event) else { return };
+        if event.metadata().target() == RATE_LIMITED && !self.0.0.rate_limit.admits(event.metadata(), &text) {
+            return;
+        }
         let line = line(severity, &text);
         let Log(shared) = &self.0;
         if self.0.console().includes(event.metadata()) {
@@ -202,11 +213,11 @@ impl<S: Subscriber> Layer<S> for Printer {
     }
 }
 
-/// Returns the text of an event with its fields.
+/// Returns the text of an event with its fields, without secrets. Every line of the output, the log file and the monitors passes here.
 fn text(event: &Event<'_>) -> Option<String> {
     let mut text = String::new();
     DefaultFields::new().format_fields(Writer::new(&mut text), event).ok()?;
-    Some(text)
+    Some(truncate(&redact(&text, &[]), LINE_BYTES).into_owned())
 }
 
 /// Formats a text as a line in Consul's format. The time is in UTC, so that the logs of a cluster agree.

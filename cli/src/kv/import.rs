@@ -4,13 +4,13 @@ use std::ffi::OsString;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use lictor_core::text_file;
 use lictor_http::parse;
 use serde_json::Value;
 
 use super::export::Exported;
 use super::{CommandError, path, put};
 use crate::client::{self, Answer, Client};
-use crate::text::decoded;
 
 /// Most bytes of an export.
 const LONGEST: u64 = 1 << 30;
@@ -42,7 +42,7 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
         Err(_) if number == 0 => return Err(CommandError::error("Missing DATA argument")),
         Err(_) => return Err(CommandError::error(format!("Too many arguments (expected 1, got {number})"))),
     };
-    let entries = decoded(&data)
+    let entries = text_file::decode(&data)
         .and_then(|text| read(text.as_bytes()))
         .map_err(|why| CommandError(format!("Cannot unmarshal data: {why}")))?;
     let failed = |error: client::Error| CommandError(format!("Error connecting to Lictor agent: {error}"));

@@ -51,6 +51,19 @@ struct Cluster {
     catalog: Option<Catalog>,
     /// Why the servers refuse what the agent that was asked has registered.
     sync_failure: Option<String>,
+    /// `None` without access control, or if no leader answers.
+    replication: Option<Replication>,
+}
+
+/// The state of token replication.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Replication {
+    enabled: bool,
+    source_datacenter: String,
+    /// The cause of the latest attempt's failure; empty if it succeeded.
+    #[serde(default)]
+    last_error_message: String,
 }
 
 #[derive(Debug)]
@@ -144,7 +157,12 @@ impl Cluster {
         // A token without `agent` read still gets the rest of the screen.
         let own: serde_json::Value = get(client, "agent/self", &[]).unwrap_or_default();
         let sync_failure = own["Stats"]["catalog"]["sync_failure"].as_str().map(str::to_owned);
-        Ok(Self { datacenter, members, leadership, catalog, sync_failure })
+        let has_tokens = members.iter().any(|member| member.tags.contains_key("acls")) || members.is_empty();
+        let replication = match leadership {
+            Leadership::Led(_) if has_tokens => get(client, "acl/replication", &[]).ok(),
+            _ => None,
+        };
+        Ok(Self { datacenter, members, leadership, catalog, sync_failure, replication })
     }
 
     fn verdict(&self) -> Verdict {

@@ -41,6 +41,11 @@ pub(super) fn of(cluster: &Cluster) -> String {
         // Writing to a `String` cannot fail.
         let _ = writeln!(screen, "This agent is out of sync with the catalog: {}", one_line(cause));
     }
+    if let Some(replication) = cluster.replication.as_ref().filter(|it| it.enabled && !it.last_error_message.is_empty())
+    {
+        let (source, cause) = (one_line(&replication.source_datacenter), one_line(&replication.last_error_message));
+        let _ = writeln!(screen, "This datacenter's token replication from {source} is failing: {cause}");
+    }
     screen
 }
 
@@ -276,6 +281,7 @@ mod tests {
             leadership: Leadership::Led(Health { failure_tolerance, servers: health.collect() }),
             catalog: Some(Catalog { services: 4, critical: Vec::new() }),
             sync_failure: None,
+            replication: None,
         }
     }
 
@@ -307,6 +313,16 @@ mod tests {
         cluster.catalog = Some(Catalog { services: 4, critical });
         let screen = of(&cluster).replace("1.2.3", "0.2.0");
         assert!(include_str!("../../../docs/guide/monitoring.md").contains(&screen), "{screen}");
+    }
+
+    #[test]
+    fn failures_of_background_tasks_show_with_their_causes() {
+        let replication = json!({ "Enabled": true, "SourceDatacenter": "dc0", "LastErrorMessage": "ACL not found" });
+        let (sync_failure, replication) = (Some("refused\nweb".to_owned()), from_value(replication).ok());
+        let screen = of(&Cluster { sync_failure, replication, ..cluster("h") });
+        let end = "This agent is out of sync with the catalog: refused\\nweb\n\
+                   This datacenter's token replication from dc0 is failing: ACL not found\n";
+        assert!(screen.ends_with(end), "{screen}");
     }
 
     #[test]

@@ -58,6 +58,11 @@
 //! | [`event`] | user events |
 //! | [`exec`] | remote execution of commands |
 //!
+//! | text for people | |
+//! |---|---|
+//! | [`log_text`] | redaction and truncation of log lines |
+//! | [`text_file`] | decoding of files that people save |
+//!
 //! Consensus ([`raft`]) and membership ([`gossip`]) are crates of their own, as are the basic types
 //! ([`id`], [`time`], [`duration`], [`rng`]).
 
@@ -73,6 +78,7 @@ mod peers;
 mod rules;
 mod services;
 mod state;
+pub mod text_file;
 
 // The folders are for readers. Code names each module from the root, inside the crate and outside.
 pub use disk::{file, recovery, state_file, wal};

@@ -106,15 +106,19 @@ fn tokens(text: &str) -> Vec<Range<usize>> {
         let mut from = 0;
         while let Some(at) = lowercase[from..].find(before) {
             let start = from + at + before.len();
+            let is_route = |word: &&str| {
+                let rest = text[start..].strip_prefix(*word);
+                rest.is_some_and(|rest| {
+                    rest.chars().next().is_none_or(|next| ends(next) || matches!(next, '/' | '?' | ':'))
+                })
+            };
+            if before.ends_with('/') && ROUTE_WORDS.iter().any(is_route) {
+                from = start;
+                continue;
+            }
             from = text[start..].find(ends).map_or(text.len(), |length| start + length);
             // A colon separates a URL from the error that follows it.
-            let value = text[start..from].trim_end_matches(':');
-            let first = value.split(['/', '?']).next().unwrap_or_default();
-            if before.ends_with('/') && ROUTE_WORDS.contains(&first) {
-                from = start;
-            } else {
-                found.push(start..start + value.len());
-            }
+            found.push(start..start + text[start..from].trim_end_matches(':').len());
         }
     }
     found

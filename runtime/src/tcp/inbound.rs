@@ -11,6 +11,7 @@ use bytes::{Buf, BytesMut};
 use lictor_core::admission::Addresses;
 use lictor_core::gossip::Received;
 use lictor_core::io::Input;
+use lictor_core::log_text::RATE_LIMITED;
 use lictor_core::wire::{self, Frame, HEADER_BYTES, Malformed};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -158,7 +159,7 @@ impl Connection {
         let from = self.from;
         let Some((tls, acceptor)) = self.receiver.protection.tls.as_ref().and_then(|tls| Some((tls, tls.acceptor()?)))
         else {
-            tracing::warn!("refused a connection from {from}: it uses TLS, and this agent has no certificate");
+            tracing::warn!(target: RATE_LIMITED, "refused a connection from {from}: it uses TLS, and this agent has no certificate");
             return;
         };
         match tls::accept(acceptor, stream).await {
@@ -167,7 +168,7 @@ impl Connection {
                 tracing::debug!("{sender} has connected from {from}, over TLS");
                 self.read(&mut stream, Peer::new(sender)).await;
             }
-            Err(why) => tracing::warn!("refused a connection from {from}: {why}"),
+            Err(why) => tracing::warn!(target: RATE_LIMITED, "refused a connection from {from}: {why}"),
         }
     }
 
@@ -177,7 +178,7 @@ impl Connection {
                 tracing::debug!("a member has connected from {}", self.from);
                 self.read(&mut stream, Peer { identity: PeerIdentity::Member, key: Some(key) }).await;
             }
-            Err(why) => tracing::warn!("refused a connection from {}: {why}", self.from),
+            Err(why) => tracing::warn!(target: RATE_LIMITED, "refused a connection from {}: {why}", self.from),
         }
     }
 
@@ -209,7 +210,7 @@ impl Connection {
                     Frame::Envelope(_) if self.receiver.pool == Pool::Wan => return Err(Malformed::Misdirected),
                     Frame::Envelope(envelope) => {
                         if let Some(why) = self.receiver.protection.refusal(sender, &envelope) {
-                            tracing::warn!("refused a message from {}: {why}", self.from);
+                            tracing::warn!(target: RATE_LIMITED, "refused a message from {}: {why}", self.from);
                             tls::refuse(stream).await;
                             return Ok(());
                         }

@@ -8,7 +8,8 @@ use lictor_tests::cluster::{client, joining, server_of, wait_for_voters};
 use lictor_tests::{Agent, until};
 use serde_json::{Value, json};
 
-use super::acl::{ask, configured};
+use super::acl::{ROOT, ask, configured, token};
+use super::agent_tokens::strict;
 use super::metrics::HOSTILE;
 use super::security_page::blocks;
 
@@ -132,4 +133,41 @@ fn restored_snapshot_says_that_it_has_replaced_the_tokens() {
     assert_eq!(agent.ask("PUT", "/v1/snapshot?token=root", &archive).status, 200);
     wait_for_line(&agent, "[WARN] snapshot: the agent token of this server is not in the restored snapshot");
     assert_eq!(agent.output().matches("and with it all tokens").count(), 1);
+}
+
+#[test]
+fn log_and_check_output_have_no_secrets() {
+    let agent = strict(json!({ "log_level": "trace", "ui": true }));
+    let secret = token(&agent, "");
+    for path in
+        ["v1/acl/token/", "v1/acl/info/", "v1/acl/clone/", "v1/acl/rules/translate/", "v1/agent/token/", "ui/dc1/acls/"]
+    {
+        for (method, caller) in [("GET", &*secret), ("PUT", &secret), ("GET", ROOT), ("DELETE", ROOT)] {
+            ask(&agent, caller, method, &format!("/{path}{secret}"), "");
+        }
+    }
+    ask(&agent, &secret, "PUT", &format!("/v1/acl/policy/{secret}"), "{}");
+    let url = format!("http://user:hunter2@{}/v1/kv/a?token={secret}", agent.address());
+    let check = json!({ "Name": "a", "HTTP": url, "Interval": "1s" }).to_string();
+    assert_eq!(ask(&agent, ROOT, "PUT", "/v1/agent/check/register", &check).status, 200);
+    wait_for_line(&agent, "check 'a' is now critical: HTTP GET http://user:***@");
+    let checks = ask(&agent, ROOT, "GET", "/v1/agent/checks", "");
+    for text in [checks.text(), &agent.output()] {
+        assert!([&*secret, ROOT, "hunter2"].iter().all(|secret| !text.contains(secret)), "{text}");
+    }
+}
+
+#[test]
+fn failed_requests_are_truncated_and_counted() {
+    let agent = strict(json!({ "log_level": "info" }));
+    let (long, before) = ("x".repeat(30_000), agent.output().len());
+    let mut http = agent.http();
+    for n in 0..200 {
+        assert_eq!(http.request("GET", &format!("/v1/kv/{long}{n}"), b"").unwrap().status, 403);
+        assert_eq!(http.request("GET", &format!("/v1/kv/a?dc={long}{n}"), b"").unwrap().status, 500);
+    }
+    until("both kinds are counted", || (agent.output().matches("log: suppressed ").count() >= 2).then_some(()));
+    let output = agent.output().split_off(before);
+    assert!(output.lines().all(|line| line.len() < 1_200), "{output}");
+    assert!(output.lines().filter(|line| line.contains("http: Request")).count() < 200, "{output}");
 }

@@ -5,6 +5,7 @@ mod acl;
 mod acl_page;
 mod acl_rules;
 mod agent;
+mod agent_tokens;
 mod ages;
 mod checks;
 mod clients;

@@ -145,7 +145,7 @@ impl Permissions<'_> {
 
     /// Checks that the caller may write every service that the catalog stores under this ID.
     fn replace_services(&self, id: &str) -> Result<(), Error> {
-        let of_server = (self.config.server && is_same_id(id, SERVER_SERVICE)).then_some(SERVER_SERVICE);
+        let of_server = is_same_id(id, SERVER_SERVICE).then_some(SERVER_SERVICE);
         let mut names = self.registrations.services_like(id).map(|service| service.name.as_str()).chain(of_server);
         names.try_for_each(|name| self.require(name, Access::Write))
     }

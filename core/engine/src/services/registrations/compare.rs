@@ -98,8 +98,8 @@ impl Registrations {
         }
         let item = self.item_to_write()?;
         if let Some(deregistered) = self.sync.deregistered(&item) {
-            let Deregistered { token, is_second_attempt, service } = deregistered;
-            let token = if *is_second_attempt { self.tokens.of(token, Origin::Client) } else { "" };
+            let Deregistered { token, uses_own_token, service } = deregistered;
+            let token = if *uses_own_token { self.tokens.of(token, Origin::Client) } else { "" };
             let (write, request) = self.deregister(now, &item, service);
             return Some((write, token.to_owned(), request));
         }
@@ -276,7 +276,7 @@ impl Registrations {
                 _ if self.sync.deregistered(&item).is_some() => {}
                 None if self.same_id_item(&item).is_some() => refused.push(item),
                 Some(last) if is_in_catalog(&item) => {
-                    self.sync.mark_deregistered(item, Deregistered { is_second_attempt: false, ..last });
+                    self.sync.mark_deregistered(item, Deregistered { uses_own_token: false, ..last });
                 }
                 _ => self.sync.settle(&item),
             }

@@ -245,9 +245,9 @@ impl Registrations {
         if service.as_ref().is_some_and(|service| service.origin == Origin::Client) {
             changes.push(delete(SERVICES, id));
         }
-        let token =
-            service.map(|service| self.tokens.of(&service.token, service.origin).to_owned()).unwrap_or_default();
-        self.sync.mark_deregistered(Item::Service(id.to_owned()), Deregistered { token, ..Deregistered::default() });
+        let item = Item::Service(id.to_owned());
+        let deregistered = service.map(|service| self.deregistration(&item, &service.token, service.origin));
+        self.sync.mark_deregistered(item, deregistered.unwrap_or_default());
         changes
     }
 
@@ -260,7 +260,7 @@ impl Registrations {
         self.are_aliases_stale = true;
         self.unsaved_states.remove(id);
         let mut changes = Vec::new();
-        let mut deregistered = Deregistered::default();
+        let (item, mut deregistered) = (Item::Check(id.to_owned()), Deregistered::default());
         if let Some(check) = check {
             if check.origin == Origin::Client {
                 changes.push(delete(CHECKS, id));
@@ -268,11 +268,23 @@ impl Registrations {
             if check.is_persisted {
                 changes.push(delete(STATES, id));
             }
-            self.tokens.of(&check.token, check.origin).clone_into(&mut deregistered.token);
+            deregistered = self.deregistration(&item, &check.token, check.origin);
             deregistered.service = check.entry.service_id;
         }
-        self.sync.mark_deregistered(Item::Check(id.to_owned()), deregistered);
+        if is_same_id(id, SERF_CHECK_ID) {
+            // The row belongs to the servers, which repair it. Deleting it would end the node's sessions.
+            self.sync.settle(&item);
+        } else {
+            self.sync.mark_deregistered(item, deregistered);
+        }
         changes
+    }
+
+    /// Returns how a registered item is removed from the catalog. The agent's token removes only a row that the catalog has
+    /// accepted from this item, or one that a comparison finds: otherwise a client could delete a foreign row by taking its ID.
+    fn deregistration(&self, item: &Item, token: &str, origin: Origin) -> Deregistered {
+        let token = self.tokens.of(token, origin).to_owned();
+        Deregistered { token, uses_own_token: self.sync.is_unconfirmed(item), service: String::new() }
     }
 
     fn has_room(&self, valid: &ValidService) -> Result<(), Error> {

@@ -72,10 +72,10 @@ pub(super) fn folded(id: &str) -> String {
 /// An item that was deregistered here and may still be in the catalog.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Deregistered {
-    /// Token of the registration, for a second attempt if the agent's token is refused; empty for the default token.
+    /// Token of the registration; empty for the default token.
     pub(super) token: String,
-    /// Whether the agent's token was refused.
-    pub(super) is_second_attempt: bool,
+    /// Whether that token is used in place of the agent's: the agent's was refused, or the catalog never confirmed the registration.
+    pub(super) uses_own_token: bool,
     /// ID of the service that a check belonged to.
     pub(super) service: String,
 }
@@ -232,6 +232,11 @@ impl Sync {
 
     pub(super) fn is_dirty(&self, item: &Item) -> bool {
         self.dirty.contains_key(item)
+    }
+
+    /// Returns whether the catalog has not accepted the item as it is. Its row there may belong to somebody else.
+    pub(super) fn is_unconfirmed(&self, item: &Item) -> bool {
+        self.is_dirty(item) || self.refusals.contains_key(item)
     }
 
     pub(super) fn deregistered(&self, item: &Item) -> Option<&Deregistered> {
@@ -414,7 +419,7 @@ impl Sync {
                 return false;
             };
             let has_token = has_default_token || !first.token.is_empty();
-            return is_denial(error) && has_token && !std::mem::replace(&mut first.is_second_attempt, true);
+            return is_denial(error) && has_token && !std::mem::replace(&mut first.uses_own_token, true);
         }
         let next = match write.node {
             NodeRow::Refused if is_denial(error) => NodeRow::Keep,
@@ -436,7 +441,8 @@ impl Sync {
             if self.dirty.get(item) == Some(revision) {
                 self.dirty.remove(item);
                 let refusal = Refusal { cause: Arc::clone(&cause), deregistered: self.deregistered.remove(item) };
-                is_new |= self.refusals.insert(item.clone(), refusal).is_none();
+                let last = self.refusals.insert(item.clone(), refusal);
+                is_new |= last.is_none_or(|last| last.deregistered.is_none() != write.registers);
             }
         }
         if write.node == NodeRow::Differs {
@@ -444,7 +450,7 @@ impl Sync {
         }
         // The catalog may have changed since the last comparison: an operator removed the node, or restored a snapshot.
         let may_be_stale = is_denial(error) || *error == Error::MissingServiceRegistration;
-        if is_new && write.registers && may_be_stale {
+        if is_new && may_be_stale {
             self.next_comparison = self.next_comparison.min(now.max(self.last_comparison + RECHECK_PAUSE));
         }
         self.refused.0 = true;

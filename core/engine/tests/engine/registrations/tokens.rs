@@ -1,10 +1,11 @@
 //! The tokens with which an agent writes its node, its services and its checks to the catalog.
 
 use lictor_core::api::acl::{self, AgentToken};
-use lictor_core::api::agent::Request;
+use lictor_core::api::agent::{Request, ServiceDefinition};
 use lictor_core::api::catalog::{self, Deregistration, Node, Registration, Service};
 use lictor_core::config::Config;
 use lictor_core::protocol::Protocol;
+use lictor_core::time::Duration;
 
 use super::bench::service;
 use super::guarded::{ME, NODE, ROOT, checked, cluster, in_catalog, register, start_client};
@@ -137,4 +138,35 @@ fn refused_service_is_out_of_sync_until_the_token_for_files_is_given() {
 fn unknown_agent_token_is_named_as_the_cause() {
     let world = cluster(Protocol::NEWEST, |config| config.acl.agent_token = Some("mistyped".into()));
     assert_eq!(failure(&world), "the servers refused to read the catalog: ACL not found");
+}
+
+#[test]
+fn agents_token_deletes_no_foreign_row_for_a_client_that_takes_its_id() {
+    let mut world = cluster(Protocol::NEWEST, |config| config.acl.agent_token = Some("node".into()));
+    let node = Node::clone(world.agent(1).store().node(NODE).unwrap());
+    let foreign = Some(Service { id: "one".into(), name: "pay".into(), ..Service::default() });
+    let foreign = Registration { node, service: foreign, checks: Vec::new() };
+    assert_eq!(world.ask_as(1, ROOT, catalog::Request::Register(Box::new(foreign))), DONE);
+    for pause in [Duration::ZERO, SECOND * 5] {
+        assert_eq!(world.ask_as(ME, "web", register(service("one", "web"))), DONE);
+        world.run(pause);
+        assert_eq!(world.ask_as(ME, "web", deregister("one")), DONE);
+        world.run(SECOND * 5);
+        assert_eq!(in_catalog(&world), ["pay"]);
+    }
+    assert!(world.ask_as(ME, "web", register(service("consul", "web"))).is_err());
+}
+
+#[test]
+fn deregistration_of_a_refused_change_follows_within_seconds() {
+    let mut world = cluster(Protocol::NEWEST, |_| {});
+    assert_eq!(world.ask_as(ME, "web", register(service("", "web"))), DONE);
+    world.run(SECOND);
+    world.ask_as(1, ROOT, acl::Request::Destroy { id: "web".into() }).unwrap();
+    // The client agent still has the token in its cache.
+    assert_eq!(world.ask_as(ME, "web", register(ServiceDefinition { port: 1, ..service("", "web") })), DONE);
+    world.run(SECOND * 3);
+    assert_eq!(world.ask_as(ME, ROOT, deregister("web")), DONE);
+    world.run(SECOND * 3);
+    assert!(in_catalog(&world).is_empty() && world.agent(ME).local().is_in_sync());
 }

@@ -1,0 +1,87 @@
+//! The one reader for text files that people save: configuration, rules, tokens and plans.
+
+/// Returns the text of a file without its byte-order mark. The mark also identifies UTF-16, as PowerShell saves it.
+///
+/// # Errors
+/// Fails with a sentence for the user if the bytes are neither UTF-8 nor UTF-16 with a mark.
+pub fn decode(bytes: &[u8]) -> Result<String, String> {
+    match bytes {
+        [0xEF, 0xBB, 0xBF, text @ ..] => utf8(text),
+        [0xFF, 0xFE, text @ ..] => utf16(text, u16::from_le_bytes),
+        [0xFE, 0xFF, text @ ..] => utf16(text, u16::from_be_bytes),
+        text => utf8(text),
+    }
+}
+
+/// Returns the token in a file, without the white space around it. The token is empty if the file has no other text.
+///
+/// # Errors
+/// Fails as [`decode`] does, or if the file contains more than a token. The error does not quote the file.
+pub fn token(bytes: &[u8]) -> Result<String, String> {
+    let text = decode(bytes)?;
+    // Besides white space: another byte-order mark, a zero-width space, and the end-of-file mark of DOS.
+    let token = text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}' | '\u{1a}'));
+    if token.contains('\0') {
+        return Err(
+            "the text contains NUL characters, as UTF-16 without a byte-order mark does: save the file as UTF-8"
+                .to_owned(),
+        );
+    }
+    if token.contains(['\n', '\r']) {
+        return Err("the text has several lines: it must contain only the token".to_owned());
+    }
+    Ok(token.to_owned())
+}
+
+fn utf8(text: &[u8]) -> Result<String, String> {
+    let error = match std::str::from_utf8(text) {
+        Ok(text) => return Ok(text.to_owned()),
+        Err(error) => error,
+    };
+    let before = String::from_utf8_lossy(&text[..error.valid_up_to()]);
+    let line = before.matches('\n').count() + 1;
+    let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
+    Err(format!("the text is not UTF-8 at line {line} column {column}: save the file in that encoding"))
+}
+
+fn utf16(text: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
+    let (pairs, rest) = text.as_chunks::<2>();
+    let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
+    let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
+    text.ok_or_else(|| "the text is damaged UTF-16: save the file as UTF-8".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn marks_tell_the_encoding_and_are_no_text() {
+        let text = "{\"a\": \"\u{e4}\u{1f600}\"}";
+        let utf16 = |bytes: fn(u16) -> [u8; 2]| {
+            std::iter::once(0xFEFF).chain(text.encode_utf16()).flat_map(bytes).collect::<Vec<u8>>()
+        };
+        for saved in [text.into(), format!("\u{feff}{text}").into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+            assert_eq!(decode(&saved).as_deref(), Ok(text), "{saved:?}");
+        }
+        assert_eq!(decode(b""), Ok(String::new()));
+    }
+
+    #[test]
+    fn token_is_the_only_line_of_its_file() {
+        for saved in
+            [&b"ab"[..], b"\xEF\xBB\xBFab\r\n", b"\xFF\xFEa\0b\0\r\0\n\0", b"\xFE\xFF\0a\0b", b"\n ab\t\n\n\x1a"]
+        {
+            assert_eq!(token(saved).as_deref(), Ok("ab"), "{saved:?}");
+        }
+        assert!(token(b"a\0b\0").unwrap_err().contains("UTF-16"));
+        assert!(token(b"# app\nab\n").unwrap_err().contains("several lines"));
+    }
+
+    #[test]
+    fn other_encodings_are_named_with_their_place() {
+        let error = decode(b"{\n  \"name\": \"M\xFCller\"}").unwrap_err();
+        assert_eq!(error, "the text is not UTF-8 at line 2 column 13: save the file in that encoding");
+        assert!(decode(b"\xFF\xFE{").unwrap_err().contains("UTF-16"));
+    }
+}
