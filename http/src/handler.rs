@@ -24,7 +24,6 @@ use warp::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode
 use crate::agent::metrics::Served;
 use crate::api_call::{ApiCall, Backend, Form, Parsed, Parsing, Unparsed};
 use crate::body::{self, Announced, Body};
-use crate::cache::Cache;
 use crate::client::Client;
 use crate::exec;
 use crate::filter;
@@ -41,7 +40,7 @@ use crate::request_log::{Logged, RequestLog};
 use crate::routes::{self, Found, Route};
 use crate::snapshot;
 use crate::ui::{self, Ui, Visit};
-use crate::{absent, reads};
+use crate::{absent, reads, revocation};
 
 /// Header that carries a token.
 const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
@@ -144,7 +143,6 @@ async fn visit(ui: &Ui, head: &Head, path: &[u8], body: Body<'_>) -> Result<Http
 pub(crate) struct Handler {
     pub(crate) call: Backend,
     pub(crate) lists: Lists,
-    pub(crate) cache: Cache,
     pub(crate) hooks: Hooks,
     own: Arc<Own>,
     acl_datacenter: Option<String>,
@@ -181,6 +179,12 @@ impl Exchange<'_> {
     /// Returns the client's token.
     pub(crate) fn token(&self) -> Option<String> {
         self.params.token(self.head.token.as_deref()).map(Cow::into_owned)
+    }
+
+    /// Returns a future that completes once the client's token has lost a permission.
+    pub(crate) fn revoked(&self, permission: Permission) -> impl Future<Output = api::Error> + Send + use<> {
+        let backend = self.handler.acl_datacenter.as_ref().map(|_| Arc::clone(&self.handler.call));
+        revocation::revoked(backend, self.token(), permission)
     }
 
     /// Reads the whole body.
@@ -221,7 +225,6 @@ pub(crate) fn service(
     let handler = Arc::new(Handler {
         call,
         lists,
-        cache: Cache::default(),
         hooks,
         own,
         acl_datacenter,
@@ -379,6 +382,7 @@ impl Handler {
             layout: params.layout(),
             datacenter: shown_datacenter,
             filter: filter.map(Arc::new),
+            cached: None,
             own: Arc::clone(&self.own),
         };
         if reads::applies_to(&question, params) {

@@ -78,6 +78,7 @@ mod reply;
 mod request_line;
 mod request_log;
 mod respond;
+mod revocation;
 mod room;
 mod routes;
 pub mod server;

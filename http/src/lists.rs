@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
+use lictor_core::api::cached::{self, Freshness};
 use lictor_core::api::kv::Entries;
 use lictor_core::api::{Call, ReadMeta, ReadOptions, Reply, Request, Response, exec, status};
 use lictor_core::id::Index;
@@ -66,10 +67,24 @@ pub(crate) struct Question {
     /// Datacenter that is shown with each record.
     pub(crate) datacenter: String,
     pub(crate) filter: Option<Arc<Filter>>,
+    /// Limits on the age of the answer, if the agent's cache may give it.
+    pub(crate) cached: Option<Freshness>,
     pub(crate) own: Arc<Own>,
 }
 
 impl Question {
+    /// Makes the call. Returns the reply, and its age if it comes from the agent's cache.
+    pub(crate) async fn ask(&self, backend: &Backend) -> (Reply, Option<Duration>) {
+        let mut call = self.call.clone();
+        if let Some(freshness) = self.cached {
+            call.request = cached::Request::new(call.request).with_freshness(freshness).into();
+        }
+        match backend(call).await {
+            Ok(Response::Cached(answer)) => (Ok(Arc::unwrap_or_clone(answer.response)), answer.age),
+            reply => (reply, None),
+        }
+    }
+
     /// Returns whether asking again has no effect but to answer anew.
     fn is_repeatable(&self) -> bool {
         match &self.call.request {
@@ -96,7 +111,7 @@ impl Question {
     fn is_same_as(&self, other: &Self) -> bool {
         (self.shape, self.layout) == (other.shape, other.layout)
             && self.call == other.call
-            && (&self.datacenter, &self.filter) == (&other.datacenter, &other.filter)
+            && (&self.datacenter, &self.filter, self.cached) == (&other.datacenter, &other.filter, other.cached)
     }
 
     /// Converts the agent's reply, as far as there is room.
@@ -273,9 +288,29 @@ impl Lists {
         if let Some(response) = respond_at_once(&question, &reply) {
             return response;
         }
+        Box::pin(self.convert_long(question, arrived, reply, client)).await
+    }
+
+    /// Asks the agent's cache, and converts its reply. Returns the age of a cached answer, too.
+    pub(crate) async fn answer_cached(&self, question: Question, client: &Client) -> (HttpResponse, Option<Duration>) {
+        let arrived = Instant::now();
+        let (reply, age) = question.ask(&self.call).await;
+        match respond_at_once(&question, &reply) {
+            Some(response) => (response, age),
+            None => (self.convert_long(question, arrived, reply, client).await, age),
+        }
+    }
+
+    /// Converts a long reply, and shares the result with the clients that ask the same question.
+    async fn convert_long(
+        &self,
+        mut question: Question,
+        arrived: Instant,
+        reply: Reply,
+        client: &Client,
+    ) -> HttpResponse {
         question.stop_waiting();
-        let list = self.list_of(question);
-        Box::pin(self.answer_long(list, arrived, Some(reply), client)).await
+        self.answer_long(self.list_of(question), arrived, Some(reply), client).await
     }
 
     /// Returns the list that a question is about. It is known from now on, until nobody has asked for it for a while.
@@ -340,7 +375,7 @@ impl Lists {
             };
             let (asked, given) = match reply.take() {
                 Some(reply) => (arrived, reply),
-                None => (Instant::now(), (self.call)(list.question.call.clone()).await),
+                None => (Instant::now(), list.question.ask(&self.call).await.0),
             };
             let attempt = Attempt { list: Arc::clone(&list), asked, reply: given, before: latest.take(), held };
             let (memory, reserved_before) = (self.memory.clone(), reserved.take());
@@ -478,6 +513,7 @@ mod tests {
             connections_per_client: None,
         };
         Question {
+            cached: None,
             call: Call::new(Catalog::Nodes { filter: Default::default(), read }),
             shape: Shape::Read,
             layout: Layout::default(),

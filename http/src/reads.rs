@@ -4,18 +4,16 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lictor_core::api::{Consistency, ReadOptions, Request};
+use lictor_core::api::{Consistency, ReadOptions, Request, cached};
 use lictor_core::config::Limits;
 use lictor_core::id::Index;
 use lictor_core::{duration, wire};
-use warp::http::header::AGE;
 use warp::http::{HeaderMap, HeaderValue};
 
 use crate::cache;
 use crate::client::Client;
 use crate::handler::Handler;
 use crate::lists::Question;
-use crate::output::Room;
 use crate::params::Params;
 use crate::reply::{HttpResponse, LAST_CONTACT, Refusal};
 
@@ -33,7 +31,7 @@ pub(crate) async fn answer(
     headers: &HeaderMap,
     client: &Arc<Client>,
 ) -> Result<HttpResponse, Refusal> {
-    let is_cached = params.has("cached") && cache::applies_to(&question.call.request);
+    let is_cached = params.has("cached") && cached::applies_to(&question.call.request);
     if params.has("cached") && params.has("consistent") {
         return Err(Refusal::bad_request("Cannot specify ?cached with ?consistent, conflicting semantics."));
     }
@@ -42,20 +40,15 @@ pub(crate) async fn answer(
     if max_stale.is_some() {
         change(&mut question, |read| read.consistency = Consistency::Stale);
     }
-    let max_age = if is_cached { cache::max_age(headers)? } else { Duration::ZERO };
+    question.cached = is_cached.then(|| cache::freshness(headers)).transpose()?;
     let deadline = Instant::now() + longest_wait(&question);
     if question.waits() && question.filter.is_some() {
         wait_for_chosen(handler, &mut question, deadline).await;
-    } else if !max_age.is_zero()
-        && let Some((reply, age)) = handler.cache.get(&handler.call, &question.call, longest_wait(&question)).await
-    {
-        if age < max_age {
-            let mut response = question.respond(&reply, Room::Any);
-            response.headers_mut().insert("x-cache", HeaderValue::from_static("HIT"));
-            response.headers_mut().insert(AGE, age.as_secs().into());
-            return Ok(response);
-        }
-        question.stop_waiting();
+    }
+    if is_cached {
+        let (mut response, age) = handler.lists.answer_cached(question, client).await;
+        cache::set_headers(response.headers_mut(), age);
+        return Ok(response);
     }
     let again = max_stale.map(|bound| (bound, question.clone()));
     let mut response = ask(handler, question, client).await;
@@ -64,9 +57,6 @@ pub(crate) async fn answer(
     {
         change(&mut question, |read| *read = ReadOptions::default());
         response = ask(handler, question, client).await;
-    }
-    if is_cached {
-        response.headers_mut().insert("x-cache", HeaderValue::from_static("MISS"));
     }
     Ok(response)
 }
@@ -105,7 +95,7 @@ async fn wait_for_chosen(handler: &Handler, question: &mut Question, deadline: I
 
 /// Makes the call. Returns its index, and a hash of what the filter chooses.
 async fn look(handler: &Handler, question: &Question) -> Option<(Index, u64)> {
-    let mut response = (handler.call)(question.call.clone()).await.ok()?;
+    let mut response = question.ask(&handler.call).await.0.ok()?;
     let (filter, datacenter) = (question.filter.clone()?, question.datacenter.clone());
     let hashed = handler.memory.convert(move || {
         let index = std::mem::take(response.meta_mut()?).index;

@@ -120,6 +120,7 @@ pub(crate) fn respond(reply: &Reply, view: View<'_>) -> HttpResponse {
         }
         // Images and single services are shown by their endpoints, and the other responses are for agents only.
         Response::LocalHealth(_)
+        | Response::Cached(_)
         | Response::Snapshot(_)
         | Response::SnapshotPiece(_)
         | Response::CaughtUpAt(_)

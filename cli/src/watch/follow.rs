@@ -57,7 +57,8 @@ impl Follower {
                 }
             };
             self.failures = 0;
-            if newer == self.index {
+            // A change of the token's rules may change other results under the same index.
+            if newer == self.index && self.subject.is_events() {
                 continue;
             }
             let before = std::mem::replace(&mut self.index, newer);

@@ -53,6 +53,7 @@ pub(crate) fn monitor(form: Form<'_>) -> Parsing {
                 .hooks
                 .monitor(level, exchange.params.has("logjson"))
                 .ok_or_else(|| not_supported("log streaming"))?;
+            let lines = Box::pin(lines.take_until(exchange.revoked(Permission::ReadAgent)));
             Ok(reply::log(shared(lines).map(io::Result::Ok)))
         })
     }))

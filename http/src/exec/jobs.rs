@@ -4,14 +4,16 @@
 //! cancelled. `GET` lists finished jobs.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::task::Poll;
 use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures_util::stream;
-use lictor_core::api::Reply;
 use lictor_core::api::acl::Permission;
+use lictor_core::api::{Error, Reply};
 use lictor_core::exec::coordinator::{Answer, Coordinator, CoordinatorEvent, Options, Outcome, RequestError};
 use lictor_core::exec::layout::CommandSpec;
 use serde_json::{Value, json};
@@ -101,11 +103,32 @@ async fn stream_job(mut exchange: Exchange<'_>) -> Result<HttpResponse, HttpResp
         ended.push_back(job);
         drop((permit, keep_open));
     });
-    let lines = stream::unfold(receiver, |mut receiver| async move {
-        let line: Bytes = receiver.recv().await?;
-        Some((io::Result::Ok(line), receiver))
+    // The mutex only makes the future `Sync`.
+    let revoked = tokio::sync::Mutex::new(Box::pin(exchange.revoked(Permission::WriteExec)));
+    let lines = stream::unfold(Some((receiver, revoked)), |open| async move {
+        let (mut receiver, mut revoked) = open?;
+        let next = poll_fn(|context| match revoked.get_mut().as_mut().poll(context) {
+            Poll::Ready(error) => Poll::Ready(Err(error)),
+            Poll::Pending => receiver.poll_recv(context).map(Ok),
+        });
+        match next.await {
+            Ok(line) => Some((io::Result::Ok(line?), Some((receiver, revoked)))),
+            // Dropping the receiver cancels the job.
+            Err(error) => Some((Ok(last_lines(&error)), None)),
+        }
     });
     Ok(reply::lines(lines))
+}
+
+/// Returns the lines that end the stream of a client whose token has lost its permission.
+fn last_lines(error: &Error) -> Bytes {
+    let failed = EventWriter::default().write(&CoordinatorEvent::Failed(error.to_string()));
+    failed
+        .into_iter()
+        .chain([outcome_json(Outcome::Failed)])
+        .map(|value| format!("{value}\n"))
+        .collect::<String>()
+        .into()
 }
 
 fn coordinator(command: CommandSpec, options: Options) -> Result<Coordinator, Refusal> {
@@ -154,8 +177,6 @@ fn answer_of(reply: Reply) -> Answer {
 
 #[cfg(test)]
 mod tests {
-    use lictor_core::api::Error;
-
     use super::*;
 
     /// `lictor exec` decides in the same way, from HTTP statuses.

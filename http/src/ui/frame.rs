@@ -58,7 +58,8 @@ pub(super) fn document(ui: &Ui, page: &Rendered, banner: &Markup, flash: Option<
         }
         main #main tabindex="-1" { (page.content.body) }
         footer {
-            "Agent " (ui.options.node) " · "
+            // The frame is the same for every token, and not every token may read the node.
+            @if !ui.has_access_control { "Agent " (ui.options.node) " · " }
             span.scripted { "this page updates by itself" }
             noscript { "without its script, this page does not update, and has no token" }
         }

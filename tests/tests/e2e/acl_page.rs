@@ -65,7 +65,7 @@ fn access_control_is_switched_on_without_locking_anybody_out() {
         until(target, || (agent.get(target).json().as_array()?.len() == rows).then_some(()));
     }
     let refused = ask(&agent, &app, "PUT", "/v1/kv/other", "");
-    assert_eq!((refused.status, refused.text()), (403, "Permission denied"));
+    assert!(refused.status == 403 && refused.text().starts_with("Permission denied: "), "{refused:?}");
     blocks(PAGE, "Switching it on", "text")[0].split("5cc19d1b").for_each(|part| wait_for_line(&agent, part));
     assert!(!agent.output().contains(&app));
 }

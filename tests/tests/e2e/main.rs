@@ -4,6 +4,7 @@
 mod acl;
 mod acl_page;
 mod acl_rules;
+mod acl_streams;
 mod agent;
 mod agent_tokens;
 mod ages;

@@ -59,4 +59,6 @@ pub(crate) enum InternalCall {
     Keys { operation: u64, datacenter: String },
     /// The failover of this call's prepared query to another datacenter.
     Failover(Ticket),
+    /// The refresh of the entry with this ID in the cache of reads.
+    Cache(u64),
 }

@@ -41,6 +41,7 @@ impl Agent {
         self.observe_store();
 
         // 4. A blocked query is evaluated once, however many entries have woken it. All reads share one read-index round.
+        self.recheck_tokens();
         self.advance_woken();
         self.raft.begin_requested_round();
         self.advance_confirmed();

@@ -101,6 +101,7 @@ impl Agent {
             self.services.runner.stop(now);
         }
         self.services.poll_exec(&mut self.cx);
+        self.cache.poll(&mut self.cx);
         self.perform_actions();
     }
 
@@ -177,6 +178,7 @@ impl Agent {
                     self.poll_membership();
                 }
                 InternalCall::Failover(ticket) => self.handle_failover(ticket, reply),
+                InternalCall::Cache(id) => self.handle_cache_reply(id, reply),
             }
             self.perform_actions();
         }

@@ -1,4 +1,4 @@
-//! The agent: raft, the store, the open calls and five machines, and the code that connects them.
+//! The agent: raft, the store, the open calls and six machines, and the code that connects them.
 //!
 //! | machine | subject |
 //! |---|---|
@@ -7,6 +7,7 @@
 //! | `storage/` | the log's writer, and snapshots |
 //! | `services/` | services and checks, user events, remote execution |
 //! | `access.rs` | the agent's own tokens, and reports of refusals |
+//! | `cache.rs` | the copies behind cached reads |
 //!
 //! A machine knows neither the agent, nor its calls, nor raft, nor another machine. It gets a `Context` and plain data
 //! such as a `RaftView`. It returns values, and queues `Action`s for the agent and `Output`s for the owner.
@@ -27,6 +28,7 @@
 mod access;
 mod action;
 mod batch;
+mod cache;
 mod calls;
 mod context;
 mod file_tasks;
@@ -46,6 +48,7 @@ mod tests;
 use std::sync::Arc;
 
 use access::Access;
+use cache::ReadCache;
 use calls::shared::SharedResult;
 use calls::write::Lookahead;
 use calls::{Caller, Calls};
@@ -88,6 +91,7 @@ pub struct Agent {
     calls: Calls,
     shared_result: SharedResult,
     lookahead: Lookahead,
+    cache: ReadCache,
     membership: Membership,
     leadership: Leadership,
     storage: Storage,
@@ -168,6 +172,7 @@ impl Agent {
             calls: Calls::new(run_id),
             shared_result: SharedResult::default(),
             lookahead: Lookahead::default(),
+            cache: ReadCache::default(),
             membership,
             leadership: Leadership::default(),
             storage,
@@ -277,6 +282,7 @@ impl Agent {
         next = Instant::earlier(next, self.membership.poll_timeout());
         next = Instant::earlier(next, self.storage.poll_timeout());
         next = Instant::earlier(next, self.services.poll_timeout());
+        next = Instant::earlier(next, self.cache.poll_timeout());
         next = Instant::earlier(next, self.next_sweep);
         next = Instant::earlier(next, self.leadership.poll_timeout(&RaftView::of(&self.raft)));
         Instant::earlier(next, self.announces().then_some(self.next_announcement))

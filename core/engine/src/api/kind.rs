@@ -54,7 +54,9 @@ macro_rules! kind_of {
         use super::snapshot::Request as Snapshot;
 
         match $request {
-            Request::Agent(_) | Request::Exec(_) | Request::Event(Event::List { .. }) => Kind::Local,
+            Request::Agent(_) | Request::Exec(_) | Request::Cached(_) | Request::Event(Event::List { .. }) => {
+                Kind::Local
+            }
             Request::Event(Event::Fire(_)) => Kind::Fire,
             Request::Status(_) | Request::Keyring(_) => Kind::AnyServer,
             Request::Kv(request) => match request {
@@ -102,7 +104,7 @@ macro_rules! kind_of {
                     Kind::Read(Source::Table, read)
                 }
                 Acl::Set(_) | Acl::Clone { .. } | Acl::Destroy { .. } | Acl::Change(_) => Kind::Write,
-                Acl::Permit(Permission::ReadAgent | Permission::WriteAgent) => Kind::Local,
+                Acl::Permit(Permission::ReadAgent | Permission::WriteAgent) | Acl::Hold(_) => Kind::Local,
                 Acl::Permit(_) => Kind::AnyServer,
                 Acl::Replication => Kind::Operate,
             },

@@ -6,6 +6,7 @@
 
 pub mod acl;
 pub mod agent;
+pub mod cached;
 pub mod catalog;
 pub mod coordinate;
 pub mod event;
@@ -87,6 +88,8 @@ pub enum Request {
     Exec(exec::Request),
     /// An operation on the gossip encryption keys of all agents.
     Keyring(keyring::Request),
+    /// A read that the receiving agent may answer from its cache.
+    Cached(Box<cached::Request>),
 }
 
 /// Implements the conversion of each subject's requests into [`Request`].
@@ -139,14 +142,17 @@ impl Request {
         match self {
             Self::Session(session::Request::Create(session)) => session.node.is_none(),
             Self::Prepared(prepared::Request::Execute { .. } | prepared::Request::Explain { .. }) => true,
+            Self::Cached(cached) => cached.request.means_this_agent(),
             _ => self.is_near_this_agent(),
         }
     }
 
     /// Fills in the address of the client where the request may refer to it ([`prepared::THIS_CLIENT`]).
     pub fn name_client(&mut self, address: IpAddr) {
-        if let Self::Prepared(prepared::Request::Execute { client, .. }) = self {
-            *client = Some(address);
+        match self {
+            Self::Prepared(prepared::Request::Execute { client, .. }) => *client = Some(address),
+            Self::Cached(cached) => cached.request.name_client(address),
+            _ => {}
         }
     }
 
@@ -166,6 +172,7 @@ impl Request {
                 | health::Request::Service { filter, .. }
                 | health::Request::State { filter, .. },
             ) => filter.near = Some(name.to_owned()),
+            Self::Cached(cached) => cached.request.name_this_agent(name),
             _ => {}
         }
     }
@@ -322,6 +329,8 @@ pub enum Response {
     Usage(Read<operator::Usage>),
     /// [`agent::Request::Service`] and `ServicesNamed`: at least one service, each with its checks and those of the node.
     LocalHealth(Vec<(catalog::Service, Vec<catalog::Check>)>),
+    /// [`cached::Request`].
+    Cached(cached::Answer),
     /// [`snapshot::Request::Save`] from a client of this very agent. The variant cannot be sent, and stands last: a
     /// skipped variant would shift the numbers of those behind it.
     #[serde(skip)]

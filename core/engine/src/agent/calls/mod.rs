@@ -9,6 +9,7 @@
 //! | `shared.rs` | the answer to a long read that others ask for as well |
 //! | `resend.rs` | the policy for servers that do not answer, and what a reply may hold |
 //! | `tokens.rs` | what tokens allow, for an agent that stores none |
+//! | `permissions.rs` | the tokens of waiting calls, which are resolved again when they may have changed |
 //! | `dedup.rs` | the writes of other agents that were seen before |
 //! | `internal.rs` | calls that the agent itself makes |
 //!
@@ -18,6 +19,7 @@ mod dedup;
 pub(super) mod failover;
 pub(super) mod internal;
 pub(super) mod limits;
+mod permissions;
 pub(super) mod resend;
 pub(super) mod shared;
 pub(super) mod target;
@@ -31,6 +33,7 @@ use std::ops::Bound;
 use dedup::Deduplication;
 use failover::Failover;
 use internal::InternalCalls;
+use permissions::PermissionWatches;
 use resend::Attempt;
 use tokens::KnownTokens;
 
@@ -156,6 +159,7 @@ pub(super) struct Calls {
     pub(super) internal: InternalCalls,
     pub(super) seen: Deduplication,
     pub(super) tokens: KnownTokens,
+    pub(super) permissions: PermissionWatches,
     last: Ticket,
     open: BTreeMap<Ticket, OpenCall>,
     by_caller: BTreeMap<Caller, Ticket>,
@@ -324,6 +328,15 @@ impl Calls {
     /// Wakes the blocked calls that a change may concern. They are evaluated when the batch closes.
     pub(super) fn wake(&mut self, change: &StoreChange) {
         self.watches.touched(change, &mut self.woken);
+        self.permissions.note_change(change);
+    }
+
+    /// Wakes a call for a reason that the store's indexes do not show.
+    pub(super) fn wake_outdated(&mut self, ticket: Ticket) {
+        if let Some(open) = self.open.get_mut(&ticket) {
+            open.is_outdated = true;
+            self.woken.insert(ticket);
+        }
     }
 
     /// Wakes the blocked calls about this agent.
@@ -379,6 +392,7 @@ impl Calls {
     /// Closes a call without a reply.
     pub(super) fn close(&mut self, ticket: Ticket) -> Option<OpenCall> {
         self.watches.remove(ticket);
+        self.permissions.remove(ticket);
         let open = self.open.remove(&ticket)?;
         self.by_caller.remove(&open.caller);
         self.deadlines.clear(&ticket);
@@ -407,7 +421,11 @@ impl Calls {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        if self.has_more() { Some(Instant::ZERO) } else { self.deadlines.next() }
+        if self.has_more() {
+            Some(Instant::ZERO)
+        } else {
+            Instant::earlier(self.deadlines.next(), self.permissions.poll_timeout())
+        }
     }
 
     /// Takes out a call whose deadline has come.

@@ -74,11 +74,6 @@ impl Services {
         Response::Events(self.events.list(listing.selection))
     }
 
-    /// Returns whether a listing has another result than the one that its caller knows.
-    pub(crate) fn has_new_events(&self, listing: Listing<'_>) -> bool {
-        listing.index == 0 || self.events.index(listing.selection) != listing.index
-    }
-
     /// Returns the services of this agent, each with its ID and tags.
     fn own_services(&self, cx: &Context) -> Vec<(&str, &[String])> {
         let consul = cx.config.server.then_some((CONSUL, &[] as &[String]));
@@ -106,6 +101,11 @@ impl<'a> Listing<'a> {
             return None;
         };
         Some(Self { selection: Selection { name, node_filter, service_filter, tag_filter }, index: *index })
+    }
+
+    /// Returns whether the caller already has this result.
+    pub(crate) fn knows(self, response: &Response) -> bool {
+        matches!(response, Response::Events(list) if list.index == self.index)
     }
 
     /// Returns whether a delivery may have changed the result.

@@ -33,6 +33,8 @@ enum Step {
     Fail(Error),
     /// Runs on this agent's machines.
     Local(Authority),
+    /// Is looked up in the cache, with these permissions or this refusal of its token.
+    Cached(Result<Authority, Error>),
     /// Is answered without the log, or blocks.
     Read(Authority),
     /// Is proposed, or carried out by the leader.
@@ -52,6 +54,9 @@ impl Agent {
         if let Some(datacenter) = &mut call.datacenter {
             // Names of datacenters are lower case in every configuration.
             datacenter.make_ascii_lowercase();
+        }
+        if let Request::Cached(cached) = &mut call.request {
+            cached.datacenter = call.datacenter.take().filter(|name| *name != self.cx.config.datacenter);
         }
         if !matches!(caller, Caller::Peer { .. }) {
             call.request.name_this_agent(&self.cx.config.name);
@@ -92,6 +97,11 @@ impl Agent {
             Step::AwaitToken => self.ask_for_caller(ticket),
             Step::Fail(error) => self.calls.reply(ticket, Err(error)),
             Step::Local(authority) => self.serve_local(ticket, authority),
+            Step::Cached(authority) => {
+                if self.serve_cached(ticket, authority) {
+                    self.restart(ticket);
+                }
+            }
             Step::Read(authority) => self.serve_read(ticket, &authority),
             Step::Write(authority) => self.serve_write(ticket, &authority),
         }
@@ -104,6 +114,9 @@ impl Agent {
         // 1. Does it run here?
         let remote = self.remote_datacenter(call);
         let target = if remote.is_some() { Target::AnyServer } else { Target::of(config, &call.request) };
+        if let Request::Cached(_) = call.request {
+            return self.authorize_cached(call).map_or(Step::AwaitToken, Step::Cached);
+        }
         if target == Target::Here {
             return Step::if_allowed(self.authorize_local(call), Step::Local);
         }

@@ -8,10 +8,11 @@ use crate::agent::action::{InternalCall, Served};
 use crate::agent::calls::{OpenCall, Stage};
 use crate::agent::services::events;
 use crate::agent::services::events::Listing;
-use crate::api::{Call, Error, Request, Response, agent, event};
+use crate::api::{Call, Request, Response, acl, agent, event};
+use crate::authorize;
 use crate::gossip::TimedEvent;
 use crate::id::Ticket;
-use crate::time::Duration;
+use crate::time::{Duration, Instant};
 use crate::watch::Interest;
 
 /// The longest wait for the delivery of a fired event. There is none while the disk has no room for the event clock.
@@ -33,8 +34,11 @@ impl Agent {
         }
         let served = match request {
             Request::Event(event::Request::Fire(event)) => return self.fire_event(ticket, event),
-            Request::Event(event::Request::List { wait, .. }) => return self.list_events_or_block(ticket, wait),
+            Request::Event(event::Request::List { wait, .. }) => {
+                return self.list_events_or_block(ticket, &authority, may_wait.then_some(wait));
+            }
             Request::Exec(request) => {
+                self.watch_permissions(ticket, &authority);
                 self.services.serve_collecting(&self.cx, &mut self.rng, ticket, token.as_deref(), &request)
             }
             Request::Agent(agent::Request::StepDown) => return self.step_down(ticket),
@@ -47,6 +51,8 @@ impl Agent {
             }
             Request::Agent(agent::Request::SetToken { which, secret }) => {
                 self.services.registrations.handle_new_token(self.cx.now);
+                // A stream may rely on the recovery token.
+                self.calls.permissions.recheck_all();
                 self.access.set_token(&mut self.cx, ticket, which, secret)
             }
             Request::Agent(agent::Request::Service { id, known, wait })
@@ -65,6 +71,10 @@ impl Agent {
                     request,
                 )
             }
+            Request::Acl(acl::Request::Hold(permission)) => match authorize::permit(&authority, permission) {
+                Ok(()) => return self.block_locally_until(ticket, Instant::NEVER),
+                Err(error) => Served::Now(Err(error)),
+            },
             // It asks for the permission that was just checked.
             Request::Acl(_) => Served::Now(Ok(Response::Done(true))),
             other => unreachable!("{other:?} is not about this agent"),
@@ -90,49 +100,54 @@ impl Agent {
         }
     }
 
-    /// Answers a listing of events, or blocks it while it has nothing new.
-    fn list_events_or_block(&mut self, ticket: Ticket, wait: Option<Duration>) {
+    /// Answers a listing of events, or blocks it while the caller may see nothing new. `wait` is `None` once its time is up.
+    fn list_events_or_block(&mut self, ticket: Ticket, authority: &Authority, wait: Option<Option<Duration>>) {
         let Some(listing) = self.calls.get(ticket).and_then(|open| Listing::of(&open.call.request)) else { return };
-        if self.services.has_new_events(listing) {
-            return self.answer_event_call(ticket);
+        let mut response = self.services.list_events(listing);
+        authorize::filter_local(authority, &mut response);
+        match wait {
+            Some(wait) if listing.knows(&response) => self.block_locally(ticket, wait),
+            _ => self.calls.reply(ticket, Ok(response)),
         }
-        self.block_locally(ticket, wait);
     }
 
     /// Blocks a call about this agent. Its time is drawn when it first blocks.
-    fn block_locally(&mut self, ticket: Ticket, wait: Option<Duration>) {
+    pub(super) fn block_locally(&mut self, ticket: Ticket, wait: Option<Duration>) {
+        let drawn = self.calls.get(ticket).and_then(|open| open.block_until);
+        let until = drawn.unwrap_or_else(|| self.cx.draw_block_deadline(&mut self.rng, wait));
+        self.block_locally_until(ticket, until);
+    }
+
+    fn block_locally_until(&mut self, ticket: Ticket, until: Instant) {
         if let Err(busy) = self.calls.check_blocked(self.cx.config.limits.blocked_queries) {
             return self.calls.reply(ticket, Err(busy));
         }
-        let drawn = self.calls.get(ticket).and_then(|open| open.block_until);
-        let until = drawn.unwrap_or_else(|| self.cx.draw_block_deadline(&mut self.rng, wait));
         self.calls.block(ticket, Some(Interest::Local), until, None);
-    }
-
-    /// Delivers a user event to this node, and answers the listings that it changes and the call that fired it.
-    pub(in crate::agent) fn deliver_event(&mut self, event: TimedEvent) {
-        let Some(delivery) = self.services.handle_event(&mut self.cx, event) else { return };
-        let is_woken = |open: &OpenCall| {
-            let has_changed =
-                |listing: Listing<'_>| listing.is_affected_by(&delivery) && self.services.has_new_events(listing);
-            open.authority.as_ref().is_none_or(|authority| authority.may_read_event(&delivery.event.name))
-                && Listing::of(&open.call.request).is_some_and(has_changed)
-        };
-        let woken = self.calls.blocked_locally().filter(|ticket| self.calls.get(*ticket).is_some_and(is_woken));
-        let fired =
-            self.calls.in_stage(|open| matches!(&open.stage, Stage::Firing(event) if event.id == delivery.event.id));
-        for ticket in woken.chain(fired).collect::<Vec<_>>() {
-            self.answer_event_call(ticket);
+        if let Some(authority) = self.calls.get(ticket).and_then(|open| open.authority.clone()) {
+            self.watch_permissions(ticket, &authority);
         }
     }
 
-    /// Answers a call with the event that it has fired, or with those that it lists.
-    pub(super) fn answer_event_call(&mut self, ticket: Ticket) {
-        let Some(open) = self.calls.get(ticket) else { return };
-        let response = match &open.stage {
-            Stage::Firing(event) => Some(Response::Fired((**event).clone())),
-            _ => Listing::of(&open.call.request).map(|listing| self.services.list_events(listing)),
-        };
-        self.calls.reply(ticket, response.ok_or(Error::NoAnswer));
+    /// Delivers a user event to this node. Wakes the listings that it may change, and answers the call that fired it.
+    pub(in crate::agent) fn deliver_event(&mut self, event: TimedEvent) {
+        let Some(delivery) = self.services.handle_event(&mut self.cx, event) else { return };
+        let is_woken =
+            |open: &OpenCall| Listing::of(&open.call.request).is_some_and(|listing| listing.is_affected_by(&delivery));
+        let woken = self.calls.blocked_locally().filter(|ticket| self.calls.get(*ticket).is_some_and(is_woken));
+        for ticket in woken.collect::<Vec<_>>() {
+            self.calls.wake_outdated(ticket);
+        }
+        for ticket in
+            self.calls.in_stage(|open| matches!(&open.stage, Stage::Firing(event) if event.id == delivery.event.id))
+        {
+            self.answer_firing(ticket);
+        }
+    }
+
+    /// Answers a call with the event that it has fired.
+    pub(super) fn answer_firing(&mut self, ticket: Ticket) {
+        if let Some(Stage::Firing(event)) = self.calls.get(ticket).map(|open| open.stage.clone()) {
+            self.calls.reply(ticket, Ok(Response::Fired(*event)));
+        }
     }
 }

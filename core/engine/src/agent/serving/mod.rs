@@ -5,17 +5,21 @@
 //! | `wake.rs` | what ends a wait: a deadline, a change of the store or of the leader, a quorum, a token |
 //! | `retry.rs` | what ends the wait for another server: its answer, its silence, its loss |
 //! | `advance.rs` | **begin here**: a call is admitted, and `next_step` says what it needs |
+//! | `cached.rs` | the step for a cached read |
 //! | `local.rs` | the step for a request about this agent |
 //! | `read.rs` | the step for a read: answer or block |
 //! | `write.rs` | the step for a write: validate and propose |
 //! | `forward.rs` | the step for a call that runs on another agent |
+//! | `revocation.rs` | changes of a token while its calls wait |
 //! | `authorization.rs` | the permissions of a caller |
 
 mod advance;
 mod authorization;
+mod cached;
 mod forward;
 mod local;
 mod read;
 mod retry;
+mod revocation;
 mod wake;
 mod write;

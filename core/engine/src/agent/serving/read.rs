@@ -67,6 +67,7 @@ impl Agent {
             (Evaluation::Block { seen }, _) => {
                 let interest = StoreQuery::of(request).and_then(Interest::of);
                 self.calls.block(ticket, interest, until, seen);
+                self.watch_permissions(ticket, authority);
             }
             (Evaluation::Deferred, _) if has_turn => self.calls.reply(ticket, Err(Error::NoAnswer)),
             (Evaluation::Deferred, _) => {

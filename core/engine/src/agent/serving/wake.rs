@@ -3,7 +3,7 @@
 use crate::agent::Agent;
 use crate::agent::access::{RESET_FILE, reset_index_in};
 use crate::agent::calls::target::Target;
-use crate::agent::calls::{OpenCall, Stage};
+use crate::agent::calls::{OpenCall, Stage, tokens};
 use crate::agent::file_tasks::{Purpose, WhenDurable};
 use crate::api::{Error, Reply, Request, Response, agent, operator};
 use crate::file::FileOp;
@@ -39,6 +39,9 @@ impl Agent {
     /// Returns whether a blocked call's result may be newer than what it asked for.
     fn may_have_changed(&self, ticket: Ticket) -> bool {
         let Some(open) = self.calls.get(ticket) else { return false };
+        if open.is_outdated {
+            return open.stage == Stage::Blocked;
+        }
         let Some(read) = open.call.request.read_options() else {
             return open.stage == Stage::Blocked && matches!(open.call.request, Request::Agent(_));
         };
@@ -76,10 +79,34 @@ impl Agent {
     pub(in crate::agent) fn handle_token(&mut self, id: &str, reply: &Reply) {
         let copy = self.store.token(id);
         self.calls.tokens.learn(self.cx.now, &self.cx.config, id, reply, copy);
+        self.recheck_token(id);
         let waiting =
             self.calls.in_stage(|open| matches!(&open.stage, Stage::Authorizing(waits_for) if waits_for == id));
         for ticket in waiting {
             self.advance(ticket);
+        }
+    }
+
+    /// Resolves the tokens of waiting calls again, as far as that is due.
+    pub(in crate::agent) fn recheck_tokens(&mut self) {
+        while let Some(secret) = self.calls.permissions.pop_due(self.cx.now) {
+            if self.recheck_token(&secret) {
+                continue;
+            }
+            if self.calls.permissions.begin_resolving(&secret, self.cx.now + tokens::WAIT) {
+                self.resolve_token(secret, false);
+            } else {
+                self.handle_token(&secret, &Err(Error::NoAnswer));
+            }
+        }
+    }
+
+    /// Gives the servers' reply to the cache, and serves the calls that wait for it.
+    pub(in crate::agent) fn handle_cache_reply(&mut self, id: u64, reply: Reply) {
+        for (ticket, outcome) in self.cache.handle_reply(&mut self.cx, id, reply) {
+            if self.settle_cached(ticket, outcome) {
+                self.restart(ticket);
+            }
         }
     }
 
@@ -148,7 +175,7 @@ impl Agent {
     pub(in crate::agent) fn handle_deadline(&mut self, ticket: Ticket) {
         let Some(open) = self.calls.get(ticket) else { return };
         let reply = match (&open.stage, &open.call.request) {
-            (Stage::Firing(_) | Stage::Blocked, Request::Event(_)) => return self.answer_event_call(ticket),
+            (Stage::Firing(_), _) => return self.answer_firing(ticket),
             (Stage::Blocked, _) => return self.advance(ticket),
             (Stage::Held, _) if self.cx.now < open.leader_deadline => return self.advance(ticket),
             (Stage::Forwarded(_), _) => return self.handle_silence(ticket),
@@ -164,7 +191,7 @@ impl Agent {
             (Stage::Held | Stage::Confirming(_) | Stage::CatchingUp(_) | Stage::Queued(_), _) => Err(Error::NoLeader),
             (Stage::Proposed(_), _) => Err(Error::LeadershipLost),
             (Stage::Transferring, _) => Err(Error::NoSuccessor),
-            (Stage::Pending | Stage::Firing(_), _) => Err(Error::NoAnswer),
+            (Stage::Pending, _) => Err(Error::NoAnswer),
         };
         self.calls.reply(ticket, reply);
     }

@@ -182,6 +182,8 @@ pub enum Request {
         /// Consistency and blocking.
         read: ReadOptions,
     },
+    /// Stays open for as long as the caller's token grants a permission, and then fails. A front end ends a stream with this call.
+    Hold(Permission),
 }
 
 /// The state of the copies of another datacenter's tokens.

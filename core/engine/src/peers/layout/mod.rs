@@ -105,6 +105,11 @@ impl Writer {
         number.write(self);
     }
 
+    /// Notes a variant that is never sent.
+    pub(crate) const fn local_variant(&mut self) {
+        self.is_broken = true;
+    }
+
     fn miss(&mut self, since: Protocol) {
         self.lacks = self.lacks.max(Some(since));
     }
@@ -181,16 +186,17 @@ macro_rules! structs {
 }
 
 /// Implements [`Layout`] for enumerations: their variants with their numbers, and behind each version those that it has added. A variant that is
-/// written counts as [reached](lictor_base::reach).
+/// written counts as [reached](lictor_base::reach). Variants in `local(…)` behind the row never leave an agent: no version has a place for them.
 macro_rules! enums {
     ($($type:ty {
         $($number:literal $variant:ident $({ $($field:ident),+ })? $(($($item:ident),+))?),* $(,)?
         $(; $version:ident: $($later:literal $new:ident $({ $($new_field:ident),+ })? $(($($new_item:ident),+))?),+)*
-    })+) => {$(
+    } $(=> local($($local:ident),+))?)+) => {$(
         impl $crate::layout::Layout for $type {
             fn write(&self, out: &mut $crate::layout::Writer) {
                 use $crate::layout::Layout;
                 match self {
+                    $($(Self::$local(..) => out.local_variant(),)+)?
                     $(Self::$variant $({ $($field),+ })? $(($($item),+))? => {
                         lictor_base::reached!(concat!(stringify!($type), "::", stringify!($variant)));
                         <u32 as Layout>::write(&$number, out);

@@ -51,7 +51,7 @@ enums! {
         12 Acl(request),
         13 Exec(request),
         14 Keyring(request),
-    }
+    } => local(Cached)
     Consistency { 0 Default, 1 Consistent, 2 Stale }
     kv::Request {
         0 Get { key, read },
@@ -167,7 +167,7 @@ enums! {
         6 Permit(permission),
         7 Replication;
         V9: 8 Change(change), 9 Query { query, read }
-    }
+    } => local(Hold)
     acl::Change {
         0 Bootstrap { secret },
         1 CreateToken(token),

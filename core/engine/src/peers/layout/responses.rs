@@ -116,7 +116,7 @@ enums! {
         40 SnapshotPiece(read),
         41 Snapshot(read);
         V9: 42 AclRecords(read), 43 Usage(read), 44 LocalHealth(services)
-    }
+    } => local(Cached)
     MemberStatus { 0 None, 1 Alive, 2 Leaving, 3 Left, 4 Failed }
     OpResult { 0 Kv { entry, with_value }, 1 Catalog(record) }
     EventFilter { 0 Node, 1 Service, 2 Tag }

@@ -195,7 +195,7 @@ pub(crate) fn keeps_tokens(config: &Config) -> bool {
 
 /// Returns whether a request is for the datacenter that stores the tokens.
 const fn is_about_tokens(request: &acl::Request) -> bool {
-    !matches!(request, acl::Request::Permit(_) | acl::Request::Replication)
+    !matches!(request, acl::Request::Permit(_) | acl::Request::Hold(_) | acl::Request::Replication)
 }
 
 /// Sends a request about tokens to the datacenter that stores them, whatever datacenter it names, and fills in what it leaves to the agent
@@ -223,9 +223,12 @@ pub(crate) fn name_authority(config: &Config, call: &mut Call) {
 /// Returns the reply to a request about tokens that this datacenter cannot answer, as access control is disabled or
 /// another datacenter stores the tokens; `None` if it can.
 pub(crate) fn without_tokens(config: &Config, request: &acl::Request) -> Option<Reply> {
-    let asks_for_permission = matches!(request, acl::Request::Permit(_));
     if !config.acl.is_on() {
-        return Some(if asks_for_permission { Ok(Response::Done(true)) } else { Err(Error::AclDisabled) });
+        return match request {
+            acl::Request::Permit(_) => Some(Ok(Response::Done(true))),
+            acl::Request::Hold(_) => None,
+            _ => Some(Err(Error::AclDisabled)),
+        };
     }
     (is_about_tokens(request) && !keeps_tokens(config)).then_some(Err(Error::NoPathToDatacenter))
 }

@@ -99,6 +99,8 @@ impl<'a> Need<'a> {
             Request::Acl(request) => of_acl(request),
             // The result names the operations that are not allowed.
             Request::Txn(txn::Request { .. }) => Self::Token,
+            // The servers authorize and filter the inner request when they supply the copy.
+            Request::Cached(_) => Self::Token,
             Request::Status(status::Request::Leader | status::Request::Peers) => Self::Nothing,
             Request::Agent(request) => of_agent(request),
             Request::Keyring(keyring::Request::List) => Self::ReadKeyring,
@@ -307,13 +309,17 @@ fn of_acl(request: &acl::Request) -> Need<'_> {
         acl::Request::Set(_) | acl::Request::Destroy { .. } | acl::Request::List { .. } => Need::Manage,
         // The store allows it once.
         acl::Request::Change(change) if matches!(**change, acl::Change::Bootstrap { .. }) => Need::Nothing,
-        acl::Request::Change(_) | acl::Request::Permit(Permission::WriteAcl) => Need::Manage,
+        acl::Request::Change(_) => Need::Manage,
         acl::Request::Query { query: acl::Query::Own(id), .. } => Need::OwnToken(id),
-        acl::Request::Query { .. } | acl::Request::Permit(Permission::ReadAcl) => Need::ReadAcl,
-        acl::Request::Permit(Permission::ReadOperator) => Need::ReadOperator,
-        acl::Request::Permit(Permission::ReadAgent) => Need::ReadAgent,
-        acl::Request::Permit(Permission::WriteAgent) => Need::WriteAgent,
-        // The result says whether it is allowed.
-        acl::Request::Permit(Permission::ReadExec | Permission::WriteExec | Permission::Snapshot) => Need::Token,
+        acl::Request::Query { .. } => Need::ReadAcl,
+        acl::Request::Permit(permission) | acl::Request::Hold(permission) => match permission {
+            Permission::ReadAcl => Need::ReadAcl,
+            Permission::WriteAcl => Need::Manage,
+            Permission::ReadOperator => Need::ReadOperator,
+            Permission::ReadAgent => Need::ReadAgent,
+            Permission::WriteAgent => Need::WriteAgent,
+            // [`permit`](super::permit) checks these.
+            Permission::ReadExec | Permission::WriteExec | Permission::Snapshot => Need::Token,
+        },
     }
 }

@@ -22,6 +22,7 @@ pub(crate) fn denied_ops(authority: &Authority, store: &Store, txn: &txn::Reques
             Op::Catalog(CatalogOp { verb: CatalogVerb::Get, record }) => {
                 refuse_get(authority, store, record, &txn.ops[..position])
             }
+            Op::Catalog(CatalogOp { verb: CatalogVerb::Unknown(verb), record }) => Some(record.unknown_verb(verb)),
             Op::Catalog(CatalogOp { verb, record }) => denied_unless(judge.operate(verb, record).is_ok()),
         };
         Some(OpError { op: position, what: what? })

@@ -1,11 +1,15 @@
 //! Agents that make up a cluster, and the clients that call them.
 
 mod acl;
+mod acl_effects;
 mod bootstrap;
+mod cached;
 mod client_agents;
 mod exec;
+mod guarded;
 mod linearizability;
 mod operator;
 mod reconcile;
+mod revocation;
 mod sessions;
 mod upgrade;

@@ -47,6 +47,7 @@ pub(super) fn draws_id(request: &Request) -> bool {
         | Request::List { .. }
         | Request::Query { .. }
         | Request::Permit(_)
+        | Request::Hold(_)
         | Request::Replication => false,
     }
 }

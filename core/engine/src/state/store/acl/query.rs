@@ -38,6 +38,7 @@ impl TokenTopic {
             | Request::Destroy { .. }
             | Request::Change(_)
             | Request::Permit(_)
+            | Request::Hold(_)
             | Request::Replication => None,
         }
     }

@@ -111,7 +111,7 @@ impl Record {
     }
 
     /// Returns the error for an unknown verb.
-    pub(in crate::state::store) fn unknown_verb(&self, verb: &str) -> String {
+    pub(crate) fn unknown_verb(&self, verb: &str) -> String {
         let kind = match self {
             Self::Node(_) => "Node",
             Self::Service(_) => "Service",

@@ -1,0 +1,63 @@
+//! Cached reads: connects the open calls to the cache in `agent/cache.rs`.
+
+use super::authorization::caller_token;
+use crate::acl::Authority;
+use crate::agent::Agent;
+use crate::agent::cache::{Lookup, Outcome};
+use crate::agent::calls::Stage;
+use crate::api::{Call, Error, Request};
+use crate::authorize;
+use crate::id::Ticket;
+use crate::view::queries;
+
+impl Agent {
+    /// Returns the permissions with which a cached read is answered; `None` if a server must resolve the token first.
+    pub(super) fn authorize_cached(&self, call: &Call) -> Option<Result<Authority, Error>> {
+        let config = &self.cx.config;
+        // Only a server that stores both the query and the tokens knows at once when the query's own token changes.
+        let stored = match &call.request {
+            Request::Cached(cached)
+                if cached.datacenter.is_none() && config.server && authorize::keeps_tokens(config) =>
+            {
+                queries::own_token(&self.store, &cached.request)
+            }
+            _ => None,
+        };
+        self.authority_of(stored.as_deref().unwrap_or_else(|| caller_token(config, call)))
+    }
+
+    /// Serves a cached read. Returns true if the call has become its inner request, and must be advanced again.
+    pub(super) fn serve_cached(&mut self, ticket: Ticket, authority: Result<Authority, Error>) -> bool {
+        let Some(open) = self.calls.get(ticket) else { return false };
+        let Request::Cached(request) = &open.call.request else { return false };
+        let wait = request.request.read_options().and_then(|read| read.wait);
+        let token = caller_token(&self.cx.config, &open.call).to_owned();
+        let may_block = open.block_until.is_none_or(|until| self.cx.now < until);
+        let lookup = Lookup { ticket, request, token: &token, authority: authority.clone(), may_block };
+        match self.cache.look_up(&mut self.cx, lookup) {
+            Outcome::Block => {
+                self.calls.get_mut(ticket).into_iter().for_each(|open| open.authority = authority.clone().ok());
+                self.block_locally(ticket, wait);
+                false
+            }
+            outcome => self.settle_cached(ticket, outcome),
+        }
+    }
+
+    /// Carries out the cache's decision about a call, and returns as [`serve_cached`](Self::serve_cached) does.
+    pub(super) fn settle_cached(&mut self, ticket: Ticket, outcome: Outcome) -> bool {
+        match outcome {
+            Outcome::Reply(reply) => self.calls.reply(ticket, reply),
+            Outcome::Wait => self.calls.enter(ticket, Stage::Pending, None),
+            Outcome::Block => self.calls.wake_outdated(ticket),
+            Outcome::Bypass => {
+                let Some(open) = self.calls.get_mut(ticket) else { return false };
+                let Request::Cached(cached) = &open.call.request else { return false };
+                (open.call.datacenter, open.call.request) = (cached.datacenter.clone(), cached.request.clone());
+                open.is_outdated = false;
+                return true;
+            }
+        }
+        false
+    }
+}

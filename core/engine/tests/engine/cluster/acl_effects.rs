@@ -1,0 +1,113 @@
+//! Permissions follow from the rows that a request reads and writes.
+
+use std::sync::Arc;
+
+use lictor_core::api::acl::{self, Change};
+use lictor_core::api::catalog::{self, Service};
+use lictor_core::api::txn::{self, CatalogOp, CatalogVerb, Record};
+use lictor_core::api::{Error, ReadOptions, Request, agent, prepared, session};
+use lictor_core::config::DownPolicy;
+use lictor_core::time::Duration;
+
+use super::guarded::{
+    CLIENT, READ_ALL, ROOT, create_query, execute, guarded, health_of, instance, nodes_in, register, set_token,
+};
+use crate::world::{DONE, put};
+
+#[test]
+fn write_is_judged_against_entries_that_are_not_yet_applied() {
+    let mut world = guarded(1, DownPolicy::ExtendCache);
+    set_token(&mut world, "web", r#"service "web" { policy = "write" }"#);
+    register(&mut world, "x", "other");
+    let leader = world.leader().unwrap();
+    (1..=3).for_each(|n| world.delay_disk(n, Duration::from_millis(50)));
+    let first = world.call_as(leader, ROOT, instance("x", "pay", "shared"));
+    let takeover = world.call_as(leader, "web", instance("x", "web", "shared"));
+    let harmless = world.call_as(leader, "web", instance("x", "web", "own"));
+    assert_eq!((world.wait_for_reply(first), world.wait_for_reply(harmless)), (DONE, DONE));
+    assert!(world.wait_for_reply(takeover).is_err_and(|error| error.is_permission_denied()));
+    assert_eq!(world.agent(leader).store().check("x", "shared").unwrap().service_name, "pay");
+}
+
+#[test]
+fn token_without_write_rules_adds_nothing_to_the_log() {
+    let mut world = guarded(2, DownPolicy::ExtendCache);
+    set_token(&mut world, "reader", READ_ALL);
+    register(&mut world, "x", "pay");
+    let node = world.agent(1).store().node("x").unwrap().as_ref().clone();
+    let absent = Record::Service(Arc::new(Service { node: "x".to_owned(), id: "y".to_owned(), ..Service::default() }));
+    let id = "00000000-0000-0000-0000-000000000123".to_owned();
+    let operate = |verb| txn::Request {
+        ops: vec![CatalogOp { verb, record: absent.clone() }.into()],
+        read: ReadOptions::default(),
+    };
+    let requests: [Request; 6] = [
+        catalog::Request::Register(Box::new(catalog::Registration { node, ..Default::default() })).into(),
+        operate(CatalogVerb::Delete).into(),
+        operate(CatalogVerb::Unknown("bogus".to_owned())).into(),
+        session::Request::Destroy { id: id.clone() }.into(),
+        prepared::Request::Delete { id: id.clone() }.into(),
+        prepared::Request::Update { id, query: Box::default() }.into(),
+    ];
+    for token in ["", "reader"] {
+        for request in &requests {
+            let before = world.last_index();
+            let reply = world.ask_as(CLIENT, token, request.clone());
+            let logged = world.log_after(before);
+            assert!(logged.iter().all(|entry| entry.contains("coordinate")), "{request:?}: {reply:?}, {logged:?}");
+        }
+    }
+}
+
+#[test]
+fn prepared_query_leaves_out_unreadable_nodes_before_its_limit() {
+    let mut world = guarded(3, DownPolicy::ExtendCache);
+    set_token(&mut world, "some", &format!(r#"{READ_ALL} node "vault" {{ policy = "deny" }}"#));
+    for node in ["open", "vault1", "vault2", "vault3"] {
+        register(&mut world, node, "db");
+    }
+    create_query(&mut world, "db", "");
+    for at in [1, 2, 3, CLIENT] {
+        assert_eq!(nodes_in(&world.ask_as(at, "some", execute(1))).0, ["open"]);
+        assert!(nodes_in(&world.ask(at, execute(0))).0.is_empty());
+    }
+}
+
+#[test]
+fn hidden_node_has_the_index_of_a_missing_one() {
+    let mut world = guarded(4, DownPolicy::ExtendCache);
+    register(&mut world, "hidden", "db");
+    register(&mut world, "later", "web");
+    let mut ask = |name: &str| {
+        let node = catalog::Request::Node { name: name.to_owned(), read: ReadOptions::default() };
+        let index = |reply: lictor_core::api::Reply| reply.unwrap().meta_mut().unwrap().index;
+        (index(world.ask(1, node)), index(world.ask(1, health_of(name, ReadOptions::default()))))
+    };
+    assert_eq!(ask("hidden"), ask("absent"));
+    assert_eq!(ask("db"), ask("absent"));
+}
+
+#[test]
+fn force_leave_needs_operator_write() {
+    let mut world = guarded(5, DownPolicy::ExtendCache);
+    set_token(&mut world, "agents", r#"agent "" { policy = "write" }"#);
+    set_token(&mut world, "operator", r#"operator = "write""#);
+    let force_leave = || agent::Request::ForceLeave { node: "nobody".to_owned(), prune: false };
+    for token in ["agents", "recovery"] {
+        let refusal = world.ask_as(CLIENT, token, force_leave()).unwrap_err().to_string();
+        assert!(refusal.starts_with("Permission denied") && refusal.ends_with(r#"operator = "write""#), "{refusal}");
+    }
+    assert!(world.ask_as(CLIENT, "operator", force_leave()).is_ok());
+}
+
+#[test]
+fn token_cannot_delete_itself() {
+    let mut world = guarded(6, DownPolicy::ExtendCache);
+    let accessor = world.agent(1).store().token(ROOT).unwrap().accessor();
+    for request in
+        [acl::Request::Destroy { id: ROOT.to_owned() }, acl::Request::Change(Box::new(Change::DeleteToken(accessor)))]
+    {
+        assert!(matches!(world.ask_as(CLIENT, ROOT, request), Err(Error::Invalid(_))));
+    }
+    assert_eq!(world.ask_as(CLIENT, ROOT, put("k", "v")), DONE);
+}
