@@ -1,8 +1,10 @@
 //! The tokens of an agent, script checks under access control, and token files.
 
 use std::fs;
+use std::net::UdpSocket;
 use std::process::Command;
 
+use lictor_tests::wait::TIMEOUT;
 use lictor_tests::{Agent, binary, until};
 use serde_json::{Value, json};
 
@@ -42,6 +44,27 @@ fn status_names_a_refused_service_until_the_token_for_files_is_set() {
         let screen = lictor(&agent, &["status"]);
         (screen.contains("1 service,") && !screen.contains("out of sync")).then_some(())
     });
+}
+
+#[test]
+fn dns_asks_with_its_own_token() {
+    let agent = strict(json!({}));
+    let output = agent.output();
+    let port = output.split_once("DNS: ").and_then(|(_, rest)| rest.split(')').next()).unwrap();
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    socket.connect(format!("127.0.0.1:{port}")).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let addresses = || {
+        socket.send(b"\0\x01\0\0\0\x01\0\0\0\0\0\0\x06consul\x07service\x06consul\0\0\x01\0\x01").unwrap();
+        let mut message = [0; 512];
+        socket.recv(&mut message).unwrap();
+        u16::from_be_bytes([message[6], message[7]])
+    };
+    assert_eq!(addresses(), 0);
+    let reader = token(&agent, r#"service "" { policy = "read" } node "" { policy = "read" }"#);
+    lictor(&agent, &["acl", "set-agent-token", "dns", &reader]);
+    assert_eq!(addresses(), 1);
+    assert_eq!(agent.get("/v1/catalog/services").json(), json!({}), "HTTP does not use that token");
 }
 
 #[test]

@@ -67,6 +67,10 @@ impl Registrations {
         (reason, token): (&str, &str),
     ) -> Result<Vec<StateFileChange>, Error> {
         let id = id_of(service);
+        if enable && self.registry.check(&id).is_some_and(|check| check.source != StatusSource::Maintenance) {
+            // An ordinary check has taken the ID. The state file of maintenance mode overwrites the file of that check.
+            self.remove_check(&id);
+        }
         match (enable, self.registry.check(&id)) {
             // The disk may have had no room for it when it was switched.
             (true, Some(check)) => {

@@ -193,3 +193,22 @@ fn persisted_scripts_obey_stricter_settings_after_a_restart() {
         assert_eq!(world.agent(ME).local().checks().map(|check| &*check.id).collect::<Vec<_>>(), left, "{policy:?}");
     }
 }
+
+#[test]
+fn maintenance_replaces_an_ordinary_check_that_has_its_id() {
+    let mut world = shared_agent();
+    let id = "_service_maintenance:i7";
+    let [.., request] = ways_to_register(&CheckDefinition { id: id.into(), ..ttl("c", 3_600) });
+    for request in [
+        request,
+        update(id, "passing"),
+        Request::ServiceMaintenance { id: "i7".into(), enable: true, reason: String::new() },
+    ] {
+        assert_eq!(world.ask_as(ME, ROOT, request), DONE);
+    }
+    for _ in 0..2 {
+        let check = world.agent(ME).local().check(id).unwrap();
+        assert_eq!([&*check.status, &check.service_name], ["critical", "pay"]);
+        world.restart(ME);
+    }
+}
