@@ -1,5 +1,6 @@
 """What a request names and which stored objects it would touch. The predicates of intended.py are built from these."""
 
+import re
 from typing import NamedTuple
 
 from compare import Case
@@ -83,6 +84,29 @@ def targets(case: Case) -> list[Target]:
     return []
 
 
+def addressed(case: Case) -> Target | None:
+    """Returns the service or check that a request to the agent must find. The agent looks it up by its exact ID."""
+    named = targets(case)[0]
+    if case.request.kind == "check register":
+        if not named.owner:
+            return None
+        named = target(case, "service", "get", AGENT, named.owner)
+    return named if named.stored and named.stored.id == named.id else named._replace(stored=None)
+
+
+def looks_readable(token: Token, named: Target) -> bool:
+    """Returns whether an ID suggests an owner that the token may read, as `web-1` and `service:web` suggest `web`."""
+    id = re.sub("^(service|_service_maintenance):", "", named.id) if named.kind == "check" else named.id
+    names = [id, *(id[: separator.start()] for separator in re.finditer("(?<=.)[^0-9A-Za-z]", id))]
+    could_be_of_node = named.kind == "check" and id == named.id and token.reads("node", AGENT)
+    return could_be_of_node or any(token.reads("service", name.lower()) for name in names)
+
+
+def namesakes(case: Case, named: Target) -> list[Row]:
+    """Returns the stored objects with this ID in any case. An agent can have several, but the catalog keeps only one."""
+    return [row for row in case.before if (row.kind, row.node, row.id.lower()) == (named.kind, named.node, named.id.lower())]
+
+
 def checks_in(body: Json) -> list[Json]:
     return [body["Check"]] if "Check" in body else list(body.get("Checks", []))
 
@@ -116,6 +140,11 @@ def owns(case: Case, row: Row) -> bool:
     return case.token.writes("service", (service or row).name)
 
 
+def claims_foreign_service(case: Case, check: Target) -> bool:
+    """Returns whether a check of a node has the name of a service that the token may not write."""
+    return check.kind == "check" and not check.owner and bool(check.name) and not case.token.writes("service", check.name)
+
+
 def may_write(case: Case, written: Target) -> bool:
     """Returns whether the token may write both the present and the future owner of a service or check."""
     if written.kind == "service":
@@ -123,7 +152,7 @@ def may_write(case: Case, written: Target) -> bool:
     elif written.owner:
         new = bool(name := service_of(case, written)) and case.token.writes("service", name)
     else:
-        new = case.token.writes("node", written.node)
+        new = case.token.writes("node", written.node) and not claims_foreign_service(case, written)
     return new and (written.stored is None or owns(case, written.stored))
 
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from compare import DENIED, UNKNOWN_TOKEN, Case, Difference
-from effects import Target, may_read, may_write, owns, sees_everything_on, service_of, targets
+from effects import Target, addressed, claims_foreign_service, looks_readable, namesakes, target, may_read, may_write, owns, sees_everything_on, service_of, targets
 from rows import Row
 from tokens import AGENT
 
@@ -168,7 +168,7 @@ def names_service_in_other_case(case: Case, difference: Difference) -> bool:
 
 def touches_unnamed_query(case: Case, _: Difference) -> bool:
     stored = case.stored("query", "", case.request.target)
-    is_created = case.request.kind == "query create" and "Name" not in case.request.body
+    is_created = case.request.body is not None and "Name" not in case.request.body
     return (is_created or (stored is not None and not stored.name)) and not case.token.writes("query", "")
 
 
@@ -179,7 +179,58 @@ def has_maintenance_id(case: Case, _: Difference) -> bool:
     )
 
 
+def replaces_foreign_object(case: Case, t: Target) -> bool:
+    return t.kind in ("service", "check") and t.is_write and not all(owns(case, row) for row in namesakes(case, t))
+
+
+def takes_reserved_id(case: Case, t: Target) -> bool:
+    service = t.id.removeprefix("_service_maintenance:")
+    if t.kind == "check" and service != t.id and service.lower() != t.owner.lower():
+        maintained = t._replace(kind="service", id=service)
+        return not case.token.writes("node", AGENT) or replaces_foreign_object(case, maintained)
+    return t.id in ("serfHealth", "_node_maintenance") and not case.token.writes("node", AGENT)
+
+
+def maintenance_replaces_foreign_check(case: Case, _: Difference) -> bool:
+    is_of_node = case.request.kind == "node maintenance"
+    id = "_node_maintenance" if is_of_node else f"_service_maintenance:{case.request.target}"
+    return replaces_foreign_object(case, target(case, "check", "set", AGENT, id))
+
+
+def is_absent_or_hidden_at_agent(case: Case, difference: Difference) -> bool:
+    named = addressed(case)
+    if named is None or case.token.is_deleted:
+        return False
+    row = named.stored
+    if row and (case.token.reads("service", row.name) if row.name else case.token.reads("node", AGENT)):
+        return False
+    return looks_readable(case.token, named) == (difference.lictor != DENIED) and case.lictor_after == case.before
+
+
+def meets_ending_session(case: Case, difference: Difference) -> bool:
+    """Returns whether a key operation involves a session of a node that an earlier operation of the transaction changes."""
+    named = targets(case)
+    for position, t in enumerate(named):
+        changed = {earlier.node for earlier in named[:position] if earlier.kind in ("node", "check") and earlier.verb != "get"}
+        changed |= {earlier.node for earlier in named[:position] if earlier.kind == "service" and earlier.is_delete}
+        sessions = {row.id for row in case.before if row.kind == "session" and row.node in changed}
+        key = difference.row.id if difference.row and difference.row.kind == "key" else None
+        if t.kind == "key" and (key.startswith(t.id) if key else difference.aspect == "operation" and difference.position == position):
+            locked = case.stored("key", "", key or t.id)
+            if {locked and locked.owner, case.request.body[position]["KV"].get("Session")} & sessions:
+                return True
+    return False
+
+
+def has_other_node_id(case: Case, difference: Difference) -> bool:
+    t = targets(case)[difference.position]
+    if t[:2] != ("node", "get") or not case.token.reads("node", t.node):
+        return False
+    return case.request.body[difference.position]["Node"]["Node"].get("ID", "") not in ("", t.stored and t.stored.field("ID"))
+
+
 HEALTH = ("agent health id", "agent health name")
+LOCAL_BY_ID = ("service deregister", "service maintenance", "check deregister", "check update", "agent service", "agent health id")
 LOCAL_REGISTER = ("service register", "check register")
 
 INTENDED = [
@@ -189,9 +240,7 @@ INTENDED = [
         "Consul checks the owner that the request names. Lictor also checks the owner of the object that would be replaced.",
         ("catalog register", "txn", *LOCAL_REGISTER),
         status("200|500", DENIED) + operation("ok|failed", "denied"),
-        any_target(
-            lambda case, t: t.kind in ("service", "check") and t.is_write and t.stored and not owns(case, t.stored)
-        ),
+        any_target(replaces_foreign_object),
         is_required=True,
     ),
     Intended(
@@ -223,18 +272,50 @@ INTENDED = [
         is_required=True,
     ),
     Intended(
+        "registering an unchanged node alone",
+        "Consul lets any caller do this, which writes to the log and confirms the node's address. Lictor needs `node` write.",
+        ("catalog register",),
+        status("200", DENIED),
+        lambda case, _: not targets(case) and not case.token.writes("node", case.request.body["Node"]),
+        is_required=True,
+    ),
+    Intended(
+        "a node's check with a service name",
+        "It is listed among the checks of that service, so Lictor also needs `service` write. Consul needs only `node` write.",
+        ("catalog register",),
+        status("200|500", DENIED),
+        any_target(claims_foreign_service),
+        is_required=True,
+    ),
+    Intended(
+        "taking a reserved check ID",
+        "The agent and the servers use these IDs for health and maintenance, so a service's token must not occupy them.",
+        LOCAL_REGISTER,
+        status("200|500", DENIED),
+        any_target(takes_reserved_id),
+        is_required=True,
+    ),
+    Intended(
+        "maintenance that replaces another owner's check",
+        "Consul lets maintenance mode remove whichever check has its ID. Lictor checks the owner of that check.",
+        ("node maintenance", "service maintenance"),
+        status("200", DENIED),
+        maintenance_replaces_foreign_check,
+        is_required=True,
+    ),
+    Intended(
+        "an absent or hidden object at an agent",
+        "Consul's answer reveals whether the ID exists. Lictor's depends only on the ID and the token.",
+        (*LOCAL_BY_ID, "check register"),
+        status("200|404|500", DENIED) + status(DENIED, "200|404|500"),
+        is_absent_or_hidden_at_agent,
+    ),
+    Intended(
         "node checks in an agent's health reply",
-        "The notes and output of a node's checks need `node` read. Consul shows them with `service` read alone.",
+        "The checks of a node need `node` read. Consul shows them with `service` read alone.",
         HEALTH,
-        HIDES + SHOWS,
-        lambda case, d: (
-            d.row
-            and d.row.kind == "check"
-            and not d.row.owner
-            and not case.token.reads("node", AGENT)
-            and (d.lictor == "lacks" or not d.row.field("Notes"))
-            and twin(d.row, case.consul.rows + case.lictor.rows)
-        ),
+        HIDES,
+        the_row(lambda case, row: row.kind == "check" and not row.owner and not case.token.reads("node", AGENT)),
     ),
     Intended(
         "transaction results from an unreadable node",
@@ -261,7 +342,7 @@ INTENDED = [
             and case.token.reads("service", d.row.name) == (d.lictor == "has") != case.token.reads("service", d.row.id)
         ),
     ),
-    # Both refuse, with different statuses.
+    # Different answers for what is missing or hidden.
     Intended(
         "deregistering what does not exist",
         "Consul tells any caller that an ID is unknown. In Lictor that takes `node` write, and is then no error.",
@@ -294,13 +375,49 @@ INTENDED = [
         consul_says(UNKNOWN_TOKEN),
     ),
     Intended(
+        "reading a missing query with an unknown token",
+        "Lictor checks the token first. Consul looks for the query first.",
+        ("query get",),
+        status("404", UNKNOWN_TOKEN),
+        lambda case, _: case.token.is_deleted,
+    ),
+    Intended(
         "coordinate of an unreadable node",
         "Lictor answers as for a node without a coordinate.",
         ("coordinate node",),
         status(DENIED, "404"),
         lambda case, _: not case.token.reads("node", case.request.target),
     ),
+    Intended(
+        "no readable key below the root",
+        "Lictor answers 404 as for every other prefix. Consul answers with an empty list for the empty prefix.",
+        ("kv keys",),
+        status("200", "404"),
+        lambda case, _: case.request.path.startswith("kv/?") and not case.consul.rows,
+    ),
+    # Lictor needs a weaker rule.
+    Intended(
+        "check-not-exists",
+        "The operation changes nothing, so `key` read suffices, as for the other checks. Consul needs write.",
+        ("txn",),
+        operation("denied", "ok|failed"),
+        any_target(lambda case, t: t.verb == "check-not-exists" and case.token.reads("key", t.id)),
+    ),
     # Differences that do not depend on the token.
+    Intended(
+        "a session that a transaction ends",
+        "Lictor ends it after the last operation, so later operations still see its locks. Consul ends it at once.",
+        ("txn",),
+        HIDES + SHOWS + DROPS + KEEPS + operation("ok", "failed") + operation("failed", "ok"),
+        meets_ending_session,
+    ),
+    Intended(
+        "reading a node by its name and another ID",
+        "Lictor goes by the name, as for writes. Consul goes by the ID.",
+        ("txn",),
+        operation("failed", "ok") + operation("ok", "failed"),
+        has_other_node_id,
+    ),
     Intended(
         "the service `consul` of a server",
         "A server lists it among its own services, as in Consul 0.7.",
