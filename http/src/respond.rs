@@ -124,6 +124,7 @@ pub(crate) fn respond(reply: &Reply, view: View<'_>) -> HttpResponse {
         | Response::Snapshot(_)
         | Response::SnapshotPiece(_)
         | Response::CaughtUpAt(_)
+        | Response::AclChanges(_)
         | Response::TokenUnchanged => {
             reply::plain(StatusCode::INTERNAL_SERVER_ERROR, "the agent's answer cannot be shown")
         }

@@ -48,6 +48,7 @@ impl NoticeLog {
             Notice::Servers(
                 event @ (ServerEvent::Bootstrapped { .. }
                 | ServerEvent::WaitingForOthers { .. }
+                | ServerEvent::ReplicationResumed { .. }
                 | ServerEvent::InForce { .. }),
             ) => {
                 tracing::info!("{event}");
@@ -57,6 +58,9 @@ impl NoticeLog {
                 tracing::info!("autopilot: {event}");
             }
             Notice::UserEvent { name, id } => tracing::debug!("agent: new event: {name} ({id})"),
+            Notice::Servers(event @ ServerEvent::ReplicationFailed { is_repeated: true, .. }) => {
+                tracing::debug!("{event}")
+            }
             Notice::Servers(event) => tracing::warn!("{event}"),
             Notice::PeersRecovered => {
                 tracing::warn!("{PEERS}: the members that it names are committed and in force; the file is removed");

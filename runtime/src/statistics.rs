@@ -8,7 +8,7 @@ use lictor_core::api::health::{CRITICAL, PASSING, WARNING};
 use lictor_core::api::operator::Health;
 use lictor_core::gossip::{self, Gossip};
 use lictor_core::id::{Index, Term, WriteSeq};
-use lictor_core::io::{Notice, PoolEvent, SnapshotEvent};
+use lictor_core::io::{Notice, PoolEvent, ServerEvent, SnapshotEvent};
 use lictor_core::raft::{self, Role};
 use lictor_core::server_info::ServerInfo;
 use lictor_core::time::{Duration, Instant};
@@ -101,6 +101,8 @@ pub struct Totals {
     pub user_events: u64,
     /// Invalid messages of other agents.
     pub dropped_messages: u64,
+    /// Failed attempts to replicate the tokens of the primary datacenter.
+    pub replication_failures: u64,
     /// Whether the disk has been full since it last had room.
     pub is_disk_full: bool,
 }
@@ -184,6 +186,7 @@ impl Observer {
             },
             Notice::UserEvent { .. } => totals.user_events += 1,
             Notice::Dropped { .. } => totals.dropped_messages += 1,
+            Notice::Servers(ServerEvent::ReplicationFailed { .. }) => totals.replication_failures += 1,
             Notice::DiskFull => totals.is_disk_full = true,
             Notice::DiskHasRoom { .. } => totals.is_disk_full = false,
             _ => {}

@@ -232,6 +232,28 @@ pub enum ServerEvent {
         /// The server's name.
         name: String,
     },
+    /// An attempt to replicate the primary datacenter's tokens has failed, and will be repeated.
+    #[error("acl: token replication from {primary} failed: {reason}")]
+    ReplicationFailed {
+        /// The primary datacenter.
+        primary: String,
+        /// The cause.
+        reason: String,
+        /// Whether the same cause was reported within the last minute. Such a failure is counted, but need not be logged.
+        is_repeated: bool,
+    },
+    /// Token replication has caught up after a failure.
+    #[error("acl: token replication from {primary} is up to date")]
+    ReplicationResumed {
+        /// The primary datacenter.
+        primary: String,
+    },
+    /// The leader has created the configured management token in a cluster that has had tokens before.
+    #[error(
+        "acl: created the management token of acl.tokens.initial_management (acl_master_token), which was missing; to delete it \
+         permanently, also remove that setting from all servers"
+    )]
+    InitialTokenCreated,
 }
 
 /// An event in the gossip pool.

@@ -114,6 +114,8 @@ pub(crate) struct ReplicationJson {
     replicated_token_index: u64,
     last_success: String,
     last_error: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_error_message: Option<String>,
 }
 
 impl ReplicationJson {
@@ -127,12 +129,13 @@ impl ReplicationJson {
             running: status.source.is_some(),
             source_datacenter: status.source.clone().unwrap_or_default(),
             replication_type: if status.source.is_some() { "tokens" } else { "" },
-            // Copies of tokens have the rules of their policies and roles.
+            // Tokens, policies and roles are replicated together.
             replicated_index: status.index.0,
             replicated_role_index: status.index.0,
             replicated_token_index: status.index.0,
             last_success: time(status.succeeded),
             last_error: time(status.failed),
+            last_error_message: status.error.clone(),
         }
     }
 }
@@ -253,12 +256,13 @@ mod tests {
         });
         assert_eq!(shown(&Replication::default()), off);
         let (source, succeeded) = (Some("dc1".to_owned()), Some(Duration::from_secs(60)));
-        let status = Replication { source, index: Index(7), succeeded, failed: None };
+        let status = Replication { source, index: Index(7), succeeded, ..Replication::default() };
         let on = json!({
             "Enabled": true, "Running": true, "SourceDatacenter": "dc1", "ReplicatedIndex": 7,
             "LastSuccess": "2016-11-24T15:06:40Z", "LastError": NEVER, "ReplicationType": "tokens",
             "ReplicatedTokenIndex": 7, "ReplicatedRoleIndex": 7
         });
         assert_eq!(shown(&status), on);
+        assert_eq!(shown(&Replication { error: Some("why".to_owned()), ..status })["LastErrorMessage"], "why");
     }
 }

@@ -123,6 +123,8 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
             "Sessions with a TTL. Only the leader has it."),
         row(Gauge, "lictor.store.tokens", "", |r| maybe(r.catalog.map(|all| all.tokens)),
             "ACL tokens."),
+        row(Counter, "lictor.acl.replication_failures_total", "", |r| one(r.agent.totals.replication_failures),
+            "Failed attempts of this server, as the leader, to replicate the tokens of the primary datacenter."),
     ]),
     ("Services and checks of this agent", &[
         row(Gauge, "lictor.services", "", |r| one(r.agent.services),

@@ -1,5 +1,6 @@
 //! What machines return to the agent. They change nothing but themselves; `machines.rs` does the rest.
 
+use super::calls::tokens::Question;
 use crate::api::{Call, Reply};
 use crate::exec::PendingRequest;
 use crate::gossip::{Member, TimedEvent};
@@ -50,10 +51,9 @@ pub(crate) enum InternalCall {
     Registrations(u64),
     /// A call for a job of remote execution.
     Exec(PendingRequest),
-    /// The question what the token with this ID allows. Any server may answer that it exists, and the leader that it
-    /// does not.
-    Token { id: String, of_leader: bool },
-    /// The tokens of the datacenter that keeps them, which the leader copies.
+    /// The resolution of a token by a server.
+    Token(Question),
+    /// The leader's request for the primary datacenter's tokens, or for their changes.
     TokenList,
     /// An operation on the keys that encrypt gossip, in another datacenter.
     Keys { operation: u64, datacenter: String },

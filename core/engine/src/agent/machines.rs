@@ -2,7 +2,6 @@
 
 use super::action::{Action, InternalCall};
 use super::calls::Caller;
-use super::calls::tokens::KnownTokens;
 use super::file_tasks::{Purpose, WhenDurable};
 use super::leadership::{self, Proposal};
 use super::raft_view::RaftView;
@@ -89,10 +88,8 @@ impl Agent {
         self.services.registrations.set_silent(is_leaving);
         self.services.registrations.close_batch(now);
         self.services.poll_registrations(&mut self.cx);
-        while let Some(id) = self.calls.tokens.poll_question(now) {
-            self.resolve_token(id, false);
-        }
-        if let Some(call) = self.leadership.poll_token_list(&self.cx) {
+        self.poll_tokens();
+        if let Some(call) = self.leadership.poll_replication(&mut self.cx, &self.store) {
             // One of an earlier term may still be open.
             self.cx.act(Action::Cancel(InternalCall::TokenList));
             self.cx.act(Action::Call(InternalCall::TokenList, call));
@@ -168,11 +165,8 @@ impl Agent {
                     self.calls.wake_local();
                 }
                 InternalCall::Exec(asked) => self.services.runner.handle_answer(self.cx.now, asked, reply),
-                InternalCall::Token { id, of_leader: false } if KnownTokens::is_unknown(&reply) => {
-                    self.resolve_token(id, true);
-                }
-                InternalCall::Token { id, .. } => self.handle_token(&id, &reply),
-                InternalCall::TokenList => self.leadership.handle_token_list(self.cx.now, &self.store, &reply),
+                InternalCall::Token(question) => self.handle_token_reply(question, &reply),
+                InternalCall::TokenList => self.leadership.handle_replication(self.cx.now, &self.store, reply),
                 InternalCall::Keys { operation, datacenter } => {
                     self.membership.handle_remote_keys(operation, &datacenter, reply);
                     self.poll_membership();

@@ -100,9 +100,11 @@ macro_rules! kind_of {
                 Prepared::Create(_) | Prepared::Update { .. } | Prepared::Delete { .. } => Kind::Write,
             },
             Request::Acl(request) => match request {
-                Acl::Info { read, .. } | Acl::Resolve { read, .. } | Acl::List { read } | Acl::Query { read, .. } => {
-                    Kind::Read(Source::Table, read)
-                }
+                Acl::Info { read, .. }
+                | Acl::Resolve { read, .. }
+                | Acl::List { read }
+                | Acl::Query { read, .. }
+                | Acl::Changes { read, .. } => Kind::Read(Source::Table, read),
                 Acl::Set(_) | Acl::Clone { .. } | Acl::Destroy { .. } | Acl::Change(_) => Kind::Write,
                 Acl::Permit(Permission::ReadAgent | Permission::WriteAgent) | Acl::Hold(_) => Kind::Local,
                 Acl::Permit(_) => Kind::AnyServer,

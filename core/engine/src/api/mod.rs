@@ -329,6 +329,8 @@ pub enum Response {
     Usage(Read<operator::Usage>),
     /// [`agent::Request::Service`] and `ServicesNamed`: at least one service, each with its checks and those of the node.
     LocalHealth(Vec<(catalog::Service, Vec<catalog::Check>)>),
+    /// [`acl::Request::Changes`].
+    AclChanges(Read<Box<acl::Page>>),
     /// [`cached::Request`].
     Cached(cached::Answer),
     /// [`snapshot::Request::Save`] from a client of this very agent. The variant cannot be sent, and stands last: a
@@ -374,6 +376,7 @@ impl Response {
             | Self::Sessions(Read { meta, .. })
             | Self::Queries(Read { meta, .. })
             | Self::AclRecords(Read { meta, .. })
+            | Self::AclChanges(Read { meta, .. })
             | Self::Tokens(Read { meta, .. }) => Some(meta),
             _ => None,
         }

@@ -5,6 +5,7 @@
 //! | 7 | the base, that of release 89cece7: every agent of a cluster knows it |
 //! | 8 | the version in force as an entry of the log; prepared queries that choose by metadata and ignore checks |
 //! | 9 | policies, roles, and tokens with accessors and expiry; refusals that name what is missing; types of checks, lists of checks in sessions, registrations that keep or rename their node |
+//! | 10 | incremental replication of tokens, policies and roles, and the cause of its failure |
 //!
 //! A message is written in the oldest version that has a place for its content, and its layout (`layout/`) says which that is. A command
 //! of the log may only need what is *in force*: see [`Store::protocol`](crate::store::Store::protocol).
@@ -33,8 +34,10 @@ impl Protocol {
     pub const V8: Self = Self(8);
     /// Access control has policies and roles. A restoration takes place once, however often its steps come.
     pub const V9: Self = Self(9);
+    /// Tokens, policies and roles are replicated incrementally.
+    pub const V10: Self = Self(10);
     /// The newest version that this build knows.
-    pub const NEWEST: Self = Self::V9;
+    pub const NEWEST: Self = Self::V10;
 
     /// Returns the version of a file's format while this version of the protocol is in force. `base` is the one of the base: as long as that is
     /// in force, the release before this one reads all files.
@@ -46,7 +49,7 @@ impl Protocol {
     /// Returns the version of the protocol that a file's format belongs to; `None` if it is not known.
     #[must_use]
     pub(crate) fn from_files(version: u32, base: u32) -> Option<Self> {
-        let known = [Self::V7, Self::V8, Self::V9];
+        let known = [Self::V7, Self::V8, Self::V9, Self::V10];
         known.into_iter().find(|protocol| protocol.of_files(base) == version)
     }
 }

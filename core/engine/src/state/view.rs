@@ -239,7 +239,11 @@ impl View {
             configuration: Configuration::clone(configuration),
             configuration_index: *configuration_index,
         };
-        crate::snapshot::image(&meta, Store::clone(&self.store), self.config.snapshots.piece_bytes)
+        crate::snapshot::image(
+            &meta,
+            authorize::exportable(&self.config, &self.store),
+            self.config.snapshots.piece_bytes,
+        )
     }
 
     /// Returns the leader's address. A view that is old names this server no more: it may have been deposed since, while

@@ -9,6 +9,7 @@
 //! | `shared.rs` | the answer to a long read that others ask for as well |
 //! | `resend.rs` | the policy for servers that do not answer, and what a reply may hold |
 //! | `tokens.rs` | what tokens allow, for an agent that stores none |
+//! | `token_cache.rs` | the bounded map in which `tokens.rs` keeps its answers |
 //! | `permissions.rs` | the tokens of waiting calls, which are resolved again when they may have changed |
 //! | `dedup.rs` | the writes of other agents that were seen before |
 //! | `internal.rs` | calls that the agent itself makes |
@@ -23,6 +24,7 @@ mod permissions;
 pub(super) mod resend;
 pub(super) mod shared;
 pub(super) mod target;
+mod token_cache;
 pub(super) mod tokens;
 pub(super) mod write;
 
@@ -424,7 +426,8 @@ impl Calls {
         if self.has_more() {
             Some(Instant::ZERO)
         } else {
-            Instant::earlier(self.deadlines.next(), self.permissions.poll_timeout())
+            let tokens = Instant::earlier(self.tokens.poll_timeout(), self.permissions.poll_timeout());
+            Instant::earlier(self.deadlines.next(), tokens)
         }
     }
 

@@ -1,237 +1,354 @@
-//! What tokens allow, as servers have told it: for agents that store no tokens themselves, as they are no servers, or belong to another
-//! datacenter than the tokens.
+//! Token resolution for agents that do not own the tokens: client agents, and servers of secondary datacenters.
 //!
-//! An answer counts for a while (`acl_ttl`). If no server answers later, the down policy decides, and goes on to decide while the
-//! servers are asked again: only the first call waits for them.
+//! An answer of the primary datacenter is valid for `acl.token_ttl`, counted from the moment at which the primary knew it to be
+//! true. So the time that an answer spends in a lagging server or in another agent's cache is not added to the TTL.
+//!
+//! If no server answers, the down policy decides. `extend-cache` uses the cached answer or the local replica, whichever is newer.
+//! During such an outage the agent probes the servers continuously, and known tokens are accepted without waiting.
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::token_cache::TokenCache;
 use crate::acl::Authority;
 use crate::api::acl::{ANONYMOUS, Request, Token};
-use crate::api::{Call, Consistency, Error, ReadOptions, Reply, Response};
-use crate::authorize;
+use crate::api::{Call, Consistency, Error, Read, ReadMeta, ReadOptions, Reply, Response};
 use crate::config::{Acl, Config, DownPolicy};
-use crate::store::acl::authority_of;
+use crate::id::Index;
+use crate::store::Store;
+use crate::store::acl::{ReplicaMark, authority_of};
 use crate::time::{Duration, Instant};
+use crate::{authorize, wire};
 
-/// Time for which a call waits until a server tells what its token allows.
-pub(crate) const WAIT: Duration = Duration::from_secs(3);
+/// The time for which a call waits for its token to be resolved.
+const WAIT: Duration = Duration::from_secs(3);
 
-/// Time after which the servers are asked again if none has answered, …
-const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// The same for a client agent of a secondary datacenter. Its server falls back to the replica after [`WAIT`].
+const RELAYED_WAIT: Duration = Duration::from_secs(4);
 
-/// … and for which the down policy decides meanwhile.
-const DOWN_TTL: Duration = Duration::from_secs(20);
+/// The shortest time between two probes, and between two attempts to resolve one token.
+const RETRY: Duration = Duration::from_secs(1);
 
-/// Most tokens that are remembered. The one that was asked for longest ago makes room.
-const MAX_TOKENS: usize = 1024;
+/// The age that marks an answer which a secondary's server gives from its own knowledge, as the primary is unreachable.
+pub(crate) const FALLBACK_AGE: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// Known tokens by ID.
-#[derive(Debug, Default)]
-pub(crate) struct KnownTokens(BTreeMap<String, Known>);
+/// The limits of the cache for tokens that exist or have existed.
+const MAX_KNOWN: usize = 16_384;
+const MAX_KNOWN_BYTES: usize = 64 << 20;
 
-#[derive(Debug)]
-struct Known {
-    /// The permissions that count; an error if there is no such token.
-    answer: Result<Authority, Error>,
-    /// The permissions that a server has told last; `None` if none ever has.
-    told: Option<Result<Authority, Error>>,
-    /// The fingerprint of the token that was told last.
-    fingerprint: Option<u64>,
-    /// Time at which the answer was learned. It counts at that time at least, so that the calls that waited for it go on.
+/// The limits of each of the caches for unknown and for unresolved tokens, which anybody can fill.
+const MAX_UNKNOWN: usize = 1024;
+const MAX_UNKNOWN_BYTES: usize = 1 << 20;
+
+/// Returns how long a call waits for its token to be resolved.
+pub(crate) fn wait(config: &Config) -> Duration {
+    if config.server || authorize::keeps_tokens(config) { WAIT } else { RELAYED_WAIT }
+}
+
+/// The inputs of token resolution.
+#[derive(Clone, Copy)]
+pub(crate) struct Sources<'a> {
+    pub(crate) now: Instant,
+    pub(crate) config: &'a Config,
+    /// The store, if this is a server that replicates tokens and has applied its log.
+    pub(crate) replica: Option<&'a Store>,
+}
+
+impl Sources<'_> {
+    fn ttl(&self) -> Duration {
+        self.config.acl.ttl.unwrap_or(Acl::TTL)
+    }
+
+    fn extends_cache(&self) -> bool {
+        self.config.acl.when_down == DownPolicy::ExtendCache
+    }
+}
+
+/// An open request to resolve a token.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Question {
+    pub(crate) id: String,
+    /// Whether only the leader may answer.
+    of_leader: bool,
+    asked: Instant,
+    /// The state of the replica at that time.
+    mark: ReplicaMark,
+    /// The fingerprint of the cached token, which the server need not send again.
+    known: Option<u64>,
+}
+
+impl Question {
+    pub(crate) fn call(&self) -> Call {
+        let consistency = if self.of_leader { Consistency::Default } else { Consistency::Stale };
+        let read = ReadOptions { consistency, ..ReadOptions::default() };
+        Call::new(Request::Resolve { id: self.id.clone(), known: self.known, read })
+    }
+}
+
+/// A server's answer about one token.
+#[derive(Clone, Debug)]
+pub(crate) struct Answer {
+    /// The token; `None` if it does not exist.
+    pub(crate) token: Option<Arc<Token>>,
+    authority: Result<Authority, Error>,
+    /// The primary's index that the answer reflects; 0 if it is unknown.
+    index: Index,
+    known_leader: bool,
+    /// The time at which the answer was true.
+    dated: Instant,
+    /// The time at which it arrived. It is valid at that instant even if it has expired, so that waiting calls proceed.
     learned: Instant,
-    /// Time from which on a server is asked again.
-    expires: Instant,
-    /// Time from which on a server is asked again although the answer counts, as the down policy has given it.
-    ask_again: Option<Instant>,
-    /// Whether the answer was used since the servers were asked.
-    is_used: Cell<bool>,
+    /// The state of the replica when the question was asked.
+    mark: ReplicaMark,
+}
+
+impl Answer {
+    fn is_current(&self, sources: Sources<'_>) -> bool {
+        sources.now < self.dated + sources.ttl() || sources.now == self.learned
+    }
+
+    /// Returns the answer as a reply to another agent.
+    pub(crate) fn relayed(&self, now: Instant) -> Read<Vec<Arc<Token>>> {
+        let meta = ReadMeta { index: self.index, known_leader: self.known_leader, last_contact: now.since(self.dated) };
+        Read { meta, value: self.token.iter().cloned().collect() }
+    }
+}
+
+/// The newest information about a token that is available without the primary.
+pub(crate) enum Knowledge<'a> {
+    Cached(&'a Answer),
+    Replica(&'a Store),
+    Nothing,
+}
+
+/// A period in which no server answers.
+#[derive(Debug)]
+struct Outage {
+    /// The time of the next probe; `None` while one is open.
+    probe_at: Option<Instant>,
+}
+
+/// The cached answers, by secret.
+#[derive(Debug, Default)]
+pub(crate) struct KnownTokens {
+    known: TokenCache<Answer, MAX_KNOWN, MAX_KNOWN_BYTES>,
+    unknown: TokenCache<Answer, MAX_UNKNOWN, MAX_UNKNOWN_BYTES>,
+    /// The tokens that could not be resolved, with the time of the failure.
+    unresolved: TokenCache<Instant, MAX_UNKNOWN, MAX_UNKNOWN_BYTES>,
+    /// The tokens that the leader is being asked about, each with the answer to use if the leader stays silent.
+    doubted: BTreeMap<String, Option<Answer>>,
+    outage: Option<Outage>,
+    last_answer: Option<Instant>,
+    /// The log index that this server must apply after its start before it uses its replica; `None` until it knows a leader.
+    pub(crate) replica_valid_from: Option<Index>,
 }
 
 impl KnownTokens {
-    /// Returns what a token allows, if a server has told it recently.
-    pub(crate) fn get(&self, now: Instant, id: &str) -> Option<Result<Authority, Error>> {
-        let known = self.0.get(id).filter(|known| now < known.expires || now == known.learned)?;
-        known.is_used.set(true);
-        Some(known.answer.clone())
+    /// Returns what a token allows; `None` if a server must be asked first.
+    pub(crate) fn get(&self, sources: Sources<'_>, id: &str) -> Option<Result<Authority, Error>> {
+        let current = self.cached(id).filter(|answer| answer.is_current(sources));
+        let is_outdated = |answer: &Answer| {
+            sources.now != answer.learned && sources.replica.is_some_and(|store| store.replica_changed(id, answer.mark))
+        };
+        if let Some(answer) = current.filter(|answer| !is_outdated(answer)) {
+            return Some(answer.authority.clone());
+        }
+        if !self.is_unreachable(sources, id) {
+            return None;
+        }
+        let extended = if sources.extends_cache() || current.is_some() { self.extended(sources, id) } else { None };
+        Some(extended.unwrap_or_else(|| Ok(authorize::while_down(&sources.config.acl))))
     }
 
-    /// Returns a token that is in use, and of which the servers are to be asked again.
-    pub(crate) fn poll_question(&mut self, now: Instant) -> Option<String> {
-        let is_due = |known: &Known| known.is_used.get() && known.ask_again.is_some_and(|due| due <= now);
-        let (id, known) = self.0.iter_mut().find(|(_, known)| is_due(known))?;
-        known.ask_again = None;
-        Some(id.clone())
-    }
-
-    /// Returns what a token allowed when that was last known.
+    /// Returns what a token allowed according to the last answer, however old.
     pub(crate) fn latest(&self, id: &str) -> Option<Result<Authority, Error>> {
-        self.0.get(id).map(|known| known.answer.clone())
+        self.cached(id).map(|answer| answer.authority.clone())
     }
 
-    /// Returns the call that asks any server for a token, or the leader. A token that has not changed is not sent again.
-    pub(crate) fn question(&self, id: &str, of_leader: bool) -> Call {
-        let consistency = if of_leader { Consistency::Default } else { Consistency::Stale };
-        let known = self.0.get(id).and_then(|known| known.fingerprint);
-        let read = ReadOptions { consistency, ..ReadOptions::default() };
-        Call::new(Request::Resolve { id: id.to_owned(), known, read })
+    /// Returns the answer about a token if it has arrived at this instant.
+    pub(crate) fn just_learned(&self, now: Instant, id: &str) -> Option<&Answer> {
+        self.cached(id).filter(|answer| answer.learned == now)
     }
 
-    /// Returns whether a server does not know a token. It may have been made a moment ago, so that only the leader knows it.
-    pub(crate) fn is_unknown(reply: &Reply) -> bool {
-        matches!(reply, Ok(Response::Tokens(read)) if read.value.is_empty())
+    /// Returns whether a call with this token proceeds without asking the servers, as they do not answer.
+    ///
+    /// A token is never refused or given the down policy without an attempt of its own: the outage may just have ended.
+    pub(crate) fn is_unreachable(&self, sources: Sources<'_>, id: &str) -> bool {
+        let has_failed = self.unresolved.get(id).is_some_and(|at| self.outage.is_some() || sources.now < *at + RETRY);
+        has_failed
+            || self.outage.is_some() && sources.extends_cache() && matches!(self.extended(sources, id), Some(Ok(_)))
     }
 
-    /// Takes in what the servers say of a token, or that none has answered. `copy` is our own copy of it.
-    pub(crate) fn learn(&mut self, now: Instant, config: &Config, id: &str, reply: &Reply, copy: Option<&Arc<Token>>) {
-        let (scope, config) = (authorize::scope(config), &config.acl);
-        let granted = |token| Ok(authority_of(token, scope)?.enforcing(config.enforced));
-        let before = self.0.get(id);
-        let (told, fingerprint) = before.map_or((None, None), |known| (known.told.clone(), known.fingerprint));
-        let (answer, fingerprint) = match (reply, &told) {
-            (Ok(Response::Tokens(read)), _) => match read.value.first() {
-                Some(token) => (granted(token), Some(token.fingerprint())),
-                None if id == ANONYMOUS => {
-                    (Ok(Authority::limited(Arc::default(), scope.allows_by_default).enforcing(config.enforced)), None)
-                }
-                None => (Err(Error::UnknownToken), None),
-            },
-            (Ok(Response::TokenUnchanged), Some(told)) => (told.clone(), fingerprint),
+    /// Returns the cached answer or the replica, whichever is newer.
+    pub(crate) fn knowledge<'a>(&'a self, sources: Sources<'a>, id: &str) -> Knowledge<'a> {
+        match (self.cached(id), sources.replica) {
+            (Some(answer), Some(store)) if store.replica_supersedes(id, answer.mark, answer.index) => {
+                Knowledge::Replica(store)
+            }
+            (Some(answer), _) => Knowledge::Cached(answer),
+            (None, Some(store)) if store.has_complete_replica() => Knowledge::Replica(store),
+            (None, _) => Knowledge::Nothing,
+        }
+    }
+
+    fn cached(&self, id: &str) -> Option<&Answer> {
+        self.known.get(id).or_else(|| self.unknown.get(id))
+    }
+
+    /// Returns what a token allows according to [`knowledge`](Self::knowledge).
+    fn extended(&self, sources: Sources<'_>, id: &str) -> Option<Result<Authority, Error>> {
+        let config = sources.config;
+        match self.knowledge(sources, id) {
+            Knowledge::Cached(answer) => Some(answer.authority.clone()),
+            Knowledge::Replica(store) => {
+                let authority = store.authority_in(authorize::scope(config), Some(id));
+                // Consul 0.7 applies the down policy to a token that it has never seen.
+                let is_decided = authority.is_ok() || config.acl.refuses_openly || self.cached(id).is_some();
+                is_decided.then(|| authority.map(|authority| authority.enforcing(config.acl.enforced)))
+            }
+            Knowledge::Nothing => None,
+        }
+    }
+
+    /// Returns a question about a token, for any server or for the leader.
+    pub(crate) fn question(&self, sources: Sources<'_>, id: String, of_leader: bool) -> Question {
+        let mark = sources.replica.map(Store::replica_mark).unwrap_or_default();
+        // "Unchanged" has no index, so it could not be compared with a replica that has moved on.
+        let known = self.cached(&id).filter(|answer| answer.mark == mark).and_then(|answer| answer.token.as_ref());
+        Question { known: known.map(|token| token.fingerprint()), id, of_leader, asked: sources.now, mark }
+    }
+
+    /// Returns the time of the next probe.
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
+        self.outage.as_ref()?.probe_at
+    }
+
+    /// Returns the token to ask about in order to notice the end of an outage, if a probe is due.
+    pub(crate) fn poll_probe(&mut self, now: Instant) -> Option<String> {
+        self.outage.as_mut()?.probe_at.take_if(|due| *due <= now).map(|_| ANONYMOUS.to_owned())
+    }
+
+    /// Handles the reply to a question. Returns whether the leader must confirm it.
+    pub(crate) fn handle_reply(&mut self, sources: Sources<'_>, question: &Question, reply: &Reply) -> bool {
+        let id = question.id.as_str();
+        let cached = self.cached(id);
+        let (token, meta) = match (reply, cached) {
+            (Ok(Response::Tokens(read)), _) => (read.value.first().cloned(), read.meta),
+            (Ok(Response::TokenUnchanged), Some(answer))
+                if answer.token.as_ref().map(|token| token.fingerprint()) == question.known =>
+            {
+                (answer.token.clone(), ReadMeta { index: answer.index, known_leader: true, ..ReadMeta::default() })
+            }
+            (Ok(Response::TokenUnchanged), _) if !question.of_leader => return true,
             _ => {
-                let copy = copy.filter(|_| config.replication_token.is_some()).map(granted);
-                let extended = copy.or_else(|| told.clone()).filter(|_| config.when_down == DownPolicy::ExtendCache);
-                let answer = extended.unwrap_or_else(|| Ok(authorize::while_down(config)));
-                let (expires, ask_again) = (now + DOWN_TTL, Some(now + ASK_AGAIN_AFTER));
-                let is_used = Cell::default();
-                return self.insert(id, Known { answer, told, fingerprint, learned: now, expires, ask_again, is_used });
+                self.handle_failure(sources, question);
+                return false;
             }
         };
-        let (told, expires) = (Some(answer.clone()), now + config.ttl.unwrap_or(Acl::TTL));
-        let is_used = Cell::default();
-        self.insert(id, Known { answer, told, fingerprint, learned: now, expires, ask_again: None, is_used });
+        let is_fallback = meta.last_contact >= FALLBACK_AGE;
+        if is_fallback && !sources.extends_cache() {
+            self.handle_failure(sources, question);
+            return false;
+        }
+        let is_behind = cached.is_some_and(|answer| meta.index < answer.index)
+            || sources.replica.is_some_and(|store| meta.index < store.replicated_index());
+        let is_revocation = token.is_none() && self.is_known(sources, id);
+        let mut answer = answer_of(sources, question, token, meta);
+        if is_fallback {
+            answer.dated = question.asked;
+            // The server may know less than this agent. Without indexes, a token that was seen revoked stays revoked.
+            let is_newer = |old: &&Answer| is_behind && (meta.index > Index(0) || old.token.is_none());
+            if let Some(newer) = cached.filter(is_newer) {
+                answer = Answer { dated: answer.dated, learned: answer.learned, ..newer.clone() };
+            }
+        }
+        self.last_answer = Some(sources.now);
+        if self.outage.take().is_some() {
+            self.unresolved = TokenCache::default();
+        }
+        let is_old = meta.last_contact >= sources.ttl().max(RETRY);
+        // Only the leader is certain to know a token that was just created.
+        if !question.of_leader && !is_fallback && (answer.token.is_none() || is_behind || is_old) {
+            let is_usable = !is_behind && (answer.token.is_some() || is_revocation);
+            self.doubted.insert(id.to_owned(), is_usable.then_some(answer));
+            return true;
+        }
+        self.doubted.remove(id);
+        self.insert(sources, id, answer);
+        false
     }
 
-    fn insert(&mut self, id: &str, known: Known) {
-        if self.0.len() >= MAX_TOKENS && !self.0.contains_key(id) {
-            let oldest = self.0.iter().min_by_key(|(_, known)| known.expires).map(|(id, _)| id.clone());
-            oldest.and_then(|id| self.0.remove(&id));
+    /// Records that a call has waited in vain for its token. A late answer still counts for later calls.
+    pub(crate) fn handle_timeout(&mut self, sources: Sources<'_>, id: &str) {
+        let is_silent = self.last_answer.is_none_or(|at| sources.now.since(at) >= wait(sources.config));
+        if is_silent && !self.doubted.contains_key(id) {
+            self.outage.get_or_insert(Outage { probe_at: Some(sources.now) });
         }
-        self.0.insert(id.to_owned(), known);
+        self.give_up(sources, id);
+    }
+
+    fn handle_failure(&mut self, sources: Sources<'_>, question: &Question) {
+        let probe_at = Some(question.asked + RETRY).max(Some(sources.now));
+        match &mut self.outage {
+            Some(outage) if question.id == ANONYMOUS => outage.probe_at = probe_at,
+            None if !question.of_leader && self.last_answer.is_none_or(|at| at < question.asked) => {
+                self.outage = Some(Outage { probe_at });
+            }
+            _ => {}
+        }
+        self.give_up(sources, &question.id);
+        if question.of_leader {
+            self.doubted.remove(&question.id);
+        }
+    }
+
+    /// Accepts the answer that the leader has not confirmed, or else leaves the token to the down policy.
+    fn give_up(&mut self, sources: Sources<'_>, id: &str) {
+        match self.doubted.get(id).cloned().flatten() {
+            Some(answer) => self.insert(sources, id, Answer { dated: sources.now, learned: sources.now, ..answer }),
+            None => self.unresolved.insert(id, sources.now, 0),
+        }
+    }
+
+    /// Returns whether a token exists or has existed, as far as this agent knows.
+    fn is_known(&self, sources: Sources<'_>, id: &str) -> bool {
+        id == ANONYMOUS
+            || self.known.get(id).is_some()
+            || sources.replica.is_some_and(|store| store.token(id).is_some())
+    }
+
+    fn insert(&mut self, sources: Sources<'_>, id: &str, answer: Answer) {
+        self.unresolved.remove(id);
+        // A revocation stays with the known tokens: if a flood evicted it, a lagging replica would bring the token back.
+        if answer.token.is_some() || self.is_known(sources, id) {
+            self.unknown.remove(id);
+            let bytes = answer.token.as_ref().map_or(0, |token| wire::size(&**token));
+            self.known.insert(id, answer, bytes);
+        } else {
+            self.unknown.insert(id, answer, 0);
+        }
+    }
+}
+
+fn answer_of(sources: Sources<'_>, question: &Question, token: Option<Arc<Token>>, meta: ReadMeta) -> Answer {
+    let scope = authorize::scope(sources.config);
+    let authority = match &token {
+        Some(token) => authority_of(token, scope),
+        None if question.id == ANONYMOUS => Ok(Authority::limited(Arc::default(), scope.allows_by_default)),
+        None => Err(Error::UnknownToken),
+    };
+    let age = u64::try_from(meta.last_contact.as_nanos()).unwrap_or(u64::MAX);
+    Answer {
+        token,
+        authority: authority.map(|authority| authority.enforcing(sources.config.acl.enforced)),
+        index: meta.index,
+        known_leader: meta.known_leader,
+        dated: Instant::from_nanos(question.asked.as_nanos().saturating_sub(age)),
+        learned: sources.now,
+        mark: question.mark,
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::api::acl::Kind;
-    use crate::api::{Read, ReadMeta};
-    use crate::config::DefaultPolicy;
-    use crate::id::{Index, PeerId};
-
-    const TTL: Duration = Acl::TTL;
-
-    fn with(acl: &Acl) -> Config {
-        Config { acl: acl.clone(), ..Config::new(PeerId::default(), "a", "10.0.0.1:8300".parse().unwrap()) }
-    }
-
-    fn told(tokens: &[(&str, &str)]) -> Reply {
-        let token = |(id, rules): &(&str, &str)| {
-            let (id, rules) = ((*id).to_owned(), (*rules).to_owned());
-            let (create_index, modify_index) = (Index(1), Index(1));
-            Arc::new(Token { id, kind: Kind::Client, rules, create_index, modify_index, ..Token::default() })
-        };
-        Ok(Response::Tokens(Read { meta: ReadMeta::default(), value: tokens.iter().map(token).collect() }))
-    }
-
-    #[test]
-    fn answer_counts_until_it_expires() {
-        let mut tokens = KnownTokens::default();
-        let config = Acl { ttl: Some(Duration::from_secs(5)), by_default: DefaultPolicy::Deny, ..Acl::default() };
-        let reply = told(&[("t", "key \"a\" { policy = \"read\" }")]);
-        tokens.learn(Instant::ZERO, &with(&config), "t", &reply, None);
-        let authority = tokens.get(Instant::ZERO, "t").unwrap().unwrap();
-        assert!(authority.may_read_key(b"a") && !authority.may_read_key(b"b"));
-        let at = |seconds| Instant::ZERO + Duration::from_secs(seconds);
-        assert_eq!(tokens.get(at(4), "t"), Some(Ok(authority)));
-        assert_eq!(tokens.get(at(5), "t"), None);
-        tokens.learn(at(5), &with(&config), "t", &told(&[]), None);
-        assert_eq!(tokens.get(at(6), "t"), Some(Err(Error::UnknownToken)));
-        tokens.learn(at(7), &with(&Acl { ttl: Some(Duration::ZERO), ..config }), "t", &reply, None);
-        assert!(tokens.get(at(7), "t").is_some() && tokens.get(at(8), "t").is_none(), "it counts once");
-    }
-
-    #[test]
-    fn down_policy_decides_while_no_server_answers() {
-        let reply = told(&[("t", "key \"a\" { policy = \"read\" }")]);
-        for (when_down, known, unknown) in
-            [(DownPolicy::ExtendCache, true, false), (DownPolicy::Deny, false, false), (DownPolicy::Allow, true, true)]
-        {
-            let mut tokens = KnownTokens::default();
-            let config = Acl { when_down, by_default: DefaultPolicy::Deny, ..Acl::default() };
-            tokens.learn(Instant::ZERO, &with(&config), "t", &reply, None);
-            let silent = Err(Error::NoServers);
-            // Twice, as what counts in between is no knowledge.
-            for later in [TTL * 2, TTL * 3].map(|after| Instant::ZERO + after) {
-                let mut may_read = |id| {
-                    tokens.learn(later, &with(&config), id, &silent, None);
-                    tokens.get(later, id).unwrap().unwrap().may_read_key(b"a")
-                };
-                assert_eq!((may_read("t"), may_read("never seen")), (known, unknown), "{when_down:?}");
-            }
-        }
-    }
-
-    #[test]
-    fn token_that_is_known_is_told_once() {
-        let (mut tokens, config) = (KnownTokens::default(), Acl::default());
-        let asked = |tokens: &KnownTokens| match tokens.question("t", false).request {
-            crate::api::Request::Acl(Request::Resolve { known, .. }) => known,
-            other => panic!("{other:?}"),
-        };
-        assert_eq!(asked(&tokens), None);
-        let reply = told(&[("t", "key \"a\" { policy = \"read\" }")]);
-        tokens.learn(Instant::ZERO, &with(&config), "t", &reply, None);
-        let authority = tokens.get(Instant::ZERO, "t");
-        let Ok(Response::Tokens(read)) = &reply else { panic!("{reply:?}") };
-        assert_eq!(asked(&tokens), Some(read.value[0].fingerprint()));
-        let later = Instant::ZERO + TTL;
-        tokens.learn(later, &with(&config), "t", &Ok(Response::TokenUnchanged), None);
-        assert_eq!(tokens.get(later + TTL / 2, "t"), authority);
-        tokens.learn(later, &with(&config), "t", &told(&[]), None);
-        assert_eq!(asked(&tokens), None, "it was destroyed");
-    }
-
-    #[test]
-    fn copies_count_while_no_server_answers() {
-        let reply = told(&[("t", "key \"a\" { policy = \"write\" }")]);
-        let Ok(Response::Tokens(read)) = &reply else { panic!("{reply:?}") };
-        let copied = |when_down, replication_token: Option<&str>| {
-            let replication_token = replication_token.map(str::to_owned);
-            let config = Acl { when_down, replication_token, by_default: DefaultPolicy::Deny, ..Acl::default() };
-            let mut tokens = KnownTokens::default();
-            tokens.learn(Instant::ZERO, &with(&config), "t", &Err(Error::NoServers), read.value.first());
-            tokens.get(Instant::ZERO, "t").unwrap().unwrap().may_write_key(b"a")
-        };
-        assert!(copied(DownPolicy::ExtendCache, Some("secret")));
-        assert!(!copied(DownPolicy::ExtendCache, None), "they are what an earlier configuration has left");
-        assert!(!copied(DownPolicy::Deny, Some("secret")));
-    }
-
-    #[test]
-    fn unknown_tokens_do_not_fill_the_memory() {
-        let mut tokens = KnownTokens::default();
-        for number in 0..MAX_TOKENS * 2 {
-            tokens.learn(
-                Instant::from_millis(number as u64),
-                &with(&Acl::default()),
-                &number.to_string(),
-                &told(&[]),
-                None,
-            );
-        }
-        assert_eq!(tokens.0.len(), MAX_TOKENS);
-        assert!(tokens.0.contains_key(&(MAX_TOKENS * 2 - 1).to_string()));
-    }
-}
+#[path = "tokens_tests.rs"]
+mod tests;

@@ -8,6 +8,7 @@ use uuid::Uuid;
 use crate::api::acl::{ANONYMOUS, ANONYMOUS_ACCESSOR, Kind, Token, TokenDetails};
 use crate::config::Config;
 use crate::id::Index;
+use crate::io::ServerEvent;
 use crate::protocol::Protocol;
 use crate::store::acl::Command as Change;
 use crate::store::{Command, Store};
@@ -29,6 +30,8 @@ pub(super) struct BootstrapTokens {
     due: Option<Instant>,
     /// The time of day of the election.
     elected: Duration,
+    /// Whether the management token was missing in a cluster that has had tokens, and the operator has not been told yet.
+    is_recreating: bool,
 }
 
 impl BootstrapTokens {
@@ -52,6 +55,7 @@ impl BootstrapTokens {
             missing: Vec::new(),
             provided: 0,
             due: None,
+            is_recreating: false,
         }
     }
 
@@ -73,11 +77,18 @@ impl BootstrapTokens {
                     Some(Box::new(TokenDetails { accessor, created: self.elected, ..TokenDetails::default() }));
             }
             (self.provided, self.due) = (0, Some(now));
+            let is_missing = |token: &Token| token.kind == Kind::Management && store.token(&token.id).is_none();
+            self.is_recreating = store.reset_index() > Index(0) && self.wanted.iter().any(is_missing);
         }
         self.missing.retain(|token| store.token(&token.id).is_none());
         if self.missing.is_empty() {
             self.due = None;
         }
+    }
+
+    /// Returns the report of a recreated management token, once that is stored.
+    pub(super) fn poll_event(&mut self) -> Option<ServerEvent> {
+        (self.missing.is_empty() && std::mem::take(&mut self.is_recreating)).then_some(ServerEvent::InitialTokenCreated)
     }
 
     /// Returns whether nothing is missing, once that is known.

@@ -14,6 +14,7 @@ mod restoration;
 mod session_timers;
 mod token_copies;
 mod token_expiry;
+mod token_list;
 mod upgrade;
 
 pub(super) use autopilot::event_of;
@@ -235,21 +236,23 @@ impl Leadership {
         true
     }
 
-    /// Returns the call that lists the tokens of another datacenter, if it is due.
-    pub(super) fn poll_token_list(&mut self, cx: &Context) -> Option<Call> {
-        let copies = &mut self.tasks.as_mut()?.token_copies;
-        copies.follow_token(&cx.config, cx.now);
-        copies.poll_call(cx.now)
+    /// Reports the events of the token tasks, and returns the next request to the primary datacenter if it is due.
+    pub(super) fn poll_replication(&mut self, cx: &mut Context, store: &Store) -> Option<Call> {
+        let tasks = self.tasks.as_mut()?;
+        while let Some(event) = tasks.token_copies.poll_event().or_else(|| tasks.bootstrap_tokens.poll_event()) {
+            cx.notify(Notice::Servers(event));
+        }
+        tasks.token_copies.poll_call(cx.now, store)
     }
 
-    /// Handles the list of another datacenter's tokens, or the reason why there is none.
-    pub(super) fn handle_token_list(&mut self, now: Instant, store: &Store, reply: &Reply) {
+    /// Handles the primary datacenter's reply to that request.
+    pub(super) fn handle_replication(&mut self, now: Instant, store: &Store, reply: Reply) {
         if let Some(tasks) = &mut self.tasks {
-            tasks.token_copies.handle_list(now, store, reply);
+            tasks.token_copies.handle_reply(now, store, reply);
         }
     }
 
-    /// Returns how far the tokens of another datacenter are copied, if we lead.
+    /// Returns the state of token replication, if this server leads.
     pub(super) fn token_replication(&self, now: Instant) -> Option<Replication> {
         self.tasks.as_ref().map(|tasks| tasks.token_copies.status(now))
     }
@@ -305,7 +308,7 @@ impl LeaderTasks {
             bootstrap_tokens: BootstrapTokens::new(config, now),
             first_settings: FirstSettings::new(config),
             upgrade: Upgrade::new(config, needed_by_log, now),
-            token_copies: TokenCopies::new(config, now),
+            token_copies: TokenCopies::new(config),
             token_expiry: TokenExpiry::default(),
             is_ready: false,
         }
@@ -331,6 +334,9 @@ impl LeaderTasks {
         }
         self.upgrade.observe_members(&cx.config, raft, store, protocol_of);
         self.bootstrap_tokens.observe(now, caught_up && self.upgrade.is_settled(), store);
+        if caught_up && self.upgrade.is_settled() {
+            self.token_copies.observe(now, &cx.config, store);
+        }
         self.token_expiry.observe(now, &cx.config, store);
         self.reaper.observe(now, store);
         self.restoration.observe(now, store);

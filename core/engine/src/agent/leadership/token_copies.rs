@@ -1,241 +1,287 @@
-//! Copies of the tokens that another datacenter keeps (`acl_replication_token`). Servers go by them while that datacenter cannot be
-//! reached.
+//! The task by which a secondary datacenter's leader replicates the primary's tokens, policies and roles.
 //!
-//! The leader lists the tokens there, and writes what differs here. It has caught up once a list shows no difference; then the next list
-//! blocks until something changes.
+//! The leader requests a page of changes, commits it as one command, and requests the next. Once it has caught up, the request blocks
+//! until something changes. The cursor is part of the store, so a new leader continues where the former one stopped.
+//!
+//! Until protocol 10 is in force in both datacenters, the leader lists all tokens instead: see `token_list.rs`.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::collections::{BTreeSet, VecDeque};
 
-use crate::agent::calls::write::is_storable;
-use crate::api::acl::{Replication, Request, Syntax, Token};
-use crate::api::{Call, ReadOptions, Reply, Response};
+use super::token_list::differences;
+use crate::api::acl::{Cursor, Page, Replication, Request};
+use crate::api::{Call, Error, ReadOptions, Reply, Response};
 use crate::config::Config;
 use crate::id::Index;
+use crate::io::ServerEvent;
 use crate::protocol::Protocol;
 use crate::store::acl::Command as Change;
 use crate::store::{Command, Store};
 use crate::time::{Duration, Instant};
+use crate::{authorize, wire};
 
-/// Longest time for which a list blocks. If the other datacenter was set up anew, its indexes are lower than ours, and nothing wakes it.
-const LONGEST_BLOCK: Duration = Duration::from_secs(60);
+/// The longest time for which a request blocks.
+const LONGEST_BLOCK: Duration = Duration::from_secs(30);
 
-/// Time between two lists.
-const PERIOD: Duration = Duration::from_secs(1);
-
-/// Time after which a list that failed is asked for again.
-const RETRY: Duration = Duration::from_secs(5);
-
-/// Most tokens that are written at once, …
-const BATCH: usize = 64;
-
-/// … and the time until the next are.
+/// The pause after catching up, in which changes accumulate for the next page. Also the pause between batches of listed tokens.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Copies the tokens. Does nothing without a token for that.
+/// The pause between two steps of a copy, which gives other work its turn.
+const STEP: Duration = Duration::from_millis(1);
+
+/// The pause between two lists, and after a first failure.
+const PERIOD: Duration = Duration::from_secs(1);
+
+/// The longest pause after a failure, and the time within which a page must be committed.
+const RETRY: Duration = Duration::from_secs(5);
+
+/// The period in which each cause of failure is logged once. Also the pause after a list that was too large.
+const REPORT_PERIOD: Duration = Duration::from_secs(60);
+
+/// The most listed tokens that are written at once.
+const BATCH: usize = 64;
+
+/// The number of consecutive refusals of a page after which the list is used. One may only mean that a server's version is not known yet.
+const REFUSALS: u32 = 3;
+
+/// The size limit of a page in the log. A correct primary stays far below it.
+const MAX_PAGE_BYTES: usize = 4 << 20;
+
+/// The state of the task.
+#[derive(Debug, Default)]
+enum State {
+    /// There is nothing to replicate, or the leader has not applied the entries of earlier terms.
+    #[default]
+    Off,
+    /// The next request is due at this time.
+    Idle(Instant),
+    /// A request is open.
+    Requesting,
+    /// A page is in the log, and the store is still at its starting cursor.
+    Committing { from: Cursor, deadline: Instant },
+    /// The differences from a list are being proposed.
+    Writing,
+}
+
+/// The replication task of one term.
 #[derive(Debug, Default)]
 pub(super) struct TokenCopies {
+    /// The primary datacenter and the replication token.
     source: Option<(String, String)>,
-    /// Time at which the tokens are to be listed. `None` while a list is awaited, or what differs is written.
-    list_at: Option<Instant>,
-    write_at: Option<Instant>,
-    changes: VecDeque<Change>,
-    /// Index of the last list that showed no difference.
+    state: State,
+    /// The protocol in force and the last restoration. A change of either invalidates an open request.
+    basis: (Protocol, Index),
+    /// The commands to propose, and when the next one is due.
+    commands: VecDeque<Change>,
+    propose_at: Option<Instant>,
+    /// The number of consecutive requests for a page that the primary did not understand.
+    refusals: u32,
+    /// The primary's index at which the replica was last up to date.
     index: Index,
-    /// Whether the last list showed none.
+    /// Whether the last reply left nothing to replicate, so that the next request blocks.
     has_caught_up: bool,
     succeeded: Option<Instant>,
-    failed: Option<Instant>,
+    failures: Failures,
+    events: VecDeque<ServerEvent>,
+}
+
+/// The recent failures.
+#[derive(Debug, Default)]
+struct Failures {
+    last: Option<Instant>,
+    /// The cause, if the latest attempt has failed.
+    cause: Option<String>,
+    consecutive: u32,
+    /// The causes that were logged in the period that ends at `period_ends`.
+    logged: BTreeSet<String>,
+    period_ends: Instant,
+    /// Whether a failure was logged since replication was last up to date.
+    is_logged: bool,
+}
+
+fn source_of(config: &Config) -> Option<(&String, &String)> {
+    let acl = &config.acl;
+    acl.datacenter.as_ref().filter(|_| !authorize::keeps_tokens(config)).zip(acl.replication_token.as_ref())
 }
 
 impl TokenCopies {
     /// Returns the task of a server that was just elected.
-    pub(super) fn new(config: &Config, now: Instant) -> Self {
-        let acl = &config.acl;
-        let source = acl.datacenter.clone().filter(|keeper| *keeper != config.datacenter);
-        let source = source.zip(acl.replication_token.clone());
-        Self { list_at: source.is_some().then_some(now), source, ..Self::default() }
+    pub(super) fn new(config: &Config) -> Self {
+        Self { source: source_of(config).map(|(primary, token)| (primary.clone(), token.clone())), ..Self::default() }
     }
 
-    /// Begins anew if the agent was given another token for this.
-    pub(super) fn follow_token(&mut self, config: &Config, now: Instant) {
-        if self.source.as_ref().map(|(_, token)| token) != config.acl.replication_token.as_ref() {
-            *self = Self::new(config, now);
+    /// Follows the configuration and the store, which must have all entries of earlier terms.
+    pub(super) fn observe(&mut self, now: Instant, config: &Config, store: &Store) {
+        if self.source.as_ref().map(|(primary, token)| (primary, token)) != source_of(config) {
+            *self = Self::new(config);
+        }
+        if self.source.is_none() {
+            // This datacenter has become the primary, or access control is off.
+            let is_secondary = config.acl.is_on() && !authorize::keeps_tokens(config);
+            if !is_secondary && store.replica_cursor().is_some() && self.commands.is_empty() {
+                self.commands.push_back(Change::Detach);
+                self.propose_at = Some(now + PERIOD);
+            }
+            return;
+        }
+        let basis = (store.protocol(), store.restored_at());
+        if std::mem::replace(&mut self.basis, basis) != basis || matches!(self.state, State::Off) {
+            self.commands.clear();
+            (self.state, self.propose_at, self.has_caught_up) = (State::Idle(now + STEP), None, false);
+            self.index = store.replicated_index();
+        }
+        let State::Committing { from, deadline } = &self.state else { return };
+        match store.replica_cursor().filter(|cursor| *cursor != from) {
+            Some(cursor) if *cursor == Cursor::default() => {
+                self.fail(now, "the replica differs from the primary's tokens, and is copied again in full".to_owned());
+            }
+            Some(cursor) if cursor.scan.is_none() && self.has_caught_up => self.succeed(now, cursor.tokens, PAUSE),
+            Some(_) => {
+                (self.state, self.has_caught_up) = (State::Idle(now + STEP), false);
+                (self.failures.cause, self.failures.consecutive) = (None, 0);
+            }
+            None if *deadline <= now => {
+                self.fail(
+                    now,
+                    "changes cannot be committed in this datacenter: check its disks and its quorum".to_owned(),
+                );
+            }
+            None => {}
         }
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        Instant::earlier(self.list_at, self.write_at)
+        let due = match self.state {
+            State::Idle(due) | State::Committing { deadline: due, .. } => Some(due),
+            State::Off | State::Requesting | State::Writing => None,
+        };
+        Instant::earlier(due, self.propose_at)
     }
 
-    /// Returns the call that lists the tokens, if it is due.
-    pub(super) fn poll_call(&mut self, now: Instant) -> Option<Call> {
+    pub(super) fn poll_event(&mut self) -> Option<ServerEvent> {
+        self.events.pop_front()
+    }
+
+    /// Returns the next request to the primary, if it is due.
+    pub(super) fn poll_call(&mut self, now: Instant, store: &Store) -> Option<Call> {
+        if !matches!(self.state, State::Idle(due) if due <= now) {
+            return None;
+        }
         let (datacenter, token) = self.source.clone()?;
-        self.list_at.take_if(|due| *due <= now)?;
+        self.state = State::Requesting;
         let index = if self.has_caught_up { self.index } else { Index(0) };
         let read = ReadOptions { index, wait: Some(LONGEST_BLOCK), ..ReadOptions::default() };
-        Some(Call { datacenter: Some(datacenter), token: Some(token), request: Request::List { read }.into() })
-    }
-
-    /// Compares the tokens there with those in our store.
-    pub(super) fn handle_list(&mut self, now: Instant, store: &Store, reply: &Reply) {
-        if self.source.is_none() {
-            return;
-        }
-        let Ok(Response::Tokens(read)) = reply else {
-            (self.failed, self.list_at) = (Some(now), Some(now + RETRY));
-            return;
-        };
-        self.changes = differences(store, &read.value);
-        self.has_caught_up = self.changes.is_empty();
-        if self.has_caught_up {
-            (self.index, self.succeeded, self.list_at) = (read.meta.index, Some(now), Some(now + PERIOD));
+        let request = if store.protocol() >= Protocol::V10 && self.refusals < REFUSALS {
+            // After a list, the answer must not block: it tells whether the primary has been upgraded.
+            let read = if self.refusals > 0 { ReadOptions::default() } else { read };
+            Request::Changes { cursor: Box::new(store.replica_cursor().cloned().unwrap_or_default()), read }
         } else {
-            self.write_at = Some(now + PAUSE);
+            self.refusals = self.refusals.min(REFUSALS - 1);
+            Request::List { read }
+        };
+        Some(Call { datacenter: Some(datacenter), token: Some(token), request: request.into() })
+    }
+
+    /// Handles the reply to the open request.
+    pub(super) fn handle_reply(&mut self, now: Instant, store: &Store, reply: Reply) {
+        if !matches!(self.state, State::Requesting) {
+            return;
+        }
+        match reply {
+            Ok(Response::AclChanges(read)) => self.handle_page(now, store, read.value),
+            Ok(Response::Tokens(read)) => {
+                self.commands = differences(store, &read.value);
+                if self.commands.is_empty() {
+                    self.succeed(now, read.meta.index, PERIOD);
+                } else {
+                    (self.state, self.propose_at, self.has_caught_up) = (State::Writing, Some(now + PAUSE), false);
+                }
+            }
+            Ok(_) => self.fail(now, "the primary's reply is of an unexpected type".to_owned()),
+            Err(Error::NotYet { .. }) => {
+                self.refusals += 1;
+                self.state = State::Idle(if self.refusals < REFUSALS { now + PERIOD / 2 } else { now + STEP });
+            }
+            Err(Error::UnknownToken) => {
+                self.fail(now, "ACL not found: the primary does not know acl.tokens.replication".to_owned());
+            }
+            Err(Error::PermissionDenied) => {
+                self.fail(now, "Permission denied: acl.tokens.replication needs acl = \"write\"".to_owned());
+            }
+            Err(Error::AnswerTooLarge { .. }) => {
+                self.fail(
+                    now,
+                    "the token list exceeds the size of a message: upgrade the servers of both datacenters".to_owned(),
+                );
+                // Each attempt costs the primary dearly.
+                self.state = State::Idle(now + REPORT_PERIOD);
+            }
+            Err(error) => self.fail(now, error.to_string()),
         }
     }
 
-    /// Returns the next change that is due. One that finds no room in the log shows again in the next list.
+    fn handle_page(&mut self, now: Instant, store: &Store, page: Box<Page>) {
+        self.refusals = 0;
+        if store.is_confirmed_by(&page) {
+            return self.succeed(now, page.to.tokens, PAUSE);
+        }
+        if wire::size(&*page) > MAX_PAGE_BYTES {
+            return self.fail(now, format!("a page of changes exceeds the limit of {MAX_PAGE_BYTES} bytes"));
+        }
+        self.has_caught_up = page.digest.is_some();
+        self.state = State::Committing { from: page.from.clone(), deadline: now + RETRY };
+        (self.commands, self.propose_at) = ([Change::Replicate(page)].into(), Some(now + STEP));
+    }
+
+    /// Returns the next command that is due. One that finds no room in the log is fetched again.
     pub(super) fn poll_command(&mut self, now: Instant) -> Option<Command> {
-        self.write_at.filter(|due| *due <= now)?;
-        let change = self.changes.pop_front()?;
-        if self.changes.is_empty() {
-            (self.write_at, self.list_at) = (None, Some(now + PERIOD));
-        } else if self.changes.len().is_multiple_of(BATCH) {
-            self.write_at = Some(now + PAUSE);
+        self.propose_at.filter(|due| *due <= now)?;
+        let change = self.commands.pop_front()?;
+        if self.commands.is_empty() {
+            self.propose_at = None;
+            if matches!(self.state, State::Writing) {
+                self.state = State::Idle(now + PERIOD);
+            }
+        } else if self.commands.len().is_multiple_of(BATCH) {
+            self.propose_at = Some(now + PAUSE);
         }
         Some(Command::Acl(change))
+    }
+
+    fn primary(&self) -> Option<String> {
+        self.source.as_ref().map(|(primary, _)| primary.clone())
+    }
+
+    fn succeed(&mut self, now: Instant, index: Index, pause: Duration) {
+        (self.index, self.succeeded, self.has_caught_up) = (index, Some(now), true);
+        self.state = State::Idle(now + pause);
+        (self.failures.cause, self.failures.consecutive) = (None, 0);
+        if std::mem::take(&mut self.failures.is_logged) {
+            self.events.push_back(ServerEvent::ReplicationResumed { primary: self.primary().unwrap_or_default() });
+        }
+    }
+
+    fn fail(&mut self, now: Instant, reason: String) {
+        let (primary, failures) = (self.primary().unwrap_or_default(), &mut self.failures);
+        if failures.period_ends <= now {
+            (failures.logged, failures.period_ends) = (BTreeSet::new(), now + REPORT_PERIOD);
+        }
+        let is_repeated = !failures.logged.insert(reason.clone());
+        failures.is_logged |= !is_repeated;
+        failures.consecutive = failures.consecutive.saturating_add(1);
+        (failures.last, failures.cause) = (Some(now), Some(reason.clone()));
+        // The next request does not block, so that a recovery shows at once.
+        (self.state, self.has_caught_up) = (State::Idle(now + (PERIOD * failures.consecutive).min(RETRY)), false);
+        self.events.push_back(ServerEvent::ReplicationFailed { primary, reason, is_repeated });
     }
 
     pub(super) fn status(&self, now: Instant) -> Replication {
         let ago = |at: Instant| now.since(at);
         Replication {
-            source: self.source.as_ref().map(|(datacenter, _)| datacenter.clone()),
+            source: self.primary(),
             index: self.index,
             succeeded: self.succeeded.map(ago),
-            failed: self.failed.map(ago),
-        }
-    }
-}
-
-/// Returns what turns the tokens of our store into these.
-fn differences(store: &Store, wanted: &[Arc<Token>]) -> VecDeque<Change> {
-    let is_copied = |token: &Token| store.token(&token.id).is_some_and(|copy| content(copy) == content(token));
-    let fitting = wanted.iter().filter_map(|token| fit(token, store.protocol()));
-    // A copy of what a token was must not stay if it has become one that we cannot store.
-    let storable: Vec<Arc<Token>> = fitting.filter(|token| is_copied(token) || is_storable(token)).collect();
-    let wanted: BTreeMap<&str, &Token> = storable.iter().map(|token| (token.id.as_str(), &**token)).collect();
-    // Writing a token without details would leave those of the copy.
-    let stays = |copy: &Token| {
-        wanted.get(copy.id.as_str()).is_some_and(|token| token.details.is_some() || copy.details.is_none())
-    };
-    let destroyed = store.tokens().filter(|copy| !stays(copy)).map(|copy| Change::Destroy { id: copy.id.clone() });
-    let changed = wanted.values().filter(|token| !is_copied(token));
-    destroyed.chain(changed.map(|token| Change::Set(Token::clone(token)))).collect()
-}
-
-fn content(token: &Token) -> impl PartialEq {
-    (&token.name, token.kind, &token.rules, token.syntax, &token.details)
-}
-
-/// Returns a token as this version of the protocol stores it, unless it could allow more then.
-fn fit(token: &Arc<Token>, version: Protocol) -> Option<Arc<Token>> {
-    if version >= Protocol::V9 {
-        return Some(Arc::clone(token));
-    }
-    let is_plain = token.syntax == Syntax::TOKEN && token.expires().is_none();
-    is_plain.then(|| Arc::new(Token { details: None, ..Token::clone(token) }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::api::acl::Kind;
-    use crate::api::{Error, Read, ReadMeta};
-    use crate::config::Acl;
-
-    fn at(seconds: u64) -> Instant {
-        Instant::from_millis(seconds * 1000)
-    }
-
-    fn task(keeper: &str, replication_token: Option<&str>) -> TokenCopies {
-        let (datacenter, replication_token) = (Some(keeper.to_owned()), replication_token.map(str::to_owned));
-        let acl = Acl { datacenter, replication_token, ..Acl::default() };
-        let address = "10.0.0.1:8300".parse().unwrap();
-        TokenCopies::new(&Config { acl, ..Config::new(crate::id::PeerId::default(), "a", address) }, at(1))
-    }
-
-    fn listed(index: u64, tokens: &[(&str, &str)]) -> Reply {
-        let token = |(id, rules): &(&str, &str)| {
-            let (id, rules, kind) = ((*id).to_owned(), (*rules).to_owned(), Kind::Client);
-            Arc::new(Token { id, kind, rules, create_index: Index(7), modify_index: Index(8), ..Token::default() })
-        };
-        let meta = ReadMeta { index: Index(index), ..ReadMeta::default() };
-        Ok(Response::Tokens(Read { meta, value: tokens.iter().map(token).collect() }))
-    }
-
-    /// Applies the commands that are due, and returns how many there were.
-    fn write(task: &mut TokenCopies, now: Instant, store: &mut Store) -> usize {
-        let due = std::iter::from_fn(|| task.poll_command(now));
-        due.map(|command| store.apply(store.index().next(), command).response.unwrap()).count()
-    }
-
-    fn asked_index(task: &mut TokenCopies, now: Instant) -> Option<Index> {
-        let call = task.poll_call(now)?;
-        assert_eq!((call.datacenter.as_deref(), call.token.as_deref()), (Some("dc2"), Some("secret")));
-        call.request.read_options().map(|read| read.index)
-    }
-
-    #[test]
-    fn store_follows_the_list_until_it_shows_no_difference() {
-        let (mut store, mut task) = (Store::default(), task("dc2", Some("secret")));
-        for (second, list, written) in [
-            (1, &[("a", "key \"\" { policy = \"read\" }"), ("b", "")][..], 2),
-            (2, &[("a", ""), ("c", "")], 3),
-            (3, &[("a", ""), ("c", ""), ("deny", ""), ("d", "{{")], 0),
-        ] {
-            assert_eq!(asked_index(&mut task, at(second) + PAUSE), Some(Index(0)));
-            assert_eq!(task.poll_timeout(), None, "one list at a time");
-            task.handle_list(at(second), &store, &listed(90 + second, list));
-            assert_eq!(write(&mut task, at(second) + PAUSE, &mut store), written, "{list:?}");
-        }
-        assert_eq!(store.tokens().map(|token| token.id.as_str()).collect::<Vec<_>>(), ["a", "c"]);
-        assert_eq!(asked_index(&mut task, at(4)), Some(Index(93)), "it blocks until there is news");
-        task.handle_list(at(5), &store, &Err(Error::PermissionDenied));
-        let status = task.status(at(6));
-        assert_eq!((status.source.as_deref(), status.index), (Some("dc2"), Index(93)));
-        assert_eq!((status.succeeded, status.failed), (Some(PERIOD * 3), Some(PERIOD)));
-        assert_eq!((task.poll_timeout(), asked_index(&mut task, at(9))), (Some(at(5) + RETRY), None));
-    }
-
-    #[test]
-    fn no_copy_stays_of_what_a_token_was_before_its_rules_became_unreadable() {
-        let (mut store, mut task) = (Store::default(), task("dc2", Some("secret")));
-        for (second, rules, written) in [(1, "key \"\" { policy = \"write\" }", 1), (2, "{{", 1), (3, "{{", 0)] {
-            assert!(task.poll_call(at(second) + PAUSE).is_some());
-            task.handle_list(at(second), &store, &listed(90 + second, &[("a", rules)]));
-            assert_eq!(write(&mut task, at(second) + PAUSE, &mut store), written, "{rules}");
-        }
-        assert_eq!(store.tokens().count(), 0);
-    }
-
-    #[test]
-    fn many_tokens_are_written_in_batches() {
-        let (mut store, mut task) = (Store::default(), task("dc2", Some("secret")));
-        let ids: Vec<String> = (0..BATCH * 2 + 1).map(|id| id.to_string()).collect();
-        let tokens: Vec<(&str, &str)> = ids.iter().map(|id| (id.as_str(), "")).collect();
-        assert!(task.poll_call(at(1)).is_some());
-        task.handle_list(at(1), &store, &listed(9, &tokens));
-        let written = [0, 1, 2, 3, 4].map(|pause| write(&mut task, at(1) + PAUSE * pause, &mut store));
-        assert_eq!(written, [0, 1, BATCH, BATCH, 0]);
-    }
-
-    #[test]
-    fn nothing_is_copied_without_a_token_or_from_oneself() {
-        for (keeper, token) in [("dc2", None), ("dc1", Some("secret"))] {
-            let mut task = task(keeper, token);
-            assert_eq!((task.poll_timeout(), task.poll_call(at(9))), (None, None));
-            assert_eq!(task.status(at(9)), Replication::default());
+            failed: self.failures.last.map(ago),
+            error: self.failures.cause.clone(),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The one way forward for a call. `next_step` decides and changes nothing; `advance` carries the step out.
 
+use super::resolution::{Relay, is_about_one_token};
 use crate::acl::Authority;
 use crate::agent::Agent;
 use crate::agent::calls::target::Target;
@@ -29,6 +30,8 @@ enum Step {
     AwaitApplied(Index, Option<Instant>),
     /// Waits until a server has resolved its token.
     AwaitToken,
+    /// Is a request about a token that this server handles in place of the primary datacenter.
+    Token(Relay),
     /// Is answered with an error.
     Fail(Error),
     /// Runs on this agent's machines.
@@ -65,6 +68,7 @@ impl Agent {
         if !caller.is_remote() {
             authorize::name_authority(&self.cx.config, &mut call);
         }
+        self.reveal_lag(&mut call);
         if let Some(reply) = self.answer_at_once(caller, &call) {
             return self.calls.reply_to(caller, reply);
         }
@@ -95,6 +99,8 @@ impl Agent {
             Step::AwaitQuorum => self.confirm_leadership(ticket),
             Step::AwaitApplied(index, deadline) => self.calls.enter(ticket, Stage::CatchingUp(index), deadline),
             Step::AwaitToken => self.ask_for_caller(ticket),
+            Step::Token(Relay::Resolve(id)) => self.ask_for_token(ticket, id),
+            Step::Token(Relay::Answer(reply)) => self.calls.reply(ticket, reply),
             Step::Fail(error) => self.calls.reply(ticket, Err(error)),
             Step::Local(authority) => self.serve_local(ticket, authority),
             Step::Cached(authority) => {
@@ -124,7 +130,7 @@ impl Agent {
             return self.route_to_server(open, target);
         }
         if let Some(datacenter) = remote {
-            return self.route_to_datacenter(datacenter);
+            return self.relay_token_request(open).map_or_else(|| self.route_to_datacenter(datacenter), Step::Token);
         }
 
         // 2. Does this server certainly lead, as far as the call needs that?
@@ -240,7 +246,9 @@ impl Agent {
         if let Some(datacenter) = self.remote_datacenter(call) {
             // A call crosses at most one border between datacenters, and a request about an agent crosses none.
             let stays = caller.is_remote() || !call.request.may_be_forwarded();
-            let is_lost = stays || config.server && self.membership.remote_router(datacenter).is_none();
+            // A restarted server that has not found the primary datacenter again may answer from its replica.
+            let is_lost = stays
+                || config.server && self.membership.remote_router(datacenter).is_none() && !is_about_one_token(call);
             return is_lost.then_some(Err(Error::NoPathToDatacenter));
         }
         if let Request::Acl(request) = &call.request

@@ -2,7 +2,6 @@
 
 use crate::acl::Authority;
 use crate::agent::Agent;
-use crate::agent::action::{Action, InternalCall};
 use crate::agent::calls::{Caller, Stage, tokens};
 use crate::agent::services::events;
 use crate::api::{Call, Error, Reply, Request, Response, acl, event};
@@ -74,7 +73,7 @@ impl Agent {
         Some(
             self.calls
                 .tokens
-                .get(self.cx.now, token)?
+                .get(self.token_sources(), token)?
                 .and_then(|caller| authorize::unless_expired(config, self.cx.now, caller)),
         )
     }
@@ -90,16 +89,10 @@ impl Agent {
     pub(super) fn ask_for_token(&mut self, ticket: Ticket, id: String) {
         let stage = Stage::Authorizing(id.clone());
         let is_asked = !self.calls.in_stage(|open| open.stage == stage).is_empty();
-        self.calls.enter(ticket, stage, Some(self.cx.now + tokens::WAIT));
+        self.calls.enter(ticket, stage, Some(self.cx.now + tokens::wait(&self.cx.config)));
         if !is_asked {
             self.resolve_token(id, false);
         }
-    }
-
-    /// Asks any server, or the leader, to resolve a token.
-    pub(in crate::agent) fn resolve_token(&mut self, id: String, of_leader: bool) {
-        let question = self.calls.tokens.question(&id, of_leader);
-        self.cx.act(Action::Call(InternalCall::Token { id, of_leader }, question));
     }
 
     /// Returns the result of a write, without what its caller may not see: in a transaction, reads may stand beside

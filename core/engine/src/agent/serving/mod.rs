@@ -12,6 +12,7 @@
 //! | `forward.rs` | the step for a call that runs on another agent |
 //! | `revocation.rs` | changes of a token while its calls wait |
 //! | `authorization.rs` | the permissions of a caller |
+//! | `resolution.rs` | tokens that another agent or datacenter resolves |
 
 mod advance;
 mod authorization;
@@ -19,6 +20,7 @@ mod cached;
 mod forward;
 mod local;
 mod read;
+mod resolution;
 mod retry;
 mod revocation;
 mod wake;

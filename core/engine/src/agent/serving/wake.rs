@@ -1,9 +1,11 @@
 //! The ends of waits. A call that can go on is advanced, and passes all gates again.
 
+use super::resolution::sources;
 use crate::agent::Agent;
 use crate::agent::access::{RESET_FILE, reset_index_in};
 use crate::agent::calls::target::Target;
-use crate::agent::calls::{OpenCall, Stage, tokens};
+use crate::agent::calls::tokens::{self, Question};
+use crate::agent::calls::{OpenCall, Stage};
 use crate::agent::file_tasks::{Purpose, WhenDurable};
 use crate::api::{Error, Reply, Request, Response, agent, operator};
 use crate::file::FileOp;
@@ -75,10 +77,25 @@ impl Agent {
         }
     }
 
-    /// Records a server's answer about a token, or its absence, and advances the calls that wait for it.
-    pub(in crate::agent) fn handle_token(&mut self, id: &str, reply: &Reply) {
-        let copy = self.store.token(id);
-        self.calls.tokens.learn(self.cx.now, &self.cx.config, id, reply, copy);
+    /// Records a server's reply about a token, and advances the calls that wait for it unless the leader must confirm it.
+    pub(in crate::agent) fn handle_token_reply(&mut self, question: Question, reply: &Reply) {
+        let sources = sources(&self.cx, &self.store, self.calls.tokens.replica_valid_from);
+        if self.calls.tokens.handle_reply(sources, &question, reply) {
+            self.resolve_token(question.id, true);
+        } else {
+            self.handle_token(&question.id);
+        }
+    }
+
+    /// Leaves a token to the down policy, as a call has waited for it long enough.
+    fn handle_token_timeout(&mut self, id: &str) {
+        let sources = sources(&self.cx, &self.store, self.calls.tokens.replica_valid_from);
+        self.calls.tokens.handle_timeout(sources, id);
+        self.handle_token(id);
+    }
+
+    /// Advances the calls that wait for a token, which `authority_of` can now decide.
+    fn handle_token(&mut self, id: &str) {
         self.recheck_token(id);
         let waiting =
             self.calls.in_stage(|open| matches!(&open.stage, Stage::Authorizing(waits_for) if waits_for == id));
@@ -180,8 +197,7 @@ impl Agent {
             (Stage::Held, _) if self.cx.now < open.leader_deadline => return self.advance(ticket),
             (Stage::Forwarded(_), _) => return self.handle_silence(ticket),
             (Stage::FailingOver(failover), _) => return self.fail_over(ticket, failover.clone()),
-            // An answer may still come, and count for later calls.
-            (Stage::Authorizing(id), _) => return self.handle_token(&id.clone(), &Err(Error::NoAnswer)),
+            (Stage::Authorizing(id), _) => return self.handle_token_timeout(&id.clone()),
             (Stage::ReadingReset, _) => return self.handle_reset_file(&[]),
             (Stage::SteppingDown, _) => Ok(Response::Done(true)),
             (Stage::Pending, Request::Exec(request)) => Ok(self.services.end_collecting(ticket, request)),

@@ -4,6 +4,7 @@
 //! [`Change`] and [`Query`] name it by its accessor, and give it policies, roles and identities. The former see those as one text of rules.
 
 mod records;
+mod replication;
 mod requests;
 
 use std::fmt;
@@ -16,6 +17,7 @@ pub use records::{
     ANONYMOUS_ACCESSOR, GLOBAL_MANAGEMENT, Grants, Link, NodeIdentity, Policy, Records, Role, RuleSet, ServiceIdentity,
     TokenDetails,
 };
+pub use replication::{Cursor, Page, RecordKey};
 pub use requests::{AgentToken, Change, Query, TokenSpec};
 
 use super::ReadOptions;
@@ -182,6 +184,13 @@ pub enum Request {
         /// Consistency and blocking.
         read: ReadOptions,
     },
+    /// Reads the next page of changes for a replica in another datacenter.
+    Changes {
+        /// The position of the replica.
+        cursor: Box<Cursor>,
+        /// Consistency and blocking.
+        read: ReadOptions,
+    },
     /// Stays open for as long as the caller's token grants a permission, and then fails. A front end ends a stream with this call.
     Hold(Permission),
 }
@@ -195,8 +204,10 @@ pub struct Replication {
     pub index: Index,
     /// The time since they were last found to be copied in full.
     pub succeeded: Option<Duration>,
-    /// The time since they could last not be listed.
+    /// The time since the last failure.
     pub failed: Option<Duration>,
+    /// The cause of the failure, if the latest attempt has failed.
+    pub error: Option<String>,
 }
 
 /// A permission that is checked on its own.

@@ -2,7 +2,8 @@
 
 use super::{Invalid, Layout, Reader, Writer, enums, structs};
 use crate::api::acl::{
-    Grants, Kind, Link, NodeIdentity, Policy, Records, Role, RuleSet, ServiceIdentity, Syntax, Token, TokenDetails,
+    Cursor, Grants, Kind, Link, NodeIdentity, Page, Policy, RecordKey, Records, Role, RuleSet, ServiceIdentity, Syntax,
+    Token, TokenDetails,
 };
 use crate::api::agent::ServiceDefinition;
 use crate::api::catalog::{Check, HealthCheckDefinition, Node, Service, ServiceAddress, ServiceDetails, Weights};
@@ -52,6 +53,8 @@ structs! {
     RuleSet { text, syntax, datacenters }
     Policy { id, name, description, rules, create_index, modify_index }
     Role { id, name, description, grants, create_index, modify_index }
+    Cursor { deleted, policies, roles, tokens, scan }
+    Page { from, to, deleted, policies, roles, tokens, scanned_after, digest }
     Event { id, name, payload, node_filter, service_filter, tag_filter, time }
     Autopilot {
         cleanup_dead_servers, last_contact_threshold, max_trailing_logs, server_stabilization_time, create_index,
@@ -63,6 +66,7 @@ enums! {
     Behavior { 0 Release, 1 Delete }
     Kind { 0 Client, 1 Management }
     Records { 0 Tokens(tokens), 1 Policies(policies), 2 Roles(roles) }
+    RecordKey { 0 Policy(id), 1 Role(id), 2 Token(secret) }
     Record { 0 Node(node), 1 Service(service), 2 Check(check) }
 }
 

@@ -166,7 +166,8 @@ enums! {
         5 List { read },
         6 Permit(permission),
         7 Replication;
-        V9: 8 Change(change), 9 Query { query, read }
+        V9: 8 Change(change), 9 Query { query, read };
+        V10: 10 Changes { cursor, read }
     } => local(Hold)
     acl::Change {
         0 Bootstrap { secret },
@@ -188,7 +189,7 @@ enums! {
         5 Role(link),
         6 Roles { policy },
     }
-    acl::AgentToken { 0 Default, 1 Agent, 2 Recovery, 3 Replication; V9: 4 Dns, 5 ConfigFileRegistration }
+    acl::AgentToken { 0 Default, 1 Agent, 2 Recovery, 3 Replication; V10: 4 Dns, 5 ConfigFileRegistration }
     Permission { 0 ReadExec, 1 WriteExec, 2 Snapshot, 3 ReadAgent, 4 WriteAgent; V9: 5 ReadAcl, 6 WriteAcl, 7 ReadOperator }
     exec::Request {
         0 Open { prefix, session },

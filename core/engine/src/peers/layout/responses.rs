@@ -57,7 +57,7 @@ structs! {
     Outcome { results, faults, read }
     OpError { op, what }
     ExecutedQuery { service, instances, dns_ttl, datacenter, failovers }
-    Replication { source, index, succeeded, failed }
+    Replication { source, index, succeeded, failed; V10: error }
     RaftConfiguration { servers, index }
     RaftServer { id, node, address, leader, voter }
     Health { healthy, failure_tolerance, servers }
@@ -115,7 +115,8 @@ enums! {
         39 Collected(pieces),
         40 SnapshotPiece(read),
         41 Snapshot(read);
-        V9: 42 AclRecords(read), 43 Usage(read), 44 LocalHealth(services)
+        V9: 42 AclRecords(read), 43 Usage(read), 44 LocalHealth(services);
+        V10: 45 AclChanges(read)
     } => local(Cached)
     MemberStatus { 0 None, 1 Alive, 2 Leaving, 3 Left, 4 Failed }
     OpResult { 0 Kv { entry, with_value }, 1 Catalog(record) }

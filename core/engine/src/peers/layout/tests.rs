@@ -10,6 +10,8 @@ use crate::wire::{Frame, HEADER_BYTES, decode_body, encode_frame};
 const FRAMES_7: &str = include_str!("../../../samples/frames-7.txt");
 const FRAMES_8: &str = include_str!("../../../samples/frames-8.txt");
 const FRAMES_9: &str = include_str!("../../../samples/frames-9.txt");
+const FRAMES_10: &str = include_str!("../../../samples/frames-10.txt");
+const COMMANDS_10: &str = include_str!("../../../samples/commands-10.txt");
 const COMMANDS_9: &str = include_str!("../../../samples/commands-9.txt");
 const COMMANDS_2: &str = include_str!("../../../samples/commands-2.txt");
 const COMMANDS_8: &str = include_str!("../../../samples/commands-8.txt");
@@ -33,7 +35,9 @@ fn known_in<T: Layout + serde::de::DeserializeOwned>(version: Protocol) -> impl 
 
 #[test]
 fn frames_are_those_of_their_versions() {
-    for (version, samples) in [(Protocol::V7, FRAMES_7), (Protocol::V8, FRAMES_8), (Protocol::V9, FRAMES_9)] {
+    for (version, samples) in
+        [(Protocol::V7, FRAMES_7), (Protocol::V8, FRAMES_8), (Protocol::V9, FRAMES_9), (Protocol::V10, FRAMES_10)]
+    {
         let frames = known_in::<Envelope>(version).filter_map(|(name, envelope)| {
             let frame = encode_frame(&Envelope { reads: Protocol::NEWEST, ..envelope.clone() });
             let (header, body) = frame.split_first_chunk::<HEADER_BYTES>().expect("a header");
@@ -46,7 +50,12 @@ fn frames_are_those_of_their_versions() {
 
 #[test]
 fn commands_are_those_of_their_versions() {
-    for (version, samples) in [(Protocol::V7, COMMANDS_2), (Protocol::V8, COMMANDS_8), (Protocol::V9, COMMANDS_9)] {
+    for (version, samples) in [
+        (Protocol::V7, COMMANDS_2),
+        (Protocol::V8, COMMANDS_8),
+        (Protocol::V9, COMMANDS_9),
+        (Protocol::V10, COMMANDS_10),
+    ] {
         let commands = known_in::<Command>(version).filter_map(|(name, command)| {
             let (bytes, needed) = command.encode();
             assert_eq!(Command::version_of(&bytes), needed);

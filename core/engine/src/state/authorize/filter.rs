@@ -75,7 +75,7 @@ pub(crate) fn filter(
         }
         Response::AclRecords(_) => {}
         // Only management tokens list tokens; whoever reads one token knows its secret.
-        Response::Tokens(_) | Response::TokenUnchanged => {}
+        Response::Tokens(_) | Response::TokenUnchanged | Response::AclChanges(_) => {}
         // A response without a rule is shown to nobody.
         _ => return Err(Error::PermissionDenied),
     }

@@ -193,6 +193,12 @@ pub(crate) fn keeps_tokens(config: &Config) -> bool {
     config.acl.datacenter.as_ref() == Some(&config.datacenter)
 }
 
+/// Returns the part of a store that a client's snapshot contains. A secondary datacenter leaves out its replica: a token that is
+/// local to it may save snapshots, but must not learn the secrets of global tokens.
+pub(crate) fn exportable(config: &Config, store: &Store) -> Store {
+    if config.acl.is_on() && !keeps_tokens(config) { store.clone().without_tokens() } else { store.clone() }
+}
+
 /// Returns whether a request is for the datacenter that stores the tokens.
 const fn is_about_tokens(request: &acl::Request) -> bool {
     !matches!(request, acl::Request::Permit(_) | acl::Request::Hold(_) | acl::Request::Replication)

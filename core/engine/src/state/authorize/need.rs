@@ -306,7 +306,10 @@ fn of_acl(request: &acl::Request) -> Need<'_> {
         // It tells of no token.
         acl::Request::Replication => Need::Nothing,
         acl::Request::Clone { id } => Need::CopyToken(id),
-        acl::Request::Set(_) | acl::Request::Destroy { .. } | acl::Request::List { .. } => Need::Manage,
+        acl::Request::Set(_)
+        | acl::Request::Destroy { .. }
+        | acl::Request::List { .. }
+        | acl::Request::Changes { .. } => Need::Manage,
         // The store allows it once.
         acl::Request::Change(change) if matches!(**change, acl::Change::Bootstrap { .. }) => Need::Nothing,
         acl::Request::Change(_) => Need::Manage,

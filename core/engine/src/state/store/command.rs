@@ -173,6 +173,10 @@ impl fmt::Display for Command {
                 Change::DeleteRole(id) => write!(f, "delete-role {id}"),
             },
             Self::Acl(acl::Command::Expire { until }) => write!(f, "expire-tokens until={until:?}"),
+            Self::Acl(acl::Command::Replicate(page)) => {
+                write!(f, "replicate-acl written={} deleted={}", page.written().count(), page.deleted.len())
+            }
+            Self::Acl(acl::Command::Detach) => f.write_str("detach-acl"),
             Self::SetAutopilot { cas: None, .. } => f.write_str("set-autopilot"),
             Self::SetAutopilot { cas: Some(cas), .. } => write!(f, "set-autopilot cas={cas}"),
             Self::Restore { id, step: Step::Piece { number, bytes } } => {

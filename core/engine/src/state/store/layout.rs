@@ -94,5 +94,9 @@ enums! {
         7 Catalog(op),
     }
     prepared::Command { 0 Create(query), 1 Update(query), 2 Delete(id) }
-    acl::Command { 0 Set(token), 1 Provide(token), 2 Clone { source, id }, 3 Destroy { id }; V9: 4 Change { change, stamp }, 5 Expire { until } }
+    acl::Command {
+        0 Set(token), 1 Provide(token), 2 Clone { source, id }, 3 Destroy { id };
+        V9: 4 Change { change, stamp }, 5 Expire { until };
+        V10: 6 Replicate(page), 7 Detach
+    }
 }

@@ -208,6 +208,9 @@ impl Store {
             Command::Acl(command) => self.change_tokens(index, command),
             Command::Restore { id, step } => self.apply_restore(id, step),
             Command::Upgrade { to } => {
+                if self.protocol < Protocol::V9 && to >= Protocol::V10 {
+                    self.tokens.assume_bootstrapped(self.restored_at);
+                }
                 self.protocol = self.protocol.max(to);
                 Applied { response: Ok(api::Response::Done(true)), touched: Vec::new() }
             }
@@ -371,6 +374,7 @@ impl Store {
                 self.has_rows(prefix, rows)
             }
             StoreQuery::Session(api::session::Request::List { .. }) => self.sessions.iter().nth(rows).is_some(),
+            StoreQuery::Acl(request) => self.tokens.lists(request, rows),
             // It goes through the services of all nodes.
             StoreQuery::Catalog(api::catalog::Request::At { .. }) => self.catalog.has_rows(&CatalogTopic::Nodes, rows),
             query => CatalogTopic::of(query).is_some_and(|topic| self.catalog.has_rows(&topic, rows)),

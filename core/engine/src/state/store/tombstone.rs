@@ -43,6 +43,11 @@ impl Tombstones {
         after(&self.by_key, key).filter(|(_, index)| **index > self.floor)
     }
 
+    /// Returns the tombstones that are newer than `index`, the oldest first. Finds the first in O(log n).
+    pub(super) fn since(&self, index: Index) -> impl Iterator<Item = (Index, &Key)> + use<'_> {
+        self.by_index.range((index.max(self.floor).next(), Key::new())..).map(|(index, key)| (*index, key))
+    }
+
     /// Records that `key` was deleted at `index`, unless that is reaped already.
     pub(super) fn insert(&mut self, key: Key, index: Index) {
         if index <= self.floor {

@@ -3,7 +3,9 @@
 mod acl;
 mod calls;
 mod names;
+mod outage;
 mod pool;
+mod replication;
 
 use std::net::SocketAddr;
 

@@ -46,6 +46,7 @@ pub(super) fn draws_id(request: &Request) -> bool {
         | Request::Resolve { .. }
         | Request::List { .. }
         | Request::Query { .. }
+        | Request::Changes { .. }
         | Request::Permit(_)
         | Request::Hold(_)
         | Request::Replication => false,

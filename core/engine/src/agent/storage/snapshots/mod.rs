@@ -133,7 +133,8 @@ impl Snapshots {
     ) -> Result<snapshot::Piece, Error> {
         if self.downloads.begins(id, number) {
             let meta = meta();
-            let encoder = Encoder::new(&meta, store.clone(), cx.config.snapshots.piece_bytes);
+            let store = crate::authorize::exportable(&cx.config, store);
+            let encoder = Encoder::new(&meta, store, cx.config.snapshots.piece_bytes);
             let gone = self.downloads.begin(cx.now, id, &meta, encoder)?;
             self.obsolete.extend(gone);
         }

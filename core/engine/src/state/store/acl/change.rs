@@ -5,7 +5,8 @@ use uuid::Uuid;
 
 use super::{TokenTopic, Tokens};
 use crate::api::acl::{
-    ANONYMOUS, Change, GLOBAL_MANAGEMENT, Grants, Policy, Records, Role, Token, TokenDetails, TokenSpec,
+    ANONYMOUS, Change, GLOBAL_MANAGEMENT, Grants, Page, Policy, RecordKey, Records, Role, Token, TokenDetails,
+    TokenSpec,
 };
 use crate::api::{Error, Read, ReadMeta, Reply, Response};
 use crate::id::Index;
@@ -47,6 +48,10 @@ pub enum Command {
         /// The leader's time of day.
         until: Duration,
     },
+    /// Applies a page of the primary datacenter's changes, unless the replica is no longer at the page's starting cursor.
+    Replicate(Box<Page>),
+    /// Turns a replica into ordinary tables. Every other command but `Replicate` does that too.
+    Detach,
 }
 
 /// The part of a change that is random, or known to the leader alone.
@@ -69,7 +74,10 @@ impl Store {
             // This change may remove the token that shows it.
             self.tokens.reset_index = self.reset_index();
         }
-        let mut writer = Writer { tables: &mut self.tokens, index, touched: Vec::new() };
+        if !matches!(command, Command::Replicate(_)) {
+            self.tokens.replica = None;
+        }
+        let mut writer = Writer { tables: &mut self.tokens, index, protocol: self.protocol, touched: Vec::new() };
         let response = writer.apply(command);
         let all = (!writer.touched.is_empty()).then_some(TokenTopic::All);
         Applied { response, touched: all.into_iter().chain(writer.touched).map(TokenTopic::change).collect() }
@@ -80,6 +88,7 @@ impl Store {
 struct Writer<'a> {
     tables: &'a mut Tokens,
     index: Index,
+    protocol: Protocol,
     touched: Vec<TokenTopic>,
 }
 
@@ -107,6 +116,11 @@ impl Writer<'_> {
             }
             Command::Destroy { id } => return self.destroy([id]),
             Command::Change { change, stamp } => return self.change(*change, stamp),
+            Command::Replicate(page) => {
+                self.touched = self.tables.replicate(self.index, &page);
+                return Ok(Response::Done(true));
+            }
+            Command::Detach => return Ok(Response::Done(true)),
             Command::Expire { until } => {
                 let expired = self.tables.expiries.iter().take_while(|(time, _)| *time <= until).take(EXPIRED_AT_ONCE);
                 return self.destroy(expired.map(|(_, id)| id.clone()).collect::<Vec<_>>());
@@ -141,7 +155,7 @@ impl Writer<'_> {
             }
             Change::DeletePolicy(id) => {
                 let existed = self.tables.policies.remove(id);
-                self.note_policies(existed);
+                self.note_deleted(existed, &RecordKey::Policy(id));
                 return Ok(Response::Done(true));
             }
             Change::SetRole(role) => {
@@ -152,7 +166,7 @@ impl Writer<'_> {
             }
             Change::DeleteRole(id) => {
                 let existed = self.tables.roles.remove(id);
-                self.note_policies(existed);
+                self.note_deleted(existed, &RecordKey::Role(id));
                 return Ok(Response::Done(true));
             }
         };
@@ -251,6 +265,14 @@ impl Writer<'_> {
     fn destroy(&mut self, ids: impl IntoIterator<Item = String>) -> Reply {
         self.touched.extend(ids.into_iter().filter(|id| self.tables.remove(self.index, id)).map(TokenTopic::One));
         Ok(Response::Done(true))
+    }
+
+    /// Records the deletion of a policy or role, if it existed.
+    fn note_deleted(&mut self, existed: bool, key: &RecordKey) {
+        if existed && self.protocol >= Protocol::V10 {
+            self.tables.bury(key, self.index);
+        }
+        self.note_policies(existed);
     }
 
     /// Records a change of policies or roles, if there was one. It changes what tokens allow, too.

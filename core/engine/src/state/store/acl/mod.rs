@@ -14,11 +14,15 @@
 //! | `change.rs` | commands |
 //! | `query.rs` | reads |
 //! | `changed.rs` | the index at which the rules of a token last changed |
+//! | `feed.rs` | pages of changes for replicas |
+//! | `replica.rs` | the tables as a replica in a secondary datacenter |
 
 mod change;
 mod changed;
+mod feed;
 mod named;
 mod query;
+mod replica;
 mod rules;
 
 use std::sync::Arc;
@@ -28,7 +32,10 @@ use imbl::{OrdMap, OrdSet};
 use uuid::Uuid;
 
 pub use change::{Command, Stamp};
+pub(super) use feed::RECORD_TOMBSTONE;
 pub use query::TokenTopic;
+pub(super) use replica::Replica;
+pub(crate) use replica::ReplicaMark;
 use rules::TokenRow;
 pub(crate) use rules::{Scope, authority_of, flaw_of};
 
@@ -37,7 +44,7 @@ use super::table::after;
 use super::tombstone::Tombstones;
 use crate::acl::Authority;
 use crate::api::Error;
-use crate::api::acl::{ANONYMOUS, Kind, Policy, Role, Token, is_built_in};
+use crate::api::acl::{ANONYMOUS, GLOBAL_MANAGEMENT, Kind, Policy, RecordKey, Role, Token, is_built_in};
 use crate::id::Index;
 use crate::protocol::Protocol;
 use crate::time::Duration;
@@ -54,6 +61,14 @@ pub(super) struct Tokens {
     rows: OrdMap<String, TokenRow>,
     accessors: OrdSet<(Uuid, String)>,
     expiries: OrdSet<(Duration, String)>,
+    /// All tokens by modify index.
+    by_index: OrdSet<(Index, String)>,
+    /// The tokens that are of the type `management` or link to the built-in policy.
+    managers: OrdSet<String>,
+    /// The sum of the checksums of all tokens.
+    token_digest: u64,
+    /// The state of incremental replication, if the tables are a replica.
+    pub(super) replica: Option<Replica>,
     useless: OrdMap<String, Index>,
     misunderstood: OrdMap<String, Arc<Token>>,
     tombstones: Tombstones,
@@ -125,6 +140,12 @@ impl Tokens {
         self.take(&token.id);
         self.accessors.insert((token.accessor(), token.id.clone()));
         self.expiries.extend(token.expires().map(|time| (time, token.id.clone())));
+        self.by_index.insert((token.modify_index, token.id.clone()));
+        self.token_digest = self.token_digest.wrapping_add(feed::checksum(&feed::portable(token)));
+        let mut links = token.details.iter().flat_map(|details| &details.grants.policies);
+        if token.kind == Kind::Management || links.any(|link| link.id == GLOBAL_MANAGEMENT) {
+            self.managers.insert(token.id.clone());
+        }
         if row.is_useless() {
             self.useless.insert(token.id.clone(), token.modify_index);
         }
@@ -141,6 +162,9 @@ impl Tokens {
         if let Some(time) = token.expires() {
             self.expiries.remove(&(time, id.to_owned()));
         }
+        self.by_index.remove(&(token.modify_index, id.to_owned()));
+        self.token_digest = self.token_digest.wrapping_sub(feed::checksum(&feed::portable(&token)));
+        self.managers.remove(id);
         self.useless.remove(id);
         self.misunderstood.remove(id);
         true
@@ -170,11 +194,39 @@ impl Tokens {
     }
 
     /// Returns the tokens after a restoration at `index`, which changes all of them. An image without tokens does not let a stranger
-    /// bootstrap a cluster that had some `before`.
+    /// bootstrap a cluster that had some `before`. A replica stays as it is: only the primary decides which tokens exist.
     pub(super) fn restored(self, index: Index, before: &Self, in_force: Protocol) -> Self {
+        if before.replica.is_some() {
+            return before.clone();
+        }
         let reset_index =
             if in_force >= Protocol::V9 { self.bootstrapped_at().max(before.bootstrapped_at()) } else { Index(0) };
-        Self { tombstones: Tombstones::default(), changed: index, reset_index, ..self }
+        Self { tombstones: Tombstones::default(), changed: index, reset_index, replica: None, ..self }
+    }
+
+    /// Forbids a bootstrap after a restoration at `index` that may have removed tokens. Before [`Protocol::V9`] nothing records that.
+    pub(super) fn assume_bootstrapped(&mut self, index: Index) {
+        if self.bootstrapped_at() == Index(0) && self.rows.contains_key(ANONYMOUS) {
+            self.reset_index = index;
+        }
+    }
+
+    /// Records the deletion of a policy or role, for replicas.
+    fn bury(&mut self, key: &RecordKey, index: Index) {
+        let key = feed::tombstone_of(key);
+        self.tombstones.remove(&key);
+        self.tombstones.insert(key, index);
+    }
+
+    /// Adds the tombstone of a policy or role from an image.
+    pub(super) fn load_record_tombstone(&mut self, key: &[u8], index: Index) -> Result<(), &'static str> {
+        let record = feed::record_of(key).filter(|record| !matches!(record, RecordKey::Token(_)));
+        let record = record.ok_or("a tombstone names no policy or role")?;
+        if index <= self.tombstones.floor() || index > self.changed {
+            return Err("a policy or role was deleted at an index that cannot be");
+        }
+        self.bury(&record, index);
+        Ok(())
     }
 
     /// Returns an empty table with the totals of an image, whose rows follow.
@@ -263,6 +315,11 @@ impl Store {
         self.tokens.after(None).map(|(_, token)| token)
     }
 
+    /// Returns the management tokens and then all tokens, so that a search for a privileged token usually ends at once.
+    pub fn tokens_by_privilege(&self) -> impl Iterator<Item = &Arc<Token>> {
+        self.tokens.managers.iter().filter_map(|id| self.token(id)).chain(self.tokens())
+    }
+
     /// Returns the IDs of the tokens that allow nothing, as their rules cannot be read, each with the index of its last change.
     #[must_use]
     pub fn useless_tokens(&self) -> &OrdMap<String, Index> {
@@ -277,5 +334,7 @@ impl Store {
 
 #[cfg(test)]
 mod policy_tests;
+#[cfg(test)]
+mod replica_tests;
 #[cfg(test)]
 mod tests;

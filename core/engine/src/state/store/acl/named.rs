@@ -2,17 +2,19 @@
 
 use std::sync::{Arc, LazyLock};
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use uuid::Uuid;
 
+use super::feed::checksum;
 use super::rules::Parsed;
 use crate::api::Error;
 use crate::api::acl::{GLOBAL_MANAGEMENT, Link, Policy, Role};
 use crate::id::Index;
+use crate::layout::Layout;
 use crate::store::table::after;
 
 /// A policy or a role.
-pub(in crate::state::store) trait Named: Clone + 'static {
+pub(in crate::state::store) trait Named: Layout + Clone + 'static {
     /// Its kind in errors.
     const KIND: &'static str;
 
@@ -21,6 +23,9 @@ pub(in crate::state::store) trait Named: Clone + 'static {
 
     /// Returns what the store sets: the ID, the create index and the modify index.
     fn stamps(&mut self) -> (&mut Uuid, &mut Index, &mut Index);
+
+    /// Replaces its name.
+    fn rename(&mut self, name: String);
 
     /// Parses the rules that it has by itself.
     fn parse(&self) -> Arc<[Parsed]>;
@@ -40,6 +45,10 @@ impl Named for Policy {
 
     fn stamps(&mut self) -> (&mut Uuid, &mut Index, &mut Index) {
         (&mut self.id, &mut self.create_index, &mut self.modify_index)
+    }
+
+    fn rename(&mut self, name: String) {
+        self.name = name;
     }
 
     fn parse(&self) -> Arc<[Parsed]> {
@@ -64,6 +73,10 @@ impl Named for Role {
         (&mut self.id, &mut self.create_index, &mut self.modify_index)
     }
 
+    fn rename(&mut self, name: String) {
+        self.name = name;
+    }
+
     fn parse(&self) -> Arc<[Parsed]> {
         self.grants.identity_rules().map(Parsed::of).collect()
     }
@@ -74,12 +87,23 @@ impl Named for Role {
 pub(in crate::state::store) struct Row<T> {
     pub(super) record: Arc<T>,
     pub(super) rules: Arc<[Parsed]>,
+    modified: Index,
+    checksum: u64,
 }
 
 impl<T: Named> Row<T> {
-    fn of(record: T) -> Self {
-        Self { rules: record.parse(), record: Arc::new(record) }
+    fn of(mut record: T) -> Self {
+        let (modified, checksum) = (*record.stamps().2, checksum_of(&record));
+        Self { rules: record.parse(), record: Arc::new(record), modified, checksum }
     }
+}
+
+/// Returns the checksum of a record without its indexes, which differ between datacenters.
+fn checksum_of<T: Named>(record: &T) -> u64 {
+    let mut record = record.clone();
+    let (_, created, modified) = record.stamps();
+    (*created, *modified) = (Index(0), Index(0));
+    checksum(&record)
 }
 
 /// Records by ID. Invariant: `ids` has the name of each row in small letters, and no other.
@@ -87,6 +111,10 @@ impl<T: Named> Row<T> {
 pub(in crate::state::store) struct Table<T: Named> {
     rows: OrdMap<Uuid, Row<T>>,
     ids: OrdMap<String, Uuid>,
+    /// The ID of each row by its modify index.
+    by_index: OrdSet<(Index, Uuid)>,
+    /// The sum of the checksums of all rows.
+    digest: u64,
 }
 
 impl<T: Named> Table<T> {
@@ -115,8 +143,46 @@ impl<T: Named> Table<T> {
     }
 
     /// Returns the stored records after this ID; without one, all.
-    pub(in crate::state::store) fn after(&self, id: Option<&Uuid>) -> impl Iterator<Item = &Arc<T>> {
+    pub(in crate::state::store) fn after<'a>(
+        &'a self,
+        id: Option<&Uuid>,
+    ) -> impl Iterator<Item = &'a Arc<T>> + use<'a, T> {
         after(&self.rows, id).map(|(_, row)| &row.record)
+    }
+
+    /// Returns the records that changed after `index` with their modify indexes, the oldest first.
+    pub(super) fn since(&self, index: Index) -> impl Iterator<Item = (Index, &Arc<T>)> {
+        let changed = self.by_index.range((index.next(), Uuid::nil())..);
+        changed.filter_map(|(index, id)| Some((*index, &self.rows.get(id)?.record)))
+    }
+
+    pub(super) const fn digest(&self) -> u64 {
+        self.digest
+    }
+
+    /// Stores a record of the primary datacenter under its own ID. Returns whether that changed the table.
+    pub(super) fn replicate(&mut self, index: Index, record: &T) -> bool {
+        let (id, name) = record.names();
+        if id.is_nil() || self.rows.get(&id).is_some_and(|row| row.checksum == checksum_of(record)) {
+            return false;
+        }
+        // The former holder of the name was renamed or deleted, and a later page says so. No valid name has parentheses.
+        let holder = self.ids.get(&name.to_ascii_lowercase()).filter(|holder| **holder != id);
+        if let Some(mut holder) = holder.and_then(|holder| self.rows.get(holder)).map(|row| T::clone(&row.record)) {
+            holder.rename(format!("({})", holder.names().0));
+            self.replace(index, holder);
+        }
+        self.replace(index, record.clone());
+        true
+    }
+
+    fn replace(&mut self, index: Index, mut record: T) {
+        let id = record.names().0;
+        let created = self.rows.get(&id).map_or(index, |before| *T::clone(&before.record).stamps().1);
+        let stamps = record.stamps();
+        (*stamps.1, *stamps.2) = (created, index);
+        self.remove(id);
+        self.insert(Row::of(record));
     }
 
     /// Returns a client's links as they are stored: by ID, each once. Fails if one leads nowhere.
@@ -166,6 +232,8 @@ impl<T: Named> Table<T> {
         let record = Arc::clone(&row.record);
         let (id, name) = record.names();
         self.ids.insert(name.to_ascii_lowercase(), id);
+        self.by_index.insert((row.modified, id));
+        self.digest = self.digest.wrapping_add(row.checksum);
         self.rows.insert(id, row);
         record
     }
@@ -174,6 +242,8 @@ impl<T: Named> Table<T> {
     pub(super) fn remove(&mut self, id: Uuid) -> bool {
         let Some(row) = self.rows.remove(&id) else { return false };
         self.ids.remove(&row.record.names().1.to_ascii_lowercase());
+        self.by_index.remove(&(row.modified, id));
+        self.digest = self.digest.wrapping_sub(row.checksum);
         true
     }
 

@@ -29,9 +29,9 @@ impl TokenTopic {
             Request::Info { id, .. } | Request::Resolve { id, .. } | Request::Query { query: Query::Own(id), .. } => {
                 Some(Self::One(id.clone()))
             }
-            Request::List { .. } | Request::Query { query: Query::Token(_) | Query::Tokens { .. }, .. } => {
-                Some(Self::All)
-            }
+            Request::List { .. }
+            | Request::Changes { .. }
+            | Request::Query { query: Query::Token(_) | Query::Tokens { .. }, .. } => Some(Self::All),
             Request::Query { .. } => Some(Self::Policies),
             Request::Set(_)
             | Request::Clone { .. }
@@ -51,10 +51,14 @@ impl TokenTopic {
 impl Store {
     /// Returns the answer to a query of tokens, policies or roles; `None` for any other request.
     pub(in crate::state::store) fn query_tokens(&self, request: &Request) -> Option<QueryResult> {
+        if let Request::Changes { cursor, .. } = request {
+            return Some(self.changes_after(cursor));
+        }
         let (tables, topic) = (&self.tokens, TokenTopic::of(request)?);
         let changed = tables.changed_at(&topic).max(self.restored_at);
         let is_vacant = matches!(&topic, TokenTopic::One(id) if tables.get(id).is_none());
-        let index = if is_vacant { tables.changed() } else { changed };
+        // The index of a resolved token also covers its policies and roles, and is compared with the index of a replica.
+        let index = if is_vacant || matches!(request, Request::Resolve { .. }) { tables.changed() } else { changed };
         let response = match (request, &topic) {
             (Request::Query { query, .. }, _) => Response::AclRecords(Read::new(tables.find(query))),
             (_, TokenTopic::One(id)) => match (request, tables.get(id).map(|row| tables.resolved(row))) {
@@ -63,13 +67,19 @@ impl Store {
                 }
                 (_, token) => Response::Tokens(Read::new(token.into_iter().collect())),
             },
-            _ => Response::Tokens(Read::new(tables.rows.values().map(|row| tables.resolved(row)).collect())),
+            _ => Response::Tokens(Read::new(tables.all_resolved())),
         };
         Some(QueryResult { index: index.max(changed).max(Index(1)), changed, reply: Ok(response) })
     }
 }
 
 impl Tokens {
+    /// Returns whether a request lists at least so many tokens.
+    pub(in crate::state::store) fn lists(&self, request: &Request, rows: usize) -> bool {
+        matches!(request, Request::List { .. } | Request::Query { query: Query::Tokens { .. }, .. })
+            && self.rows.len() >= rows
+    }
+
     fn find(&self, query: &Query) -> Records {
         let has = |links: &[Link], id: &Option<Uuid>| id.is_none_or(|id| links.iter().any(|link| link.id == id));
         let one =

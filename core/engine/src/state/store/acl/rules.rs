@@ -1,11 +1,12 @@
 //! What a token allows: its own rules, and those of its identities, policies and roles as they are at that moment.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
 use super::Tokens;
 use crate::acl::{Authority, BadRules, Holder, MAX_RULES_BYTES, Policy, Syntax};
 use crate::api::Error;
-use crate::api::acl::{Grants, Kind, RuleSet, Token, TokenDetails};
+use crate::api::acl::{Grants, Kind, Link, RuleSet, Token, TokenDetails};
 
 static EVERYTHING: LazyLock<RuleSet> = LazyLock::new(|| RuleSet::for_everything("write"));
 
@@ -97,7 +98,10 @@ impl Tokens {
         let grants = row.token.details.iter().map(|details| &details.grants);
         let roles = grants.clone().flat_map(|grants| &grants.roles).filter_map(|link| self.roles.get(link.id));
         let links = grants.chain(roles.clone().map(|role| &role.record.grants)).flat_map(|grants| &grants.policies);
-        let of_policies = links.filter_map(|link| self.policies.get(link.id)).flat_map(|policy| policy.rules.iter());
+        // Several roles may share a policy, which counts once.
+        let mut seen = BTreeSet::new();
+        let ids: Vec<_> = links.map(|link| link.id).filter(|id| seen.insert(*id)).collect();
+        let of_policies = ids.into_iter().filter_map(|id| self.policies.get(id)).flat_map(|policy| policy.rules.iter());
         row.rules.iter().chain(roles.flat_map(|role| role.rules.iter())).chain(of_policies)
     }
 
@@ -116,6 +120,23 @@ impl Tokens {
             Authority::combined(Vec::new(), false)
         };
         Ok(authority.held_by(Arc::clone(&row.holder)))
+    }
+
+    /// Returns all tokens [resolved](Self::resolved). The rules of each combination of policies and roles are merged once.
+    pub(super) fn all_resolved(&self) -> Vec<Arc<Token>> {
+        let ids = |links: &[Link]| links.iter().map(|link| link.id).collect::<Vec<_>>();
+        let mut models = BTreeMap::new();
+        let resolve = |row: &TokenRow| {
+            let is_linked = |details: &&TokenDetails| row.rules.is_empty() && details.grants != Grants::default();
+            let Some(details) = row.token.details.as_deref().filter(is_linked) else { return self.resolved(row) };
+            let key = (ids(&details.grants.policies), ids(&details.grants.roles), details.local_to.is_some());
+            let model: &Arc<Token> = models.entry(key).or_insert_with(|| self.resolved(row));
+            let resolved = model.details.as_ref().and_then(|details| details.resolved.clone());
+            let details = Some(Box::new(TokenDetails { grants: Grants::default(), resolved, ..details.clone() }));
+            let (kind, rules) = (model.kind, model.rules.clone());
+            Arc::new(Token { kind, rules, syntax: Syntax::TOKEN, details, ..Token::clone(&row.token) })
+        };
+        self.rows.values().map(resolve).collect()
     }
 
     /// Returns a token that allows the same without any policies or roles: for other agents, and for requests of Consul 0.7.

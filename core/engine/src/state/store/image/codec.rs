@@ -7,7 +7,8 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use crate::api::acl::{
-    self, Grants, Link, NodeIdentity, Policy, Role, RuleSet, ServiceIdentity, Syntax, Token, TokenDetails,
+    self, Cursor, Grants, Link, NodeIdentity, Policy, RecordKey, Role, RuleSet, ServiceIdentity, Syntax, Token,
+    TokenDetails,
 };
 use crate::api::catalog::{Check, HealthCheckDefinition, Meta, Node, Service, ServiceAddress, ServiceDetails, Weights};
 use crate::api::coordinate::NodeCoordinate;
@@ -18,6 +19,7 @@ use crate::coordinate::{Coordinate, DIMENSIONS};
 use crate::id::{Index, SessionId};
 use crate::protocol::Protocol;
 use crate::store::Delay;
+use crate::store::acl::Replica;
 use crate::store::catalog::CatalogTopic;
 use crate::store::rows::Fields;
 use crate::time::Duration;
@@ -185,6 +187,8 @@ structs! {
     RuleSet { text, syntax, datacenters }
     Policy { id, name, description, rules, create_index, modify_index }
     Role { id, name, description, grants, create_index, modify_index }
+    Replica { cursor, index, is_complete }
+    Cursor { deleted, policies, roles, tokens, scan }
 }
 
 /// Implements [`Field`] for types that are encoded as another: given the conversions to and from that type.
@@ -369,7 +373,31 @@ macro_rules! optional {
     )+};
 }
 
-optional!(Vec<String>, Vec<RuleSet>, Meta, String, CheckLists, Duration, Box<TokenDetails>);
+optional!(Vec<String>, Vec<RuleSet>, Meta, String, CheckLists, Duration, Box<TokenDetails>, RecordKey);
+
+impl<'a> Field<'a> for RecordKey {
+    fn encode(&self, out: &mut impl Output) {
+        match self {
+            Self::Policy(id) | Self::Role(id) => {
+                u8::from(matches!(self, Self::Role(_))).encode(out);
+                id.encode(out);
+            }
+            Self::Token(secret) => {
+                2_u8.encode(out);
+                secret.encode(out);
+            }
+        }
+    }
+
+    fn decode(input: &mut Input<'a>) -> Result<Self, BadRow> {
+        match u8::decode(input)? {
+            0 => Field::decode(input).map(Self::Policy),
+            1 => Field::decode(input).map(Self::Role),
+            2 => Field::decode(input).map(Self::Token),
+            _ => Err(BadRow::Malformed),
+        }
+    }
+}
 
 impl<'a, T: Field<'a>> Field<'a> for Box<T> {
     fn encode(&self, out: &mut impl Output) {

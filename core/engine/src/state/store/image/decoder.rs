@@ -218,6 +218,8 @@ impl Decoder {
             | Kind::LockDelay => (Kind::Catalog..=next).contains(&last),
             Kind::Acl => self.store.protocol >= Protocol::V9 && (Kind::Tokens..next).contains(&last),
             Kind::Policy | Kind::Role => (Kind::Acl..=next).contains(&last),
+            Kind::RecordTombstone => self.store.protocol >= Protocol::V10 && (Kind::Acl..=next).contains(&last),
+            Kind::Replica => self.store.protocol >= Protocol::V10 && (Kind::Acl..next).contains(&last),
             Kind::End => false,
         };
         if !in_order {
@@ -314,6 +316,11 @@ impl Decoder {
             Row::Acl { reset_index, policies_changed } => tokens.load_totals(reset_index, policies_changed)?,
             Row::Policy { policy } => tokens.policies.load(policy.into_owned(), tokens.policies_changed)?,
             Row::Role { role } => tokens.roles.load(role.into_owned(), tokens.policies_changed)?,
+            Row::RecordTombstone { index, key } => {
+                self.ascend(&Key::copy_from_slice(key))?;
+                self.store.tokens.load_record_tombstone(key, index)?;
+            }
+            Row::Replica { replica } => tokens.replica = Some(replica.into_owned()),
             Row::End { .. } => unreachable!("the end is no row among others"),
         }
         Ok(())

@@ -12,6 +12,7 @@ use crate::api::kv::Key;
 use crate::id::{Index, SessionId};
 use crate::protocol::Protocol;
 use crate::store::Store;
+use crate::store::acl::RECORD_TOMBSTONE;
 use crate::store::catalog::{CatalogTopic, Name};
 use crate::store::kv::Sweeping;
 
@@ -58,6 +59,8 @@ enum Next {
     AclTotals,
     Policies(Option<Uuid>),
     Roles(Option<Uuid>),
+    RecordTombstones(Option<Key>),
+    Replica,
     End,
     Nothing,
 }
@@ -282,9 +285,9 @@ fn other_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
             piece.fill(rows, after, Next::Tokens, Next::TokenTombstones(None))
         }
         Next::TokenTombstones(after) => {
-            let rows = tokens.tombstones().after(after.as_ref()).map(|(key, index)| {
-                let id = std::str::from_utf8(key).expect("the IDs of tokens are text");
-                (key, Row::TokenTombstone { index: *index, id })
+            let rows = tokens.tombstones().after(after.as_ref()).map_while(|(key, index)| {
+                // The tombstones of policies and roles sort last, and their keys are not text.
+                Some((key, Row::TokenTombstone { index: *index, id: std::str::from_utf8(key).ok()? }))
             });
             piece.fill(rows, after, Next::TokenTombstones, Next::CheckDefinitions(None))
         }
@@ -302,6 +305,14 @@ fn other_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
             });
             piece.fill(rows, after, Next::ServiceDetails, Next::AclTotals)
         }
+        _ => acl_rows(store, next, piece),
+    }
+}
+
+/// Adds policies, roles and the state of replication to a piece while they fit, and returns the next row.
+fn acl_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
+    let tokens = &store.tokens;
+    match next {
         Next::AclTotals if store.protocol < Protocol::V9 || tokens.changed() == Index(0) => Next::End,
         Next::AclTotals => {
             let totals = Row::Acl { reset_index: tokens.reset_index, policies_changed: tokens.policies_changed };
@@ -315,8 +326,18 @@ fn other_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
         Next::Roles(after) => {
             let rows = tokens.roles.after(after.as_ref());
             let rows = rows.map(|role| (role.id, Row::Role { role: Cow::Borrowed(&**role) }));
-            piece.fill(rows, after, Next::Roles, Next::End)
+            piece.fill(rows, after, Next::Roles, Next::RecordTombstones(None))
         }
+        Next::RecordTombstones(after) => {
+            let first = Key::from_static(&[RECORD_TOMBSTONE]);
+            let rows = tokens.tombstones().after(Some(after.as_ref().unwrap_or(&first)));
+            let rows = rows.map(|(key, index)| (key, Row::RecordTombstone { index: *index, key }));
+            piece.fill(rows, after, Next::RecordTombstones, Next::Replica)
+        }
+        Next::Replica => match &tokens.replica {
+            Some(replica) => piece.fill_one(Row::Replica { replica: Cow::Borrowed(replica) }, Next::Replica, Next::End),
+            None => Next::End,
+        },
         other => unreachable!("{other:?} is not one of the other rows"),
     }
 }

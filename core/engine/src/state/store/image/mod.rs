@@ -58,6 +58,8 @@
 //! | 25 | `Acl` | from protocol 9 on, with `Tokens`: reset index, index at which any policy or role last changed |
 //! | 26 | `Policy` | ID, name, description, rules with version and datacenters, create and modify index |
 //! | 27 | `Role` | ID, name, description, links and identities, create and modify index |
+//! | 28 | `RecordTombstone` | from protocol 10 on: index at which a policy or role was deleted, its kind and ID |
+//! | 29 | `Replica` | from protocol 10 on, in a secondary datacenter: cursor, the primary's index, whether the replica is complete |
 //! | 255 | `End` | number of pieces and rows before, checksum of the checksums of those pieces |
 //!
 //! New kinds get the next numbers. New fields and kinds belong to a version of the [protocol](crate::protocol), and an image has them only if that

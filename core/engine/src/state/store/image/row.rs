@@ -14,6 +14,7 @@ use crate::api::session::Session;
 use crate::id::Index;
 use crate::protocol::Protocol;
 use crate::store::Delay;
+use crate::store::acl::Replica;
 use crate::store::catalog::CatalogTopic;
 use crate::store::rows::Fields;
 
@@ -87,6 +88,8 @@ rows! {
     25 Acl { reset_index: Index, policies_changed: Index }
     26 Policy { policy: Cow<'a, Policy> }
     27 Role { role: Cow<'a, Role> }
+    28 RecordTombstone { index: Index, key: &'a [u8] }
+    29 Replica { replica: Cow<'a, Replica> }
     255 End { pieces: u32, rows: u64, checksums: u32 }
 }
 

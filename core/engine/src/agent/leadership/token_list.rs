@@ -1,0 +1,77 @@
+//! Replication by the list of all tokens, for datacenters that do not both have protocol 10 in force.
+//!
+//! Each listed token carries the rules of its policies, so the list is limited by the size of a message.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use crate::agent::calls::write::is_storable;
+use crate::api::acl::{ANONYMOUS, Syntax, Token};
+use crate::protocol::Protocol;
+use crate::store::Store;
+use crate::store::acl::Command as Change;
+
+/// Returns the commands that turn the tokens of the store into the listed ones.
+pub(super) fn differences(store: &Store, wanted: &[Arc<Token>]) -> VecDeque<Change> {
+    let is_copied = |token: &Token| store.token(&token.id).is_some_and(|copy| content(copy) == content(token));
+    let fitting = wanted.iter().filter_map(|token| fit(token, store.protocol()));
+    // A copy of what a token was must not stay if it has become one that we cannot store.
+    let storable: Vec<Arc<Token>> = fitting.filter(|token| is_copied(token) || is_storable(token)).collect();
+    let wanted: BTreeMap<&str, &Token> = storable.iter().map(|token| (token.id.as_str(), &**token)).collect();
+    // Writing a token without details would leave those of the copy.
+    let stays = |copy: &Token| {
+        wanted.get(copy.id.as_str()).is_some_and(|token| token.details.is_some() || copy.details.is_none())
+    };
+    let destroyed = store.tokens().filter(|copy| !stays(copy)).map(|copy| Change::Destroy { id: copy.id.clone() });
+    let mut changed: Vec<_> = wanted.values().filter(|token| !is_copied(token)).collect();
+    // The anonymous token comes last, so that its presence shows that the replica is complete.
+    changed.sort_by_key(|token| token.id == ANONYMOUS);
+    destroyed.chain(changed.into_iter().map(|token| Change::Set(Token::clone(token)))).collect()
+}
+
+fn content(token: &Token) -> impl PartialEq {
+    (&token.name, token.kind, &token.rules, token.syntax, &token.details)
+}
+
+/// Returns a token as this version of the protocol stores it, unless it could allow more then.
+fn fit(token: &Arc<Token>, version: Protocol) -> Option<Arc<Token>> {
+    if version >= Protocol::V9 {
+        return Some(Arc::clone(token));
+    }
+    let is_plain = token.syntax == Syntax::TOKEN && token.expires().is_none();
+    is_plain.then(|| Arc::new(Token { details: None, ..Token::clone(token) }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::Command;
+
+    /// Makes the store follow a list of secrets and rules, and returns the number of commands.
+    fn follow(store: &mut Store, list: &[(&str, &str)]) -> usize {
+        let token = |(id, rules): &(&str, &str)| Token { id: (*id).into(), rules: (*rules).into(), ..Token::default() };
+        let changes = differences(store, &list.iter().map(token).map(Arc::new).collect::<Vec<_>>());
+        let count = changes.len();
+        for change in changes {
+            store.apply(store.index().next(), Command::Acl(change)).response.unwrap();
+        }
+        count
+    }
+
+    #[test]
+    fn store_follows_the_list() {
+        let mut store = Store::default();
+        assert_eq!(follow(&mut store, &[("a", "key \"\" { policy = \"read\" }"), ("b", "")]), 2);
+        assert_eq!(follow(&mut store, &[("a", ""), ("c", "")]), 3);
+        assert_eq!(follow(&mut store, &[("a", ""), ("c", ""), ("deny", ""), ("d", "{{")]), 0);
+        assert_eq!(follow(&mut store, &[("a", "{{"), ("c", "")]), 1, "a token with unreadable rules loses its copy");
+        assert_eq!(store.tokens().map(|token| token.id.as_str()).collect::<Vec<_>>(), ["c"]);
+    }
+
+    #[test]
+    fn anonymous_token_is_copied_last() {
+        let mut store = Store::default();
+        follow(&mut store, &[("a", ""), (ANONYMOUS, ""), ("z", "")]);
+        assert_eq!(store.token(ANONYMOUS).map(|token| token.create_index), Some(store.index()));
+    }
+}

@@ -1,0 +1,123 @@
+//! Resolves tokens through the servers of the primary datacenter, and answers in their place during an outage.
+//!
+//! [`tokens`](crate::agent::calls::tokens) has the cache and its rules.
+
+use crate::agent::Agent;
+use crate::agent::action::{Action, InternalCall};
+use crate::agent::calls::tokens::{FALLBACK_AGE, Knowledge, Sources};
+use crate::agent::calls::{Caller, OpenCall};
+use crate::agent::context::Context;
+use crate::api::acl::{self, Query};
+use crate::api::{Call, Consistency, Error, Read, ReadMeta, Reply, Request, Response};
+use crate::authorize;
+use crate::config::DownPolicy;
+use crate::id::Index;
+use crate::store::Store;
+
+/// The treatment of a request about one token on a server that has a replica.
+pub(super) enum Relay {
+    /// The server resolves the token first, which also shows whether the primary is reachable.
+    Resolve(String),
+    /// The server answers.
+    Answer(Reply),
+}
+
+/// Returns the inputs of token resolution. `valid_from` is the index from which the replica is valid.
+pub(super) fn sources<'a>(cx: &'a Context, store: &'a Store, valid_from: Option<Index>) -> Sources<'a> {
+    let config = &*cx.config;
+    // Without a replication token, the store holds what an earlier configuration has left.
+    let replicates = config.server && config.acl.replication_token.is_some() && !authorize::keeps_tokens(config);
+    let is_valid = replicates && valid_from.is_some_and(|index| store.index() >= index);
+    Sources { now: cx.now, config, replica: is_valid.then_some(store) }
+}
+
+/// Returns whether a replica can answer a call.
+pub(super) const fn is_about_one_token(call: &Call) -> bool {
+    matches!(
+        call.request,
+        Request::Acl(acl::Request::Resolve { .. } | acl::Request::Query { query: Query::Own(_), .. })
+    )
+}
+
+impl Agent {
+    /// Returns the inputs of token resolution.
+    pub(super) fn token_sources(&self) -> Sources<'_> {
+        sources(&self.cx, &self.store, self.calls.tokens.replica_valid_from)
+    }
+
+    /// Asks any server, or the leader, to resolve a token.
+    pub(in crate::agent) fn resolve_token(&mut self, id: String, of_leader: bool) {
+        let question = self.calls.tokens.question(self.token_sources(), id, of_leader);
+        let call = question.call();
+        self.cx.act(Action::Call(InternalCall::Token(question), call));
+    }
+
+    /// Sends a probe that is due, and notes how far a restarted server must apply its log before it uses its replica.
+    pub(in crate::agent) fn poll_tokens(&mut self) {
+        if self.raft.leader().is_some() {
+            let (last, valid_from) = (self.raft.log().last().index, &mut self.calls.tokens.replica_valid_from);
+            // The leader may truncate the log.
+            *valid_from = Some(valid_from.map_or(last, |index| index.min(last)));
+        }
+        if let Some(id) = self.calls.tokens.poll_probe(self.cx.now) {
+            self.resolve_token(id, false);
+        }
+    }
+
+    /// Makes a lagging server send a token in full: only that reply tells its age.
+    pub(super) fn reveal_lag(&self, call: &mut Call) {
+        if let Request::Acl(acl::Request::Resolve { known, .. }) = &mut call.request
+            && self.cx.config.server
+            && authorize::keeps_tokens(&self.cx.config)
+            && self.raft.contact_age(self.cx.now) > self.cx.config.raft.heartbeat_interval * 2
+        {
+            *known = None;
+        }
+    }
+
+    /// Returns how this server treats a call for the primary datacenter; `None` if it forwards the call.
+    pub(super) fn relay_token_request(&self, open: &OpenCall) -> Option<Relay> {
+        let (id, read, is_own) = match &open.call.request {
+            _ if matches!(open.caller, Caller::Internal(_)) => return None,
+            Request::Acl(acl::Request::Resolve { id, read, .. }) => (id, read, false),
+            Request::Acl(acl::Request::Query { query: Query::Own(id), read }) => (id, read, true),
+            _ => return None,
+        };
+        let (sources, tokens) = (self.token_sources(), &self.calls.tokens);
+        let store = sources.replica.filter(|_| sources.config.acl.when_down == DownPolicy::ExtendCache)?;
+        if read.consistency == Consistency::Consistent || read.index > Index(0) {
+            return None;
+        }
+        match tokens.just_learned(sources.now, id).map(|answer| answer.relayed(sources.now)) {
+            Some(read) if !is_own => return Some(Relay::Answer(Ok(Response::Tokens(read)))),
+            Some(read) if read.meta.known_leader => return None,
+            None if !tokens.is_unreachable(sources, id) => return Some(Relay::Resolve(id.clone())),
+            _ => {}
+        }
+        let unreachable = || Error::DatacenterUnreachable(open.call.datacenter.clone().unwrap_or_default());
+        let (index, value) = match tokens.knowledge(sources, id) {
+            Knowledge::Cached(answer) => (answer.relayed(sources.now).meta.index, answer.token.clone()),
+            Knowledge::Replica(store) => (store.replicated_index(), store.resolved_token(id)),
+            Knowledge::Nothing => return Some(Relay::Answer(Err(unreachable()))),
+        };
+        let meta = ReadMeta { index, known_leader: false, last_contact: FALLBACK_AGE };
+        Some(Relay::Answer(match value {
+            value if !is_own => Ok(Response::Tokens(Read { meta, value: value.into_iter().collect() })),
+            None => Err(Error::UnknownToken),
+            // A cached answer has no links to policies and roles.
+            Some(_) if store.token(id).is_none() => Err(unreachable()),
+            Some(_) => self.own_token_from_replica(&open.call, index),
+        }))
+    }
+
+    /// Answers a request for the caller's own token from the replica, which reflects the primary's `index`.
+    fn own_token_from_replica(&self, call: &Call, index: Index) -> Reply {
+        let Request::Acl(request) = &call.request else { return Err(Error::NoAnswer) };
+        authorize::authorize(&self.cx.config, &self.store, self.cx.now, None, &call.request)?;
+        let mut response = self.store.read(request).ok_or(Error::NoAnswer)?.reply?;
+        if let Some(meta) = response.meta_mut() {
+            meta.index = index.max(Index(1));
+        }
+        Ok(response)
+    }
+}
