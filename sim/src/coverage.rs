@@ -83,6 +83,13 @@ pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
         }
         _ => {}
     }
+    // Without being forced, only some seeds have access control.
+    if scenario.forces_access_control() || stats.workloads.contains_key("access") {
+        let has_client_agents =
+            |(name, _): &(&str, u64)| *name != "at client agents" || scenario.scenario().has_client_agents();
+        counts.push(("access", stats.group("access").into_iter().filter(has_client_agents).collect()));
+        counts.push(("drill", stats.group("drill")));
+    }
     let of_group = |(title, counts): (&str, Counts)| {
         let missing = counts.iter().filter(|(_, count)| *count == 0).map(|(name, _)| format!("{title}: {name}"));
         if counts.is_empty() { vec![title.to_owned()] } else { missing.collect() }

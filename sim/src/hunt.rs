@@ -16,7 +16,7 @@ use lictor_sim::scenario::{self, ScenarioName, Size};
 use lictor_sim::shrink::{self, Shrunk};
 use lictor_sim::{Plan, Simulation, swarm};
 
-use crate::{SizeArgs, plan_text, processors};
+use crate::{AccessArgs, SizeArgs, plan_text, processors};
 
 /// Most bytes of a plan that are read. What is longer ends too early, and is no plan.
 const LONGEST_PLAN: u64 = 16 << 20;
@@ -44,6 +44,8 @@ struct PlanArgs {
     scenario: ScenarioName,
     #[command(flatten)]
     size: SizeArgs,
+    #[command(flatten)]
+    access: AccessArgs,
 }
 
 #[derive(Debug, Args)]
@@ -110,8 +112,11 @@ pub(crate) struct Case {
 impl PlanArgs {
     fn case(&self) -> Result<Case, String> {
         match (&self.plan, self.seed) {
+            (Some(_), _) if self.access.acl => {
+                Err("--acl applies to a --seed; a --plan has its own settings".to_owned())
+            }
             (Some(path), _) => Ok(Case::saved(read_plan(path)?, path)),
-            (None, Some(seed)) => Ok(Case::drawn(seed, self.scenario, self.size.get())),
+            (None, Some(seed)) => Ok(Case::drawn(seed, self.access.apply(self.scenario)?, self.size.get())),
             (None, None) => Err("give a --seed or a --plan".to_owned()),
         }
     }

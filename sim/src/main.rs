@@ -57,6 +57,8 @@ enum Command {
         /// Scenario: see `lictor-sim scenarios`
         #[arg(long, default_value = scenario::DEFAULT)]
         scenario: ScenarioName,
+        #[command(flatten)]
+        access: AccessArgs,
     },
     /// List the scenarios
     Scenarios,
@@ -99,6 +101,19 @@ impl SizeArgs {
 }
 
 #[derive(Debug, Args)]
+struct AccessArgs {
+    /// Switch access control on in every plan; the same as `--scenario NAME+acl` [default: drawn from the seed]
+    #[arg(long)]
+    acl: bool,
+}
+
+impl AccessArgs {
+    fn apply(&self, scenario: ScenarioName) -> Result<ScenarioName, String> {
+        if self.acl { scenario.with_access_control() } else { Ok(scenario) }
+    }
+}
+
+#[derive(Debug, Args)]
 struct SwarmArgs {
     /// Range of seeds; B is excluded
     #[arg(long, value_name = "A..B", value_parser = parse_seeds)]
@@ -111,6 +126,8 @@ struct SwarmArgs {
     scenario: Scenarios,
     #[command(flatten)]
     size: SizeArgs,
+    #[command(flatten)]
+    access: AccessArgs,
     /// Run each seed three times, once without madsim, and compare the traces
     #[arg(long)]
     check_determinism: bool,
@@ -148,7 +165,9 @@ fn execute(command: Command) -> Result<ExitCode, String> {
         Command::Swarm(args) => return run_swarms(&args),
         Command::Shrink(args) => return hunt::shrink(&args),
         Command::Explain(args) => return hunt::explain(&args),
-        Command::Plan { seed, scenario } => say!("{}", plan_text(&Plan::draw_sized(seed, scenario, Size::default()))),
+        Command::Plan { seed, scenario, access } => {
+            say!("{}", plan_text(&Plan::draw_sized(seed, access.apply(scenario)?, Size::default())));
+        }
         Command::Scenarios => {
             for scenario in scenario::SCENARIOS {
                 say!("{:<10} {}", scenario.name, scenario.about);
@@ -197,11 +216,16 @@ impl FromStr for Scenarios {
 
 fn run_swarms(args: &SwarmArgs) -> Result<ExitCode, String> {
     let (mut status, mut has_failure) = (ExitCode::SUCCESS, false);
+    let is_all = args.scenario.0.len() > 1;
     for scenario in &args.scenario.0 {
-        if args.scenario.0.len() > 1 {
+        let scenario = match args.access.apply(*scenario) {
+            Err(_) if is_all => continue,
+            scenario => scenario?,
+        };
+        if is_all {
             say!("scenario {scenario}");
         }
-        if !run_swarm(args, *scenario, &mut has_failure)? {
+        if !run_swarm(args, scenario, &mut has_failure)? {
             status = ExitCode::FAILURE;
         }
     }

@@ -326,6 +326,15 @@ impl Plan {
             return Err("a host joins or retires, which needs an operator".to_owned());
         }
         workload::of(self)?;
+        let access = workload::access::AccessPlan::of(self)?;
+        if access.is_some() && (self.has("tokens") || self.has("operator")) {
+            return Err("`access` cannot be combined with the workloads `tokens` and `operator`".to_owned());
+        }
+        for other in self.wan.iter().flat_map(|wan| &wan.others) {
+            if workload::access::AccessPlan::of(other)? != access {
+                return Err("the datacenters differ in `access`: give all of them the same settings".to_owned());
+            }
+        }
         let fast = |ppm: i32| !(-900_000..=900_000).contains(&ppm);
         if let Some(host) = self.hosts.iter().find(|host| fast(host.drift_ppm)) {
             return Err(format!("a drift of {} ppm is beyond ±900000", host.drift_ppm));
@@ -336,6 +345,17 @@ impl Plan {
         available.extend(self.pool.as_ref().is_some_and(|pool| pool.encrypted).then_some(Needs::Encryption));
         available.extend(self.datacenter.as_ref().map(|_| Needs::Datacenters));
         self.faults.iter().try_for_each(|fault| fault.check(self.hosts.len(), &available))
+    }
+
+    /// Returns whether the option of [access control](workload::access) is on.
+    #[must_use]
+    pub fn has_access_control(&self) -> bool {
+        self.has(workload::access::KEY)
+    }
+
+    /// Returns whether this datacenter depends on another one for its tokens.
+    pub(crate) fn is_secondary(&self) -> bool {
+        self.has_access_control() && self.datacenter.as_ref().is_some_and(|place| place.number > 0)
     }
 
     /// Returns whether there is a workload with this key.

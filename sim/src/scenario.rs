@@ -13,7 +13,7 @@ use crate::plan::{
     ClientPlan, DatacenterPlan, HostPlan, KEYS, LimitsPlan, Mix, NetworkPlan, Plan, PoolPlan, SnapshotPlan,
 };
 use crate::wan::WanPlan;
-use crate::workload::{Cluster, KINDS, resolvers};
+use crate::workload::{Cluster, KINDS, access, resolvers};
 
 /// What the plans of a scenario have in common.
 #[derive(Debug)]
@@ -44,6 +44,25 @@ pub struct Scenario {
     /// Keys of the workloads, as in [`KINDS`].
     workloads: &'static [&'static str],
 }
+
+impl Scenario {
+    /// Returns whether its plans can have [access control](access). `acl` has its own, the operator of `members`
+    /// replaces the agents' discovery, and `bench` must stay comparable.
+    #[must_use]
+    pub fn can_have_access_control(&self) -> bool {
+        !matches!(self.name, "acl" | "members" | "bench")
+    }
+
+    pub(crate) fn has_client_agents(&self) -> bool {
+        self.client_agents != ClientAgents::None
+    }
+}
+
+/// Ending of a scenario's name that gives all of its plans access control.
+const WITH_ACCESS_CONTROL: &str = "+acl";
+
+/// Share of the plans that have access control without that: one in so many.
+const ACCESS_CONTROL_IN: u64 = 4;
 
 /// Client agents of a scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -277,27 +296,47 @@ pub const SCENARIOS: [Scenario; 14] = [
     },
 ];
 
-/// Name of a scenario.
+/// Name of a scenario. With the ending `+acl`, as in `cluster+acl`, all of its plans have access control.
 #[derive(Clone, Copy, Debug)]
-pub struct ScenarioName(&'static Scenario);
+pub struct ScenarioName {
+    scenario: &'static Scenario,
+    forces_access_control: bool,
+}
 
 impl ScenarioName {
     /// Returns the scenario.
     #[must_use]
     pub fn scenario(self) -> &'static Scenario {
-        self.0
+        self.scenario
+    }
+
+    /// Returns the same scenario with access control in all of its plans.
+    ///
+    /// # Errors
+    /// Fails if the scenario cannot have the option.
+    pub fn with_access_control(self) -> Result<Self, String> {
+        if !self.scenario.can_have_access_control() {
+            let able = SCENARIOS.iter().filter(|scenario| scenario.can_have_access_control());
+            let names: Vec<&str> = able.map(|scenario| scenario.name).collect();
+            return Err(format!("scenario `{self}` has no option of access control: use one of {}", names.join(", ")));
+        }
+        Ok(Self { forces_access_control: true, ..self })
+    }
+
+    pub(crate) const fn forces_access_control(self) -> bool {
+        self.forces_access_control
     }
 }
 
 impl PartialEq for ScenarioName {
     fn eq(&self, other: &Self) -> bool {
-        self.0.name == other.0.name
+        (self.scenario.name, self.forces_access_control) == (other.scenario.name, other.forces_access_control)
     }
 }
 
 impl fmt::Display for ScenarioName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.0.name)
+        write!(f, "{}{}", self.scenario.name, if self.forces_access_control { WITH_ACCESS_CONTROL } else { "" })
     }
 }
 
@@ -305,8 +344,11 @@ impl FromStr for ScenarioName {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        if let Some(name) = text.strip_suffix(WITH_ACCESS_CONTROL) {
+            return name.parse::<Self>()?.with_access_control();
+        }
         let found = SCENARIOS.iter().find(|scenario| scenario.name == text);
-        found.map(Self).ok_or_else(|| {
+        found.map(|scenario| Self { scenario, forces_access_control: false }).ok_or_else(|| {
             let names: Vec<&str> = SCENARIOS.iter().map(|scenario| scenario.name).collect();
             format!("there is no scenario `{text}`: use one of {}", names.join(", "))
         })
@@ -315,7 +357,7 @@ impl FromStr for ScenarioName {
 
 impl Serialize for ScenarioName {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(self.0.name)
+        serializer.collect_str(self)
     }
 }
 
@@ -349,6 +391,17 @@ impl Plan {
     /// Returns the plan of a seed. The size counts for scenarios with many client agents.
     #[must_use]
     pub fn draw_sized(seed: u64, name: ScenarioName, size: Size) -> Self {
+        let mut plan = Self::draw_datacenters(seed, name, size);
+        let mut rng = stream(seed, Stream::Workload(access::KEY, 0));
+        let is_drawn = rng.one_in(ACCESS_CONTROL_IN) && name.scenario.can_have_access_control();
+        if is_drawn || name.forces_access_control {
+            access::add(&mut rng, &mut plan);
+        }
+        plan
+    }
+
+    /// Returns the plan of the first datacenter with those of the others.
+    fn draw_datacenters(seed: u64, name: ScenarioName, size: Size) -> Self {
         let mut plan = Self::draw_one(seed, name, size);
         let mut rng = stream(seed, Stream::Workload("datacenters", 0));
         let datacenters = *rng.pick(name.scenario().datacenters) as usize;

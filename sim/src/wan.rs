@@ -110,7 +110,11 @@ pub(crate) struct Datacenters {
 }
 
 impl Datacenters {
-    pub(crate) fn new(plan: &Plan, wan: &WanPlan, worlds: Vec<World>) -> Self {
+    pub(crate) fn new(plan: &Plan, wan: &WanPlan, mut worlds: Vec<World>) -> Self {
+        let (ledger, board) = (worlds[0].record.ledger.clone(), worlds[0].record.board.clone());
+        for world in &mut worlds {
+            (world.record.ledger, world.record.board) = (ledger.clone(), board.clone());
+        }
         let ends = wan.others.iter().chain([plan]).map(|plan| plan.fault_ms);
         let healed = Instant::from_millis(ends.max().unwrap_or_default());
         let rng = stream(plan.seed, Stream::Workload("wan", 0));
@@ -158,6 +162,7 @@ impl Datacenters {
             self.next_check = self.now + CHECK_INTERVAL;
             self.update_directory();
             self.maybe_take_name();
+            self.maybe_begin_drills();
             self.check_all()?;
         }
         Ok(())
@@ -275,7 +280,18 @@ impl Datacenters {
             let begin = Instant::from_millis(cut.at_ms);
             (begin..begin + Duration::from_millis(cut.ms)).contains(&self.now)
         };
-        self.now < self.healed && self.plan.cuts.iter().any(|cut| (cut.from, cut.to) == (from, to) && is_now(cut))
+        let is_drilled = from.min(to) == 0 && self.worlds[0].record.board.lock().isolated.contains(&from.max(to));
+        is_drilled
+            || self.now < self.healed
+                && self.plan.cuts.iter().any(|cut| (cut.from, cut.to) == (from, to) && is_now(cut))
+    }
+
+    /// Lets the drills of access control begin once all datacenters have converged, and all servers see each other.
+    fn maybe_begin_drills(&self) {
+        let mut board = self.worlds[0].record.board.lock();
+        if !board.is_calm && board.converged.len() == self.worlds.len() {
+            board.is_calm = self.check_pool().is_ok();
+        }
     }
 
     /// Lets all datacenters end once each is done, and all servers see each other.
@@ -339,7 +355,8 @@ impl Datacenters {
 
     /// Checks that no agent still has a call of a client, though all clients have stopped.
     fn check_calls(&self) -> CheckOutcome {
-        for (number, world) in self.worlds.iter().enumerate() {
+        // With access control, agents keep blocked queries of their own for token replication and cached answers.
+        for (number, world) in self.worlds.iter().enumerate().filter(|(_, world)| !world.plan.has_access_control()) {
             for (host, agent) in world.agents() {
                 let (blocked, _) = agent.open_calls();
                 ensure!(

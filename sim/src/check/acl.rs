@@ -246,7 +246,7 @@ impl Tokens {
             Some(Grants {
                 policies: linked(&self.policies, &given.policies)?,
                 roles: linked(&self.roles, &given.roles)?,
-                ..Grants::default()
+                ..given.clone()
             })
         };
         let fresh = |details| Some(Box::new(TokenDetails { accessor: stamp.id, created: stamp.time, ..details }));
@@ -254,14 +254,30 @@ impl Tokens {
             Change::Bootstrap { .. } => return None,
             Change::CreateToken(spec) => {
                 let expires = spec.ttl.map(|ttl| stamp.time + ttl);
-                let details = fresh(TokenDetails { grants: stored(&spec.grants)?, expires, ..TokenDetails::default() });
+                let accessor = if spec.accessor.is_nil() { stamp.id } else { spec.accessor };
+                let id = if spec.secret.is_empty() { stamp.secret.to_string() } else { spec.secret };
+                if self.token(&id, index).is_some() {
+                    return None;
+                }
+                let (grants, local_to) = (stored(&spec.grants)?, spec.local_to);
+                let details = TokenDetails {
+                    accessor,
+                    grants,
+                    local_to,
+                    created: stamp.time,
+                    expires,
+                    ..TokenDetails::default()
+                };
                 self.enter(
                     index,
-                    Token { id: stamp.secret.to_string(), name: spec.description, details, ..Token::default() },
+                    Token { id, name: spec.description, details: Some(Box::new(details)), ..Token::default() },
                 );
             }
             Change::UpdateToken(spec) => {
                 let (Token { id, details, .. }, grants) = (by_accessor(spec.accessor)?, stored(&spec.grants)?);
+                if details.as_ref().is_some_and(|details| details.local_to.is_some()) != spec.local_to.is_some() {
+                    return None;
+                }
                 let details =
                     Some(Box::new(TokenDetails { accessor: spec.accessor, grants, ..*details.unwrap_or_default() }));
                 self.enter(index, Token { id, name: spec.description, details, ..Token::default() });

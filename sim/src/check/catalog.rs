@@ -16,6 +16,7 @@ use lictor_core::time::Duration;
 
 use super::{CheckOutcome, Checker, ensure};
 use crate::kernel::World;
+use crate::workload::access::EXTERNAL;
 
 /// Checks in the end that the catalog agrees with gossip and the agents, and that raft's members are the servers.
 #[derive(Debug)]
@@ -174,10 +175,15 @@ pub(super) fn checks_agree(store: &Store, name: &str, local: &Registrations) -> 
     Ok(())
 }
 
+/// Returns whether the workloads of access control have registered a node without an agent.
+fn is_external(node: &str) -> bool {
+    node.to_lowercase().starts_with(EXTERNAL)
+}
+
 /// Checks that all other nodes belong to failed agents. Agents that left are not in the catalog.
 fn no_other_nodes(store: &Store, agents: &[(&Config, &Agent)]) -> CheckOutcome {
     let names: BTreeSet<&str> = agents.iter().map(|(config, _)| config.name.as_str()).collect();
-    for node in store.nodes().filter(|node| !names.contains(node.name.as_str())) {
+    for node in store.nodes().filter(|node| !names.contains(node.name.as_str()) && !is_external(&node.name)) {
         let name = &node.name;
         for (config, agent) in agents {
             let status = agent.gossip().member(name).map(lictor_core::gossip::Member::status);
@@ -222,7 +228,8 @@ fn passing_services_match(store: &Store, expected: &BTreeSet<(String, String)>) 
         else {
             return Err("the store does not say which services are healthy".to_owned());
         };
-        found.extend(instances.iter().map(|instance| (instance.node.name.clone(), instance.service.id.clone())));
+        let of_agents = instances.iter().filter(|instance| !is_external(&instance.node.name));
+        found.extend(of_agents.map(|instance| (instance.node.name.clone(), instance.service.id.clone())));
     }
     ensure!(found == *expected, "a query for healthy services returns {found:?}, and by the agents it is {expected:?}");
     Ok(())

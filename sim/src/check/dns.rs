@@ -8,7 +8,7 @@ use std::sync::Arc;
 use lictor_core::agent::Agent;
 use lictor_core::api::catalog::Service;
 use lictor_core::api::health::{CRITICAL, Instance as Healthy, PASSING};
-use lictor_core::api::{Consistency, Read, ReadMeta, Response};
+use lictor_core::api::{Call, Consistency, Read, ReadMeta, Response};
 use lictor_core::dns::{Answer, Data, Following, Kind, Lookup, Options, Question, look_up};
 use lictor_core::rng::Rng;
 use lictor_core::store::Store;
@@ -49,6 +49,11 @@ impl Checker for Dns {
             return Ok(());
         }
         let Some(agent) = world.agent(host).filter(|_| world.hosts[host].config.server) else { return Ok(()) };
+        // A view cannot resolve a token that its store does not keep.
+        let token = agent.view().config().acl.master_token.as_ref();
+        if world.plan.is_secondary() || token.is_some_and(|token| agent.store().token(token).is_none()) {
+            return Ok(());
+        }
         // What the last batch has published, which may be older than the store.
         let store = agent.store();
         if agent.view().index() != store.index() {
@@ -103,7 +108,7 @@ impl Checker for Dns {
 fn healthy(store: &Store, name: &str, only_passing: bool) -> BTreeSet<IpAddr> {
     let mut addresses = BTreeSet::new();
     for node in store.nodes() {
-        for service in store.services_of(&node.name).filter(|service| service.name == name) {
+        for service in store.services_of(&node.name).filter(|service| service.name.eq_ignore_ascii_case(name)) {
             let concerns = |id: &str| id.is_empty() || id == service.id;
             let fails = |status: &str| status == CRITICAL || only_passing && status != PASSING;
             let is_down = store.checks_of(&node.name).any(|check| concerns(&check.service_id) && fails(&check.status));
@@ -138,7 +143,8 @@ fn ask(
         Lookup::Ask(query) => query,
         Lookup::Answer(answer) | Lookup::Elsewhere(answer) => return Ok(Some(answer)),
     };
-    let reply = agent.view().answer(now, &query.call(options));
+    let token = agent.view().config().acl.master_token.clone();
+    let reply = agent.view().answer(now, &Call { token, ..query.call(options) });
     let reply = reply.ok_or("a server cannot answer DNS by itself")?;
     let age = match &reply {
         Ok(Response::HealthOf(read)) => read.meta.last_contact,

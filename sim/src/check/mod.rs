@@ -4,6 +4,7 @@
 //! A checker is a type that implements [`Checker`]. `standard` lists those that watch every run, workloads bring others
 //! along, and a program may add its own with [`Simulation::checker`](crate::run::Simulation::checker).
 
+pub(crate) mod access;
 pub(crate) mod acl;
 pub(crate) mod budget;
 pub(crate) mod catalog;

@@ -6,6 +6,7 @@ mod draft;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use lictor_core::api::catalog::{Deregistration, Registration};
 use lictor_core::api::kv::Entry;
 use lictor_core::api::operator::Autopilot;
 use lictor_core::api::session::Behavior;
@@ -103,9 +104,15 @@ pub(crate) struct Model {
     is_replaced: bool,
     /// Term of the last leader, and the index of its first entry.
     term_start: (Term, Index),
+    /// Whether the tokens in the store are replicas of another datacenter's. The model does not follow those.
+    pub(crate) has_replicas: bool,
 }
 
 impl Model {
+    pub(crate) fn new(has_replicas: bool) -> Self {
+        Self { has_replicas, ..Self::default() }
+    }
+
     /// Applies the next committed entry.
     pub(crate) fn apply(&mut self, entry: &raft::Entry) -> CheckOutcome {
         assert_eq!(entry.index, self.applied.next(), "the model takes the committed log in order");
@@ -146,10 +153,8 @@ impl Model {
             Command::SetAutopilot { settings, cas } => {
                 self.set_autopilot(&settings, cas);
             }
-            Command::Register(registration) | Command::RegisterKeepingNode(registration) => {
-                self.sessions.nodes.register(&registration);
-                self.end_invalidated();
-            }
+            Command::Register(registration) => self.register(&registration, false),
+            Command::RegisterKeepingNode(registration) => self.register(&registration, true),
             Command::Deregister(what) => {
                 self.sessions.nodes.deregister(&what);
                 self.end_invalidated();
@@ -169,6 +174,17 @@ impl Model {
             Command::Acl(command) => self.tokens.apply(self.applied, command),
         }
         Ok(())
+    }
+
+    fn register(&mut self, registration: &Registration, keeps_node: bool) {
+        let nodes = &mut self.sessions.nodes;
+        let former = nodes.renamed_by(&registration.node).filter(|_| self.in_force >= Protocol::V9);
+        let kept_id = nodes.id_of(&registration.node.name).filter(|_| keeps_node);
+        if nodes.register(registration) {
+            nodes.set_id(&registration.node.name, kept_id.as_ref().unwrap_or(&registration.node.id));
+            former.into_iter().for_each(|node| nodes.deregister(&Deregistration { node, ..Deregistration::default() }));
+        }
+        self.end_invalidated();
     }
 
     /// Returns the version of the protocol that a snapshot up to this index needs, or one before that.
@@ -312,6 +328,11 @@ impl Model {
     /// Returns all keys that exist.
     pub(super) fn keys(&self) -> impl Iterator<Item = &Bytes> {
         self.keys.keys().filter(|key| self.row(key).is_some())
+    }
+
+    /// Returns all keys that exist, or ever did.
+    pub(crate) fn all_keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.keys.keys()
     }
 
     /// Returns whether a key exists, or ever did.

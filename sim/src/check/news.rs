@@ -58,7 +58,10 @@ impl News {
         let is_lossless = plan.network.loss_ppm + plan.network.damage_ppm == 0;
         Self {
             has_calm_pool: is_lossless && plan.pool.is_some() && Severity::has_departures_only(&plan.faults),
-            registers: plan.is_flawless() && plan.pool.as_ref().is_some_and(|pool| pool.sync_ms > 0),
+            // An agent whose token did not exist yet retries only with its next comparison.
+            registers: plan.is_flawless()
+                && !plan.has_access_control()
+                && plan.pool.as_ref().is_some_and(|pool| pool.sync_ms > 0),
             expected: BTreeMap::new(),
             judged: 0,
             late: 0,

@@ -3,14 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lictor_core::api::catalog::{Check as ApiCheck, Deregistration, Registration, Service};
-use lictor_core::api::health::CRITICAL;
+use lictor_core::api::catalog::{Check as ApiCheck, Deregistration, Node as ApiNode, Registration, Service};
+use lictor_core::api::health::{CRITICAL, SERF_CHECK_ID};
 use lictor_core::api::session::Session;
 use lictor_core::api::txn::{CatalogOp, CatalogVerb, Record};
+use lictor_core::id::Index;
 
-/// Services of a node by ID, and its checks.
+/// The ID of a node, its services by ID, and its checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Node {
+    id: String,
     services: BTreeSet<String>,
     checks: BTreeMap<String, Check>,
 }
@@ -26,11 +28,37 @@ struct Check {
 pub(crate) struct Nodes(BTreeMap<String, Node>);
 
 impl Nodes {
-    /// Applies a registration, as a whole or not at all.
-    pub(crate) fn register(&mut self, what: &Registration) {
+    /// Applies a registration, as a whole or not at all. Returns whether it took place.
+    pub(crate) fn register(&mut self, what: &Registration) -> bool {
         let mut next = self.clone();
-        if next.try_register(what).is_some() {
-            *self = next;
+        next.try_register(what).map(|()| *self = next).is_some()
+    }
+
+    pub(crate) fn id_of(&self, node: &str) -> Option<String> {
+        self.0.get(&node.to_lowercase()).map(|node| node.id.clone())
+    }
+
+    pub(crate) fn set_id(&mut self, node: &str, id: &str) {
+        self.0.entry(node.to_lowercase()).or_default().id = id.to_lowercase();
+    }
+
+    /// Returns the node that a new one replaces: it has the same ID, and belongs to no agent.
+    pub(crate) fn renamed_by(&self, new: &ApiNode) -> Option<String> {
+        let is_former = |node: &Node| {
+            node.id.eq_ignore_ascii_case(&new.id) && !node.checks.contains_key(&SERF_CHECK_ID.to_lowercase())
+        };
+        let may_rename = self.id_of(&new.name).is_none() && uuid::Uuid::try_parse(&new.id).is_ok();
+        self.0.iter().find(|(_, node)| may_rename && is_former(node)).map(|(name, _)| name.clone())
+    }
+
+    /// Returns the name of a record's node. A node without a name is looked up by its ID.
+    fn node_of(&self, record: &Record) -> String {
+        match record {
+            Record::Node(wanted) if wanted.name.is_empty() => {
+                let found = self.0.iter().find(|(_, node)| node.id.eq_ignore_ascii_case(&wanted.id));
+                found.map(|(name, _)| name.clone()).unwrap_or_default()
+            }
+            _ => record.node().to_lowercase(),
         }
     }
 
@@ -79,15 +107,20 @@ impl Nodes {
 
     /// Applies an operation of a transaction. Returns `None` if it fails.
     ///
-    /// # Panics
-    /// Panics at conditions on an index, which no workload sends: the model keeps no indexes of the catalog.
+    /// The model keeps no indexes of the catalog. Workloads demand either the index 0 or one that no record has.
     pub(crate) fn operate(&mut self, CatalogOp { verb, record }: &CatalogOp) -> Option<()> {
-        let name = record.node();
+        let name = &self.node_of(record);
+        let demanded = match record {
+            Record::Node(node) => node.modify_index,
+            Record::Service(service) => service.modify_index,
+            Record::Check(check) => check.modify_index,
+        };
         match verb {
             CatalogVerb::Get => self.has(record).then_some(()),
-            CatalogVerb::Set => match record {
-                Record::Node(_) => {
-                    self.0.entry(name.to_lowercase()).or_default();
+            CatalogVerb::Cas if demanded != Index(0) || self.has(record) => None,
+            CatalogVerb::Set | CatalogVerb::Cas => match record {
+                Record::Node(node) => {
+                    self.set_id(name, &node.id);
                     Some(())
                 }
                 Record::Service(service) => self.set_service(name, service),
@@ -100,18 +133,17 @@ impl Nodes {
                     Record::Check(check) => ["", &*check.id],
                 };
                 if matches!(record, Record::Node(_)) || !(service_id.is_empty() && check_id.is_empty()) {
-                    let [node, service_id, check_id] = [name, service_id, check_id].map(str::to_owned);
+                    let [node, service_id, check_id] = [name.as_str(), service_id, check_id].map(str::to_owned);
                     self.deregister(&Deregistration { node, service_id, check_id });
                 }
                 Some(())
             }
-            CatalogVerb::Cas | CatalogVerb::DeleteCas => panic!("the model knows no index of {record}"),
-            CatalogVerb::Unknown(_) => None,
+            CatalogVerb::DeleteCas | CatalogVerb::Unknown(_) => None,
         }
     }
 
     fn has(&self, record: &Record) -> bool {
-        self.0.get(&record.node().to_lowercase()).is_some_and(|node| match record {
+        self.0.get(&self.node_of(record)).is_some_and(|node| match record {
             Record::Node(_) => true,
             Record::Service(service) => node.services.contains(&service.id.to_lowercase()),
             Record::Check(check) => node.checks.contains_key(&check.id.to_lowercase()),

@@ -26,6 +26,8 @@ pub(crate) struct SessionQueries {
 /// Returns the session that a query is about, or none if it is about all. Other requests return `None`.
 fn subject(call: &OpenCall) -> Option<Option<SessionId>> {
     match &call.call.request {
+        // Its results are filtered.
+        _ if call.is_hostile => None,
         Request::Session(Sessions::List { .. }) => Some(None),
         Request::Session(Sessions::Info { id, .. }) => Some(Some(SessionId(id.parse().ok()?))),
         _ => None,

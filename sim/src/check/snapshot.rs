@@ -50,7 +50,7 @@ pub(crate) fn equals_model(store: &Store, model: &Model) -> CheckOutcome {
     }
     sessions_are(store, model)?;
     ensure!(
-        store.tokens().map(|token| &**token).eq(model.tokens.all(at)),
+        model.has_replicas || store.tokens().map(|token| &**token).eq(model.tokens.all(at)),
         "its tokens are {:?}, by the log {:?}",
         store.tokens().collect::<Vec<_>>(),
         model.tokens.all(at).collect::<Vec<_>>()

@@ -80,9 +80,15 @@ impl Checker for Stores {
                 name(host)
             );
             let token = target.config.acl.master_token.clone();
-            let call = Call { token, ..Call::new(Request::List { prefix: Bytes::new(), read: read.clone() }) };
+            let list = Request::List { prefix: Bytes::new(), read: read.clone() };
+            let call = Call { token, ..Call::new(list.clone()) };
             let local = target.clock.local(world.now());
-            let Some(Ok(response)) = target.view.as_ref().and_then(|view| view.answer(local, &call)) else {
+            // The view of a secondary datacenter cannot resolve a token.
+            let reply = target.view.as_ref().and_then(|view| match world.plan.is_secondary() {
+                true => view.store().read(&list).map(|result| result.reply),
+                false => view.answer(local, &call),
+            });
+            let Some(Ok(response)) = reply else {
                 return Err(format!("{} does not answer a stale read at once", name(host)));
             };
             let model = &world.record.model;

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lictor_core::api::{Call, Consistency};
+use lictor_core::api::Call;
 use lictor_core::config::{Config, Wan};
 use lictor_core::gossip::{Options, Received, Transmit};
 use lictor_core::id::CallId;
@@ -190,11 +190,10 @@ impl World {
         directory.get(datacenter.parse::<usize>().ok()?)?.get(host.parse::<usize>().ok()?).copied()
     }
 
-    /// Sends an operation through an agent of another datacenter, now and then. Returns which one.
+    /// Sends a call through an agent of another datacenter, now and then. Returns which one.
     pub(super) fn maybe_ask_abroad(&mut self, id: CallId, open: &OpenCall) -> Option<usize> {
         let abroad = self.abroad.as_mut()?;
-        let is_stale = open.call.request.read_options().is_some_and(|read| read.consistency == Consistency::Stale);
-        if open.op.is_none() || is_stale || !abroad.rng.percent(abroad.plan.abroad_percent) {
+        if !abroad.rng.percent(abroad.plan.abroad_percent) {
             return None;
         }
         let other = abroad.rng.below(abroad.plan.datacenters as u64 - 1) as usize;

@@ -28,6 +28,9 @@ pub struct Ask {
     is_operation: bool,
     /// Whether it has a token of its own, or none on purpose.
     has_token: bool,
+    is_hostile: bool,
+    /// Whether it may go through an agent of another datacenter.
+    may_go_abroad: bool,
 }
 
 impl Ask {
@@ -39,14 +42,29 @@ impl Ask {
 
     /// Returns the same for a call that may name another datacenter.
     pub(crate) fn of(call: Call) -> Self {
-        Self { call, client: 0, timeout: None, hangs_up: true, is_operation: false, has_token: false }
+        Self {
+            call,
+            client: 0,
+            timeout: None,
+            hangs_up: true,
+            is_operation: false,
+            has_token: false,
+            is_hostile: false,
+            may_go_abroad: false,
+        }
     }
 
     /// Returns an operation on keys, whose linearizability is checked. A put must write the value of
     /// [`World::next_value`].
     #[must_use]
     pub fn operation(request: Kv) -> Self {
-        Self { is_operation: true, ..Self::new(request) }
+        let is_stale = history::read_options(&request).is_some_and(|read| read.consistency == Consistency::Stale);
+        Self { is_operation: true, may_go_abroad: !is_stale, ..Self::new(request) }
+    }
+
+    /// Marks a call of the hostile client, which the checker of access control judges.
+    pub(crate) fn hostile(self, may_go_abroad: bool) -> Self {
+        Self { is_hostile: true, may_go_abroad, ..self }
     }
 
     /// Sets the number of the client, for messages.
@@ -109,6 +127,8 @@ pub struct OpenCall {
     hangs_up: bool,
     /// Number of the datacenter whose agent was asked, if it is another one.
     pub(crate) abroad: Option<usize>,
+    /// Whether the hostile client has sent it. `client` is then the number of the attempt.
+    pub(crate) is_hostile: bool,
 }
 
 impl OpenCall {
@@ -174,9 +194,9 @@ impl World {
         self.ask_by(Caller::Probe, host, Ask::operation(put).by(host).within(timeout));
     }
 
-    /// Sends a call whose reply nobody waits for.
+    /// Sends a call of the agent's owner, who needs no token and does not wait for the reply.
     pub(super) fn tell(&mut self, host: usize, request: impl Into<Request>) {
-        self.ask_by(Caller::Nobody, host, Ask::new(request));
+        self.ask_by(Caller::Nobody, host, Ask::new(request).with_token(None));
     }
 
     fn ask_by(&mut self, caller: Caller, host: usize, ask: Ask) -> Option<CallId> {
@@ -184,7 +204,7 @@ impl World {
             self.stats.connections_refused += 1;
             return None;
         }
-        let Ask { mut call, client, timeout, hangs_up, is_operation, has_token } = ask;
+        let Ask { mut call, client, timeout, hangs_up, is_operation, has_token, is_hostile, may_go_abroad } = ask;
         if !has_token {
             call.token.clone_from(&self.hosts[host].config.acl.master_token);
         }
@@ -204,10 +224,23 @@ impl World {
         });
         let invoked = self.now;
         let is_fed = false;
-        let open =
-            OpenCall { caller, client, host, generation, call, invoked, floor, is_fed, op, hangs_up, abroad: None };
+        let open = OpenCall {
+            caller,
+            client,
+            host,
+            generation,
+            call,
+            invoked,
+            floor,
+            is_fed,
+            op,
+            hangs_up,
+            abroad: None,
+            is_hostile,
+        };
         log_event!(self, Kind::Call { id }, "{} (call {id})", self.describe_call(&open));
-        let abroad = if let Caller::Workload(_) = caller { self.maybe_ask_abroad(id, &open) } else { None };
+        let may_go_abroad = may_go_abroad && matches!(caller, Caller::Workload(_));
+        let abroad = if may_go_abroad { self.maybe_ask_abroad(id, &open) } else { None };
         self.calls.open.insert(id, OpenCall { abroad, ..open });
         if let Some(timeout) = timeout {
             self.after(timeout, Event::CallTimeout(id));

@@ -281,6 +281,16 @@ impl World {
         self.record.raft.leader().map(|server| self.host_of[server])
     }
 
+    /// Returns the number of this datacenter, from 0.
+    pub(crate) fn datacenter_number(&self) -> usize {
+        self.plan.datacenter.as_ref().map_or(0, |place| place.number)
+    }
+
+    /// Returns whether this is the first datacenter, which keeps the tokens.
+    pub(crate) fn is_primary(&self) -> bool {
+        self.datacenter_number() == 0
+    }
+
     /// Returns random numbers for a workload of this name. Each number has a stream of its own.
     #[must_use]
     pub fn rng(&self, name: &'static str, number: usize) -> Rng {

@@ -21,6 +21,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Pause before a server is probed again.
 const PROBE_AGAIN: Duration = Duration::from_millis(200);
 
+/// Time in which the primary datacenter recovers and a secondary one finds it again. No token may work before that.
+const TIME_TO_REACH_PRIMARY: Duration = Duration::from_secs(120);
+
 impl World {
     pub(super) fn on_heal(&mut self) -> CheckOutcome {
         self.note(Mark::Heal, 0);
@@ -83,7 +86,8 @@ impl World {
     /// Returns the time until a cluster without faults has a leader.
     #[must_use]
     pub fn settling_time(&self) -> Duration {
-        Duration::from_secs(2) + self.election_time() * 15
+        let primary = if self.plan.is_secondary() { TIME_TO_REACH_PRIMARY } else { Duration::ZERO };
+        Duration::from_secs(2) + self.election_time() * 15 + primary
     }
 
     /// Returns the time until all agents see each other and nobody is suspected: the longest suspicion, the interval of

@@ -2,18 +2,22 @@
 //! makes of it, when it came about, and the clients' operations on keys. Writing the record checks raft's safety.
 //! Workloads and checkers compare with it what agents say.
 
+use bytes::Bytes;
 use lictor_core::agent::Agent;
 use lictor_core::id::Index;
+use lictor_core::raft::Payload;
 use lictor_core::time::Instant;
 
 use super::history::{Op, OpId};
 use crate::check::CheckOutcome;
+use crate::check::access::SharedLedger;
 use crate::check::model::Model;
 use crate::check::raft::Watcher;
 use crate::check::session::Promises;
 use crate::check::stale::Reads;
 use crate::plan::Plan;
 use crate::stats::Stats;
+use crate::workload::access::SharedBoard;
 
 /// First number of writers that are no operations of the history.
 const FIRST_WRITER: usize = 1 << 48;
@@ -34,19 +38,27 @@ pub(crate) struct Record {
     /// Operations on keys, whose order is checked at the end.
     pub(crate) history: Vec<Op>,
     next_writer: usize,
+    /// Committed commands that the checker of access control has not seen yet; `None` without access control.
+    commands: Option<Vec<(Index, Bytes)>>,
+    /// What that checker and the workloads of access control share with those of the other datacenters.
+    pub(crate) ledger: SharedLedger,
+    pub(crate) board: SharedBoard,
 }
 
 impl Record {
     pub(super) fn new(plan: &Plan) -> Self {
         Self {
             raft: Watcher::new(plan.hosts.len()),
-            model: Model::default(),
+            model: Model::new(plan.is_secondary()),
             committed_at: Vec::new(),
             reads: Reads::new(plan.servers()),
             promises: Promises::default(),
             liveness_since: None,
             history: Vec::new(),
             next_writer: FIRST_WRITER,
+            commands: plan.has_access_control().then(Vec::new),
+            ledger: SharedLedger::default(),
+            board: SharedBoard::default(),
         }
     }
 
@@ -61,8 +73,16 @@ impl Record {
             self.committed_at.push(now);
             let entry = raft.log().get(Index(index)).expect("the watcher saw it a moment ago");
             self.model.apply(entry)?;
+            if let (Some(commands), Payload::Command(bytes)) = (&mut self.commands, &entry.payload) {
+                commands.push((entry.index, bytes.clone()));
+            }
         }
         Ok(())
+    }
+
+    /// Returns the commands that were committed since the last call, if the plan has access control.
+    pub(crate) fn take_commands(&mut self) -> Vec<(Index, Bytes)> {
+        self.commands.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     /// Returns when an entry was first committed.

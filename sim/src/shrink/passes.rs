@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::fault::ScheduledFault;
 use crate::plan::{Mix, Plan};
+use crate::workload::access;
 
 /// A way to make plans smaller.
 pub(super) struct Pass {
@@ -119,8 +120,11 @@ fn fewer_clients(plan: &Plan, _: u64) -> Vec<Plan> {
 
 /// Takes away whole workloads, and then some of their clients.
 fn fewer_workloads(plan: &Plan, _: u64) -> Vec<Plan> {
-    let keys = plan.workloads.keys().filter(|key| plan.has(key));
+    let keys = plan.workloads.keys().filter(|key| plan.has(key) && *key != access::KEY);
     let mut plans: Vec<Plan> = keys.map(|key| with(plan, |plan| drop(plan.workloads.remove(key)))).collect();
+    if plan.has_access_control() && !plan.is_secondary() {
+        plans.push(with(plan, |plan| each_datacenter(plan, |plan| drop(plan.workloads.remove(access::KEY)))));
+    }
     for (key, settings) in &plan.workloads {
         let mut set = |field: &str, value: Value| {
             plans.push(with(plan, |plan| plan.workloads.get_mut(key).expect("it is a copy")[field] = value));

@@ -12,7 +12,7 @@ use lictor_core::snapshot::Decoder;
 use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 
-use super::{Kind, Workload, json, read};
+use super::{Kind, Workload, access, json, read};
 use crate::check::snapshot::equals_model;
 use crate::check::{CheckOutcome, ensure};
 use crate::event_log::name;
@@ -81,6 +81,11 @@ impl Administrator {
                 let service = |number| ServiceDefinition {
                     id: format!("{FROM_FILE}{number}"),
                     name: "reloaded".to_owned(),
+                    token: if world.plan.has_access_control() {
+                        access::service_token("reloaded")
+                    } else {
+                        String::new()
+                    },
                     ..ServiceDefinition::default()
                 };
                 let services = (0..3).filter(|_| self.rng.one_in(2)).map(service).collect();

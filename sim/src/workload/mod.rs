@@ -4,6 +4,7 @@
 //! Those of [`KINDS`] can be drawn from a seed and stand in a plan under their keys. A program may add others with
 //! [`Simulation::workload`](crate::run::Simulation::workload).
 
+pub mod access;
 pub mod administrator;
 pub mod archives;
 pub mod copies;
@@ -170,13 +171,14 @@ pub const KINDS: [&Kind; 12] = [
 /// Builds the workloads of a plan.
 pub(crate) fn of(plan: &Plan) -> Result<Vec<Box<dyn Workload>>, String> {
     let mut workloads: Vec<Box<dyn Workload>> = vec![Box::new(keys::KeyClients::new(plan))];
-    for (key, settings) in plan.workloads.iter().filter(|(_, settings)| !settings.is_null()) {
+    for (key, settings) in plan.workloads.iter().filter(|(key, settings)| *key != access::KEY && !settings.is_null()) {
         let Some(kind) = KINDS.iter().find(|kind| kind.key == key) else {
-            let keys: Vec<&str> = KINDS.iter().map(|kind| kind.key).collect();
+            let keys: Vec<&str> = KINDS.iter().map(|kind| kind.key).chain([access::KEY]).collect();
             return Err(format!("there is no workload `{key}`; there are {}", keys.join(", ")));
         };
         workloads.push((kind.build)(plan, settings.clone()).map_err(|why| format!("`{key}`: {why}"))?);
     }
+    workloads.extend(access::AccessPlan::of(plan)?.iter().flat_map(access::workloads));
     Ok(workloads)
 }
 

@@ -15,7 +15,8 @@ use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
-use super::{HostChange, Kind as WorkloadKind, Workload, json, read};
+use super::{HostChange, Kind as WorkloadKind, Workload, access, json, read};
+use crate::check::access::is_refusal;
 use crate::check::catalog::Indexes;
 use crate::check::events::ReceivedEvents;
 use crate::check::{CheckOutcome, ensure};
@@ -40,10 +41,13 @@ const SERVICES: u64 = 4;
 const NODE_MAINTENANCE: &str = "_node_maintenance";
 
 /// Names of all services.
-const SERVICE_NAMES: [&str; 2] = ["service-0", "service-1"];
+pub(super) const SERVICE_NAMES: [&str; 2] = ["service-0", "service-1"];
 
 /// Tag that a service gets in the catalog at the end.
 const OUTSIDE: &str = "outside";
+
+/// First of the timers, one for each host, after which its events are listed again.
+const LIST_AGAIN: u64 = 1;
 
 /// Kind of this workload.
 pub(super) const KIND: WorkloadKind = WorkloadKind {
@@ -218,7 +222,11 @@ impl Workload for RegistrationClients {
         Ok(())
     }
 
-    fn handle_timer(&mut self, world: &mut World, _: u64) -> CheckOutcome {
+    fn handle_timer(&mut self, world: &mut World, timer: u64) -> CheckOutcome {
+        if let Some(host) = timer.checked_sub(LIST_AGAIN) {
+            self.list_events_again(world, host as usize);
+            return Ok(());
+        }
         if !world.has_clients() {
             return Ok(());
         }
@@ -251,8 +259,12 @@ impl Workload for RegistrationClients {
             Kind::Maintenance { host, begins } => drop(self.maintained[host].insert(begins)),
             Kind::ListEvents => {
                 // Otherwise too many calls are open, or the agent stops. The call is repeated when the agent returns.
-                if let Answer::Reply(Ok(Response::Events(listed))) = &answer {
-                    self.receive_events(world, &call, listed)?;
+                match &answer {
+                    Answer::Reply(Ok(Response::Events(listed))) => self.receive_events(world, &call, listed)?,
+                    Answer::Reply(reply) if is_refusal(reply) => {
+                        world.set_timer(Duration::from_secs(1), LIST_AGAIN + call.host as u64);
+                    }
+                    _ => {}
                 }
                 return Ok(());
             }
@@ -307,7 +319,14 @@ impl RegistrationClients {
     }
 
     fn send(&mut self, world: &mut World, host: usize, request: Request, kind: Kind) {
-        if let Some(id) = world.ask(host, Ask::new(request)) {
+        let ask = match &request {
+            Request::Agent(agent::Request::RegisterService(service)) if world.plan.has_access_control() => {
+                let token = access::service_token(&service.name);
+                Ask::new(request).with_token(Some(token))
+            }
+            _ => Ask::new(request),
+        };
+        if let Some(id) = world.ask(host, ask) {
             self.calls.asked += 1;
             self.open.insert(id, kind);
         }
@@ -364,6 +383,15 @@ impl RegistrationClients {
         self.send(world, host, list.into(), Kind::ListEvents);
     }
 
+    /// Lists an agent's events after it could not resolve the token, unless its restart has led to a new call.
+    fn list_events_again(&mut self, world: &mut World, host: usize) {
+        let is_listing =
+            |(id, call): (CallId, &OpenCall)| call.host == host && matches!(self.open.get(&id), Some(Kind::ListEvents));
+        if !world.open_calls().any(is_listing) {
+            self.list_events(world, host, 0);
+        }
+    }
+
     fn receive_events(&mut self, world: &mut World, call: &OpenCall, listed: &EventList) -> CheckOutcome {
         let host = call.host;
         let before = self.received[host].count(LAST);
@@ -417,7 +445,11 @@ impl RegistrationClients {
 
 /// Compares an agent's services with the possible ones.
 fn is_as_confirmed(local: &Registrations, known: &BTreeMap<String, BTreeSet<Option<i64>>>) -> CheckOutcome {
-    let there: BTreeMap<&str, i64> = local.services().map(|service| (service.id.as_str(), service.port)).collect();
+    let there: BTreeMap<&str, i64> = local
+        .services()
+        .filter(|service| !access::is_tenants(&service.name))
+        .map(|service| (service.id.as_str(), service.port))
+        .collect();
     for (id, may_be) in known {
         let is = there.get(id.as_str()).copied();
         ensure!(

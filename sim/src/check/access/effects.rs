@@ -1,0 +1,240 @@
+//! The permissions that a change needs, derived from the rows before and after it. The request plays no part.
+//!
+//! A cascade needs nothing of its own: the rows of a deleted node, the checks of a deleted service, the sessions of a
+//! changed check, and the keys and queries of a session that has ended.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lictor_core::api::catalog::{Check, Node};
+use lictor_core::id::Index;
+use lictor_core::registrations::Registrations;
+use lictor_core::store::{Contents, Store};
+
+use super::rights::Need;
+
+/// Text that hostile clients put into what they write to an agent.
+pub(crate) const LOCAL_MARK: &str = "written by an intruder";
+
+/// Returns the rows that differ between two tables, each as it was and as it is.
+fn differences<'a, T: PartialEq, K: Ord>(
+    before: &'a [T],
+    after: &'a [T],
+    key: impl Fn(&'a T) -> K,
+) -> Vec<(Option<&'a T>, Option<&'a T>)> {
+    let mut rows: BTreeMap<K, (Option<&T>, Option<&T>)> = BTreeMap::new();
+    before.iter().for_each(|row| rows.entry(key(row)).or_default().0 = Some(row));
+    after.iter().for_each(|row| rows.entry(key(row)).or_default().1 = Some(row));
+    rows.into_values().filter(|(old, new)| old != new).collect()
+}
+
+/// Returns the key of a service or check in the catalog.
+fn path(node: &str, id: &str) -> (String, String) {
+    (node.to_lowercase(), id.to_lowercase())
+}
+
+/// Returns the permissions that the step from one state to another needs.
+pub(super) fn of_change(before: &Store, after: &Store) -> Vec<Need> {
+    let (mut old, mut new) = (before.contents(), after.contents());
+    // A node's modify index moves with its services and checks.
+    old.nodes.iter_mut().chain(&mut new.nodes).for_each(|node| node.modify_index = Index(0));
+    let mut change = Change { old: &old, new: &new, needs: Vec::new() };
+    let removed_nodes = change.nodes();
+    let removed_services = change.services();
+    let changed_checks = change.checks(&removed_services);
+    let ended_sessions = change.sessions(&removed_nodes, &changed_checks);
+    change.keys_and_queries(&ended_sessions);
+    let mut needs = change.needs;
+    for (was, is) in differences(&old.coordinates, &new.coordinates, |row| row.node.to_lowercase()) {
+        let rows = is.or(was).filter(|row| !removed_nodes.contains(&row.node.to_lowercase()));
+        needs.extend(rows.map(|row| Need::write("a coordinate changed", "node", &row.node)));
+    }
+    if (&old.tokens, &old.policies, &old.roles) != (&new.tokens, &new.policies, &new.roles) {
+        needs.push(Need::write("a token, policy or role changed", "acl", ""));
+    }
+    if before.restoring() != after.restoring() {
+        needs.push(Need::write("a restore advanced", "acl", ""));
+    }
+    if old.autopilot != new.autopilot {
+        needs.push(Need::write("the autopilot settings changed", "operator", ""));
+    }
+    needs
+}
+
+/// Two states of the store, and the needs that were found so far.
+struct Change<'a> {
+    old: &'a Contents,
+    new: &'a Contents,
+    needs: Vec<Need>,
+}
+
+impl Change<'_> {
+    /// Adds the needs of nodes, and returns the names of those that were removed.
+    fn nodes(&mut self) -> BTreeSet<String> {
+        let mut removed = BTreeSet::new();
+        let key = |node: &Node| (node.name.to_lowercase(), node.create_index);
+        for (was, is) in differences(&self.old.nodes, &self.new.nodes, key) {
+            let Some(node) = is.or(was) else { continue };
+            self.needs.push(Need::write(format!("node {:?} changed", node.name), "node", &node.name));
+            removed.extend(is.is_none().then(|| node.name.to_lowercase()));
+        }
+        removed
+    }
+
+    /// Adds the needs of services, and returns the paths of those that were removed.
+    fn services(&mut self) -> BTreeSet<(String, String)> {
+        let mut removed = BTreeSet::new();
+        for (was, is) in
+            differences(&self.old.services, &self.new.services, |row| (path(&row.node, &row.id), row.create_index))
+        {
+            for row in was.into_iter().chain(is) {
+                let verb = if is.is_some() { "was written" } else { "was deleted" };
+                let need = Need::write(format!("service {:?} on {:?} {verb}", row.id, row.node), "service", &row.name);
+                self.needs.push(if is.is_some() { need } else { need.or("node", &row.node) });
+                removed.extend(is.is_none().then(|| path(&row.node, &row.id)));
+            }
+        }
+        removed
+    }
+
+    /// Adds the needs of checks, and returns the paths of all that changed.
+    fn checks(&mut self, removed_services: &BTreeSet<(String, String)>) -> BTreeSet<(String, String)> {
+        let mut changed = BTreeSet::new();
+        // A check lists the tags of its service, which are no part of its row.
+        let stored = |checks: &[Check]| -> Vec<Check> {
+            checks.iter().map(|check| Check { service_tags: Vec::new(), ..check.clone() }).collect()
+        };
+        let (old, new) = (stored(&self.old.checks), stored(&self.new.checks));
+        for (was, is) in differences(&old, &new, |row| (path(&row.node, &row.id), row.create_index)) {
+            changed.extend(was.map(|row| path(&row.node, &row.id)));
+            match (was, is) {
+                (Some(row), None) if removed_services.contains(&path(&row.node, &row.service_id)) => {}
+                (Some(row), None) => self.needs.push(owner(row, "was deleted", self.old).or("node", &row.node)),
+                _ => {
+                    self.needs.extend(was.map(|row| owner(row, "was replaced", self.old)));
+                    self.needs.extend(is.map(|row| owner(row, "was written", self.new)));
+                }
+            }
+        }
+        changed
+    }
+
+    /// Adds the needs of sessions, and returns the IDs of those that ended.
+    fn sessions(&mut self, nodes: &BTreeSet<String>, checks: &BTreeSet<(String, String)>) -> BTreeSet<String> {
+        let mut ended = BTreeSet::new();
+        for (was, is) in differences(&self.old.sessions, &self.new.sessions, |row| row.id) {
+            let Some(row) = is.or(was) else { continue };
+            let lost_support = nodes.contains(&row.node.to_lowercase())
+                || row.checks.iter().any(|id| checks.contains(&path(&row.node, id)));
+            if is.is_some() || !lost_support {
+                self.needs.push(Need::write(format!("session {} began or ended", row.id), "session", &row.node));
+            }
+            ended.extend(is.is_none().then(|| row.id.to_string()));
+        }
+        ended
+    }
+
+    fn keys_and_queries(&mut self, ended_sessions: &BTreeSet<String>) {
+        for (was, is) in differences(&self.old.entries, &self.new.entries, |row| &row.key) {
+            let Some(row) = is.or(was) else { continue };
+            let holder = was.and_then(|row| row.session).filter(|holder| ended_sessions.contains(&holder.to_string()));
+            let was_released = holder.is_some() && is.is_none_or(|is| was.is_some_and(|was| was.value == is.value));
+            if !was_released {
+                let key = String::from_utf8_lossy(&row.key);
+                self.needs.push(Need::write(format!("key {key:?} changed"), "key", &key));
+            }
+        }
+        for (was, is) in differences(&self.old.queries, &self.new.queries, |row| row.id) {
+            if is.is_none() && was.is_some_and(|row| ended_sessions.contains(&row.session)) {
+                continue;
+            }
+            // A query that loses its name can be reached only by its ID, and takes no name from anybody.
+            let named = is.filter(|row| was.is_none() || !row.name.is_empty());
+            let rows = was.into_iter().chain(named);
+            self.needs.extend(rows.map(|row| Need::write(format!("query {} changed", row.id), "query", &row.name)));
+        }
+    }
+}
+
+/// Returns the need for the owner of a check. A check keeps the old name of a service that was renamed.
+fn owner(check: &Check, verb: &str, state: &Contents) -> Need {
+    let what = format!("check {:?} on {:?} {verb}", check.id, check.node);
+    if check.service_id.is_empty() {
+        return Need::write(what, "node", &check.node);
+    }
+    let service = state.services.iter().find(|row| path(&row.node, &row.id) == path(&check.node, &check.service_id));
+    let need = Need::write(what, "service", &check.service_name);
+    service.into_iter().fold(need, |need, service| need.or("service", &service.name))
+}
+
+/// A service or check of an agent, without the parts that the agent changes by itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct LocalRow {
+    kind: &'static str,
+    id: String,
+    /// The name of the owning service; empty for a check of the node.
+    service: String,
+    text: String,
+}
+
+/// Returns the rows of an agent.
+pub(super) fn local_rows(local: &Registrations) -> Vec<LocalRow> {
+    let services = local.services().map(|row| LocalRow {
+        kind: "service",
+        id: row.id.clone(),
+        service: row.name.clone(),
+        text: format!("{} {:?}", row.port, row.meta),
+    });
+    let checks = local.checks().map(|row| LocalRow {
+        kind: "check",
+        id: row.id.clone(),
+        service: row.service_name.clone(),
+        text: format!("{} {} {}", row.service_id, row.notes, row.output.starts_with(LOCAL_MARK)),
+    });
+    services.chain(checks).collect()
+}
+
+/// Returns the permissions that a change of the rows of the agent `node` needs.
+pub(super) fn of_local_change(node: &str, before: &[LocalRow], after: &[LocalRow]) -> Vec<Need> {
+    let changed = differences(before, after, |row| (row.kind, &row.id));
+    let need = |row: &LocalRow| {
+        let what = format!("{} {:?} of the agent {node} changed", row.kind, row.id);
+        if row.service.is_empty() {
+            Need::write(what, "node", node)
+        } else {
+            Need::write(what, "service", &row.service)
+        }
+    };
+    changed.into_iter().flat_map(|(was, is)| was.into_iter().chain(is)).map(need).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use lictor_core::api::catalog::{Deregistration, Registration, Service};
+    use lictor_core::store::Command;
+
+    use super::*;
+    use crate::check::access::rights::Rights;
+
+    fn registration(service: &str, check: &str) -> Command {
+        let node = Node { name: "n".to_owned(), address: "x".to_owned(), ..Node::default() };
+        let check = Check { id: check.to_owned(), service_id: service.to_owned(), ..Check::default() };
+        let service = Service { id: service.to_owned(), name: service.to_owned(), ..Service::default() };
+        Command::Register(Box::new(Registration { node, service: Some(service), checks: vec![check] }))
+    }
+
+    #[test]
+    fn a_change_needs_the_old_and_the_new_owner_but_a_cascade_does_not() {
+        let mut before = Store::default();
+        before.apply(Index(1), registration("pay", "up"));
+        let is_allowed = |rules: &str, command: Command| {
+            let mut after = before.clone();
+            after.apply(Index(2), command);
+            Rights::parse(rules).first_unmet(&of_change(&before, &after)).is_none()
+        };
+        let (web, node) = (r#"service "web" { policy = "write" }"#, r#"node "n" { policy = "write" }"#);
+        let removal = || Command::Deregister(Deregistration { node: "n".to_owned(), ..Deregistration::default() });
+        assert!(is_allowed(web, registration("web", "other")));
+        assert!(!is_allowed(web, registration("web", "UP")));
+        assert!(is_allowed(node, removal()) && !is_allowed(web, removal()));
+    }
+}

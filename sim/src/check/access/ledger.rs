@@ -1,0 +1,213 @@
+//! What all datacenters of a run share about access control: the history of the tokens in the primary datacenter, and the
+//! calls of the hostile clients.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use lictor_core::api::acl::{Grants, Kind, Token};
+use lictor_core::id::Index;
+use lictor_core::store::Contents;
+use lictor_core::time::{Duration, Instant};
+
+use super::rights::Rights;
+
+/// Text that begins the mark of an [`Attempt`].
+const MARK: &str = "attempt-";
+
+/// Number of digits in a mark.
+const MARK_DIGITS: usize = 7;
+
+/// Margin for the drift of a clock between two observations.
+const CLOCK_MARGIN: Duration = Duration::from_secs(1);
+
+/// A handle to the ledger of a run.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SharedLedger(Arc<Mutex<Ledger>>);
+
+impl SharedLedger {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Ledger> {
+        self.0.lock().expect("a run ends with its first panic")
+    }
+}
+
+/// A call of a hostile client.
+#[derive(Clone, Debug)]
+pub(crate) struct Attempt {
+    /// The secret; empty for no token.
+    pub(crate) token: String,
+    pub(crate) invoked: Instant,
+    /// The log entry that carries the attempt's mark.
+    pub(super) entered: Option<Index>,
+    pub(super) was_refused: bool,
+}
+
+/// A token as it was for a while.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Version {
+    rights: Rights,
+    /// The time of day at which it expires.
+    expires: Option<Duration>,
+    /// The only datacenter in which it is valid.
+    local_to: Option<String>,
+}
+
+/// The shared knowledge. All indexes are those of the primary datacenter's log.
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    /// The versions of each token by secret, each from an index on. `None` stands for a deletion.
+    versions: BTreeMap<String, Vec<(Index, Option<Version>)>>,
+    /// The names of the policies and roles that exist.
+    names: BTreeSet<String>,
+    /// The entries that changed tokens, with the times of their commits.
+    changes: Vec<(Instant, Index)>,
+    /// The lowest index that a running server of the primary datacenter had applied, each from a time on.
+    lowest_applied: Vec<(Instant, Index)>,
+    /// The end of the latest pause or stall of any agent.
+    frozen_until: Instant,
+    /// The lowest time of day at which any agent's clock would have put the start of the run.
+    slowest_clock: Option<Duration>,
+    pub(crate) attempts: Vec<Attempt>,
+}
+
+impl Ledger {
+    /// Returns the text that the next attempt puts into its request, so that its log entry can be recognized.
+    pub(crate) fn next_mark(&self) -> String {
+        format!("{MARK}{:0MARK_DIGITS$}", self.attempts.len())
+    }
+
+    /// Records an attempt, and returns its number.
+    pub(crate) fn add_attempt(&mut self, token: &str, invoked: Instant) -> usize {
+        self.attempts.push(Attempt { token: token.to_owned(), invoked, entered: None, was_refused: false });
+        self.attempts.len() - 1
+    }
+
+    /// Returns whether a token exists now.
+    pub(crate) fn has_token(&self, secret: &str) -> bool {
+        self.versions.get(secret).and_then(|versions| versions.last()).is_some_and(|(_, version)| version.is_some())
+    }
+
+    /// Returns whether a policy or role of this name exists now.
+    pub(crate) fn has_named(&self, name: &str) -> bool {
+        self.names.contains(name)
+    }
+
+    /// Records the tokens after an entry that may have changed them.
+    pub(super) fn record_tokens(&mut self, now: Instant, index: Index, contents: &Contents) {
+        self.changes.push((now, index));
+        let policies = contents.policies.iter().map(|policy| policy.name.clone());
+        self.names = policies.chain(contents.roles.iter().map(|role| role.name.clone())).collect();
+        let mut present: BTreeMap<&str, Version> =
+            contents.tokens.iter().map(|token| (token.id.as_str(), version_of(token, contents))).collect();
+        for secret in present.keys() {
+            self.versions.entry((*secret).to_owned()).or_default();
+        }
+        for (secret, versions) in &mut self.versions {
+            let version = present.remove(secret.as_str());
+            if versions.last().is_none_or(|(_, last)| *last != version) {
+                versions.push((index, version));
+            }
+        }
+    }
+
+    pub(super) fn record_lowest_applied(&mut self, now: Instant, index: Index) {
+        if self.lowest_applied.last().is_none_or(|(_, last)| *last != index) {
+            self.lowest_applied.push((now, index));
+        }
+    }
+
+    pub(super) fn record_freeze(&mut self, until: Instant) {
+        self.frozen_until = self.frozen_until.max(until);
+    }
+
+    pub(super) fn record_clock(&mut self, now: Instant, time_of_day: Duration) {
+        let start = time_of_day.saturating_sub(now.since(Instant::ZERO));
+        self.slowest_clock = Some(self.slowest_clock.map_or(start, |slowest| slowest.min(start)));
+    }
+
+    /// Returns the index of the last change of tokens that was committed before a time.
+    pub(super) fn committed_before(&self, time: Instant) -> Index {
+        self.changes.iter().rev().find(|(at, _)| *at < time).map_or(Index(0), |(_, index)| *index)
+    }
+
+    /// Returns the oldest state that any server of the primary datacenter had from a time on.
+    pub(super) fn oldest_applied_since(&self, time: Instant) -> Index {
+        let first = self.lowest_applied.partition_point(|(at, _)| *at < time).saturating_sub(1);
+        self.lowest_applied[first..].iter().map(|(_, index)| *index).min().unwrap_or_default()
+    }
+
+    /// Returns whether any agent stood still at or after a time. It may then act on a message of any age.
+    pub(super) fn was_frozen_since(&self, time: Instant) -> bool {
+        self.frozen_until >= time
+    }
+
+    /// Returns the rights of each version of a token that existed at or after the index `oldest`, is valid in a
+    /// datacenter, and had not expired by every clock at the time `since`.
+    pub(super) fn rights_of(&self, secret: &str, datacenter: &str, oldest: Index, since: Instant) -> Vec<Rights> {
+        if secret.is_empty() {
+            return vec![Rights::NONE];
+        }
+        let versions = self.versions.get(secret).map(Vec::as_slice).unwrap_or_default();
+        let first = versions.partition_point(|(from, _)| *from <= oldest).saturating_sub(1);
+        let time_of_day = self.slowest_clock.unwrap_or_default() + since.since(Instant::ZERO);
+        let is_valid = |version: &&Version| {
+            version.expires.is_none_or(|expires| time_of_day < expires + CLOCK_MARGIN)
+                && version.local_to.as_ref().is_none_or(|only| only == datacenter)
+        };
+        let existing = versions[first..].iter().filter_map(|(_, version)| version.as_ref());
+        existing.filter(is_valid).map(|version| version.rights.clone()).collect()
+    }
+}
+
+/// Returns the number of the newest attempt whose mark is in these bytes. A request may repeat a stored row with an older mark.
+pub(super) fn marked_attempt(bytes: &[u8]) -> Option<usize> {
+    let marks = bytes.windows(MARK.len() + MARK_DIGITS).filter(|window| window[0] == MARK.as_bytes()[0]);
+    marks.filter_map(|window| std::str::from_utf8(window.strip_prefix(MARK.as_bytes())?).ok()?.parse().ok()).max()
+}
+
+fn version_of(token: &Token, contents: &Contents) -> Version {
+    let details = token.details.as_deref().cloned().unwrap_or_default();
+    let mut rules = format!("{}\n", token.rules);
+    add_rules(&details.grants, contents, &mut rules);
+    let rights = if token.kind == Kind::Management { Rights::MANAGEMENT } else { Rights::parse(&rules) };
+    Version { rights, expires: details.expires, local_to: details.local_to }
+}
+
+/// Appends the rules of policies, roles and service identities. Only agents have node identities, and their calls are not judged.
+fn add_rules(grants: &Grants, contents: &Contents, rules: &mut String) {
+    for policy in contents.policies.iter().filter(|policy| grants.policies.iter().any(|link| link.id == policy.id)) {
+        let _ = writeln!(rules, "{}", policy.rules.text);
+    }
+    for role in contents.roles.iter().filter(|role| grants.roles.iter().any(|link| link.id == role.id)) {
+        add_rules(&role.grants, contents, rules);
+    }
+    for identity in &grants.services {
+        let _ = writeln!(rules, "service \"{}\" {{ policy = \"write\" }}", identity.name);
+        rules.push_str("service_prefix \"\" { policy = \"read\" }\nnode_prefix \"\" { policy = \"read\" }\n");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_mark_identifies_an_entry() {
+        let mut ledger = Ledger::default();
+        let first = ledger.next_mark();
+        ledger.add_attempt("", Instant::ZERO);
+        assert_eq!(marked_attempt(format!("x{}1 {first}", ledger.next_mark()).as_bytes()), Some(1));
+        assert_eq!(marked_attempt(b"attempt-none at all"), None);
+    }
+
+    #[test]
+    fn a_deleted_token_counts_only_for_older_states() {
+        let mut ledger = Ledger::default();
+        let token = Token { id: "t".to_owned(), kind: Kind::Management, ..Token::default() };
+        ledger.record_tokens(Instant::ZERO, Index(3), &Contents { tokens: vec![token], ..Contents::default() });
+        ledger.record_tokens(Instant::ZERO, Index(7), &Contents::default());
+        let versions = |oldest| ledger.rights_of("t", "dc1", Index(oldest), Instant::ZERO).len();
+        assert_eq!([0, 6, 7].map(versions), [1, 1, 0]);
+        assert!(!ledger.has_token("t"));
+    }
+}

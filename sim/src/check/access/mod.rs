@@ -1,0 +1,435 @@
+//! Access control, judged by effect. The checker shares no code with the engine's authorization.
+//!
+//! For each call of a hostile client, one version of its token that may have counted must allow:
+//!
+//! - every row that the call changed, in the store or in an agent ([`effects`]);
+//! - every row in the reply ([`replies`]).
+//!
+//! A refused call, and a call whose token may write nothing, never enters the log.
+//!
+//! The checker applies the committed log to a store of its own, to see the rows before and after each entry. It recognizes
+//! the entry of a call by a mark in the request. A deletion has no room for a mark, so its entry is recognized by its
+//! command, unless another call has asked for the same deletion at the same time.
+
+mod effects;
+mod ledger;
+mod replies;
+mod rights;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use lictor_core::api::health::SERF_CHECK_ID;
+use lictor_core::api::snapshot::Step;
+use lictor_core::api::{Consistency, Error, Reply, Request, Response, acl, catalog, event, kv, prepared, session};
+use lictor_core::id::{CallId, Index, SessionId};
+use lictor_core::protocol::Protocol;
+use lictor_core::store::{self, Command, Store};
+use lictor_core::time::{Duration, Instant};
+
+pub(crate) use effects::LOCAL_MARK;
+use effects::LocalRow;
+pub(crate) use ledger::SharedLedger;
+use ledger::{Attempt, marked_attempt};
+use replies::{Context, Shown};
+use rights::{Level, Need, Rights};
+
+use super::{CheckOutcome, Checker, ensure};
+use crate::kernel::{Answer, OpenCall, World};
+use crate::workload::access::{AccessPlan, DownPolicy, TENANT};
+
+/// Time between the commit of an entry and its effect on the leader.
+const APPLY_SLACK: Duration = Duration::from_millis(50);
+
+/// Longest time for which the answer about a token is on its way, while no agent stands still.
+const RESOLVE_SLACK: Duration = Duration::from_secs(8);
+
+/// Where the rights of a token come from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Source {
+    /// The store of the primary datacenter's leader.
+    Leader,
+    /// The store of any server there.
+    AnyServer,
+    /// A cache or a replica.
+    Remembered,
+}
+
+/// The store after a committed entry.
+#[derive(Debug)]
+struct State {
+    committed: Instant,
+    /// The entry's command, if it is a deletion without a mark.
+    deletion: Option<Command>,
+    store: Store,
+}
+
+/// A call that asks for a deletion.
+#[derive(Debug)]
+struct Deletion {
+    command: Command,
+    /// The time of its reply. Without one it may take effect at any time.
+    settled: Option<Instant>,
+}
+
+/// Checks the calls of the hostile client of one datacenter.
+#[derive(Debug)]
+pub(crate) struct AccessControl {
+    plan: AccessPlan,
+    /// The empty store, and the store after each command.
+    states: Vec<State>,
+    deletions: BTreeMap<CallId, Deletion>,
+    /// The names and IDs of prepared queries that have a token of their own, with that token.
+    query_tokens: BTreeMap<String, String>,
+    /// The rows of each agent that has an open write of a hostile client.
+    watched: BTreeMap<usize, Vec<LocalRow>>,
+    /// The run of each agent in which a client gave up a write to it. That write may take effect at any time.
+    abandoned: BTreeMap<usize, u64>,
+}
+
+impl AccessControl {
+    pub(crate) fn new(plan: AccessPlan) -> Self {
+        Self {
+            plan,
+            states: vec![State { committed: Instant::ZERO, deletion: None, store: Store::default() }],
+            deletions: BTreeMap::new(),
+            query_tokens: BTreeMap::new(),
+            watched: BTreeMap::new(),
+            abandoned: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the rights that may have counted for a token from a time on.
+    fn candidates(&self, world: &World, token: &str, source: Source, since: Instant) -> Vec<Rights> {
+        let ledger = world.record.ledger.lock();
+        let oldest = match source {
+            Source::Leader => ledger.committed_before(earlier(since, APPLY_SLACK)),
+            Source::AnyServer => ledger.oldest_applied_since(earlier(since, APPLY_SLACK)),
+            Source::Remembered => {
+                let asked = earlier(since, self.plan.token_ttl() + RESOLVE_SLACK);
+                // The other policies extend an answer for as long as an outage lasts. The drill checks them.
+                let is_bounded = self.plan.down_policy == DownPolicy::Deny && !ledger.was_frozen_since(asked);
+                if is_bounded { ledger.oldest_applied_since(asked) } else { Index(0) }
+            }
+        };
+        let mut rights = ledger.rights_of(token, &world.hosts[0].config.datacenter, oldest, since);
+        if source == Source::Remembered && self.plan.down_policy == DownPolicy::Allow {
+            rights.push(Rights::ALL_BUT_ACL);
+        }
+        rights
+    }
+
+    /// Applies the entries that were committed since the last call, and judges those with a mark.
+    fn follow_log(&mut self, world: &mut World) -> CheckOutcome {
+        for (index, bytes) in world.record.take_commands() {
+            let command = Command::decode(&bytes, Protocol::NEWEST).map_err(|why| format!("entry {index}: {why}"))?;
+            let mut store = self.states[self.states.len() - 1].store.clone();
+            store.apply(index, command.clone());
+            let is_restored = matches!(command, Command::Restore { step: Step::Finish { .. }, .. });
+            if world.is_primary() && (is_restored || matches!(command, Command::Acl(_))) {
+                world.record.ledger.lock().record_tokens(world.now(), index, &store.contents());
+            }
+            if let Command::Prepared(store::prepared::Command::Create(query)) = &command
+                && !query.token.is_empty()
+            {
+                self.query_tokens.extend([query.name.clone(), query.id.to_string()].map(|n| (n, query.token.clone())));
+            }
+            let deletion = is_deletion(&command).then(|| command.clone());
+            self.states.push(State { committed: world.now(), deletion, store });
+            if let Some(number) = attempt_of(&command, &bytes) {
+                let attempt = {
+                    let attempt = &mut world.record.ledger.lock().attempts[number];
+                    attempt.entered = Some(index);
+                    attempt.clone()
+                };
+                self.judge_entry(world, &attempt, self.states.len() - 1, &command)?;
+            }
+            if matches!(command, Command::Register(_) | Command::RegisterKeepingNode(_) | Command::Deregister(_)) {
+                self.check_serf_health(world, &command)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that an agent's `serfHealth` stays with its node. A hostile client could make the agent itself remove it.
+    fn check_serf_health(&self, world: &World, command: &Command) -> CheckOutcome {
+        let [.., before, after] = &self.states[..] else { return Ok(()) };
+        for node in world.hosts.iter().map(|host| &host.config.name).filter(|node| after.store.node(node).is_some()) {
+            let has = |store: &Store| store.check(node, SERF_CHECK_ID).is_some_and(|check| check.service_id.is_empty());
+            ensure!(has(&after.store) || !has(&before.store), "{node} loses its {SERF_CHECK_ID} by `{command}`");
+        }
+        Ok(())
+    }
+
+    /// Judges the entry of an attempt, which has led to the state at `position`.
+    fn judge_entry(&self, world: &mut World, attempt: &Attempt, position: usize, command: &Command) -> CheckOutcome {
+        let index = self.states[position].store.index();
+        let blame = |why: &str| format!("entry {index} `{command}` of {}: {why}", holder(&attempt.token));
+        ensure!(!attempt.was_refused, "{}", blame("the request was refused, and is in the log"));
+        let source = if world.is_primary() { Source::Leader } else { Source::Remembered };
+        let mut rights = self.candidates(world, &attempt.token, source, attempt.invoked);
+        rights.retain(Rights::writes_anything);
+        ensure!(!rights.is_empty(), "{}", blame("the token may write nothing, and its request is in the log"));
+        let needs = effects::of_change(&self.states[position - 1].store, &self.states[position].store);
+        let Err(why) = any_allows(&rights, &needs) else { return Ok(()) };
+        // The leader authorizes a write against the entries that it has applied, while later ones wait for their commit.
+        let since = earlier(attempt.invoked, APPLY_SLACK);
+        let first = self.states.partition_point(|state| state.committed < since).saturating_sub(1);
+        let was_allowed = self.states[first.min(position - 1)..position - 1].iter().any(|state| {
+            let mut after = state.store.clone();
+            after.apply(index, command.clone());
+            any_allows(&rights, &effects::of_change(&state.store, &after)).is_ok()
+        });
+        ensure!(was_allowed, "{}", blame(&why));
+        Ok(())
+    }
+
+    /// Judges the entries of a hostile deletion that has been answered, unless they could be those of another call.
+    fn judge_deletion(&self, world: &mut World, id: CallId, attempt: &Attempt) -> CheckOutcome {
+        let Some(Deletion { command, .. }) = self.deletions.get(&id) else { return Ok(()) };
+        let overlaps =
+            |other: &Deletion| other.command == *command && other.settled.is_none_or(|at| at >= attempt.invoked);
+        let is_rival = |call: &OpenCall| deletion_of(&call.call.request).as_ref() == Some(command);
+        if self.deletions.iter().any(|(other_id, other)| *other_id != id && overlaps(other))
+            || world.open_calls().any(|(_, call)| is_rival(call))
+        {
+            return Ok(());
+        }
+        let first = self.states.partition_point(|state| state.committed <= attempt.invoked);
+        (first..self.states.len())
+            .filter(|position| self.states[*position].deletion.as_ref() == Some(command))
+            .try_for_each(|position| self.judge_entry(world, attempt, position, command))
+    }
+
+    /// Judges what a reply shows.
+    fn judge_reply(&self, world: &World, call: &OpenCall, attempt: &Attempt, reply: &Reply) -> CheckOutcome {
+        let (request, config) = (&call.call.request, &world.hosts[call.host].config);
+        let source = source_of(request, world.is_primary(), config.server && call.abroad.is_none());
+        let response = match reply {
+            Ok(response) => response,
+            Err(error) => {
+                let rights = self.candidates(world, &attempt.token, source, attempt.invoked);
+                return check_error_text(&error.to_string(), request, &rights);
+            }
+        };
+        let keys: Vec<String> = match response {
+            Response::KvKeys(_) => {
+                world.record.model.all_keys().map(|key| String::from_utf8_lossy(key).into()).collect()
+            }
+            _ => Vec::new(),
+        };
+        let shown = Shown::of(response, Context { request, token: &attempt.token, agent: &config.name, keys: &keys });
+        // The rows that the call has written itself are newer than its authorization.
+        let newest = if request.read_options().is_some() { shown.newest } else { Index(0) };
+        let state = self.states.get(self.states.partition_point(|state| state.store.visible_index() < newest));
+        let since = state.map_or(attempt.invoked, |state| state.committed.max(attempt.invoked));
+        let mut rights = self.candidates(world, &attempt.token, source, since);
+        if let Request::Prepared(prepared::Request::Execute { name, .. }) = request
+            && let Some(stored) = self.query_tokens.get(&name.to_lowercase())
+        {
+            rights.extend(self.candidates(world, stored, source, since));
+        }
+        if let Response::Txn(outcome) = response {
+            outcome.faults.iter().try_for_each(|fault| check_error_text(&fault.what, request, &rights))?;
+        }
+        any_allows(&rights, &shown.needs)
+    }
+
+    /// Judges a change of an agent's rows, if only a hostile client can have caused it.
+    fn follow_agent(&mut self, world: &World, host: usize) -> CheckOutcome {
+        let (Some(before), Some(agent)) = (self.watched.remove(&host), world.agent(host)) else { return Ok(()) };
+        let after = effects::local_rows(agent.local());
+        let writes: Vec<&OpenCall> =
+            world.open_calls().map(|(_, call)| call).filter(|call| call.host == host && is_local_write(call)).collect();
+        let target = &world.hosts[host];
+        if let [call] = writes[..]
+            && call.is_hostile
+            && self.abandoned.get(&host) != Some(&target.generation)
+        {
+            let attempt = world.record.ledger.lock().attempts[call.client].clone();
+            let source = source_of(&call.call.request, world.is_primary(), target.config.server);
+            let rights = self.candidates(world, &attempt.token, source, attempt.invoked);
+            any_allows(&rights, &effects::of_local_change(&target.config.name, &before, &after))
+                .map_err(|why| format!("{why}\n    by {}: {:?}", holder(&attempt.token), call.call.request))?;
+        }
+        if writes.iter().any(|call| call.is_hostile) {
+            self.watched.insert(host, after);
+        }
+        Ok(())
+    }
+
+    /// Records what bounds the age of an agent's knowledge about tokens: its clock, its pauses and the lag of servers.
+    fn observe(world: &World, host: usize) {
+        let (now, mut ledger) = (world.now(), world.record.ledger.lock());
+        let target = &world.hosts[host];
+        if let Some(time) = target.agent.as_ref().and_then(|agent| agent.time_of_day(target.clock.local(now))) {
+            ledger.record_clock(now, time);
+        }
+        ledger.record_freeze(target.paused_until.max(target.stalled_until));
+        if world.is_primary() && target.config.server {
+            let applied = world.servers().filter_map(|(_, server)| Some(server.view.as_ref()?.index())).min();
+            ledger.record_lowest_applied(now, applied.unwrap_or_default());
+        }
+    }
+
+    fn note_deletion(&mut self, id: CallId, call: &OpenCall, settled: Option<Instant>) {
+        if let Some(command) = deletion_of(&call.call.request) {
+            self.deletions.insert(id, Deletion { command, settled });
+        }
+    }
+}
+
+impl Checker for AccessControl {
+    fn handle_start(&mut self, world: &mut World, host: usize) -> CheckOutcome {
+        self.watched.remove(&host);
+        Self::observe(world, host);
+        self.follow_log(world)
+    }
+
+    fn handle_step(&mut self, world: &mut World, host: usize) -> CheckOutcome {
+        Self::observe(world, host);
+        self.follow_log(world)?;
+        self.follow_agent(world, host)
+    }
+
+    fn handle_outputs(&mut self, world: &mut World, host: usize) -> CheckOutcome {
+        Self::observe(world, host);
+        Ok(())
+    }
+
+    fn handle_call(&mut self, world: &mut World, id: CallId, call: &OpenCall) -> CheckOutcome {
+        self.note_deletion(id, call, None);
+        if let Some(agent) = world.agent(call.host).filter(|_| call.is_hostile && is_local_write(call)) {
+            self.watched.insert(call.host, effects::local_rows(agent.local()));
+        }
+        Ok(())
+    }
+
+    fn handle_answer(&mut self, world: &mut World, id: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
+        let is_settled = !matches!(answer.clone().outcome(), crate::Outcome::Unknown(_));
+        self.note_deletion(id, call, is_settled.then(|| world.now()));
+        let Answer::Reply(reply) = answer else {
+            if is_local_write(call) {
+                self.abandoned.insert(call.host, call.generation);
+            }
+            return Ok(());
+        };
+        if !call.is_hostile {
+            return Ok(());
+        }
+        let attempt = {
+            let attempt = &mut world.record.ledger.lock().attempts[call.client];
+            attempt.was_refused = is_refusal(reply);
+            attempt.clone()
+        };
+        if let Some(index) = attempt.entered {
+            ensure!(!attempt.was_refused, "the request was refused, and is entry {index} of the log");
+        }
+        self.judge_deletion(world, id, &attempt)?;
+        self.judge_reply(world, call, &attempt, reply)
+    }
+}
+
+/// Returns whether a reply says that the token does not allow the request.
+pub(crate) fn is_refusal(reply: &Reply) -> bool {
+    let is_denial = |text: &str| text.starts_with("Permission denied");
+    match reply {
+        Ok(Response::Txn(outcome)) => outcome.faults.iter().any(|fault| is_denial(&fault.what)),
+        Ok(_) => false,
+        Err(error) => matches!(error, Error::UnknownToken | Error::RootToken) || is_denial(&error.to_string()),
+    }
+}
+
+/// Checks that one of the candidates meets all needs.
+fn any_allows(candidates: &[Rights], needs: &[Need]) -> CheckOutcome {
+    let Some(first) = needs.first() else { return Ok(()) };
+    let unmet: Option<Vec<&Need>> = candidates.iter().map(|rights| rights.first_unmet(needs)).collect();
+    match unmet.as_deref() {
+        None => Ok(()),
+        Some([]) => Err(format!("the token is revoked, expired or unknown, and {first}")),
+        Some([.., last]) => Err(format!("{last}; the token does not have it")),
+    }
+}
+
+/// Checks that an error names the tenant's service only if the caller has named it or may read it.
+fn check_error_text(text: &str, request: &Request, candidates: &[Rights]) -> CheckOutcome {
+    let may_know = || {
+        format!("{request:?}").to_lowercase().contains(TENANT)
+            || candidates.iter().any(|rights| rights.level("service", TENANT) >= Level::Read)
+    };
+    ensure!(!text.contains(TENANT) || may_know(), "an error names an object that the token cannot read: {text}");
+    Ok(())
+}
+
+/// Returns where the rights for a request come from, by the promises of the guide.
+fn source_of(request: &Request, is_primary: bool, at_server: bool) -> Source {
+    let is_stale = request.read_options().is_some_and(|read| read.consistency == Consistency::Stale);
+    match request {
+        _ if !is_primary => Source::Remembered,
+        _ if is_about_agent(request) && !at_server => Source::Remembered,
+        _ if is_about_agent(request) || is_stale => Source::AnyServer,
+        Request::Event(_) | Request::Keyring(_) | Request::Acl(acl::Request::Permit(_)) => Source::AnyServer,
+        _ => Source::Leader,
+    }
+}
+
+/// Returns whether the agent that is asked answers a request by itself.
+pub(crate) fn is_about_agent(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::Agent(_)
+            | Request::Exec(_)
+            | Request::Event(event::Request::List { .. })
+            | Request::Acl(acl::Request::Permit(acl::Permission::ReadAgent | acl::Permission::WriteAgent))
+    )
+}
+
+fn is_local_write(call: &OpenCall) -> bool {
+    matches!(&call.call.request, Request::Agent(request) if !request.is_read())
+}
+
+/// Returns the attempt that a command belongs to. The pieces of an archive contain the marks of old attempts.
+fn attempt_of(command: &Command, bytes: &Bytes) -> Option<usize> {
+    match command {
+        Command::Restore { step: Step::Piece { bytes, .. }, .. } if bytes.len() > 16 => None,
+        _ => marked_attempt(bytes),
+    }
+}
+
+fn is_deletion(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Kv(store::kv::Command::Delete { .. } | store::kv::Command::DeleteTree { .. })
+            | Command::Deregister(_)
+            | Command::DestroySession { .. }
+            | Command::Prepared(store::prepared::Command::Delete(_))
+    )
+}
+
+/// Returns the command of a request that has no room for a mark.
+fn deletion_of(request: &Request) -> Option<Command> {
+    Some(match request {
+        Request::Kv(kv::Request::Delete { key, cas }) => {
+            store::kv::Command::Delete { key: key.clone(), cas: *cas }.into()
+        }
+        Request::Kv(kv::Request::DeleteTree { prefix }) => {
+            store::kv::Command::DeleteTree { prefix: prefix.clone() }.into()
+        }
+        Request::Catalog(catalog::Request::Deregister(what)) => Command::Deregister(what.clone()),
+        Request::Session(session::Request::Destroy { id }) => {
+            Command::DestroySession { id: SessionId(id.parse().ok()?), expired: false }
+        }
+        Request::Prepared(prepared::Request::Delete { id }) => {
+            Command::Prepared(store::prepared::Command::Delete(id.parse().ok()?))
+        }
+        _ => return None,
+    })
+}
+
+fn holder(token: &str) -> String {
+    if token.is_empty() { "a call without a token".to_owned() } else { format!("the token {token}") }
+}
+
+fn earlier(time: Instant, by: Duration) -> Instant {
+    Instant::ZERO + time.since(Instant::ZERO).saturating_sub(by)
+}

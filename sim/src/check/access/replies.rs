@@ -1,0 +1,278 @@
+//! The permissions that a successful reply needs: read access to every row in it, and the permission for an action that
+//! changes no row. Both matches are exhaustive, so a new request or response does not compile without a decision.
+
+use lictor_core::api::acl::{self, Permission, Records};
+use lictor_core::api::catalog::{Check, Node, Service};
+use lictor_core::api::kv::Entry;
+use lictor_core::api::prepared::Query;
+use lictor_core::api::session::Session;
+use lictor_core::api::txn::{OpResult, Record};
+use lictor_core::api::{Request, Response, agent, coordinate, event, health, keyring, kv, operator};
+use lictor_core::id::Index;
+
+use super::rights::Need;
+
+/// What a reply has in place of a secret.
+const REDACTED: &str = "<hidden>";
+
+/// What a reply shows.
+#[derive(Debug, Default)]
+pub(super) struct Shown {
+    pub(super) needs: Vec<Need>,
+    /// The highest modify index of any row. The token was checked after that entry had been committed.
+    pub(super) newest: Index,
+}
+
+/// What is known about a call besides its reply.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Context<'a> {
+    pub(super) request: &'a Request,
+    /// The caller's secret.
+    pub(super) token: &'a str,
+    /// The name of the agent that was asked.
+    pub(super) agent: &'a str,
+    /// All keys that ever existed.
+    pub(super) keys: &'a [String],
+}
+
+impl Shown {
+    /// Returns what a response shows.
+    pub(super) fn of(response: &Response, context: Context<'_>) -> Self {
+        let mut shown = Self::default();
+        shown.needs.extend(action(context.request, response, context.agent));
+        shown.add(response, context);
+        shown
+    }
+
+    fn add(&mut self, response: &Response, context: Context<'_>) {
+        match response {
+            Response::KvEntries(read) => read.value.iter().for_each(|entry| self.entry(entry)),
+            Response::KvKeys(read) => read.value.iter().for_each(|key| self.listed_key(key, context)),
+            Response::Nodes(read) => read.value.iter().for_each(|node| self.node(node)),
+            Response::ServiceNames(read) => read.value.keys().for_each(|name| self.read("service", name)),
+            Response::Instances(read) => read.value.iter().for_each(|instance| {
+                self.node(&instance.node);
+                self.service(&instance.service);
+            }),
+            Response::NodeServices(read) => read.value.iter().for_each(|found| {
+                self.node(&found.node);
+                found.services.iter().for_each(|service| self.service(service));
+            }),
+            Response::Checks(read) => read.value.iter().for_each(|check| self.check(check)),
+            Response::HealthOf(read) => read.value.iter().for_each(|instance| self.instance(instance)),
+            Response::Executed(read) => read.value.instances.iter().for_each(|instance| self.instance(instance)),
+            Response::NodeCoordinates(read) => read.value.iter().for_each(|row| self.read("node", &row.node)),
+            Response::Sessions(read) => read.value.iter().for_each(|session| self.session(session)),
+            Response::Renewed(session) => {
+                self.needs.push(Need::write("a session was renewed", "session", &session.node))
+            }
+            Response::Queries(read) => read.value.iter().for_each(|query| self.query(query)),
+            Response::Explained(read) => self.query(&read.value),
+            Response::Txn(outcome) => outcome.results.iter().for_each(|result| match result {
+                OpResult::Kv { entry, .. } => self.entry(entry),
+                OpResult::Catalog(Record::Node(node)) => self.node(node),
+                OpResult::Catalog(Record::Service(service)) => self.service(service),
+                OpResult::Catalog(Record::Check(check)) => self.check(check),
+            }),
+            Response::Members(members) => members.iter().for_each(|member| self.read("node", &member.name)),
+            Response::Events(list) => list.events.iter().for_each(|event| self.read("event", &event.name)),
+            Response::AgentInfo(_) => self.read("agent", context.agent),
+            Response::LocalServices(services) => services.iter().for_each(|row| self.read("service", &row.name)),
+            Response::LocalChecks(checks) => checks.iter().for_each(|check| self.local_check(check)),
+            Response::LocalHealth(services) => services.iter().for_each(|(service, checks)| {
+                self.read("service", &service.name);
+                // A check of the node counts for the service's health. Only its texts belong to the node.
+                let is_blank =
+                    |check: &Check| check.service_id.is_empty() && check.output.len() + check.notes.len() == 0;
+                let foreign = checks.iter().filter(|check| check.service_id != service.id && !is_blank(check));
+                foreign.for_each(|check| self.local_check(check));
+            }),
+            Response::Tokens(read) => read.value.iter().for_each(|token| self.token(token, context)),
+            Response::AclRecords(read) => match &read.value {
+                Records::Tokens(tokens) => tokens.iter().for_each(|token| self.token(token, context)),
+                Records::Policies(_) | Records::Roles(_) => self.read("acl", ""),
+            },
+            Response::RaftConfiguration(_) | Response::Autopilot(_) | Response::Health(_) | Response::Usage(_) => {
+                self.read("operator", "");
+            }
+            Response::Keyrings(_) => self.read("keyring", ""),
+            Response::Snapshot(_) | Response::SnapshotPiece(_) | Response::TokenSet { .. } => self.secret(),
+            // These show no row. The request's action or its log entry is judged instead.
+            Response::Done(_)
+            | Response::Joined(_)
+            | Response::Fired(_)
+            | Response::SessionCreated(_)
+            | Response::QueryCreated(_)
+            | Response::Inbox(_)
+            | Response::Collected(_)
+            | Response::CaughtUpAt(_) => {}
+            // These are public.
+            Response::Leader(_)
+            | Response::Peers(_)
+            | Response::Datacenters(_)
+            | Response::DatacenterCoordinates(_)
+            | Response::TokenUnchanged
+            | Response::TokenReplication(_) => {}
+        }
+    }
+
+    fn read(&mut self, resource: &'static str, name: &str) {
+        self.needs.push(Need::read(format!("the reply shows {resource} {name:?}"), resource, name));
+    }
+
+    fn row(&mut self, resource: &'static str, name: &str, modified: Index) {
+        self.read(resource, name);
+        self.newest = self.newest.max(modified);
+    }
+
+    fn secret(&mut self) {
+        self.needs.push(Need::write("the reply shows a secret", "acl", ""));
+    }
+
+    fn entry(&mut self, entry: &Entry) {
+        self.row("key", &String::from_utf8_lossy(&entry.key), entry.modify_index);
+    }
+
+    /// Adds a name from a listing of keys. A folder may be shown if any key in it may.
+    fn listed_key(&mut self, key: &[u8], context: Context<'_>) {
+        let name = String::from_utf8_lossy(key);
+        let is_folder = matches!(context.request, Request::Kv(kv::Request::Keys { separator, .. })
+            if !separator.is_empty() && key.ends_with(separator));
+        if !is_folder {
+            return self.read("key", &name);
+        }
+        let need = Need::read(format!("the reply shows the folder {name:?}"), "key", &name);
+        let inside = context.keys.iter().filter(|key| key.starts_with(&*name));
+        self.needs.push(inside.fold(need, |need, key| need.or("key", key)));
+    }
+
+    fn node(&mut self, node: &Node) {
+        self.row("node", &node.name, node.modify_index);
+    }
+
+    fn service(&mut self, service: &Service) {
+        self.read("node", &service.node);
+        self.row("service", &service.name, service.modify_index);
+    }
+
+    fn check(&mut self, check: &Check) {
+        self.row("node", &check.node, check.modify_index);
+        if !check.service_id.is_empty() {
+            self.read("service", &check.service_name);
+        }
+    }
+
+    fn instance(&mut self, instance: &health::Instance) {
+        self.node(&instance.node);
+        self.service(&instance.service);
+        let foreign =
+            instance.checks.iter().filter(|check| !check.service_id.eq_ignore_ascii_case(&instance.service.id));
+        foreign.for_each(|check| self.check(check));
+    }
+
+    fn local_check(&mut self, check: &Check) {
+        match check.service_id.is_empty() {
+            true => self.read("node", &check.node),
+            false => self.read("service", &check.service_name),
+        }
+    }
+
+    fn session(&mut self, session: &Session) {
+        self.row("session", &session.node, session.create_index);
+    }
+
+    /// Adds a prepared query. The ID of a query without a name is its only protection.
+    fn query(&mut self, query: &Query) {
+        if !query.name.is_empty() {
+            self.row("query", &query.name, query.modify_index);
+        }
+        if !query.token.is_empty() && query.token != REDACTED {
+            self.secret();
+        }
+    }
+
+    /// Adds a token. Every caller may read its own.
+    fn token(&mut self, token: &acl::Token, context: Context<'_>) {
+        let own = if context.token.is_empty() { acl::ANONYMOUS } else { context.token };
+        match token.id.as_str() {
+            secret if secret == own => {}
+            REDACTED => self.read("acl", ""),
+            _ => self.secret(),
+        }
+    }
+}
+
+/// Returns the permission for what a successful request has done outside of the rows of the store and of the agent.
+fn action(request: &Request, response: &Response, agent: &str) -> Option<Need> {
+    let what = "the request succeeded";
+    let write = |resource, name: &str| Some(Need::write(what, resource, name));
+    let read = |resource, name: &str| Some(Need::read(what, resource, name));
+    match request {
+        Request::Agent(request) => match request {
+            agent::Request::Join { .. } | agent::Request::Leave | agent::Request::SetToken { .. } => {
+                write("agent", agent)
+            }
+            agent::Request::ForceLeave { .. } => write("operator", ""),
+            agent::Request::StepDown | agent::Request::Redefine(_) | agent::Request::SetLogLevel(_) => write("acl", ""),
+            agent::Request::AgentInfo
+            | agent::Request::Members { .. }
+            | agent::Request::Services
+            | agent::Request::Checks
+            | agent::Request::Service { .. }
+            | agent::Request::ServicesNamed(_)
+            | agent::Request::RegisterService(_)
+            | agent::Request::ReplaceService(_)
+            | agent::Request::DeregisterService { .. }
+            | agent::Request::RegisterCheck(_)
+            | agent::Request::DeregisterCheck { .. }
+            | agent::Request::UpdateCheck { .. }
+            | agent::Request::ServiceMaintenance { .. }
+            | agent::Request::NodeMaintenance { .. } => None,
+        },
+        Request::Acl(request) => match request {
+            acl::Request::Permit(_) if *response != Response::Done(true) => None,
+            acl::Request::Permit(permission) => match permission {
+                Permission::ReadExec => read("exec", ""),
+                Permission::WriteExec => write("exec", ""),
+                Permission::ReadAgent => read("agent", agent),
+                Permission::WriteAgent => write("agent", agent),
+                Permission::ReadAcl => read("acl", ""),
+                Permission::Snapshot | Permission::WriteAcl => write("acl", ""),
+                Permission::ReadOperator => read("operator", ""),
+            },
+            acl::Request::Set(_)
+            | acl::Request::Clone { .. }
+            | acl::Request::Destroy { .. }
+            | acl::Request::Change(_) => write("acl", ""),
+            acl::Request::Info { .. }
+            | acl::Request::Resolve { .. }
+            | acl::Request::List { .. }
+            | acl::Request::Query { .. }
+            | acl::Request::Replication => None,
+        },
+        Request::Operator(
+            operator::Request::RemovePeer(_)
+            | operator::Request::AddPeer { .. }
+            | operator::Request::TransferLeader { .. }
+            | operator::Request::SetAutopilotConfiguration { .. },
+        ) => write("operator", ""),
+        Request::Keyring(keyring::Request::Install(_) | keyring::Request::Use(_) | keyring::Request::Remove(_)) => {
+            write("keyring", "")
+        }
+        Request::Snapshot(_) => write("acl", ""),
+        Request::Event(event::Request::Fire(event)) => write("event", &event.name),
+        Request::Coordinate(coordinate::Request::Update(update)) => write("node", &update.node),
+        Request::Exec(request) => write("key", &format!("{}/{}/", request.prefix(), request.session())),
+        Request::Operator(_)
+        | Request::Keyring(_)
+        | Request::Event(_)
+        | Request::Coordinate(_)
+        | Request::Kv(_)
+        | Request::Status(_)
+        | Request::Catalog(_)
+        | Request::Health(_)
+        | Request::Session(_)
+        | Request::Txn(_)
+        | Request::Prepared(_) => None,
+    }
+}

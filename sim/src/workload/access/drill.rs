@@ -1,0 +1,340 @@
+//! A scripted exercise at the end of a run, when all datacenters are calm. Faults excuse a late revocation, so only a
+//! calm cluster shows that every path keeps the promised time.
+//!
+//! 1. A new token works on every path: at the leader, another server and a client agent.
+//! 2. Once the token is deleted and `token_ttl` has passed, it works on none, and the calls that waited with it show nothing.
+//! 3. A secondary datacenter is cut off from the primary one. The down policy and the replica then decide which tokens work.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use lictor_core::api::kv::{self, PutMode};
+use lictor_core::api::{Consistency, ReadOptions, Request, Response, agent, event};
+use lictor_core::id::{CallId, Index};
+use lictor_core::time::{Duration, Instant};
+
+use super::tokens::{DRILL, Holder, secret};
+use super::{AccessPlan, DownPolicy};
+use crate::check::{CheckOutcome, ensure};
+use crate::event_log::name;
+use crate::kernel::{Answer, Ask, OpenCall, World};
+use crate::stats::{Counts, counts};
+use crate::workload::Workload;
+use crate::workload::tokens::MASTER;
+
+/// Interval at which the script advances.
+const TICK: Duration = Duration::from_millis(250);
+
+/// Time after `token_ttl` in which a deletion travels between datacenters and to all servers.
+const SLACK: Duration = Duration::from_secs(3);
+
+/// Timeout of a call that does not block.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Longest time for one step. The replication of tokens may have to wait for a call that the faults have lost.
+const STEP_LIMIT: Duration = Duration::from_secs(150);
+
+/// Time for which a waiting call blocks.
+const BLOCK: Duration = Duration::from_secs(500);
+
+const KEY: &str = "drill/key";
+
+/// The key and the event that only exist after the revocation.
+const LATE_KEY: &str = "drill/late";
+const LATE_EVENT: &str = "drill-late";
+
+counts! {
+    /// Results of the drill.
+    Drilled {
+        /// Calls that a valid token got through.
+        granted: "granted",
+        /// Calls that had to be refused, and were.
+        refused: "refused in time",
+    }
+}
+
+/// A call of the drill.
+#[derive(Clone, Debug)]
+struct Probe {
+    host: usize,
+    token: String,
+    request: Request,
+}
+
+/// A step of the script.
+#[derive(Debug)]
+enum Step {
+    /// Has the issuer create or delete a token, and waits until it has.
+    Issue(String),
+    Revoke(String),
+    /// Waits until all servers of this datacenter have replicated one token, and not another.
+    AwaitReplica {
+        present: String,
+        absent: String,
+    },
+    /// Repeats calls until each has been granted. The text says why they must be.
+    Grant(Vec<Probe>, &'static str),
+    /// Sends calls once. None may be granted.
+    Refuse(Vec<Probe>, &'static str),
+    /// Sends calls that block. None may ever be granted.
+    Block(Vec<Probe>),
+    /// Ends the calls that block.
+    Unblock,
+    Sleep(Duration),
+    /// Cuts this datacenter off from the primary one, or connects it again.
+    Isolate(bool),
+}
+
+/// The drill of one datacenter.
+#[derive(Debug)]
+pub(super) struct Drill {
+    plan: AccessPlan,
+    /// The steps that are left; `None` before the drill.
+    script: Option<VecDeque<Step>>,
+    /// The time at which the first of them began.
+    since: Instant,
+    /// The open calls of that step.
+    open: BTreeMap<CallId, Probe>,
+    blocked: BTreeSet<CallId>,
+    /// The last answer that was not granted, for the report.
+    last_refusal: String,
+    counts: Drilled,
+}
+
+fn put(key: &'static str) -> Request {
+    kv::Request::Put { key: key.into(), value: Bytes::from_static(b"drill"), flags: 0, mode: PutMode::Set }.into()
+}
+
+fn fire(name: &str) -> Request {
+    event::Request::Fire(event::Event { name: name.to_owned(), ..event::Event::default() }).into()
+}
+
+/// Returns one request for each way in which a token is checked.
+fn paths() -> Vec<Request> {
+    let stale = ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() };
+    vec![
+        put(KEY),
+        kv::Request::Get { key: KEY.into(), read: stale }.into(),
+        agent::Request::AgentInfo.into(),
+        agent::Request::Members { wan: false }.into(),
+        fire("drill"),
+    ]
+}
+
+/// Returns the requests that wait for what happens after the revocation. `index` is that of the leader's store.
+fn waiting(index: Index) -> Vec<Request> {
+    let [node_filter, service_filter, tag_filter] = Default::default();
+    let (name, wait) = (LATE_EVENT.to_owned(), Some(BLOCK));
+    vec![
+        kv::Request::Get { key: LATE_KEY.into(), read: ReadOptions { index, wait, ..ReadOptions::default() } }.into(),
+        // An empty list has the index 1.
+        event::Request::List { name, node_filter, service_filter, tag_filter, index: 1, wait }.into(),
+    ]
+}
+
+/// Returns whether a response does or shows anything.
+fn is_granted(response: &Response) -> bool {
+    match response {
+        Response::KvEntries(read) => !read.value.is_empty(),
+        Response::Members(members) => !members.is_empty(),
+        Response::Events(list) => !list.events.is_empty(),
+        Response::Nodes(read) => !read.value.is_empty(),
+        _ => true,
+    }
+}
+
+impl Drill {
+    pub(super) fn new(plan: AccessPlan) -> Self {
+        Self {
+            plan,
+            script: None,
+            since: Instant::ZERO,
+            open: BTreeMap::new(),
+            blocked: BTreeSet::new(),
+            last_refusal: String::new(),
+            counts: Drilled::default(),
+        }
+    }
+
+    fn write_script(&self, world: &World) -> VecDeque<Step> {
+        use Step::{AwaitReplica, Block, Grant, Isolate, Issue, Refuse, Revoke, Sleep, Unblock};
+
+        let running = |server: bool| {
+            world.agents().map(|(host, _)| host).filter(move |host| world.hosts[*host].config.server == server)
+        };
+        let hosts: BTreeSet<usize> =
+            [world.leader(), running(true).last(), running(false).last()].into_iter().flatten().collect();
+        let probes = |token: &str, requests: &[Request]| -> Vec<Probe> {
+            let token = if token == MASTER { token.to_owned() } else { secret(token) };
+            let at = |host: usize| requests.iter().map(move |request| (host, request.clone()));
+            let all = hosts.iter().flat_map(|host| at(*host));
+            all.map(|(host, request)| Probe { host, token: token.clone(), request }).collect()
+        };
+        let named = |role: &str| format!("drill {role} {}", world.hosts[0].config.datacenter);
+        let [revoked, forgotten, cached, unused] = ["revoked", "forgotten", "cached", "unused"].map(named);
+        let index = super::leader_store(world).map_or(Index(1), |store| store.visible_index());
+        let (paths, expiry) = (paths(), self.plan.token_ttl() + SLACK);
+        let mut script = VecDeque::from([
+            Issue(revoked.clone()),
+            Grant(probes(&revoked, &paths), "the token is valid"),
+            Block(probes(&revoked, &waiting(index))),
+            Sleep(TICK),
+            Revoke(revoked.clone()),
+            Sleep(expiry),
+            Refuse(probes(&revoked, &paths), "the token was deleted more than `token_ttl` ago"),
+            Grant(probes(MASTER, &[put(LATE_KEY), fire(LATE_EVENT)]), "the token is the management token"),
+            Sleep(Duration::from_secs(1)),
+            Unblock,
+        ]);
+        if world.is_primary() {
+            return script;
+        }
+        // No agent asks about `forgotten` between its deletion and the outage, so its last answer still grants everything.
+        script.extend([Issue(forgotten.clone()), Issue(cached.clone()), Issue(unused.clone())]);
+        script.extend([&forgotten, &cached].map(|token| Grant(probes(token, &paths), "the token is valid")));
+        script.push_back(Revoke(forgotten.clone()));
+        if self.plan.replicates {
+            script.push_back(AwaitReplica { present: secret(&unused), absent: secret(&forgotten) });
+        }
+        script.extend([Isolate(true), Sleep(expiry)]);
+        match (self.plan.down_policy, self.plan.replicates) {
+            (DownPolicy::ExtendCache, true) => script.extend([
+                Refuse(probes(&forgotten, &paths), "the replica knows that the token was deleted"),
+                Grant(probes(&unused, &paths), "the replica has the token, and the primary datacenter is down"),
+            ]),
+            (DownPolicy::ExtendCache, false) => script.extend([
+                Refuse(probes(&unused, &paths), "the primary datacenter is down, and no agent has met the token"),
+                Grant(probes(&cached, &paths), "the token was cached, and the down policy is `extend-cache`"),
+            ]),
+            (DownPolicy::Deny, _) => {
+                script.push_back(Refuse(
+                    probes(&forgotten, &paths),
+                    "the token was deleted, and the down policy is `deny`",
+                ));
+            }
+            (DownPolicy::Allow, _) => script.push_back(Grant(probes(&unused, &paths), "the down policy is `allow`")),
+        }
+        script.push_back(Isolate(false));
+        script
+    }
+
+    /// Advances the first step. Returns whether it is complete.
+    fn advance(&mut self, world: &mut World, step: &mut Step) -> bool {
+        let exists = |world: &World, name: &str| world.record.ledger.lock().has_token(&secret(name));
+        match step {
+            Step::Issue(name) => {
+                world.record.board.lock().wanted.insert(name.clone(), Holder::Policy(&DRILL));
+                exists(world, name)
+            }
+            Step::Revoke(name) => {
+                let mut board = world.record.board.lock();
+                board.wanted.remove(name);
+                board.revoked.insert(name.clone());
+                !exists(world, name)
+            }
+            Step::AwaitReplica { present, absent } => {
+                let mut stores = world.servers().filter_map(|(_, host)| host.agent.as_ref()).map(|agent| agent.store());
+                stores.all(|store| store.token(present).is_some() && store.token(absent).is_none())
+            }
+            Step::Grant(probes, _) | Step::Refuse(probes, _) => {
+                for probe in probes.drain(..) {
+                    let ask = Ask::new(probe.request.clone()).with_token(Some(probe.token.clone())).within(TIMEOUT);
+                    self.open.extend(world.ask(probe.host, ask).map(|id| (id, probe)));
+                }
+                self.open.is_empty()
+            }
+            Step::Block(probes) => {
+                for Probe { host, token, request } in probes.drain(..) {
+                    self.blocked.extend(world.ask(host, Ask::new(request).with_token(Some(token))));
+                }
+                true
+            }
+            Step::Unblock => {
+                std::mem::take(&mut self.blocked).into_iter().for_each(|id| world.cancel(id));
+                true
+            }
+            Step::Sleep(time) => world.now().since(self.since) >= *time,
+            Step::Isolate(is_cut) => {
+                let (number, mut board) = (world.datacenter_number(), world.record.board.lock());
+                board.isolated.retain(|isolated| *isolated != number);
+                board.isolated.extend(is_cut.then_some(number));
+                true
+            }
+        }
+    }
+}
+
+impl Workload for Drill {
+    fn name(&self) -> &'static str {
+        "drill"
+    }
+
+    fn begin(&mut self, _: &mut World) -> CheckOutcome {
+        Ok(())
+    }
+
+    fn handle_timer(&mut self, world: &mut World, _: u64) -> CheckOutcome {
+        let mut script = self.script.take().unwrap_or_default();
+        while script.front_mut().is_some_and(|step| self.advance(world, step)) {
+            script.pop_front();
+            self.since = world.now();
+        }
+        if let Some(step) = script.front() {
+            let what = || match step {
+                Step::Grant(_, why) => format!("{why}, and {}", self.last_refusal),
+                other => format!("the drill is still at {other:?}"),
+            };
+            ensure!(world.now().since(self.since) <= STEP_LIMIT, "liveness: after {STEP_LIMIT:?}, {}", what());
+            world.set_timer(TICK, 0);
+        }
+        self.script = Some(script);
+        Ok(())
+    }
+
+    fn handle_answer(&mut self, _: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
+        let is_granted = matches!(&answer, Answer::Reply(Ok(response)) if is_granted(response));
+        let (host, request) = (name(call.host), &call.call.request);
+        if self.blocked.remove(&id) {
+            ensure!(
+                !is_granted,
+                "the token was deleted while the call waited, and {host} answers {request:?} with {answer:?}"
+            );
+            self.counts.refused += 1;
+        }
+        let Some(probe) = self.open.remove(&id) else { return Ok(()) };
+        match self.script.as_mut().and_then(VecDeque::front_mut) {
+            Some(Step::Grant(..)) if is_granted => self.counts.granted += 1,
+            Some(Step::Grant(probes, _)) => {
+                self.last_refusal = format!("{host} answers {request:?} with {answer:?}");
+                probes.push(probe);
+            }
+            Some(Step::Refuse(_, why)) => {
+                ensure!(!is_granted, "{why}, and {host} grants {request:?}");
+                self.counts.refused += 1;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
+        if self.script.is_none() {
+            world.record.board.lock().converged.insert(world.datacenter_number());
+            let is_calm = world.plan.datacenter.is_none() || world.record.board.lock().is_calm;
+            ensure!(is_calm, "the datacenters have not all converged and met");
+            (self.script, self.since) = (Some(self.write_script(world)), world.now());
+            world.set_timer(Duration::ZERO, 0);
+        }
+        ensure!(self.script.as_ref().is_some_and(VecDeque::is_empty), "the drill is not over");
+        Ok(())
+    }
+
+    /// The slowest datacenter decides when the drill begins. Each step has a limit of its own.
+    fn time_to_converge(&self, _: &World) -> Duration {
+        Duration::from_secs(1_800)
+    }
+
+    fn counts(&self) -> Vec<(&'static str, Counts)> {
+        vec![("drill", self.counts.named())]
+    }
+}

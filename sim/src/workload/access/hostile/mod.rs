@@ -1,0 +1,186 @@
+//! A client that sends every kind of request with narrow, absent, revoked and expired tokens: to servers, to client agents
+//! and through other datacenters. [`AccessControl`](crate::check::access::AccessControl) judges the effects and replies.
+
+mod catalog;
+mod requests;
+mod targets;
+mod twins;
+
+use std::collections::BTreeMap;
+
+use lictor_core::api::{Reply, Request};
+use lictor_core::id::CallId;
+use lictor_core::protocol::Protocol;
+use lictor_core::rng::Rng;
+use lictor_core::time::Duration;
+
+use super::tokens::{NARROW, OUTSIDER, narrow_name, secret, short_lived_name};
+use super::{AccessPlan, DownPolicy, any_host, leader_store};
+use crate::check::CheckOutcome;
+use crate::check::access::{is_about_agent, is_refusal};
+use crate::kernel::rng::RngExt as _;
+use crate::kernel::{Answer, Ask, OpenCall, World};
+use crate::stats::{Counts, counts};
+use crate::workload::Workload;
+use targets::Targets;
+
+/// Most calls that are open at the same time.
+const MOST_OPEN: usize = 12;
+
+/// Timeout of a call. It is longer than any of them blocks.
+const TIMEOUT: Duration = Duration::from_secs(6);
+
+counts! {
+    /// Calls of the hostile client.
+    Calls {
+        /// Calls.
+        sent: "hostile calls",
+        /// Calls to client agents.
+        at_clients: "at client agents",
+        /// Calls with a token that does not exist, or not any more.
+        invalid: "with invalid tokens",
+        /// Calls that succeeded.
+        allowed: "allowed",
+        /// Calls that access control refused.
+        refused: "refused",
+        /// Answers about a hidden object that were compared with those about an absent one.
+        compared: "hidden compared with absent",
+    }
+}
+
+/// The hostile client of a datacenter.
+#[derive(Debug)]
+pub(super) struct Hostile {
+    plan: AccessPlan,
+    rng: Rng,
+    /// Open calls, each with the other call of its pair if it has one.
+    open: BTreeMap<CallId, Option<CallId>>,
+    /// Replies that wait for the other reply of their pair.
+    halves: BTreeMap<CallId, Reply>,
+    counts: Calls,
+}
+
+impl Hostile {
+    pub(super) fn new(plan: AccessPlan) -> Self {
+        Self { plan, rng: Rng::seeded(0), open: BTreeMap::new(), halves: BTreeMap::new(), counts: Calls::default() }
+    }
+
+    fn draw_token(&mut self, world: &World) -> String {
+        match self.rng.below(20) {
+            0..3 => String::new(),
+            3 => secret(&format!("unknown-{}", self.rng.below(3))),
+            4..13 => secret(&narrow_name(self.rng.below(NARROW.len() as u64) as usize)),
+            _ => {
+                // Mostly a recent one, which may still be valid or cached.
+                let age = if self.rng.one_in(4) { self.rng.below(12) } else { self.rng.below(3) };
+                secret(&short_lived_name(world.record.board.lock().short_lived.saturating_sub(1 + age)))
+            }
+        }
+    }
+
+    fn send(&mut self, world: &mut World, host: usize, token: &str, request: Request) -> Option<CallId> {
+        let config = &world.hosts[host].config;
+        // An agent of the earlier release has no route for newer requests.
+        if Protocol::needed_by(&request) > config.protocol || world.agent(host).is_none() {
+            return None;
+        }
+        let number = {
+            let mut ledger = world.record.ledger.lock();
+            self.counts.invalid += u64::from(!token.is_empty() && !ledger.has_token(token));
+            ledger.add_attempt(token, world.now())
+        };
+        self.counts.sent += 1;
+        self.counts.at_clients += u64::from(!config.server);
+        // A write to an agent is never given up, so that the checker knows when it may take effect.
+        let has_timeout = !matches!(&request, Request::Agent(request) if !request.is_read());
+        let may_go_abroad = !is_about_agent(&request);
+        let ask = Ask::new(request).with_token(Some(token.to_owned())).by(number).hostile(may_go_abroad);
+        let id = world.ask(host, if has_timeout { ask.within(TIMEOUT) } else { ask })?;
+        self.open.insert(id, None);
+        Some(id)
+    }
+
+    fn attack(&mut self, world: &mut World, host: usize) {
+        let token = self.draw_token(world);
+        let config = &world.hosts[host].config;
+        // Under the down policy `allow`, an outage lets everything succeed. The other workloads must survive that.
+        let may_allow = self.plan.down_policy == DownPolicy::Allow;
+        let spares_cluster = may_allow && !world.is_primary();
+        let spares_agent = spares_cluster || may_allow && !config.server;
+        let mark = world.record.ledger.lock().next_mark();
+        let store = leader_store(world).cloned().unwrap_or_default();
+        let agents = world.hosts.iter().map(|host| host.config.name.clone()).collect();
+        let mut targets =
+            Targets { rng: &mut self.rng, store, agents, config, mark, token: &token, spares_cluster, spares_agent };
+        let request = targets.request();
+        self.send(world, host, &token, request);
+    }
+
+    /// Asks the same about a hidden object and about an absent one, where no down policy can come between the two.
+    fn compare(&mut self, world: &mut World, host: usize) {
+        let token = if self.rng.one_in(2) { String::new() } else { secret(OUTSIDER.name) };
+        let [hidden, absent] = twins::draw(&mut self.rng);
+        if !world.is_primary() || is_about_agent(&hidden) && !world.hosts[host].config.server {
+            return;
+        }
+        if let Some(hidden) = self.send(world, host, &token, hidden)
+            && let Some(absent) = self.send(world, host, &token, absent)
+        {
+            self.open.extend([(hidden, Some(absent)), (absent, Some(hidden))]);
+        }
+    }
+
+    fn pause(&mut self, world: &mut World) {
+        let (low, high) = self.plan.pause_ms;
+        world.set_timer(self.rng.micros((low * 1_000 + 1, high * 1_000 + 1)), 0);
+    }
+}
+
+impl Workload for Hostile {
+    fn name(&self) -> &'static str {
+        "hostile"
+    }
+
+    fn begin(&mut self, world: &mut World) -> CheckOutcome {
+        self.rng = world.rng("hostile", 0);
+        self.pause(world);
+        Ok(())
+    }
+
+    fn handle_timer(&mut self, world: &mut World, _: u64) -> CheckOutcome {
+        if !world.has_clients() {
+            return Ok(());
+        }
+        self.pause(world);
+        let host = any_host(world, &mut self.rng);
+        match self.rng.one_in(10) {
+            _ if self.open.len() >= MOST_OPEN => {}
+            true => self.compare(world, host),
+            false => self.attack(world, host),
+        }
+        Ok(())
+    }
+
+    fn handle_answer(&mut self, _: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
+        let twin = self.open.remove(&id).flatten();
+        let other = twin.and_then(|twin| self.halves.remove(&twin));
+        let Answer::Reply(reply) = answer else { return Ok(()) };
+        self.counts.refused += u64::from(is_refusal(&reply));
+        self.counts.allowed += u64::from(reply.is_ok() && !is_refusal(&reply));
+        match other {
+            Some(other) => self.counts.compared += u64::from(twins::compare(&call.call.request, reply, other)?),
+            None if twin.is_some_and(|twin| self.open.contains_key(&twin)) => drop(self.halves.insert(id, reply)),
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn stop(&mut self, world: &mut World) -> CheckOutcome {
+        self.open.keys().for_each(|id| world.cancel(*id));
+        Ok(())
+    }
+
+    fn counts(&self) -> Vec<(&'static str, Counts)> {
+        vec![("access", self.counts.named())]
+    }
+}

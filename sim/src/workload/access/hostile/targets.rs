@@ -1,0 +1,161 @@
+//! The names that hostile requests use: the client's own, the tenant's, and those of whatever exists at the moment.
+
+use bytes::Bytes;
+use lictor_core::api::catalog::Node;
+use lictor_core::api::health::SERF_CHECK_ID;
+use lictor_core::api::{Consistency, ReadOptions};
+use lictor_core::config::Config;
+use lictor_core::id::Index;
+use lictor_core::rng::Rng;
+use lictor_core::store::Store;
+use lictor_core::time::Duration;
+
+use crate::kernel::rng::RngExt as _;
+use crate::plan::KEYS;
+use crate::workload::access::tenant::{NODE_CHECK, SHOP, SHOP_CHECK, external_node};
+use crate::workload::access::{EXTERNAL, TENANT};
+
+/// What one request is drawn from.
+#[derive(Debug)]
+pub(super) struct Targets<'a> {
+    pub(super) rng: &'a mut Rng,
+    /// The leader's store.
+    pub(super) store: Store,
+    /// The names of all agents.
+    pub(super) agents: Vec<String>,
+    /// The configuration of the agent that is asked.
+    pub(super) config: &'a Config,
+    /// The text by which the checker recognizes the request's log entry.
+    pub(super) mark: String,
+    /// The caller's secret.
+    pub(super) token: &'a str,
+    /// Whether the request must not harm the objects of other workloads even if it succeeds.
+    pub(super) spares_cluster: bool,
+    /// Whether the request must not harm the agent even if it succeeds.
+    pub(super) spares_agent: bool,
+}
+
+impl Targets<'_> {
+    pub(super) fn one_of(&mut self, names: &[&str]) -> String {
+        (*self.rng.pick(names)).to_owned()
+    }
+
+    /// Returns a name, now and then in capital letters.
+    pub(super) fn any_case(&mut self, name: String) -> String {
+        if self.rng.one_in(6) { name.to_uppercase() } else { name }
+    }
+
+    /// Returns one of the existing names or one of the fixed ones.
+    fn existing_or(&mut self, existing: &[String], fixed: &[&str]) -> String {
+        if existing.is_empty() || self.rng.one_in(2) { self.one_of(fixed) } else { self.rng.pick(existing).clone() }
+    }
+
+    pub(super) fn read(&mut self) -> ReadOptions {
+        let consistency =
+            *self.rng.pick(&[Consistency::Default, Consistency::Default, Consistency::Consistent, Consistency::Stale]);
+        match self.rng.one_in(8) {
+            true => ReadOptions { consistency, index: self.store.visible_index(), wait: Some(self.wait()) },
+            false => ReadOptions { consistency, index: Index(0), wait: None },
+        }
+    }
+
+    pub(super) fn wait(&mut self) -> Duration {
+        Duration::from_millis(self.rng.between(100, 4_000))
+    }
+
+    pub(super) fn key(&mut self) -> Bytes {
+        match self.rng.one_in(4) && !self.spares_cluster {
+            true => self.one_of(&KEYS).into(),
+            false => self.one_of(&["shop/a", "shop/a/b", "shop/secret", "Shop/a", "pay/payroll"]).into(),
+        }
+    }
+
+    pub(super) fn prefix(&mut self) -> Bytes {
+        match self.rng.one_in(3) && !self.spares_cluster {
+            true => self.one_of(&["", "", "a"]).into(),
+            false => self.one_of(&["shop/", "shop/a", "shop/a/", "shop", "pay/"]).into(),
+        }
+    }
+
+    /// Returns the node of an agent or an external one, as the catalog has it if it does.
+    pub(super) fn node(&mut self) -> Node {
+        if self.rng.one_in(3) && !self.spares_cluster {
+            let name: &String = self.rng.pick(&self.agents);
+            if let Some(node) = self.store.node(name) {
+                return Node::clone(node);
+            }
+        }
+        let node = external_node(*self.rng.pick(&[TENANT, TENANT, SHOP, SHOP, "shop-2"]));
+        self.store.node(&node.name).map_or(node, |stored| Node::clone(stored))
+    }
+
+    /// Returns the name of any node, those of other workloads included.
+    pub(super) fn any_node_name(&mut self) -> String {
+        let all: Vec<String> = self.store.nodes().map(|node| node.name.clone()).collect();
+        let name = match all.is_empty() || self.spares_cluster || !self.rng.one_in(3) {
+            true => self.node().name,
+            false => self.rng.pick(&all).clone(),
+        };
+        self.any_case(name)
+    }
+
+    pub(super) fn service_name(&mut self) -> String {
+        let name = self.one_of(&[SHOP, SHOP, SHOP, SHOP, "shop-db", TENANT]);
+        self.any_case(name)
+    }
+
+    /// Returns the name of a service to read.
+    pub(super) fn any_service_name(&mut self) -> String {
+        let name = self.one_of(&[TENANT, TENANT, SHOP, "consul", "service-0"]);
+        self.any_case(name)
+    }
+
+    /// Returns the ID of a service on a node. An empty ID stands for the service's name.
+    pub(super) fn service_id(&mut self, node: &str) -> String {
+        let existing: Vec<String> = self.store.services_of(node).map(|service| service.id.clone()).collect();
+        let id = self.existing_or(&existing, &["", "shop-1", "shop-1", TENANT]);
+        self.any_case(id)
+    }
+
+    pub(super) fn check_id(&mut self, node: &str) -> String {
+        let existing: Vec<String> = self.store.checks_of(node).map(|check| check.id.clone()).collect();
+        let id = self.existing_or(&existing, &["shop-check", "shop-check", "service:payroll", SHOP_CHECK, NODE_CHECK]);
+        self.any_case(id)
+    }
+
+    /// Returns the ID of a service at an agent. The services of other workloads come and go, so their IDs may be free.
+    pub(super) fn local_service_id(&mut self) -> String {
+        let id = self.one_of(&["shop-1", "shop-1", SHOP, TENANT]);
+        self.any_case(id)
+    }
+
+    pub(super) fn local_check_id(&mut self) -> String {
+        let id = self.one_of(&["shop-check", "shop-check", "service:payroll", SHOP_CHECK, NODE_CHECK, SERF_CHECK_ID]);
+        self.any_case(id)
+    }
+
+    /// Returns the ID of a session: of an external node, or with `foreign` of any workload.
+    pub(super) fn session(&mut self, foreign: bool) -> String {
+        let sessions = self
+            .store
+            .sessions()
+            .filter(|session| foreign && !self.spares_cluster || session.node.to_lowercase().starts_with(EXTERNAL));
+        let existing: Vec<String> = sessions.map(|session| session.id.to_string()).collect();
+        self.id_among(&existing)
+    }
+
+    pub(super) fn query_id(&mut self) -> String {
+        let is_target = |name: &str| !self.spares_cluster || name.starts_with(TENANT) || name.starts_with(SHOP);
+        let queries = self.store.contents().queries.into_iter().filter(|query| is_target(&query.name));
+        let existing: Vec<String> = queries.map(|query| query.id.to_string()).collect();
+        self.id_among(&existing)
+    }
+
+    fn id_among(&mut self, existing: &[String]) -> String {
+        if existing.is_empty() || self.rng.one_in(6) {
+            self.rng.uuid().to_string()
+        } else {
+            self.rng.pick(existing).clone()
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! The tokens of a run, and the requests that create them. Secrets follow from names, so agents have theirs from the start.
+
+use lictor_core::api::acl::{
+    Change, Grants, Link, NewToken, NodeIdentity, Policy, Request, Role, RuleSet, ServiceIdentity, TokenSpec,
+};
+use uuid::Uuid;
+
+/// A policy.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Profile {
+    pub(super) name: &'static str,
+    /// The rules, as resource, name and access. Resources without names have `None`.
+    rules: &'static [(&'static str, Option<&'static str>, &'static str)],
+}
+
+/// What an agent needs besides its node identity.
+const EXEC: Profile = Profile { name: "exec", rules: &[("key_prefix", Some("_rexec"), "write")] };
+
+/// The services in the agents' files.
+pub(super) const FILES: Profile = Profile {
+    name: "files",
+    rules: &[("service_prefix", Some("many-"), "write"), ("service", Some("reloaded"), "write")],
+};
+
+const REPLICATION: Profile = Profile { name: "replication", rules: &[("acl", None, "write")] };
+
+/// A service that has nothing to do with any object of the run.
+pub(super) const OUTSIDER: Profile = Profile { name: "outsider", rules: &[("service", Some("blog"), "write")] };
+
+/// The tokens of the drill.
+pub(super) const DRILL: Profile = Profile {
+    name: "drill",
+    rules: &[
+        ("key_prefix", Some("drill/"), "write"),
+        ("event_prefix", Some("drill"), "write"),
+        ("agent_prefix", Some(""), "read"),
+        ("node_prefix", Some(""), "read"),
+        ("service_prefix", Some(""), "read"),
+    ],
+};
+
+const ONE_SERVICE: Profile = Profile { name: "one-service", rules: &[("service", Some("shop"), "write")] };
+
+const TEAM: Profile = Profile {
+    name: "team",
+    rules: &[
+        ("service_prefix", Some("shop"), "write"),
+        ("node_prefix", Some("ext-shop"), "write"),
+        ("session_prefix", Some("ext-shop"), "write"),
+        ("key_prefix", Some("shop/"), "write"),
+        ("key", Some("shop/secret"), "deny"),
+        ("query_prefix", Some("shop"), "write"),
+        ("event_prefix", Some("shop"), "write"),
+    ],
+};
+
+/// Reads nearly everything but nodes.
+const AUDITOR: Profile = Profile {
+    name: "auditor",
+    rules: &[
+        ("service_prefix", Some(""), "read"),
+        ("event_prefix", Some(""), "read"),
+        ("agent_prefix", Some(""), "read"),
+        ("query_prefix", Some(""), "read"),
+        ("key_prefix", Some("pay/"), "read"),
+        ("operator", None, "read"),
+        ("acl", None, "read"),
+    ],
+};
+
+/// Reads nodes, and all services but the tenant's.
+const MONITOR: Profile = Profile {
+    name: "monitor",
+    rules: &[
+        ("node_prefix", Some(""), "read"),
+        ("session_prefix", Some(""), "read"),
+        ("service_prefix", Some(""), "read"),
+        ("service", Some("payroll"), "deny"),
+    ],
+};
+
+/// All policies.
+pub(super) const PROFILES: [&Profile; 9] =
+    [&EXEC, &FILES, &REPLICATION, &OUTSIDER, &DRILL, &ONE_SERVICE, &TEAM, &AUDITOR, &MONITOR];
+
+/// The one role. It has the policy [`MONITOR`].
+pub(super) const ROLE: &str = "monitors";
+
+/// The rights of the hostile client.
+pub(super) const NARROW: [Holder; 6] = [
+    Holder::Policy(&ONE_SERVICE),
+    Holder::Service("shop"),
+    Holder::Policy(&TEAM),
+    Holder::Policy(&TEAM),
+    Holder::Policy(&AUDITOR),
+    Holder::Role,
+];
+
+/// What a token is for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Holder {
+    Agent { node: String, datacenter: String },
+    Service(&'static str),
+    Policy(&'static Profile),
+    Role,
+    Replication,
+}
+
+/// Returns the secret of the token with this name.
+pub(super) fn secret(name: &str) -> String {
+    Uuid::new_v5(&Uuid::NAMESPACE_OID, name.as_bytes()).to_string()
+}
+
+pub(super) fn accessor(name: &str) -> Uuid {
+    Uuid::new_v5(&Uuid::NAMESPACE_URL, name.as_bytes())
+}
+
+/// Returns the secret with which a service registers itself.
+pub(crate) fn service_token(service: &str) -> String {
+    secret(if service.starts_with("many-") || service == "reloaded" { FILES.name } else { service })
+}
+
+/// Returns the name of a permanent token of the hostile client.
+pub(super) fn narrow_name(number: usize) -> String {
+    format!("narrow-{number}")
+}
+
+/// Returns the name of a token of the hostile client that is revoked or expires.
+pub(super) fn short_lived_name(number: u64) -> String {
+    format!("short-lived-{number}")
+}
+
+fn rule(resource: &str, name: Option<&str>, access: &str) -> String {
+    match name {
+        Some(name) => format!("{resource} \"{name}\" {{ policy = \"{access}\" }}\n"),
+        None => format!("{resource} = \"{access}\"\n"),
+    }
+}
+
+fn link(name: &str) -> Vec<Link> {
+    vec![Link { id: Uuid::nil(), name: name.to_owned() }]
+}
+
+pub(super) fn change(change: Change) -> Request {
+    Request::Change(Box::new(change))
+}
+
+impl Profile {
+    fn text(&self, with_acl: bool) -> String {
+        let rules = self.rules.iter().filter(|(resource, ..)| with_acl || *resource != "acl");
+        rules.map(|(resource, name, access)| rule(resource, *name, access)).collect()
+    }
+
+    pub(super) fn create(&self) -> Request {
+        let rules = RuleSet::new(self.text(true), Vec::new());
+        change(Change::SetPolicy(Policy { name: self.name.to_owned(), rules, ..Policy::default() }))
+    }
+}
+
+pub(super) fn create_role() -> Request {
+    let grants = Grants { policies: link(MONITOR.name), ..Grants::default() };
+    change(Change::SetRole(Role { name: ROLE.to_owned(), grants, ..Role::default() }))
+}
+
+impl Holder {
+    /// Returns the token as policies, roles and identities.
+    pub(super) fn spec(&self, name: &str) -> TokenSpec {
+        let mut grants = Grants::default();
+        match self {
+            Self::Agent { node, datacenter } => {
+                grants.nodes.push(NodeIdentity { name: node.clone(), datacenter: datacenter.clone() });
+                grants.policies = link(EXEC.name);
+            }
+            Self::Service(name) => {
+                grants.services.push(ServiceIdentity { name: (*name).to_owned(), datacenters: Vec::new() });
+            }
+            Self::Policy(profile) => grants.policies = link(profile.name),
+            Self::Role => grants.roles = link(ROLE),
+            Self::Replication => grants.policies = link(REPLICATION.name),
+        }
+        let description = name.to_owned();
+        TokenSpec { accessor: accessor(name), secret: secret(name), description, grants, ..TokenSpec::default() }
+    }
+
+    /// Returns the request that creates or replaces the token with rules of its own.
+    pub(super) fn set_legacy(&self, name: &str) -> Request {
+        let read_all = |resource| rule(resource, Some(""), "read");
+        let rules = match self {
+            Self::Agent { node, .. } => {
+                rule("node", Some(node), "write") + &read_all("service_prefix") + &EXEC.text(false)
+            }
+            Self::Service(name) => {
+                rule("service", Some(name), "write") + &read_all("service_prefix") + &read_all("node_prefix")
+            }
+            // Without any `_prefix` rule, all names in a token's own rules would be prefixes.
+            Self::Policy(profile) => profile.text(false) + &rule("key_prefix", Some("unused/"), "deny"),
+            Self::Role => MONITOR.text(false),
+            Self::Replication => String::new(),
+        };
+        let kind = if *self == Self::Replication { "management" } else { "client" };
+        Request::Set(NewToken { id: secret(name), name: name.to_owned(), kind: kind.to_owned(), rules })
+    }
+}
