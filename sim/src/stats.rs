@@ -116,10 +116,12 @@ macro_rules! counts {
     ($(#[$doc:meta])* $name:ident { $($(#[$field_doc:meta])* $field:ident: $text:literal,)+ }) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+        #[allow(unreachable_pub, reason = "some workloads are private")]
         pub struct $name {
             $($(#[$field_doc])* pub $field: u64,)+
         }
 
+        #[allow(unreachable_pub, reason = "some workloads are private")]
         impl $name {
             /// Returns the counts with their names.
             #[must_use]

@@ -2,6 +2,7 @@
 //! order of all operations, from the clients' histories alone.
 
 use lictor_core::api::Response;
+use lictor_core::api::kv::Request;
 use lictor_core::id::{CallId, Index};
 use lictor_core::time::{Duration, Instant};
 
@@ -63,9 +64,10 @@ impl Keys {
 }
 
 impl Checker for Keys {
-    fn handle_call(&mut self, _: &mut World, id: CallId, call: &OpenCall) -> CheckOutcome {
+    fn handle_call(&mut self, world: &mut World, id: CallId, call: &OpenCall) -> CheckOutcome {
         let is_blocking = call.call.request.read_options().is_some_and(|read| read.index > Index(0));
-        if let Some(op) = call.op.filter(|_| is_blocking) {
+        // A server of a secondary datacenter may have to resolve the token before it answers.
+        if let Some(op) = call.op.filter(|_| is_blocking && !world.plan.is_secondary()) {
             self.blocked[call.host].push((id, op));
         }
         Ok(())
@@ -88,7 +90,17 @@ impl Checker for Keys {
     fn handle_answer(&mut self, world: &mut World, _: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
         let Some(id) = call.op else { return Ok(()) };
         let now = world.now();
-        let outcome = answer.clone().outcome();
+        let outcome = match answer.clone().outcome() {
+            // While the primary datacenter is down, the down policy may hide all keys from the management token.
+            Outcome::Answer(Response::KvEntries(read))
+                if world.plan.is_secondary()
+                    && read.value.is_empty()
+                    && matches!(world.record.history[id].request, Request::List { .. }) =>
+            {
+                Outcome::Unknown("may be filtered")
+            }
+            outcome => outcome,
+        };
         if let Outcome::Answer(response) = &outcome {
             Self::check_response(world, id, response).inspect_err(|_| world.blame_operation(id, Some(&outcome)))?;
         }

@@ -427,7 +427,9 @@ impl RegistrationClients {
     fn last_events_reach_all(&mut self, world: &mut World) -> CheckOutcome {
         if self.last_fired.is_none() {
             self.last_fired = Some(world.now());
-            let living: Vec<usize> = world.agents().map(|(host, _)| host).collect();
+            // With access control, a client agent forwards an event once, perhaps to a server that is gone.
+            let fires = |host: &usize| world.hosts[*host].config.server || !world.plan.has_access_control();
+            let living: Vec<usize> = world.agents().map(|(host, _)| host).filter(fires).collect();
             for number in 0..LAST_EVENTS {
                 let host = *self.rng.pick(&living);
                 let payload = Bytes::from(vec![number as u8]);

@@ -162,7 +162,7 @@ impl AccessControl {
     }
 
     /// Judges the entry of an attempt, which has led to the state at `position`.
-    fn judge_entry(&self, world: &mut World, attempt: &Attempt, position: usize, command: &Command) -> CheckOutcome {
+    fn judge_entry(&self, world: &World, attempt: &Attempt, position: usize, command: &Command) -> CheckOutcome {
         let index = self.states[position].store.index();
         let blame = |why: &str| format!("entry {index} `{command}` of {}: {why}", holder(&attempt.token));
         ensure!(!attempt.was_refused, "{}", blame("the request was refused, and is in the log"));
@@ -171,21 +171,11 @@ impl AccessControl {
         rights.retain(Rights::writes_anything);
         ensure!(!rights.is_empty(), "{}", blame("the token may write nothing, and its request is in the log"));
         let needs = effects::of_change(&self.states[position - 1].store, &self.states[position].store);
-        let Err(why) = any_allows(&rights, &needs) else { return Ok(()) };
-        // The leader authorizes a write against the entries that it has applied, while later ones wait for their commit.
-        let since = earlier(attempt.invoked, APPLY_SLACK);
-        let first = self.states.partition_point(|state| state.committed < since).saturating_sub(1);
-        let was_allowed = self.states[first.min(position - 1)..position - 1].iter().any(|state| {
-            let mut after = state.store.clone();
-            after.apply(index, command.clone());
-            any_allows(&rights, &effects::of_change(&state.store, &after)).is_ok()
-        });
-        ensure!(was_allowed, "{}", blame(&why));
-        Ok(())
+        any_allows(&rights, &needs).map_err(|why| blame(&why))
     }
 
     /// Judges the entries of a hostile deletion that has been answered, unless they could be those of another call.
-    fn judge_deletion(&self, world: &mut World, id: CallId, attempt: &Attempt) -> CheckOutcome {
+    fn judge_deletion(&self, world: &World, id: CallId, attempt: &Attempt) -> CheckOutcome {
         let Some(Deletion { command, .. }) = self.deletions.get(&id) else { return Ok(()) };
         let overlaps =
             |other: &Deletion| other.command == *command && other.settled.is_none_or(|at| at >= attempt.invoked);

@@ -26,7 +26,7 @@ pub(crate) use tenant::{EXTERNAL, TENANT, is_tenants};
 use tokens::Holder;
 pub(crate) use tokens::service_token;
 
-use super::{Workload, json, read};
+use super::{Workload, json, read, resolvers};
 use crate::kernel::World;
 use crate::kernel::rng::RngExt as _;
 use crate::plan::Plan;
@@ -36,6 +36,9 @@ pub const KEY: &str = "access";
 
 /// Least size of a piece of a snapshot and of an append message. Tokens make the store too large for smaller ones.
 const LEAST_PIECE_BYTES: usize = 2_000;
+
+/// Interval of anti-entropy in plans with several datacenters.
+const SYNC_MS: u64 = 5_000;
 
 /// The settings of access control. All datacenters of a plan have the same.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,9 +98,14 @@ pub(crate) fn add(rng: &mut Rng, plan: &mut Plan) {
     // No datacenter can recover before the primary one, so the faults of all end together.
     let others = plan.wan.iter().flat_map(|wan| &wan.others);
     let fault_ms = others.map(|other| other.fault_ms).fold(plan.fault_ms, u64::max);
+    // Services must reach the catalogs of secondary datacenters, too. The nodes of resolvers have no agents.
+    let syncs = plan.wan.is_some() && !plan.has(resolvers::KIND.key);
     let switch_on = |plan: &mut Plan| {
         plan.workloads.insert(KEY.to_owned(), settings.clone());
         plan.fault_ms = fault_ms;
+        if let Some(pool) = plan.pool.as_mut().filter(|_| syncs) {
+            pool.sync_ms = SYNC_MS;
+        }
         if let Some(snapshots) = &mut plan.snapshots {
             snapshots.piece_bytes = snapshots.piece_bytes.max(LEAST_PIECE_BYTES);
         }

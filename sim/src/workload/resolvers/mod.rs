@@ -194,7 +194,9 @@ impl Resolvers {
             self.unresolved.retain(|other| other.name != *name);
         }
         let is_settled = *begun >= Instant::from_millis(SETTLED_MS);
-        let Some(paused) = self.plan.paused.filter(|paused| is_settled && *paused != self.zone.here) else {
+        // With access control, every answer depends on the datacenter that keeps the tokens.
+        let is_independent = |paused: usize| paused != self.zone.here && (paused > 0 || !world.plan.has_access_control());
+        let Some(paused) = self.plan.paused.filter(|paused| is_settled && is_independent(*paused)) else {
             return Ok(());
         };
         ensure!(
