@@ -195,7 +195,8 @@ impl Resolvers {
         }
         let is_settled = *begun >= Instant::from_millis(SETTLED_MS);
         // With access control, every answer depends on the datacenter that keeps the tokens.
-        let is_independent = |paused: usize| paused != self.zone.here && (paused > 0 || !world.plan.has_access_control());
+        let is_independent =
+            |paused: usize| paused != self.zone.here && (paused > 0 || !world.plan.has_access_control());
         let Some(paused) = self.plan.paused.filter(|paused| is_settled && is_independent(*paused)) else {
             return Ok(());
         };
