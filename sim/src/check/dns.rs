@@ -109,7 +109,7 @@ fn healthy(store: &Store, name: &str, only_passing: bool) -> BTreeSet<IpAddr> {
     let mut addresses = BTreeSet::new();
     for node in store.nodes() {
         for service in store.services_of(&node.name).filter(|service| service.name.eq_ignore_ascii_case(name)) {
-            let concerns = |id: &str| id.is_empty() || id == service.id;
+            let concerns = |id: &str| id.is_empty() || id.eq_ignore_ascii_case(&service.id);
             let fails = |status: &str| status == CRITICAL || only_passing && status != PASSING;
             let is_down = store.checks_of(&node.name).any(|check| concerns(&check.service_id) && fails(&check.status));
             let address = if service.address.is_empty() { &node.address } else { &service.address };

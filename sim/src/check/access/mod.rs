@@ -32,11 +32,11 @@ use effects::LocalRow;
 pub(crate) use ledger::SharedLedger;
 use ledger::{Attempt, marked_attempt};
 use replies::{Context, Shown};
-use rights::{Level, Need, Rights};
+use rights::{Need, Rights};
 
 use super::{CheckOutcome, Checker, ensure};
 use crate::kernel::{Answer, OpenCall, World};
-use crate::workload::access::{AccessPlan, DownPolicy, TENANT};
+use crate::workload::access::{AccessPlan, DownPolicy, EXTERNAL, TENANT};
 
 /// Time between the commit of an entry and its effect on the leader.
 const APPLY_SLACK: Duration = Duration::from_millis(50);
@@ -341,14 +341,17 @@ fn any_allows(candidates: &[Rights], needs: &[Need]) -> CheckOutcome {
     }
 }
 
-/// Checks that an error names the tenant's service only if the caller has named it or may read it.
+/// Checks that an error names the tenant's service or node only if the caller has named it or may read it.
 fn check_error_text(text: &str, request: &Request, candidates: &[Rights]) -> CheckOutcome {
-    let may_know = || {
-        format!("{request:?}").to_lowercase().contains(TENANT)
-            || candidates.iter().any(|rights| rights.level("service", TENANT) >= Level::Read)
+    if !text.contains(TENANT) || format!("{request:?}").to_lowercase().contains(TENANT) {
+        return Ok(());
+    }
+    let (what, node) = (format!("an error names an object ({text})"), format!("{EXTERNAL}{TENANT}"));
+    let need = match text.contains(&node) {
+        true => Need::read(what, "node", &node).or("session", &node),
+        false => Need::read(what, "service", TENANT).or("query", TENANT),
     };
-    ensure!(!text.contains(TENANT) || may_know(), "an error names an object that the token cannot read: {text}");
-    Ok(())
+    any_allows(candidates, &[need])
 }
 
 /// Returns where the rights for a request come from, by the promises of the guide.

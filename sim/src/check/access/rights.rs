@@ -4,7 +4,7 @@ use std::fmt;
 
 /// Access that a rule grants, or that an operation needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Level {
+enum Level {
     Deny,
     Read,
     Write,
@@ -66,7 +66,7 @@ impl Rights {
     }
 
     /// Returns the access to an object. An exact name beats all prefixes, and a longer prefix beats a shorter one.
-    pub(crate) fn level(&self, resource: &str, name: &str) -> Level {
+    fn level(&self, resource: &str, name: &str) -> Level {
         let rules = match &self.0 {
             Kind::AllButAcl if resource == "acl" => return Level::Deny,
             Kind::Management | Kind::AllButAcl => return Level::Write,
