@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use clap::{ArgAction, Args};
 use indicatif::{ProgressBar, ProgressStyle};
-use lictor_core::time;
+use lictor_core::{text_file, time};
 use lictor_sim::event_log::{Filter, HostName, Level};
 use lictor_sim::explain::Explanation;
 use lictor_sim::run::Failure;
@@ -298,9 +298,11 @@ fn parse_time(text: &str) -> Result<time::Instant, String> {
 }
 
 fn read_plan(path: &Path) -> Result<Plan, String> {
-    let mut text = String::new();
-    File::open(path)
-        .and_then(|file| file.take(LONGEST_PLAN).read_to_string(&mut text))
+    let mut bytes = Vec::new();
+    let text = File::open(path)
+        .and_then(|file| file.take(LONGEST_PLAN).read_to_end(&mut bytes))
+        .map_err(|why| why.to_string())
+        .and_then(|_| text_file::decode(&bytes))
         .map_err(|why| format!("cannot read {}: {why}", path.display()))?;
     let plan: Plan = serde_json::from_str(&text).map_err(|why| format!("{} is not a plan: {why}", path.display()))?;
     plan.check().map_err(|why| format!("{}: {why}", path.display()))?;

@@ -23,6 +23,10 @@ use lictor_sim::scenario::{self, ScenarioName, Size};
 use lictor_sim::swarm::{Options, swarm};
 use lictor_sim::{Plan, Simulation};
 
+// Resets the signal handling that the tests have inherited, before they start any process.
+#[cfg(test)]
+use lictor_tests as _;
+
 use hunt::Case;
 
 #[global_allocator]

@@ -3,6 +3,9 @@
 use std::fs::File;
 use std::process::{Command, Stdio};
 
+// Resets the signal handling that the tests have inherited, before they start any process.
+use lictor_tests as _;
+
 fn printing() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_lictor-sim"));
     // More than a pipe holds.

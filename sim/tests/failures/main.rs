@@ -7,6 +7,8 @@ mod shrink;
 use std::path::{Path, PathBuf};
 
 use lictor_sim::Plan;
+// Resets the signal handling that the tests have inherited, before they start any process.
+use lictor_tests as _;
 
 /// Returns a file of the documents.
 fn document(name: &str) -> PathBuf {

@@ -96,7 +96,7 @@ impl Shown {
                 self.read("operator", "");
             }
             Response::Keyrings(_) => self.read("keyring", ""),
-            Response::Snapshot(_) | Response::SnapshotPiece(_) | Response::TokenSet { .. } => self.secret(),
+            Response::Snapshot(_) | Response::SnapshotPiece(_) | Response::TokenSet { .. } | Response::AclChanges(_) => self.secret(),
             // These show no row. The request's action or its log entry is judged instead.
             Response::Done(_)
             | Response::Joined(_)
@@ -245,6 +245,7 @@ fn action(request: &Request, response: &Response, agent: &str) -> Option<Need> {
             | acl::Request::Destroy { .. }
             | acl::Request::Change(_) => write("acl", ""),
             acl::Request::Info { .. }
+            | acl::Request::Changes { .. }
             | acl::Request::Resolve { .. }
             | acl::Request::List { .. }
             | acl::Request::Query { .. }

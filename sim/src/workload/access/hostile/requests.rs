@@ -204,7 +204,7 @@ impl Targets<'_> {
         let (own, read) = (self.token.to_owned(), self.read());
         let permission =
             *self.rng.pick(&[ReadExec, WriteExec, Snapshot, ReadAgent, WriteAgent, ReadAcl, WriteAcl, ReadOperator]);
-        match self.rng.below(16) {
+        match self.rng.below(17) {
             0 => {
                 let (name, kind) = (self.mark.clone(), "management".to_owned());
                 acl::Request::Set(NewToken { id: own, name, kind, rules: String::new() })
@@ -216,6 +216,7 @@ impl Targets<'_> {
             5 => acl::Request::List { read },
             6 => acl::Request::Replication,
             7..9 => acl::Request::Permit(permission),
+            16 => acl::Request::Changes { cursor: Box::default(), read },
             9..12 => change(self.acl_change()),
             _ => {
                 let link = |name: &str| Link { id: Uuid::nil(), name: name.to_owned() };
