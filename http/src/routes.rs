@@ -97,7 +97,7 @@ pub(crate) static SUBJECTS: &[(&str, &[Route])] = &[
             "Returns a node with its services, or `null` if there is no such node."),
         row("GET", "catalog/node-services/<node>", catalog::node_services, "reads filter", "`service` read, `node` read (v8)", "guide/services.md",
             "Returns a node with its services in a list."),
-        row("GET", "catalog/datacenters", catalog::datacenters, "", "", "guide/datacenters.md",
+        row("GET", "catalog/datacenters", catalog::datacenters, "cached", "", "guide/datacenters.md",
             "Lists the names of all datacenters: the agent's own, then the nearest first."),
         row("PUT", "catalog/register", catalog::register, "dc", "`service` write, `node` write (v8)", "guide/services.md",
             "Registers a node that has no agent, with a service and checks. Body: `{\"Node\": \"db1\", \"Address\": \"10.0.0.9\", \
@@ -150,7 +150,7 @@ pub(crate) static SUBJECTS: &[(&str, &[Route])] = &[
             "Lists the agents of the cluster. `Status` is 1 for an agent that is alive, 3 for one that has left, and 4 for one that has failed."),
         row("PUT", "agent/join/<address>", agent::join, "wan", "`agent` write (v8)", "guide/operating.md#starting-a-cluster",
             "Joins the cluster of the agent at this address."),
-        row("PUT", "agent/force-leave/<node>", agent::force_leave, "prune", "`agent` write (v8)", "guide/operating.md#stopping-an-agent",
+        row("PUT", "agent/force-leave/<node>", agent::force_leave, "prune", "`operator` write; with `acl_datacenter` alone, `agent` write (v8)", "guide/operating.md#stopping-an-agent",
             "Declares that a failed agent has left, so that its node is removed from the catalog."),
         row("PUT", "agent/leave", agent::leave, "", "`agent` write (v8)", "guide/operating.md#stopping-an-agent",
             "Leaves the cluster and stops the agent."),
@@ -186,7 +186,7 @@ pub(crate) static SUBJECTS: &[(&str, &[Route])] = &[
         row("POST", "query", query::create, "dc", "`query` write", "guide/services.md#prepared-queries",
             "Stores a query for a service, and returns its `ID`. Body: `{\"Name\": \"db\", \"Service\": {\"Service\": \"db\", \"OnlyPassing\": true, \
              \"Failover\": {\"NearestN\": 2}}}`."),
-        row("GET", "query/<name>/execute", query::execute, "dc stale consistent limit near", "`service` read", "guide/services.md#prepared-queries",
+        row("GET", "query/<name>/execute", query::execute, "dc stale consistent cached limit near", "`service` read, `node` read (v8)", "guide/services.md#prepared-queries",
             "Returns the instances that a query finds. Name the query by its name or ID."),
         row("GET", "query/<name>/explain", query::explain, "dc stale consistent", "`query` read", "guide/services.md#prepared-queries",
             "Returns the query that this name stands for. It may be a template, which is filled in."),

@@ -59,7 +59,7 @@ impl NoticeLog {
             }
             Notice::UserEvent { name, id } => tracing::debug!("agent: new event: {name} ({id})"),
             Notice::Servers(event @ ServerEvent::ReplicationFailed { is_repeated: true, .. }) => {
-                tracing::debug!("{event}")
+                tracing::debug!("{event}");
             }
             Notice::Servers(event) => tracing::warn!("{event}"),
             Notice::PeersRecovered => {

@@ -134,7 +134,11 @@ impl Case {
         if size.services > 0 {
             options += &format!(" --services {}", size.services);
         }
-        Self { plan: Plan::draw_sized(seed, scenario, size), options, stem: format!("{scenario}-{seed}") }
+        Self {
+            plan: Plan::draw_sized(seed, scenario.for_seed(seed), size),
+            options,
+            stem: format!("{scenario}-{seed}"),
+        }
     }
 
     fn saved(plan: Plan, path: &Path) -> Self {

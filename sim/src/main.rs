@@ -170,7 +170,7 @@ fn execute(command: Command) -> Result<ExitCode, String> {
         Command::Shrink(args) => return hunt::shrink(&args),
         Command::Explain(args) => return hunt::explain(&args),
         Command::Plan { seed, scenario, access } => {
-            say!("{}", plan_text(&Plan::draw_sized(seed, access.apply(scenario)?, Size::default())));
+            say!("{}", plan_text(&Plan::draw_sized(seed, access.apply(scenario)?.for_seed(seed), Size::default())));
         }
         Command::Scenarios => {
             for scenario in scenario::SCENARIOS {

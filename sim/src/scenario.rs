@@ -61,7 +61,7 @@ impl Scenario {
 /// Ending of a scenario's name that gives all of its plans access control.
 const WITH_ACCESS_CONTROL: &str = "+acl";
 
-/// Share of the plans that have access control without that: one in so many.
+/// One in this many seeds of a swarm has access control without that ending.
 const ACCESS_CONTROL_IN: u64 = 4;
 
 /// Client agents of a scenario.
@@ -323,6 +323,13 @@ impl ScenarioName {
         Ok(Self { forces_access_control: true, ..self })
     }
 
+    /// Returns the variant of the scenario that swarms and commands run for a seed: one seed in four has access control.
+    #[must_use]
+    pub fn for_seed(self, seed: u64) -> Self {
+        let is_drawn = stream(seed, Stream::Workload(WITH_ACCESS_CONTROL, 0)).one_in(ACCESS_CONTROL_IN);
+        self.with_access_control().ok().filter(|_| is_drawn).unwrap_or(self)
+    }
+
     pub(crate) const fn forces_access_control(self) -> bool {
         self.forces_access_control
     }
@@ -378,7 +385,7 @@ pub struct Size {
 }
 
 impl Plan {
-    /// Returns the plan of a seed.
+    /// Returns the plan of a seed. It has the option of access control only if the name asks for it, as in `kv+acl`.
     ///
     /// # Panics
     /// If there is no such scenario.
@@ -392,10 +399,8 @@ impl Plan {
     #[must_use]
     pub fn draw_sized(seed: u64, name: ScenarioName, size: Size) -> Self {
         let mut plan = Self::draw_datacenters(seed, name, size);
-        let mut rng = stream(seed, Stream::Workload(access::KEY, 0));
-        let is_drawn = rng.one_in(ACCESS_CONTROL_IN) && name.scenario.can_have_access_control();
-        if is_drawn || name.forces_access_control {
-            access::add(&mut rng, &mut plan);
+        if name.forces_access_control {
+            access::add(&mut stream(seed, Stream::Workload(access::KEY, 0)), &mut plan);
         }
         plan
     }

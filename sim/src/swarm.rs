@@ -68,7 +68,7 @@ pub fn swarm(options: &Options, on_done: impl Fn(&Report) + Sync) -> Summary {
 }
 
 fn one(seed: u64, options: &Options) -> Report {
-    let plan = Plan::draw_sized(seed, options.scenario, options.size);
+    let plan = Plan::draw_sized(seed, options.scenario.for_seed(seed), options.size);
     let report = run(&plan, Kernel::default(), false);
     if options.check_determinism { with_determinism(&plan, report) } else { report }
 }

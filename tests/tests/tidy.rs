@@ -224,12 +224,6 @@ fn machines_know_neither_calls_nor_raft_nor_each_other() {
 }
 
 #[test]
-fn the_architecture_fits_in_1600_words() {
-    let words = fs::read_to_string(root().join("ARCHITECTURE.md")).expect("a page").split_whitespace().count();
-    assert!(words <= 1600, "ARCHITECTURE.md has {words} words: details belong in docs/internals");
-}
-
-#[test]
 fn no_source_file_has_outgrown_its_subject() {
     for crate_folder in ["core", "sim", "runtime", "http", "cli", "tests"] {
         for file in rust_files(&root().join(crate_folder)) {

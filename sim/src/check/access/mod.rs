@@ -214,7 +214,11 @@ impl AccessControl {
         let state = self.states.get(self.states.partition_point(|state| state.store.visible_index() < newest));
         let since = state.map_or(attempt.invoked, |state| state.committed.max(attempt.invoked));
         let mut rights = self.candidates(world, &attempt.token, source, since);
-        if let Request::Prepared(prepared::Request::Execute { name, .. }) = request
+        let (inner, source) = match request {
+            Request::Cached(cached) => (&cached.request, Source::Remembered),
+            request => (request, source),
+        };
+        if let Request::Prepared(prepared::Request::Execute { name, .. }) = inner
             && let Some(stored) = self.query_tokens.get(&name.to_lowercase())
         {
             rights.extend(self.candidates(world, stored, source, since));
@@ -372,6 +376,8 @@ pub(crate) fn is_about_agent(request: &Request) -> bool {
         request,
         Request::Agent(_)
             | Request::Exec(_)
+            | Request::Cached(_)
+            | Request::Acl(acl::Request::Hold(_))
             | Request::Event(event::Request::List { .. })
             | Request::Acl(acl::Request::Permit(acl::Permission::ReadAgent | acl::Permission::WriteAgent))
     )

@@ -64,7 +64,7 @@ impl Shown {
             Response::NodeCoordinates(read) => read.value.iter().for_each(|row| self.read("node", &row.node)),
             Response::Sessions(read) => read.value.iter().for_each(|session| self.session(session)),
             Response::Renewed(session) => {
-                self.needs.push(Need::write("a session was renewed", "session", &session.node))
+                self.needs.push(Need::write("a session was renewed", "session", &session.node));
             }
             Response::Queries(read) => read.value.iter().for_each(|query| self.query(query)),
             Response::Explained(read) => self.query(&read.value),
@@ -96,7 +96,11 @@ impl Shown {
                 self.read("operator", "");
             }
             Response::Keyrings(_) => self.read("keyring", ""),
-            Response::Snapshot(_) | Response::SnapshotPiece(_) | Response::TokenSet { .. } | Response::AclChanges(_) => self.secret(),
+            Response::Cached(answer) => self.add(&answer.response, context),
+            Response::Snapshot(_)
+            | Response::SnapshotPiece(_)
+            | Response::TokenSet { .. }
+            | Response::AclChanges(_) => self.secret(),
             // These show no row. The request's action or its log entry is judged instead.
             Response::Done(_)
             | Response::Joined(_)
@@ -231,7 +235,7 @@ fn action(request: &Request, response: &Response, agent: &str) -> Option<Need> {
         },
         Request::Acl(request) => match request {
             acl::Request::Permit(_) if *response != Response::Done(true) => None,
-            acl::Request::Permit(permission) => match permission {
+            acl::Request::Permit(permission) | acl::Request::Hold(permission) => match permission {
                 Permission::ReadExec => read("exec", ""),
                 Permission::WriteExec => write("exec", ""),
                 Permission::ReadAgent => read("agent", agent),
@@ -274,6 +278,7 @@ fn action(request: &Request, response: &Response, agent: &str) -> Option<Need> {
         | Request::Health(_)
         | Request::Session(_)
         | Request::Txn(_)
+        | Request::Cached(_)
         | Request::Prepared(_) => None,
     }
 }

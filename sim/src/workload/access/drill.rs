@@ -2,14 +2,14 @@
 //! calm cluster shows that every path keeps the promised time.
 //!
 //! 1. A new token works on every path: at the leader, another server and a client agent.
-//! 2. Once the token is deleted and `token_ttl` has passed, it works on none, and the calls that waited with it show nothing.
+//! 2. Once the token is deleted and `token_ttl` has passed, it works on none, and the calls that waited with it end and show nothing.
 //! 3. A secondary datacenter is cut off from the primary one. The down policy and the replica then decide which tokens work.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use lictor_core::api::kv::{self, PutMode};
-use lictor_core::api::{Consistency, ReadOptions, Request, Response, agent, event};
+use lictor_core::api::{Consistency, ReadOptions, Request, Response, acl, agent, cached, catalog, event};
 use lictor_core::id::{CallId, Index};
 use lictor_core::time::{Duration, Instant};
 
@@ -78,8 +78,8 @@ enum Step {
     Refuse(Vec<Probe>, &'static str),
     /// Sends calls that block. None may ever be granted.
     Block(Vec<Probe>),
-    /// Ends the calls that block.
-    Unblock,
+    /// Checks that the calls which blocked have ended.
+    AwaitEnd,
     Sleep(Duration),
     /// Cuts this datacenter off from the primary one, or connects it again.
     Isolate(bool),
@@ -114,10 +114,11 @@ fn paths() -> Vec<Request> {
     let stale = ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() };
     vec![
         put(KEY),
-        kv::Request::Get { key: KEY.into(), read: stale }.into(),
+        kv::Request::Get { key: KEY.into(), read: stale.clone() }.into(),
         agent::Request::AgentInfo.into(),
         agent::Request::Members { wan: false }.into(),
         fire("drill"),
+        cached::Request::new(catalog::Request::Services { node_meta: catalog::Meta::new(), read: stale }).into(),
     ]
 }
 
@@ -129,6 +130,7 @@ fn waiting(index: Index) -> Vec<Request> {
         kv::Request::Get { key: LATE_KEY.into(), read: ReadOptions { index, wait, ..ReadOptions::default() } }.into(),
         // An empty list has the index 1.
         event::Request::List { name, node_filter, service_filter, tag_filter, index: 1, wait }.into(),
+        acl::Request::Hold(acl::Permission::ReadAgent).into(),
     ]
 }
 
@@ -139,6 +141,8 @@ fn is_granted(response: &Response) -> bool {
         Response::Members(members) => !members.is_empty(),
         Response::Events(list) => !list.events.is_empty(),
         Response::Nodes(read) => !read.value.is_empty(),
+        Response::ServiceNames(read) => !read.value.is_empty(),
+        Response::Cached(answer) => is_granted(&answer.response),
         _ => true,
     }
 }
@@ -157,7 +161,7 @@ impl Drill {
     }
 
     fn write_script(&self, world: &World) -> VecDeque<Step> {
-        use Step::{AwaitReplica, Block, Grant, Isolate, Issue, Refuse, Revoke, Sleep, Unblock};
+        use Step::{AwaitEnd, AwaitReplica, Block, Grant, Isolate, Issue, Refuse, Revoke, Sleep};
 
         let running = |server: bool| {
             world.agents().map(|(host, _)| host).filter(move |host| world.hosts[*host].config.server == server)
@@ -183,8 +187,7 @@ impl Drill {
             Sleep(expiry),
             Refuse(probes(&revoked, &paths), "the token was deleted more than `token_ttl` ago"),
             Grant(probes(MASTER, &[put(LATE_KEY), fire(LATE_EVENT)]), "the token is the management token"),
-            Sleep(Duration::from_secs(1)),
-            Unblock,
+            AwaitEnd,
         ]);
         if world.is_primary() {
             return script;
@@ -249,10 +252,7 @@ impl Drill {
                 }
                 true
             }
-            Step::Unblock => {
-                std::mem::take(&mut self.blocked).into_iter().for_each(|id| world.cancel(id));
-                true
-            }
+            Step::AwaitEnd => self.blocked.is_empty(),
             Step::Sleep(time) => world.now().since(self.since) >= *time,
             Step::Isolate(is_cut) => {
                 let (number, mut board) = (world.datacenter_number(), world.record.board.lock());
@@ -280,6 +280,11 @@ impl Workload for Drill {
             self.since = world.now();
         }
         if let Some(step) = script.front() {
+            ensure!(
+                !matches!(step, Step::AwaitEnd) || world.now().since(self.since) <= SLACK,
+                "the token was deleted more than `token_ttl` ago, and {} of its calls still wait",
+                self.blocked.len()
+            );
             let what = || match step {
                 Step::Grant(_, why) => format!("{why}, and {}", self.last_refusal),
                 other => format!("the drill is still at {other:?}"),

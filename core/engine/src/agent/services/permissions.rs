@@ -114,7 +114,7 @@ impl Permissions<'_> {
             // The check would occupy the ID that maintenance mode of another service needs.
             Some(service) => self.replace_services(service).and_then(|()| self.require("", Access::Write))?,
             None if is_same_id(id, SERF_CHECK_ID) || is_same_id(id, NODE_MAINTENANCE) => {
-                self.require("", Access::Write)?
+                self.require("", Access::Write)?;
             }
             None => {}
         }

@@ -102,7 +102,7 @@ impl Agent {
             Step::Token(Relay::Resolve(id)) => self.ask_for_token(ticket, id),
             Step::Token(Relay::Answer(reply)) => self.calls.reply(ticket, reply),
             Step::Fail(error) => self.calls.reply(ticket, Err(error)),
-            Step::Local(authority) => self.serve_local(ticket, authority),
+            Step::Local(authority) => self.serve_local(ticket, &authority),
             Step::Cached(authority) => {
                 if self.serve_cached(ticket, authority) {
                     self.restart(ticket);

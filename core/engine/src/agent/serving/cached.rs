@@ -36,7 +36,9 @@ impl Agent {
         let lookup = Lookup { ticket, request, token: &token, authority: authority.clone(), may_block };
         match self.cache.look_up(&mut self.cx, lookup) {
             Outcome::Block => {
-                self.calls.get_mut(ticket).into_iter().for_each(|open| open.authority = authority.clone().ok());
+                if let Some(open) = self.calls.get_mut(ticket) {
+                    open.authority = authority.ok();
+                }
                 self.block_locally(ticket, wait);
                 false
             }

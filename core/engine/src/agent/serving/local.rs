@@ -20,7 +20,7 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Agent {
     /// Carries out an authorized request about this agent.
-    pub(super) fn serve_local(&mut self, ticket: Ticket, authority: Authority) {
+    pub(super) fn serve_local(&mut self, ticket: Ticket, authority: &Authority) {
         let Some(open) = self.calls.get_mut(ticket) else { return };
         open.authority = Some(authority.clone());
         let may_wait = open.block_until.is_none_or(|until| self.cx.now < until);
@@ -35,10 +35,10 @@ impl Agent {
         let served = match request {
             Request::Event(event::Request::Fire(event)) => return self.fire_event(ticket, event),
             Request::Event(event::Request::List { wait, .. }) => {
-                return self.list_events_or_block(ticket, &authority, may_wait.then_some(wait));
+                return self.list_events_or_block(ticket, authority, may_wait.then_some(wait));
             }
             Request::Exec(request) => {
-                self.watch_permissions(ticket, &authority);
+                self.watch_permissions(ticket, authority);
                 self.services.serve_collecting(&self.cx, &mut self.rng, ticket, token.as_deref(), &request)
             }
             Request::Agent(agent::Request::StepDown) => return self.step_down(ticket),
@@ -56,7 +56,7 @@ impl Agent {
                 self.access.set_token(&mut self.cx, ticket, which, secret)
             }
             Request::Agent(agent::Request::Service { id, known, wait })
-                if may_wait && self.services.has_hash(&self.cx, &authority, &id, &known) =>
+                if may_wait && self.services.has_hash(&self.cx, authority, &id, &known) =>
             {
                 return self.block_locally(ticket, wait);
             }
@@ -67,11 +67,11 @@ impl Agent {
                 self.services.serve_registrations(
                     &mut self.cx,
                     ticket,
-                    (&token.unwrap_or_default(), &authority),
+                    (&token.unwrap_or_default(), authority),
                     request,
                 )
             }
-            Request::Acl(acl::Request::Hold(permission)) => match authorize::permit(&authority, permission) {
+            Request::Acl(acl::Request::Hold(permission)) => match authorize::permit(authority, permission) {
                 Ok(()) => return self.block_locally_until(ticket, Instant::NEVER),
                 Err(error) => Served::Now(Err(error)),
             },

@@ -110,10 +110,10 @@ impl Agent {
             if self.recheck_token(&secret) {
                 continue;
             }
-            if self.calls.permissions.begin_resolving(&secret, self.cx.now + tokens::WAIT) {
+            if self.calls.permissions.begin_resolving(&secret, self.cx.now + tokens::wait(&self.cx.config)) {
                 self.resolve_token(secret, false);
             } else {
-                self.handle_token(&secret, &Err(Error::NoAnswer));
+                self.handle_token_timeout(&secret);
             }
         }
     }

@@ -39,7 +39,7 @@ impl Agent {
                 self.read_reset_file(ticket);
             }
             request if authority.may_manage() || !authorize::depends_on_rows(request) => {
-                self.propose(ticket, authority)
+                self.propose(ticket, authority);
             }
             _ => self.propose_unless_overtaken(ticket, authority),
         }

@@ -98,7 +98,10 @@ fn maintenance_is_not_answered_before_it_is_written() {
     let (mut cx, _) = server();
     let mut services = Services::new(&cx.config, &BTreeMap::new(), Rng::seeded(1), cx.now);
     let request = agent::Request::NodeMaintenance { enable: true, reason: String::new() };
-    assert_eq!(services.serve_registrations(&mut cx, Ticket(1), "", request), Served::Later(None));
+    assert_eq!(
+        services.serve_registrations(&mut cx, Ticket(1), ("", &crate::acl::Authority::everything()), request),
+        Served::Later(None)
+    );
     assert!(writes_files(&mut cx));
 }
 

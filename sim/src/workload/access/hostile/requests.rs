@@ -9,8 +9,8 @@ use lictor_core::api::coordinate::NodeCoordinate;
 use lictor_core::api::kv::PutMode;
 use lictor_core::api::txn::{KvOp, Op, Verb};
 use lictor_core::api::{
-    ReadOptions, Request, agent, catalog, coordinate, event, exec, health, keyring, kv, operator, prepared, session,
-    snapshot, status, txn,
+    ReadOptions, Request, agent, cached, catalog, coordinate, event, exec, health, keyring, kv, operator, prepared,
+    session, snapshot, status, txn,
 };
 use lictor_core::id::{Index, PeerId, SessionId};
 use lictor_core::time::Duration;
@@ -40,7 +40,7 @@ impl Targets<'_> {
             42..44 => self.acl().into(),
             44 => self.operator().into(),
             45 => self.exec().into(),
-            46..48 => self.catalog_read(),
+            46..48 => self.cached().into(),
             _ => self.other(),
         }
     }
@@ -119,6 +119,17 @@ impl Targets<'_> {
             8 => coordinate::Request::Nodes { read }.into(),
             _ => health::Request::Service { name, tag: None, passing: false, filter, read }.into(),
         }
+    }
+
+    /// Returns a cached read. There are few different ones, so that the agent often has a copy.
+    fn cached(&mut self) -> cached::Request {
+        let (read, name, filter) = (self.read(), self.one_of(&[TENANT, SHOP]), Filter::default());
+        let agent = String::new();
+        cached::Request::new(match self.rng.below(4) {
+            0 => Request::from(catalog::Request::Services { node_meta: Meta::new(), read }),
+            1 => prepared::Request::Execute { name, limit: 0, near: None, agent, client: None, read }.into(),
+            _ => health::Request::Service { name, tag: None, passing: false, filter, read }.into(),
+        })
     }
 
     fn sessions(&mut self) -> session::Request {
@@ -204,7 +215,7 @@ impl Targets<'_> {
         let (own, read) = (self.token.to_owned(), self.read());
         let permission =
             *self.rng.pick(&[ReadExec, WriteExec, Snapshot, ReadAgent, WriteAgent, ReadAcl, WriteAcl, ReadOperator]);
-        match self.rng.below(17) {
+        match self.rng.below(18) {
             0 => {
                 let (name, kind) = (self.mark.clone(), "management".to_owned());
                 acl::Request::Set(NewToken { id: own, name, kind, rules: String::new() })
@@ -217,6 +228,7 @@ impl Targets<'_> {
             6 => acl::Request::Replication,
             7..9 => acl::Request::Permit(permission),
             16 => acl::Request::Changes { cursor: Box::default(), read },
+            17 => acl::Request::Hold(permission),
             9..12 => change(self.acl_change()),
             _ => {
                 let link = |name: &str| Link { id: Uuid::nil(), name: name.to_owned() };

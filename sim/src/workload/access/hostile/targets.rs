@@ -85,7 +85,7 @@ impl Targets<'_> {
                 return Node::clone(node);
             }
         }
-        let node = external_node(*self.rng.pick(&[TENANT, TENANT, SHOP, SHOP, "shop-2"]));
+        let node = external_node(&self.one_of(&[TENANT, TENANT, SHOP, SHOP, "shop-2"]));
         self.store.node(&node.name).map_or(node, |stored| Node::clone(stored))
     }
 
