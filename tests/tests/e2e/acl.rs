@@ -276,7 +276,8 @@ fn tokens_survive_a_restart_and_travel_in_snapshots() {
     let one = alone(first.path(), ROOT);
     wait_for_tokens(&one);
     assert_eq!(ask(&one, &own, "GET", "/v1/kv/a?raw", "").text(), "1");
-    assert_eq!(refused(&one, "", "GET", "/v1/kv/a"), "Permission denied");
+    let lacks = r#"Permission denied: the token "Anonymous Token" (00000000) lacks key "a" { policy = "read" }"#;
+    assert_eq!(refused(&one, "", "GET", "/v1/kv/a"), lacks);
 
     for token in ["", &own] {
         assert_eq!(refused(&one, token, "GET", "/v1/snapshot"), "Permission denied");

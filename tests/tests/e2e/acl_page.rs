@@ -82,7 +82,9 @@ fn only_the_reset_opens_the_bootstrap_again() {
     wait_for_line(&agent, r#"lacks service "web" { policy = "write" }"#);
     let first = bootstrap(&agent).json();
     let [secret, accessor] = ["SecretID", "AccessorID"].map(|field| first[field].as_str().unwrap());
-    assert_eq!(ask(&agent, secret, "DELETE", &format!("/v1/acl/token/{accessor}"), "").status, 200);
+    assert_eq!(ask(&agent, secret, "DELETE", &format!("/v1/acl/token/{accessor}"), "").status, 500);
+    // The token cannot delete itself, but it can give up its policy.
+    assert_eq!(ask(&agent, secret, "PUT", &format!("/v1/acl/token/{accessor}"), "{}").status, 200);
     agent.end(Signal::KILL);
 
     let (agent, index) = (Agent::start(&options), first["CreateIndex"].as_u64().unwrap());

@@ -11,11 +11,16 @@ use serde_json::{Value, json};
 use super::acl::{ROOT, ask, configured, token, wait_for_tokens};
 
 /// Starts an agent that denies by default, with more settings.
-pub(super) fn strict(mut more: Value) -> Agent {
+pub(super) fn strict(more: Value) -> Agent {
+    strict_with(more, &[])
+}
+
+fn strict_with(mut more: Value, options: &[&str]) -> Agent {
+    let options = options.iter().chain(&["-dev"]).map(|option| (*option).to_owned()).collect();
     let directory = tempfile::tempdir().unwrap();
     let tokens = json!({ "initial_management": ROOT, "agent": ROOT });
     more["acl"] = json!({ "enabled": true, "default_policy": "deny", "tokens": tokens });
-    let agent = Agent::start(&configured(directory.path(), vec!["-dev".to_owned()], &more));
+    let agent = Agent::start(&configured(directory.path(), options, &more));
     wait_for_tokens(&agent);
     agent
 }
@@ -48,7 +53,7 @@ fn status_names_a_refused_service_until_the_token_for_files_is_set() {
 
 #[test]
 fn dns_asks_with_its_own_token() {
-    let agent = strict(json!({}));
+    let agent = strict_with(json!({}), &["-dns-port=0"]);
     let output = agent.output();
     let port = output.split_once("DNS: ").and_then(|(_, rest)| rest.split(')').next()).unwrap();
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();

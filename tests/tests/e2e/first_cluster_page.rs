@@ -31,7 +31,9 @@ fn commands_of_the_page_make_a_secured_cluster() {
             until(&format!("{command}\nprints\n{promise}"), || {
                 let from = shell.run(&format!("{command} || true"));
                 let (printed, _) = shell.printed(from);
-                ends.iter().all(|end| printed.lines().any(|line| line == *end)).then_some(())
+                // A line of the page that ends in an ellipsis is the beginning of the printed one.
+                let matches = |line: &str, end: &str| end.strip_suffix('…').map_or(line == end, |start| line.starts_with(start));
+                ends.iter().all(|end| printed.lines().any(|line| matches(line, end))).then_some(())
             });
         }
     }

@@ -153,8 +153,8 @@ fn a_damaged_archive_is_refused_and_changes_nothing() {
     }
     refuse(&replaced(b"value 7", b"value 8"), "the checksum of state.bin does not match");
     refuse(&replaced(b"\"Version\":1", b"\"Version\":2"), "its version is 2, and this release knows version 1 only");
-    refuse(&replaced(b"LICTORIM\x09", b"LICTORIM\x02"), "format version 2");
-    refuse(&replaced(b"LICTORIM\x09", b"CONSUL"), "no snapshot of Lictor");
+    refuse(&replaced(b"LICTORIM\x0a", b"LICTORIM\x02"), "format version 2");
+    refuse(&replaced(b"LICTORIM\x0a", b"CONSUL"), "no snapshot of Lictor");
     restore(&agent, &archive);
     assert_eq!(agent.get("/v1/kv/after").status, 404);
 }

@@ -27,7 +27,7 @@ const RELEASED: &str = "../shared/released/89cece7/lictor.xz";
 /// The protocol that it speaks.
 const RELEASED_PROTOCOL: &str = "7";
 /// The one that is in force once all servers have been upgraded.
-const PROTOCOL: &str = "9";
+const PROTOCOL: &str = "10";
 const GOSSIP_KEY: &str = "pUqJrVyVRj5jsiYEkM/tFQ==";
 /// Three servers, a client agent that stays a member when it is stopped, and one that leaves, as is the default.
 const NAMES: [&str; 5] = ["s0", "s1", "s2", "stays", "leaves"];
@@ -598,7 +598,7 @@ fn released_cluster_is_upgraded_under_load() {
     let upgraded: Vec<_> =
         protocols.iter().filter(|(_, protocol)| *protocol == PROTOCOL).map(|(name, _)| name.as_str()).collect();
     assert_eq!((upgraded, protocols.len()), (vec!["s0", "stays"], NAMES.len()));
-    assert_eq!(below, "Protocol 7 is in force. 9 waits until all servers know it: s1 is at 7, s2 is at 7.");
+    assert_eq!(below, "Protocol 7 is in force. 10 waits until all servers know it: s1 is at 7, s2 is at 7.");
     for at in [1, LEAVES, 2] {
         cluster.restart(at, binary::lictor(), &[]);
     }
