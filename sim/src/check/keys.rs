@@ -58,7 +58,10 @@ impl Keys {
         let (now, record) = (world.now(), &mut world.record);
         let op = &record.history[id];
         record.reads.answered(op, response, &record.model)?;
-        world.stats.wakes += u64::from(watch::answered(op, now, response, &record.model)?);
+        // In a secondary datacenter, the down policy changes a token's rules, which wakes its queries.
+        if !world.plan.is_secondary() {
+            world.stats.wakes += u64::from(watch::answered(op, now, response, &record.model)?);
+        }
         Ok(())
     }
 }

@@ -32,7 +32,8 @@ fn commands_of_the_page_make_a_secured_cluster() {
                 let from = shell.run(&format!("{command} || true"));
                 let (printed, _) = shell.printed(from);
                 // A line of the page that ends in an ellipsis is the beginning of the printed one.
-                let matches = |line: &str, end: &str| end.strip_suffix('…').map_or(line == end, |start| line.starts_with(start));
+                let matches =
+                    |line: &str, end: &str| end.strip_suffix('…').map_or(line == end, |start| line.starts_with(start));
                 ends.iter().all(|end| printed.lines().any(|line| matches(line, end))).then_some(())
             });
         }

@@ -51,6 +51,8 @@ enum Source {
     Leader,
     /// The store of any server there.
     AnyServer,
+    /// The same, for a request that another datacenter forwards there. Local tokens and policies count as they do in the primary.
+    Forwarded,
     /// A cache or a replica.
     Remembered,
 }
@@ -104,7 +106,7 @@ impl AccessControl {
         let ledger = world.record.ledger.lock();
         let oldest = match source {
             Source::Leader => ledger.committed_before(earlier(since, APPLY_SLACK)),
-            Source::AnyServer => ledger.oldest_applied_since(earlier(since, APPLY_SLACK)),
+            Source::AnyServer | Source::Forwarded => ledger.oldest_applied_since(earlier(since, APPLY_SLACK)),
             Source::Remembered => {
                 let asked = earlier(since, self.plan.token_ttl() + RESOLVE_SLACK);
                 // The other policies extend an answer for as long as an outage lasts. The drill checks them.
@@ -112,7 +114,9 @@ impl AccessControl {
                 if is_bounded { ledger.oldest_applied_since(asked) } else { Index(0) }
             }
         };
-        let mut rights = ledger.rights_of(token, &world.hosts[0].config.datacenter, oldest, since);
+        let config = &world.hosts[0].config;
+        let datacenter = config.acl.datacenter.as_ref().filter(|_| source == Source::Forwarded);
+        let mut rights = ledger.rights_of(token, datacenter.unwrap_or(&config.datacenter), oldest, since);
         if source == Source::Remembered && self.plan.down_policy == DownPolicy::Allow {
             rights.push(Rights::ALL_BUT_ACL);
         }
@@ -362,6 +366,10 @@ fn check_error_text(text: &str, request: &Request, candidates: &[Rights]) -> Che
 fn source_of(request: &Request, is_primary: bool, at_server: bool) -> Source {
     let is_stale = request.read_options().is_some_and(|read| read.consistency == Consistency::Stale);
     match request {
+        Request::Acl(acl::Request::Permit(_) | acl::Request::Hold(_) | acl::Request::Replication) if !is_primary => {
+            Source::Remembered
+        }
+        Request::Acl(_) if !is_primary => Source::Forwarded,
         _ if !is_primary => Source::Remembered,
         _ if is_about_agent(request) && !at_server => Source::Remembered,
         _ if is_about_agent(request) || is_stale => Source::AnyServer,

@@ -29,6 +29,9 @@ const RELAYED_WAIT: Duration = Duration::from_secs(4);
 /// The shortest time between two probes, and between two attempts to resolve one token.
 const RETRY: Duration = Duration::from_secs(1);
 
+/// The delay of a probe that is due at once. The batch that schedules it may already have sent its calls.
+const SOON: Duration = Duration::from_millis(1);
+
 /// The age that marks an answer which a secondary's server gives from its own knowledge, as the primary is unreachable.
 pub(crate) const FALLBACK_AGE: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -282,13 +285,13 @@ impl KnownTokens {
     pub(crate) fn handle_timeout(&mut self, sources: Sources<'_>, id: &str) {
         let is_silent = self.last_answer.is_none_or(|at| sources.now.since(at) >= wait(sources.config));
         if is_silent && !self.doubted.contains_key(id) {
-            self.outage.get_or_insert(Outage { probe_at: Some(sources.now) });
+            self.outage.get_or_insert(Outage { probe_at: Some(sources.now + SOON) });
         }
         self.give_up(sources, id);
     }
 
     fn handle_failure(&mut self, sources: Sources<'_>, question: &Question) {
-        let probe_at = Some(question.asked + RETRY).max(Some(sources.now));
+        let probe_at = Some((question.asked + RETRY).max(sources.now + SOON));
         match &mut self.outage {
             Some(outage) if question.id == ANONYMOUS => outage.probe_at = probe_at,
             None if !question.of_leader && self.last_answer.is_none_or(|at| at < question.asked) => {

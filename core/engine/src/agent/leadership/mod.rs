@@ -32,6 +32,7 @@ use token_expiry::TokenExpiry;
 use upgrade::Upgrade;
 
 use super::context::Context;
+use crate::acl::Authority;
 use crate::agent::raft_view::RaftView;
 use crate::api::acl::Replication;
 use crate::api::coordinate::NodeCoordinate;
@@ -195,8 +196,17 @@ impl Leadership {
     }
 
     /// Completes a command that is about to be proposed, for this agent if one has asked for itself.
-    pub(super) fn complete_command(command: &mut Command, caller: Option<PeerId>, gossip: &Gossip, store: &Store) {
-        if let Command::Register(registration) = command {
+    pub(super) fn complete_command(
+        command: &mut Command,
+        caller: Option<PeerId>,
+        authority: &Authority,
+        gossip: &Gossip,
+        store: &Store,
+    ) {
+        // This adds a check to the node, so the caller needs the permission for that.
+        if let Command::Register(registration) = command
+            && authority.may_write_node(&registration.node.name)
+        {
             reconcile::mark_as_member(registration, caller, gossip, store);
         }
     }

@@ -102,7 +102,7 @@ impl Agent {
             Caller::Peer { peer, remote: false, .. } => Some(peer),
             Caller::Peer { .. } | Caller::Client(_) => None,
         };
-        Leadership::complete_command(&mut command, caller, &self.membership.gossip, &self.store);
+        Leadership::complete_command(&mut command, caller, authority, &self.membership.gossip, &self.store);
         let (bytes, needed) = command.encode();
         if needed > self.store.protocol() {
             return self.calls.reply(ticket, Err(self.not_yet(needed)));

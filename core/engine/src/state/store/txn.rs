@@ -137,7 +137,14 @@ impl Store {
             Op::Catalog(op) if op.verb != CatalogVerb::Get => Some(Name::of(op.record.node())),
             _ => None,
         });
-        let affected = written.flat_map(|node| self.sessions.of_node(&node).collect::<Vec<_>>()).collect();
+        let mut affected: BTreeSet<_> =
+            written.flat_map(|node| self.sessions.of_node(&node).collect::<Vec<_>>()).collect();
+        let deletes_by_id =
+            |op: &Op| matches!(op, Op::Catalog(op) if op.verb != CatalogVerb::Get && op.record.node().is_empty());
+        // Earlier protocols leave the sessions of a node that is deleted by its ID.
+        if self.protocol >= Protocol::V10 && ops.iter().any(deletes_by_id) {
+            affected.extend(self.sessions.iter().map(|session| session.id));
+        }
         let mut draft = Draft::of(self, index);
         let outcome = draft.run(ops);
         if !outcome.faults.is_empty() {

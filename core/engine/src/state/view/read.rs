@@ -75,9 +75,9 @@ pub(crate) fn evaluate(
         IfUnchanged::Block { seen: None, has_new_rules: true } if !sees_all => {}
         IfUnchanged::Block { seen: None, .. } if !is_new() => return Evaluation::Block { seen: visible() },
         IfUnchanged::Block { seen: before @ Some(_), has_new_rules } => {
-            let seen = visible();
+            let seen = Some(authorize::fingerprint(authority, store, request, &result));
             if seen == before || !has_new_rules && result.changed.max(rules_index) <= read.index {
-                return Evaluation::Block { seen };
+                return Evaluation::Block { seen: seen.filter(|_| !sees_all) };
             }
         }
         _ => {}

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use lictor_core::api::acl::{self, Change};
-use lictor_core::api::catalog::{self, Service};
+use lictor_core::api::catalog::{self, Deregistration, Node, Service};
 use lictor_core::api::txn::{self, CatalogOp, CatalogVerb, Record};
 use lictor_core::api::{Error, ReadOptions, Request, agent, prepared, session};
 use lictor_core::config::DownPolicy;
@@ -110,4 +110,37 @@ fn token_cannot_delete_itself() {
         assert!(matches!(world.ask_as(CLIENT, ROOT, request), Err(Error::Invalid(_))));
     }
     assert_eq!(world.ask_as(CLIENT, ROOT, put("k", "v")), DONE);
+}
+
+#[test]
+fn service_token_does_not_mark_a_node_with_an_agents_id_as_a_member() {
+    let mut world = guarded(7, DownPolicy::ExtendCache);
+    set_token(&mut world, "web", r#"service "web" { policy = "write" }"#);
+    let catalog::Request::Register(mut registration) = instance("external", "web", "up") else { unreachable!() };
+    registration.node.id = world.agent(1).store().node("n9").unwrap().id.clone();
+    assert_eq!(world.ask_as(1, ROOT, catalog::Request::Register(registration.clone())), DONE);
+    // An agent marks its own node when it forwards a registration that has its ID.
+    let serf = Deregistration { node: "external".to_owned(), check_id: "serfHealth".to_owned(), ..Default::default() };
+    assert_eq!(world.ask_as(1, ROOT, catalog::Request::Deregister(serf)), DONE);
+    assert_eq!(world.ask_as(CLIENT, "web", catalog::Request::Register(registration)), DONE);
+    world.run(Duration::from_secs(1));
+    assert!(world.agent(1).store().check("external", "serfHealth").is_none());
+}
+
+#[test]
+fn deleting_a_node_by_its_id_ends_its_sessions() {
+    let mut world = guarded(8, DownPolicy::ExtendCache);
+    let catalog::Request::Register(mut registration) = instance("external", "web", "up") else { unreachable!() };
+    let id = "11111111-2222-3333-4444-555555555555";
+    registration.node.id = id.to_owned();
+    assert_eq!(world.ask_as(1, ROOT, catalog::Request::Register(registration)), DONE);
+    let session =
+        session::NewSession { node: Some("external".to_owned()), checks: Some(Vec::new()), ..Default::default() };
+    world.ask_as(1, ROOT, session::Request::Create(session)).unwrap();
+    let record = Record::Node(Arc::new(Node { id: id.to_owned(), ..Node::default() }));
+    let ops = vec![CatalogOp { verb: CatalogVerb::Delete, record }.into()];
+    world.ask_as(1, ROOT, txn::Request { ops, read: ReadOptions::default() }).unwrap();
+    world.run(Duration::from_secs(1));
+    assert!(world.agent(1).store().node("external").is_none());
+    assert_eq!(world.agent(1).store().sessions().count(), 0);
 }

@@ -7,6 +7,7 @@ use lictor_core::api::catalog::{self, Check, Deregistration, Meta, Node, Registr
 use lictor_core::api::health::{CRITICAL, PASSING};
 use lictor_core::api::txn::{CatalogOp, CatalogVerb, Record};
 use lictor_core::id::Index;
+use lictor_core::protocol::Protocol;
 
 use super::targets::Targets;
 use crate::check::access::LOCAL_MARK;
@@ -93,7 +94,8 @@ impl Targets<'_> {
         let name = if writes { self.any_case(node.name.clone()) } else { self.any_node_name() };
         let record = match self.rng.below(5) {
             0 => {
-                let by_id = !writes && self.rng.one_in(2);
+                // Earlier protocols leave the sessions of a node that is deleted by its ID, which the model does not follow.
+                let by_id = !writes && self.store.protocol() >= Protocol::V10 && self.rng.one_in(2);
                 let node = self.changed_node(node);
                 Record::Node(Arc::new(Node { name: if by_id { String::new() } else { name }, modify_index, ..node }))
             }

@@ -130,7 +130,8 @@ impl Targets<'_> {
     }
 
     pub(super) fn local_check_id(&mut self) -> String {
-        let id = self.one_of(&["shop-check", "shop-check", "service:payroll", SHOP_CHECK, NODE_CHECK, SERF_CHECK_ID]);
+        let reserved = if self.spares_agent { NODE_CHECK } else { SERF_CHECK_ID };
+        let id = self.one_of(&["shop-check", "shop-check", "service:payroll", SHOP_CHECK, NODE_CHECK, reserved]);
         self.any_case(id)
     }
 
