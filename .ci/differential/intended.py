@@ -229,6 +229,20 @@ def has_other_node_id(case: Case, difference: Difference) -> bool:
     return case.request.body[difference.position]["Node"]["Node"].get("ID", "") not in ("", t.stored and t.stored.field("ID"))
 
 
+def takes_foreign_node_id(case: Case, _: Difference) -> bool:
+    if case.request.kind == "txn":
+        operations = [op["Node"] for op in case.request.body if "Node" in op]
+        bodies = [op["Node"] for op in operations if op["Verb"] in ("set", "cas")]
+    else:
+        bodies = [case.request.body]
+    return any(
+        node.field("ID") == body.get("ID", "-") != "" and not case.token.writes("node", node.node)
+        for body in bodies
+        for node in case.before
+        if node.kind == "node" and node.node != body.get("Node")
+    )
+
+
 HEALTH = ("agent health id", "agent health name")
 LOCAL_BY_ID = ("service deregister", "service maintenance", "check deregister", "check update", "agent service", "agent health id")
 LOCAL_REGISTER = ("service register", "check register")
@@ -242,6 +256,13 @@ INTENDED = [
         status("200|500", DENIED) + operation("ok|failed", "denied"),
         any_target(replaces_foreign_object),
         is_required=True,
+    ),
+    Intended(
+        "taking the ID of another node",
+        "Consul renames the other node without a rule for it. Lictor needs `node` write for every node that has the ID.",
+        ("catalog register", "txn"),
+        status("200|500", DENIED) + operation("ok|failed", "denied"),
+        takes_foreign_node_id,
     ),
     Intended(
         "the owner of a check or service in a transaction",

@@ -14,7 +14,7 @@ use crate::config::DownPolicy;
 use crate::id::Index;
 use crate::store::Store;
 
-/// The treatment of a request about one token on a server that has a replica.
+/// The treatment of a request about one token on a server of a secondary datacenter.
 pub(super) enum Relay {
     /// The server resolves the token first, which also shows whether the primary is reachable.
     Resolve(String),
@@ -84,8 +84,11 @@ impl Agent {
             _ => return None,
         };
         let (sources, tokens) = (self.token_sources(), &self.calls.tokens);
-        let store = sources.replica.filter(|_| sources.config.acl.when_down == DownPolicy::ExtendCache)?;
-        if read.consistency == Consistency::Consistent || read.index > Index(0) {
+        // Without a replica, the server's cache may still know of a deletion that a client agent has missed.
+        let may_answer =
+            sources.config.acl.when_down == DownPolicy::ExtendCache && (sources.replica.is_some() || !is_own);
+        let is_for_primary = open.call.datacenter == sources.config.acl.datacenter;
+        if !may_answer || !is_for_primary || read.consistency == Consistency::Consistent || read.index > Index(0) {
             return None;
         }
         match tokens.just_learned(sources.now, id).map(|answer| answer.relayed(sources.now)) {
@@ -105,7 +108,7 @@ impl Agent {
             value if !is_own => Ok(Response::Tokens(Read { meta, value: value.into_iter().collect() })),
             None => Err(Error::UnknownToken),
             // A cached answer has no links to policies and roles.
-            Some(_) if store.token(id).is_none() => Err(unreachable()),
+            Some(_) if self.store.token(id).is_none() => Err(unreachable()),
             Some(_) => self.own_token_from_replica(&open.call, index),
         }))
     }

@@ -46,8 +46,8 @@ impl<'a> Judge<'a> {
         if !is_unchanged || service.is_none() && checks.is_empty() {
             self.write_node(&node.name)?;
         }
-        if let Some(former) = self.store.renamed_by(node) {
-            self.write_stored_node(&former.name)?;
+        if !is_unchanged {
+            self.take_node_id(node)?;
         }
         // A check may name another node than the registration does.
         checks.iter().try_for_each(|check| self.set_check(or_else(&check.node, &node.name), check))
@@ -69,7 +69,7 @@ impl<'a> Judge<'a> {
         let deletes = matches!(verb, CatalogVerb::Delete | CatalogVerb::DeleteCas);
         match record {
             Record::Node(node) if deletes => self.delete_node(node),
-            Record::Node(node) => self.write_node(&node.name),
+            Record::Node(node) => self.write_node(&node.name).and_then(|()| self.take_node_id(node)),
             Record::Service(service) if deletes => {
                 let owner = self.owner_of_service(&service.node, or_else(&service.id, &service.name));
                 self.delete_in_transaction(&service.node, owner, &service.name)
@@ -81,6 +81,15 @@ impl<'a> Judge<'a> {
             }
             Record::Check(check) => self.set_check(&check.node, check),
         }
+    }
+
+    /// Checks the other nodes that have the ID which a node gets. The write renames such a node, or takes over lookups by that ID.
+    fn take_node_id(&self, node: &Node) -> Verdict {
+        let has_id = |stored: &Node| stored.id.eq_ignore_ascii_case(&node.id);
+        if node.id.is_empty() || self.store.node(&node.name).is_some_and(|stored| has_id(stored)) {
+            return Ok(());
+        }
+        self.store.nodes().filter(|stored| has_id(stored)).try_for_each(|other| self.write_stored_node(&other.name))
     }
 
     fn set_service(&mut self, node: &str, service: &Service) -> Verdict {

@@ -144,3 +144,20 @@ fn deleting_a_node_by_its_id_ends_its_sessions() {
     assert!(world.agent(1).store().node("external").is_none());
     assert_eq!(world.agent(1).store().sessions().count(), 0);
 }
+
+#[test]
+fn node_cannot_take_the_id_of_a_node_that_its_token_may_not_write() {
+    let mut world = guarded(9, DownPolicy::ExtendCache);
+    set_token(&mut world, "own", r#"node "own" { policy = "write" }"#);
+    let node =
+        |id: &str| Node { name: "own".to_owned(), id: id.to_owned(), address: "x".to_owned(), ..Node::default() };
+    let register = |node| catalog::Request::Register(Box::new(catalog::Registration { node, ..Default::default() }));
+    let taken = world.agent(1).store().node("n9").unwrap().id.clone();
+    for _ in 0..2 {
+        assert!(world.ask_as(1, "own", register(node(&taken))).unwrap_err().is_permission_denied());
+        let ops = vec![CatalogOp { verb: CatalogVerb::Set, record: Record::Node(Arc::new(node(&taken))) }.into()];
+        world.ask_as(1, "own", txn::Request { ops, read: ReadOptions::default() }).unwrap();
+        assert_eq!(world.agent(1).store().nodes().filter(|node| node.id == taken).count(), 1);
+        assert_eq!(world.ask_as(1, "own", register(node("11111111-2222-3333-4444-555555555555"))), DONE);
+    }
+}

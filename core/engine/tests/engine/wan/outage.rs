@@ -183,3 +183,19 @@ fn ttls_of_server_and_client_agent_do_not_add_up() {
     world.run(SECOND);
     (11..=14).for_each(|at| assert_eq!(world.use_token(at, &token.id), UNKNOWN, "{at}"));
 }
+
+#[test]
+fn deletion_that_only_the_servers_have_cached_reaches_a_client_agent() {
+    let mut world = neighbours(20, |config| {
+        replicating(config);
+        config.acl.replication_token = None;
+    });
+    world.create_policy("app");
+    let token = world.create_token(with_policy("app"));
+    assert_eq!(world.use_token(14, &token.id), DONE);
+    world.change_acl(Change::DeleteToken(token.accessor()));
+    world.run(SECOND * 11);
+    (11..=13).for_each(|at| assert_eq!(world.use_token(at, &token.id), UNKNOWN));
+    world.cut_off_primary();
+    assert_eq!(world.use_token(14, &token.id), UNKNOWN);
+}
