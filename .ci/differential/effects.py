@@ -104,7 +104,9 @@ def looks_readable(token: Token, named: Target) -> bool:
 
 def namesakes(case: Case, named: Target) -> list[Row]:
     """Returns the stored objects with this ID in any case. An agent can have several, but the catalog keeps only one."""
-    return [row for row in case.before if (row.kind, row.node, row.id.lower()) == (named.kind, named.node, named.id.lower())]
+    return [
+        row for row in case.before if (row.kind, row.node, row.id.lower()) == (named.kind, named.node, named.id.lower())
+    ]
 
 
 def checks_in(body: Json) -> list[Json]:
@@ -142,7 +144,9 @@ def owns(case: Case, row: Row) -> bool:
 
 def claims_foreign_service(case: Case, check: Target) -> bool:
     """Returns whether a check of a node has the name of a service that the token may not write."""
-    return check.kind == "check" and not check.owner and bool(check.name) and not case.token.writes("service", check.name)
+    return (
+        check.kind == "check" and not check.owner and bool(check.name) and not case.token.writes("service", check.name)
+    )
 
 
 def may_write(case: Case, written: Target) -> bool:

@@ -8,7 +8,20 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from compare import DENIED, UNKNOWN_TOKEN, Case, Difference
-from effects import Target, addressed, claims_foreign_service, looks_readable, namesakes, target, may_read, may_write, owns, sees_everything_on, service_of, targets
+from effects import (
+    Target,
+    addressed,
+    claims_foreign_service,
+    looks_readable,
+    may_read,
+    may_write,
+    namesakes,
+    owns,
+    sees_everything_on,
+    service_of,
+    target,
+    targets,
+)
 from rows import Row
 from tokens import AGENT
 
@@ -162,7 +175,7 @@ def names_service_in_other_case(case: Case, difference: Difference) -> bool:
     return (
         "Unknown service" in case.consul.text
         and is_spelled_otherwise
-        and all(may_write(case, t) for t in targets(case))
+        and all(may_write(case, t) for t in targets(case)) == (difference.lictor != DENIED)
     )
 
 
@@ -211,11 +224,15 @@ def meets_ending_session(case: Case, difference: Difference) -> bool:
     """Returns whether a key operation involves a session of a node that an earlier operation of the transaction changes."""
     named = targets(case)
     for position, t in enumerate(named):
-        changed = {earlier.node for earlier in named[:position] if earlier.kind in ("node", "check") and earlier.verb != "get"}
+        changed = {
+            earlier.node for earlier in named[:position] if earlier.kind in ("node", "check") and earlier.verb != "get"
+        }
         changed |= {earlier.node for earlier in named[:position] if earlier.kind == "service" and earlier.is_delete}
         sessions = {row.id for row in case.before if row.kind == "session" and row.node in changed}
         key = difference.row.id if difference.row and difference.row.kind == "key" else None
-        if t.kind == "key" and (key.startswith(t.id) if key else difference.aspect == "operation" and difference.position == position):
+        if t.kind == "key" and (
+            key.startswith(t.id) if key else difference.aspect == "operation" and difference.position == position
+        ):
             locked = case.stored("key", "", key or t.id)
             if {locked and locked.owner, case.request.body[position]["KV"].get("Session")} & sessions:
                 return True
@@ -226,7 +243,10 @@ def has_other_node_id(case: Case, difference: Difference) -> bool:
     t = targets(case)[difference.position]
     if t[:2] != ("node", "get") or not case.token.reads("node", t.node):
         return False
-    return case.request.body[difference.position]["Node"]["Node"].get("ID", "") not in ("", t.stored and t.stored.field("ID"))
+    return case.request.body[difference.position]["Node"]["Node"].get("ID", "") not in (
+        "",
+        t.stored and t.stored.field("ID"),
+    )
 
 
 def takes_foreign_node_id(case: Case, _: Difference) -> bool:
@@ -244,7 +264,14 @@ def takes_foreign_node_id(case: Case, _: Difference) -> bool:
 
 
 HEALTH = ("agent health id", "agent health name")
-LOCAL_BY_ID = ("service deregister", "service maintenance", "check deregister", "check update", "agent service", "agent health id")
+LOCAL_BY_ID = (
+    "service deregister",
+    "service maintenance",
+    "check deregister",
+    "check update",
+    "agent service",
+    "agent health id",
+)
 LOCAL_REGISTER = ("service register", "check register")
 
 INTENDED = [
@@ -492,7 +519,7 @@ INTENDED = [
         "a check that spells its service's ID in another case",
         "The catalog ignores the case of IDs on both sides. Consul's permission check does not, and finds no service.",
         ("catalog register",),
-        status("500", "200"),
+        status("500", "200") + status("500", DENIED),
         names_service_in_other_case,
     ),
     Intended(
@@ -506,13 +533,13 @@ INTENDED = [
         ),
     ),
     Intended(
-        "setting a service on a missing node in a transaction",
-        "Consul 1.7.3 loses the error, and reports success without storing the service.",
+        "writing to a missing node or service in a transaction",
+        "Consul 1.7.3 loses the error, and reports success without storing the service or check.",
         ("txn",),
         operation("ok", "failed"),
         lambda case, d: (
-            targets(case)[d.position][:2] == ("service", "set")
-            and "Missing node" in error(case.lictor.text, d.position)
+            targets(case)[d.position][:2] in (("service", "set"), ("service", "cas"), ("check", "cas"))
+            and "Missing " in error(case.lictor.text, d.position)
         ),
     ),
     Intended(
