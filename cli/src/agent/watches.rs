@@ -1,10 +1,14 @@
 //! Watches of the configuration files: handlers that run on each change, as long as the agent does.
 
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use lictor_core::check_run::{CheckKind, CheckResult};
 use lictor_http::Connector;
 use lictor_runtime::guard::Guard;
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tracing::{debug, warn};
@@ -18,29 +22,62 @@ const PAUSE: Duration = Duration::from_secs(5);
 /// Running watches. Dropping them ends their handlers.
 pub(super) struct Watches {
     connector: Connector,
-    running: JoinSet<()>,
+    tasks: JoinSet<()>,
+    running: Vec<Running>,
+}
+
+/// A watch that has not been removed.
+struct Running {
+    definition: Definition,
+    /// The index of the last change that was given to the handler.
+    delivered: Arc<AtomicU64>,
+    /// Dropping this ends the watch once its handler is not running.
+    _keep: oneshot::Sender<Infallible>,
 }
 
 impl Watches {
     pub(super) fn new(connector: Connector) -> Self {
-        Self { connector, running: JoinSet::new() }
+        Self { connector, tasks: JoinSet::new(), running: Vec::new() }
     }
 
-    /// Replaces the running watches by these.
+    /// Replaces the running watches by these. Unchanged watches go on, and the handler of a removed one may finish.
     pub(super) fn set(&mut self, definitions: &[Definition]) {
-        self.running = JoinSet::new();
-        for definition in definitions.iter().cloned() {
-            self.running.spawn(run(self.connector.clone(), definition));
+        while self.tasks.try_join_next().is_some() {}
+        let (mut removed, mut added) = (std::mem::take(&mut self.running), Vec::new());
+        for definition in definitions {
+            match removed.iter().position(|watch| watch.definition == *definition) {
+                Some(at) => self.running.push(removed.remove(at)),
+                None => added.push(definition.clone()),
+            }
+        }
+        for definition in added {
+            // A watch whose handler or token has changed does not get the same events again.
+            let former = removed.iter().position(|watch| watch.definition.subject == definition.subject);
+            let delivered = former.map(|at| removed.remove(at).delivered).unwrap_or_default();
+            let (keep, is_removed) = oneshot::channel();
+            self.tasks.spawn(run(self.connector.clone(), definition.clone(), Arc::clone(&delivered), is_removed));
+            self.running.push(Running { definition, delivered, _keep: keep });
         }
     }
 }
 
-async fn run(connector: Connector, definition: Definition) {
+async fn run(
+    connector: Connector,
+    definition: Definition,
+    delivered: Arc<AtomicU64>,
+    mut is_removed: oneshot::Receiver<Infallible>,
+) {
     let Definition { subject, datacenter, token, is_stale, handler } = definition;
     let kind = subject.kind();
     let mut follower = Follower::new(Client::within(connector, token, datacenter, is_stale), subject);
+    follower.skip_events_until(delivered.load(Ordering::Relaxed));
     loop {
-        let change = match follower.next(|why| warn!("agent: {why}")).await {
+        let next = tokio::select! {
+            biased;
+            _ = &mut is_removed => return,
+            next = follower.next(|why| warn!("agent: {why}")) => next,
+        };
+        let change = match next {
             Ok(change) => change,
             Err(why) => {
                 warn!("agent: watch (type: {kind}): {why}");
@@ -49,6 +86,7 @@ async fn run(connector: Connector, definition: Definition) {
             }
         };
         debug!("agent: watch (type: {kind}) has changed at index {}", change.index);
+        delivered.store(change.index, Ordering::Relaxed);
         if let Err(why) = handle(&handler, change).await {
             warn!("agent: the handler of a watch (type: {kind}) failed: {why}");
         }

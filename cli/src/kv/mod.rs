@@ -50,6 +50,20 @@ fn only_key(args: Vec<String>) -> Result<String, CommandError> {
     }
 }
 
+/// Returns the key that the agent redirects a name to: without empty segments, `.` and `..`. A trailing slash stays.
+pub(crate) fn normalized(name: &str) -> String {
+    let mut segments = Vec::new();
+    for segment in name.split('/') {
+        match segment {
+            "" | "." => {}
+            ".." => drop(segments.pop()),
+            segment => segments.push(segment),
+        }
+    }
+    segments.extend((name.ends_with('/') && !segments.is_empty()).then_some(""));
+    segments.join("/")
+}
+
 /// Returns the path of a key.
 fn path(key: &str) -> String {
     format!("kv/{key}")
@@ -58,6 +72,20 @@ fn path(key: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn names_are_normalized_as_the_agent_redirects_them() {
+        for (name, key) in [
+            ("/app/", "app/"),
+            ("/", ""),
+            ("app//a", "app/a"),
+            ("./job", "job"),
+            ("a/../../b", "b"),
+            (".a/..b", ".a/..b"),
+        ] {
+            assert_eq!(normalized(name), key, "{name}");
+        }
+    }
 
     #[test]
     fn one_key_is_taken_without_its_leading_slash() {

@@ -123,7 +123,7 @@ fn plan(args: Args) -> Result<LockPlan, CommandError> {
     let Some(prefix) = prefix.filter(|_| !command.is_empty()) else {
         return Err(help::after("Key prefix and child command must be specified", &["lock"]));
     };
-    let prefix = prefix.strip_prefix('/').map(str::to_owned).unwrap_or(prefix);
+    let prefix = crate::kv::normalized(&prefix);
     let timeout = positive("try", &args.r#try)?;
     let Ok(retries) = u32::try_from(args.monitor_retry) else {
         return Err(CommandError("Number for 'monitor-retry' must be >= 0".to_owned()));

@@ -81,7 +81,7 @@ fn definition(object: &Map<String, Value>) -> Result<Definition, String> {
         service: fields.text("service")?,
         stale: false,
         state: fields.text("state")?,
-        tag: fields.text("tag")?,
+        tags: fields.texts("tag")?,
     };
     Ok(Definition {
         subject: Subject::of(&kind, options)?,
@@ -174,7 +174,7 @@ mod tests {
     fn watches_have_a_subject_and_a_handler() {
         let parsed = parse(&json!([
             { "type": "key", "key": "a", "handler": "cat" },
-            { "Type": "service", "Service": "web", "passingonly": true, "tag": ["x"], "args": ["a", "b"], "token": "t" },
+            { "Type": "service", "Service": "web", "passingonly": true, "tag": ["x", "y"], "args": ["a", "b"], "token": "t" },
             { "type": "event", "handler_type": "http", "http_handler_config": { "path": "http://h/", "timeout": "2s" } },
         ]));
         let parsed = parsed.unwrap();
@@ -182,7 +182,7 @@ mod tests {
             (&parsed[0].subject, &parsed[0].handler),
             (&Subject::Key("a".into()), &HandlerKind::Line("cat".into()))
         );
-        let web = Subject::Service { name: "web".into(), tag: "x".into(), passing: true };
+        let web = Subject::Service { name: "web".into(), tags: vec!["x".into(), "y".into()], passing: true };
         assert_eq!((&parsed[1].subject, parsed[1].token.as_deref()), (&web, Some("t")));
         assert_eq!(parsed[1].handler, HandlerKind::Program(vec!["a".into(), "b".into()]));
         let HandlerKind::Http(request, timeout) = &parsed[2].handler else { panic!("{parsed:?}") };

@@ -27,7 +27,10 @@ pub(crate) struct Change {
 pub(crate) struct Follower {
     client: Client,
     subject: Subject,
+    /// The index to wait at; 0 after a failure.
     index: u64,
+    /// The index of the last answer. Events up to this one are not returned again.
+    delivered: u64,
     /// The last answer, once there is one.
     known: Option<Option<Bytes>>,
     failures: u32,
@@ -35,7 +38,12 @@ pub(crate) struct Follower {
 
 impl Follower {
     pub(crate) const fn new(client: Client, subject: Subject) -> Self {
-        Self { client, subject, index: 0, known: None, failures: 0 }
+        Self { client, subject, index: 0, delivered: 0, known: None, failures: 0 }
+    }
+
+    /// Leaves out the events up to the one with this index, which an earlier follower has returned.
+    pub(crate) const fn skip_events_until(&mut self, index: u64) {
+        self.delivered = index;
     }
 
     /// Waits for the next change; the first value counts as one. Tells `on_failure` of each attempt that failed, and tries
@@ -61,7 +69,8 @@ impl Follower {
             if newer == self.index && self.subject.is_events() {
                 continue;
             }
-            let before = std::mem::replace(&mut self.index, newer);
+            self.index = newer;
+            let before = std::mem::replace(&mut self.delivered, newer);
             // Of events, only the new ones are included.
             let json = self.subject.since(before, &answer)?;
             if self.known.as_ref() != Some(&answer) {

@@ -53,9 +53,9 @@ pub(crate) struct Args {
     /// State of the checks to watch. Requires -type=checks. [default: any]
     #[arg(long, value_name = "state", default_value = "")]
     state: String,
-    /// Service tag to filter on. Requires -type=service.
-    #[arg(long, value_name = "tag", default_value = "")]
-    tag: String,
+    /// Service tag to filter on. May be repeated: an instance must have all tags. Requires -type=service.
+    #[arg(long, value_name = "tag", action = ArgAction::Append)]
+    tag: Vec<String>,
     /// Watch type: key, keyprefix, services, nodes, service, checks or event.
     #[arg(long, value_name = "type", default_value = "")]
     r#type: String,
@@ -86,8 +86,16 @@ fn plan(args: Args) -> Result<Watch, CommandError> {
     if r#type.is_empty() {
         return Err(help::after("Watch type must be specified", &["watch"]));
     }
-    let words =
-        SubjectOptions { key, name, passing_only: passingonly, prefix, service, stale: client.is_stale(), state, tag };
+    let words = SubjectOptions {
+        key,
+        name,
+        passing_only: passingonly,
+        prefix,
+        service,
+        stale: client.is_stale(),
+        state,
+        tags: tag,
+    };
     let subject = Subject::of(&r#type, words).map_err(CommandError)?;
     let client = Client::new(client).map_err(|error| failed(&error))?;
     let handler = (!command.is_empty()).then(|| Handler::new(command, shell.unwrap_or(true)));

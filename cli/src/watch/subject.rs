@@ -10,6 +10,7 @@ use serde_json::Value;
 use uuid::Uuid;
 
 use crate::client::go_boolean;
+use crate::kv::normalized;
 
 /// Object members with the time of a write. They cannot match within a string, where quotes are escaped.
 static INDEXES: LazyLock<Regex> =
@@ -25,7 +26,7 @@ pub(super) struct SubjectOptions {
     pub(super) service: String,
     pub(super) stale: bool,
     pub(super) state: String,
-    pub(super) tag: String,
+    pub(super) tags: Vec<String>,
 }
 
 /// Subject of a watch.
@@ -35,7 +36,7 @@ pub(crate) enum Subject {
     KeyPrefix(String),
     Services,
     Nodes,
-    Service { name: String, tag: String, passing: bool },
+    Service { name: String, tags: Vec<String>, passing: bool },
     ChecksOf(String),
     ChecksIn(String),
     Event(String),
@@ -66,7 +67,7 @@ impl SubjectOptions {
             ("service", !self.service.is_empty()),
             ("stale", self.stale),
             ("state", !self.state.is_empty()),
-            ("tag", !self.tag.is_empty()),
+            ("tag", self.tags.iter().any(|tag| !tag.is_empty())),
         ];
         all.into_iter().filter(|(_, given)| *given).map(|(name, _)| name).collect()
     }
@@ -104,17 +105,17 @@ impl Subject {
     }
 
     fn named(kind: &str, options: SubjectOptions, passing: bool) -> Result<Self, String> {
-        let SubjectOptions { key, name, prefix, service, state, tag, .. } = options;
+        let SubjectOptions { key, name, prefix, service, state, tags, .. } = options;
         let needed = |what: &str, text: String| match text.is_empty() {
             true => Err(format!("Must specify a single {what} to watch")),
             false => Ok(text),
         };
         match kind {
-            "key" => needed("key", key).map(Self::Key),
-            "keyprefix" => needed("prefix", prefix).map(Self::KeyPrefix),
+            "key" => needed("key", key).map(|key| Self::Key(normalized(&key))),
+            "keyprefix" => needed("prefix", prefix).map(|prefix| Self::KeyPrefix(normalized(&prefix))),
             "services" => Ok(Self::Services),
             "nodes" => Ok(Self::Nodes),
-            "service" => Ok(Self::Service { name: needed("service", service)?, tag, passing }),
+            "service" => Ok(Self::Service { name: needed("service", service)?, tags, passing }),
             "checks" if !service.is_empty() && !state.is_empty() => Err("Cannot specify service and state".to_owned()),
             "checks" if !service.is_empty() => Ok(Self::ChecksOf(service)),
             "checks" if state.is_empty() => Ok(Self::ChecksIn("any".to_owned())),
@@ -149,10 +150,10 @@ impl Subject {
             Self::KeyPrefix(prefix) => (format!("kv/{prefix}"), vec![("recurse", "")]),
             Self::Services => ("catalog/services".to_owned(), vec![]),
             Self::Nodes => ("catalog/nodes".to_owned(), vec![]),
-            Self::Service { name, tag, passing } => {
-                let tag = (!tag.is_empty()).then_some(("tag", &**tag));
+            Self::Service { name, tags, passing } => {
+                let tags = tags.iter().filter(|tag| !tag.is_empty()).map(|tag| ("tag", &**tag));
                 let passing = passing.then_some(("passing", "1"));
-                (format!("health/service/{name}"), tag.into_iter().chain(passing).collect())
+                (format!("health/service/{name}"), tags.chain(passing).collect())
             }
             Self::ChecksOf(service) => (format!("health/checks/{service}"), vec![]),
             Self::ChecksIn(state) => (format!("health/state/{state}"), vec![]),
@@ -283,12 +284,12 @@ mod tests {
         );
         assert_eq!(refused("key", |options| options.prefix = "a".into()), "Must specify a single key to watch");
         let both = |options: &mut SubjectOptions| {
-            (options.key, options.name, options.tag) = ("k".into(), "n".into(), "t".into());
+            (options.key, options.name, options.tags) = ("k".into(), "n".into(), vec!["t".into()]);
         };
         assert_eq!(refused("key", both), "Invalid parameters: [name tag]");
         let all = |options: &mut SubjectOptions| {
-            (options.service, options.tag, options.passing_only, options.stale) =
-                ("s".into(), "t".into(), "1".into(), true);
+            (options.service, options.tags, options.passing_only, options.stale) =
+                ("s".into(), vec!["t".into()], "1".into(), true);
         };
         assert!(of("service", all).is_ok());
         assert_eq!(refused("checks", all), "Invalid parameters: [passingonly tag]");
@@ -321,9 +322,10 @@ mod tests {
         assert_eq!(target("checks", |_| ()), "health/state/any?");
         assert_eq!(target("checks", |options| options.service = "web".into()), "health/checks/web?");
         let passing = |options: &mut SubjectOptions| {
-            (options.service, options.tag, options.passing_only) = ("web".into(), "t".into(), "true".into());
+            (options.service, options.passing_only) = ("web".into(), "true".into());
+            options.tags = vec!["t".into(), "u".into()];
         };
-        assert_eq!(target("service", passing), "health/service/web?tag=t&passing=1");
+        assert_eq!(target("service", passing), "health/service/web?tag=t&tag=u&passing=1");
         assert_eq!(target("event", |options| options.name = "e".into()), "event/list?name=e");
     }
 

@@ -39,3 +39,4 @@ mod ui;
 mod ui_browser;
 mod upgrade;
 mod wan;
+mod watches;
