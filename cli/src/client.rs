@@ -356,7 +356,21 @@ impl Client {
         from: impl Read + Send + Unpin + 'static,
         length: Option<u64>,
     ) -> Result<Answer, Error> {
-        let mut request = self.request(&Method::PUT, path, &[], Upload(from))?;
+        self.upload_with(path, &[], from, length)
+    }
+
+    /// Uploads as [`upload`](Self::upload) does, with parameters.
+    ///
+    /// # Errors
+    /// If the agent cannot be reached, or the source cannot be read.
+    pub fn upload_with(
+        &self,
+        path: &str,
+        query: &[(&str, &str)],
+        from: impl Read + Send + Unpin + 'static,
+        length: Option<u64>,
+    ) -> Result<Answer, Error> {
+        let mut request = self.request(&Method::PUT, path, query, Upload(from))?;
         if let Some(length) = length {
             request.headers_mut().insert(CONTENT_LENGTH, length.into());
         }

@@ -26,6 +26,8 @@ pub(crate) struct Client {
     pub(crate) is_local: bool,
     /// Whether it is sent an answer that takes much memory until it is read.
     is_sent_much: AtomicBool,
+    /// Whether it has closed its half of the connection.
+    has_closed: AtomicBool,
     /// Number of requests that are not yet answered in full.
     open: Arc<AtomicUsize>,
     /// Number of requests that have come.
@@ -75,9 +77,14 @@ impl<B: Body + Unpin> Body for ServedBody<B> {
 }
 
 impl Client {
+    /// Returns whether the client has closed its half of the connection. It may still wait for its answer.
+    pub(crate) fn has_closed(&self) -> bool {
+        self.has_closed.load(Ordering::Relaxed)
+    }
+
     fn new(name: String, ip: Option<IpAddr>, is_local: bool) -> Self {
         let (is_sent_much, requests) = (AtomicBool::new(false), AtomicUsize::new(0));
-        Self { name, ip, is_local, is_sent_much, open: Arc::default(), requests }
+        Self { name, ip, is_local, is_sent_much, has_closed: AtomicBool::new(false), open: Arc::default(), requests }
     }
 
     /// Returns the client of a TCP connection between two addresses.
@@ -171,6 +178,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Attended<S> {
             self.lines.escape(buffer, before, requests);
         }
         if has_ended && is_answering {
+            self.client.has_closed.store(true, Ordering::Relaxed);
             let end = self.end.get_or_insert_with(|| Box::pin(sleep(HALF_CLOSED)));
             ready!(end.as_mut().poll(cx));
         }

@@ -176,6 +176,11 @@ impl Exchange<'_> {
         self.params.call(request, self.head.token.as_deref())
     }
 
+    /// Returns the client.
+    pub(crate) fn client(&self) -> Arc<Client> {
+        Arc::clone(&self.head.client)
+    }
+
     /// Returns the client's token.
     pub(crate) fn token(&self) -> Option<String> {
         self.params.token(self.head.token.as_deref()).map(Cow::into_owned)

@@ -238,7 +238,7 @@ pub(crate) static SUBJECTS: &[(&str, &[Route])] = &[
             "Removes a key from all nodes. The body names it in the same way."),
         row("GET", "snapshot", snapshot::save, "dc stale consistent", "`acl` write", "guide/operating.md#backup-and-restore",
             "Returns all data of the servers as an archive."),
-        row("PUT", "snapshot", snapshot::restore, "dc", "`acl` write", "guide/operating.md#backup-and-restore",
+        row("PUT", "snapshot", snapshot::restore, "dc generation", "`acl` write", "guide/operating.md#backup-and-restore",
             "Replaces all data of the servers by the archive in the body."),
     ]),
     ("Access control", &[

@@ -6,6 +6,7 @@
 mod fetch;
 
 use std::fs::File;
+use std::future::ready;
 use std::io::{self, BufReader, Seek as _, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,8 +16,8 @@ use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use lictor_core::api::acl::Permission;
-use lictor_core::api::snapshot::{Image, Request, Step};
-use lictor_core::api::{Call, Consistency, Error, Read, ReadOptions, Reply, Response, kv, status};
+use lictor_core::api::snapshot::{Image, Request, Step, conditional_id};
+use lictor_core::api::{self, Call, Consistency, Error, Read, ReadOptions, Reply, Response, kv, session, status};
 use lictor_core::id::{Index, Term};
 use rustix::rand::{GetRandomFlags, getrandom};
 use tokio::runtime::Handle;
@@ -121,15 +122,46 @@ async fn receive_archive(exchange: Exchange<'_>) -> Result<HttpResponse, HttpRes
         let known = Call { request: kv::Request::Get { key: "".into(), read }.into(), ..template.clone() };
         call(known).await.map_err(|error| reply::failed(&error))?;
     }
-    let permit = limits.restore().map_err(Refusal::into_response)?;
+    let generation = exchange.params.number("generation").map_err(Refusal::into_response)?.map(Index);
+    let _permit = limits.restore().map_err(Refusal::into_response)?;
+    let client = exchange.client();
     let file = spool(exchange.body, exchange.announced, &limits).await?;
-    // Once the archive is complete, the restore runs to its end even if the client goes away.
-    let restoring = tokio::spawn(async move {
-        let response = restore_file(file, &limits, template, &call).await;
-        drop(permit);
-        response
+    // A client that has closed its half of the connection cannot be told from one that has given up.
+    let call: Backend = Arc::new(move |next: Call| match next.request {
+        api::Request::Snapshot(Request::Restore { step: Step::Piece { .. } | Step::Finish { .. }, .. })
+            if client.has_closed() =>
+        {
+            Box::pin(ready(Err(Error::Invalid(
+                "the snapshot was not restored, because the client closed the connection".to_owned(),
+            ))))
+        }
+        _ => call(next),
     });
-    restoring.await.map_err(|_| reply::failed(&Error::ShuttingDown))
+    Ok(restore_file(file, &limits, generation, template, &call).await)
+}
+
+/// Aborts a restore when it is dropped, unless it was disarmed.
+struct AbortOnDrop(Option<(Backend, Call)>);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        if let (Some((call, abort)), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
+            warn!(
+                "http: the client of a restore has disconnected; the restore is aborted unless it has already committed"
+            );
+            runtime.spawn(call(abort));
+        }
+    }
+}
+
+/// Returns an index that is at least that of the last restore.
+async fn current_generation(template: &Call, call: &Backend) -> Result<Index, Error> {
+    // Every token may make this read.
+    let request = session::Request::Info { id: Uuid::nil().to_string(), read: ReadOptions::default() }.into();
+    match call(Call { request, ..template.clone() }).await? {
+        Response::Sessions(read) => Ok(read.meta.index),
+        _ => Err(Error::NoAnswer),
+    }
 }
 
 /// State to be sent as an archive.
@@ -287,7 +319,13 @@ fn flatten<T>(ended: Result<io::Result<T>, tokio::task::JoinError>) -> io::Resul
 }
 
 /// Verifies a whole archive, then restores its state atomically. One of Consul is converted first.
-async fn restore_file(file: File, limits: &Limits, template: Call, call: &Backend) -> HttpResponse {
+async fn restore_file(
+    file: File,
+    limits: &Limits,
+    generation: Option<Index>,
+    template: Call,
+    call: &Backend,
+) -> HttpResponse {
     let (limit, spool) = (limits.bytes, limits.spool.clone());
     let verifying = spawn_blocking(move || Ok(verified(file, limit, &spool)));
     let (meta, file, left_out) = match flatten(verifying.await) {
@@ -295,15 +333,26 @@ async fn restore_file(file: File, limits: &Limits, template: Call, call: &Backen
         Ok(Err(error)) => return refused(&error),
         Err(error) => return refused(&archive::Error::Io(error)),
     };
+    let generation = match generation {
+        Some(generation) => generation,
+        None => match current_generation(&template, call).await {
+            Ok(generation) => generation,
+            Err(error) => return reply::failed(&error),
+        },
+    };
     let id = match random_id() {
-        Ok(id) => id,
+        Ok(random) => conditional_id(generation, random.as_u64_pair().0),
         Err(error) => return refused(&archive::Error::Io(error)),
     };
     let step = |step| {
         let request = Request::Restore { id, step }.into();
         call(Call { request, ..template.clone() })
     };
-    match feed(file, limit, &step).await {
+    let abort = Call { request: Request::Restore { id, step: Step::Abort }.into(), ..template.clone() };
+    let mut unfinished = AbortOnDrop(Some((Arc::clone(call), abort)));
+    let fed = feed(file, limit, &step).await;
+    unfinished.0 = None;
+    match fed {
         Ok(()) => {
             info!("http: restored snapshot {} ({} bytes)", meta.id, meta.size);
             if left_out.is_empty() {

@@ -57,14 +57,10 @@ pub(crate) fn recover(
         create_directory(&raft)?;
     }
     let mut on_disk = OnDisk { directory, server, folders: Vec::new() };
-    let refuse = |failure: Failure<StartError>| {
-        let path = directory.to_owned();
-        match failure {
-            Failure::Files(error) => error,
-            Failure::Corrupt(corrupt) => StartError::CorruptLog { path, corrupt },
-            other => StartError::Refused { path, why: other.to_string() },
-        }
-    };
+    let refuse = |failure| refusal(directory, failure);
+    if server && directory.join("peers.json").exists() {
+        tracing::warn!("peers.json in the data directory is ignored: for a recovery, move it to {}", recovery::PEERS);
+    }
     let recovered = match recovery::recover_server(&mut on_disk, id) {
         Ok(recovered) => recovered,
         // With its old ID, the server could vote a second time in a term in which it has voted. So the new one is durable before
@@ -112,6 +108,21 @@ pub(crate) fn recover(
         write_peers_info(&directory.join(PEERS_INFO))?;
     }
     Ok(recovered)
+}
+
+/// Reads a server's data directory without changing it.
+pub(crate) fn inspect(directory: &Path) -> Result<Recovered, StartError> {
+    let mut on_disk = OnDisk { directory, server: true, folders: Vec::new() };
+    recovery::recover(&mut on_disk).map_err(|failure| refusal(directory, failure))
+}
+
+fn refusal(directory: &Path, failure: Failure<StartError>) -> StartError {
+    let path = directory.to_owned();
+    match failure {
+        Failure::Files(error) => error,
+        Failure::Corrupt(corrupt) => StartError::CorruptLog { path, corrupt },
+        other => StartError::Refused { path, why: other.to_string() },
+    }
 }
 
 /// Writes the instructions for recovery from the loss of most servers, where operators will look for them.

@@ -19,7 +19,7 @@ use uuid::Uuid;
 
 use crate::disk::{Files, Quota, create_directory, parent, sync_directory};
 use crate::error::StartError;
-use crate::recover::recover;
+use crate::recover::{inspect, recover};
 
 const LOCK: &str = "lock";
 const NODE_ID: &str = "node-id";
@@ -83,6 +83,14 @@ impl DataDir {
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Reads a server's persisted state without changing any file.
+    ///
+    /// # Errors
+    /// If the files cannot be read, or a server would refuse to start from them.
+    pub fn inspect(&self) -> Result<Recovered, StartError> {
+        inspect(&self.path)
     }
 
     /// Reads the persisted state, and repairs the files for further writes. Only a server has a log. The lock is

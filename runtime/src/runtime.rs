@@ -131,6 +131,8 @@ impl Runtime {
                 }
                 let (recovered, files, id) = directory.restore(quota, config.server)?;
                 config.id = id;
+                let refuse = |why| StartError::Refused { path: path.clone().unwrap_or_default(), why };
+                recovered.check(&config).map_err(refuse)?;
                 let (link, disk) = DiskThreads::start(files, events.clone()).map_err(StartError::Thread)?;
                 (recovered, link, Some(disk))
             }

@@ -2,6 +2,7 @@
 
 mod autopilot;
 mod raft;
+mod recover;
 
 use std::process::ExitCode;
 

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use serde_json::Value;
 
+use super::recover;
 use crate::client::{Answer, Client, Error, Options};
 use crate::error::{self, CommandError};
 use crate::help;
@@ -41,6 +42,7 @@ enum Commands {
     ListPeers(ListPeers),
     RemovePeer(RemovePeer),
     TransferLeader(TransferLeader),
+    Recover(recover::Args),
 }
 
 /// Lists the raft peers
@@ -121,6 +123,9 @@ fn run_command(command: Commands) -> Result<(), CommandError> {
             let client = Client::new(args.client).map_err(failed)?;
             client.post("operator/raft/transfer-leader", &query).and_then(Answer::ok).map_err(failed)?;
             say!("Success");
+        }
+        Commands::Recover(args) => {
+            recover::run(args).map_err(|why| CommandError(format!("Error preparing the recovery: {why}")))?;
         }
     }
     Ok(())

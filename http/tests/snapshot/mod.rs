@@ -35,6 +35,7 @@ fn cluster(image: Image, refuse: usize) -> (Steps, impl Fn(Call) -> Ready<Reply>
                 noted.push((id, step));
                 if noted.len() == refuse { Err(Error::NoLeader) } else { Ok(Response::Done(true)) }
             }
+            api::Request::Session(_) => Ok(Response::Sessions(Read { meta: ReadMeta::default(), value: Vec::new() })),
             other => panic!("{other:?}"),
         })
     };

@@ -6,9 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use lictor_core::api::catalog::{Filter, Node, Registration};
 use lictor_core::api::kv::{PutMode, Request as Kv};
-use lictor_core::api::snapshot::{Piece, Request as Snapshot, Step};
+use lictor_core::api::snapshot::{Piece, Request as Snapshot, Step, conditional_id};
 use lictor_core::api::{Error, Read, ReadOptions, Request, Response, catalog};
 use lictor_core::id::{CallId, Index};
+use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::store::Store;
 use lictor_core::time::Duration;
@@ -121,8 +122,13 @@ pub struct Archives {
     /// The task in progress. Without a call, its next request is sent after a pause.
     task: Option<Task>,
     call: Option<CallId>,
-    /// Steps of restorations that were never begun.
+    /// Steps that must be refused: their restore was never begun, or another one has overtaken it.
     strays: BTreeSet<CallId>,
+    /// The index that the operator has seen last.
+    generation: Index,
+    /// An index before the last completed restore, and the index that the current attempt has seen.
+    overtaken: Option<Index>,
+    attempted: Index,
     /// Archive whose restoration may have taken place after the operator had stopped.
     left_open: Option<usize>,
     /// Highest indexes of keys and nodes that it saw.
@@ -141,6 +147,9 @@ impl Archives {
             task: None,
             call: None,
             strays: BTreeSet::new(),
+            generation: Index(0),
+            overtaken: None,
+            attempted: Index(0),
             left_open: None,
             seen: [Index(0); 2],
             counts: Done::default(),
@@ -167,10 +176,15 @@ impl Archives {
             13..15 => Task::ListNodes,
             15..18 if !self.archives.is_empty() => {
                 let archive = self.rng.below(self.archives.len() as u64) as usize;
-                Task::Restore { archive, id: self.rng.uuid(), next: 0 }
+                self.begin_restore(archive)
             }
             _ => Task::Save { id: self.rng.uuid(), number: 0, bytes: Vec::new() },
         }
+    }
+
+    fn begin_restore(&mut self, archive: usize) -> Task {
+        self.attempted = self.generation;
+        Task::Restore { archive, id: conditional_id(self.generation, self.rng.u64()), next: 0 }
     }
 
     /// Returns the next request of a task.
@@ -247,15 +261,16 @@ impl Archives {
             }
             (Task::Restore { archive, next, .. }, Outcome::Answer(_)) if self.is_last(archive, next) => {
                 self.counts.restored += 1;
+                self.overtaken = Some(self.attempted);
                 self.state = self.archives[archive].state.clone();
                 None
             }
             (Task::Restore { archive, id, next }, Outcome::Answer(_)) => {
                 Some(Task::Restore { archive, id, next: next + 1 })
             }
-            (Task::Restore { archive, .. }, Outcome::Refused(Error::RestoreInterrupted)) => {
+            (Task::Restore { archive, .. }, Outcome::Refused(Error::RestoreInterrupted | Error::Invalid(_))) => {
                 self.counts.interrupted += 1;
-                Some(Task::Restore { archive, id: self.rng.uuid(), next: 0 })
+                Some(self.begin_restore(archive))
             }
             (Task::Restore { .. }, Outcome::Refused(error @ Error::MalformedImage(_))) => {
                 return Err(format!("an archive that was saved a moment ago cannot be restored: {error}"));
@@ -317,8 +332,16 @@ impl Workload for Archives {
         if !world.has_clients() {
             return Ok(());
         }
+        let store = world.leader().and_then(|leader| world.agent(leader)).map(|agent| agent.store());
+        self.generation = self.generation.max(store.map_or(Index(0), Store::visible_index));
+        let has_conditions = store.is_some_and(|store| store.protocol() >= Protocol::V10);
         let task = self.task.take().unwrap_or_else(|| self.draw());
         let host = self.rng.below(world.host_count() as u64) as usize;
+        if let Some(generation) = self.overtaken.filter(|_| has_conditions && self.rng.one_in(10)) {
+            // A stalled server passes on a restore that its operator gave up before the last one.
+            let late = Task::Restore { archive: 0, id: conditional_id(generation, self.rng.u64()), next: 0 };
+            self.strays.extend(world.ask(host, Ask::new(self.request(&late)).within(TIMEOUT)));
+        }
         if let Task::Restore { archive, .. } = &task
             && self.rng.one_in(30)
         {
@@ -343,7 +366,10 @@ impl Workload for Archives {
 
     fn handle_answer(&mut self, world: &mut World, id: CallId, _: OpenCall, answer: Answer) -> CheckOutcome {
         if self.strays.remove(&id) {
-            ensure!(!matches!(answer, Answer::Reply(Ok(_))), "a step is taken of a restoration that was never begun");
+            ensure!(
+                !matches!(answer, Answer::Reply(Ok(_))),
+                "a step is accepted of a restore that was never begun, or was overtaken"
+            );
         }
         if self.call.take_if(|call| *call == id).is_none() {
             return Ok(());

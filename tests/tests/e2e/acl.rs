@@ -280,8 +280,9 @@ fn tokens_survive_a_restart_and_travel_in_snapshots() {
     assert_eq!(refused(&one, "", "GET", "/v1/kv/a"), lacks);
 
     for token in ["", &own] {
-        assert_eq!(refused(&one, token, "GET", "/v1/snapshot"), "Permission denied");
-        assert_eq!(refused(&one, token, "PUT", "/v1/snapshot"), "Permission denied");
+        for method in ["GET", "PUT"] {
+            assert!(refused(&one, token, method, "/v1/snapshot").ends_with(r#"lacks acl = "write""#));
+        }
     }
     let archive = ask(&one, ROOT, "GET", "/v1/snapshot", "");
     assert_eq!(archive.status, 200);

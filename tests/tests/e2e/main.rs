@@ -29,6 +29,7 @@ mod logs;
 mod metrics;
 mod netns;
 mod operator;
+mod recovery;
 mod replace;
 mod resolvers;
 mod security_page;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::Agent;
 use super::calls::{Caller, resend};
 use super::raft_view::RaftView;
+use crate::agent::services::events;
 use crate::api::{Error, Reply, Response, snapshot};
 use crate::id::Index;
 use crate::io::{Notice, Output, ServerEvent};
@@ -137,7 +138,13 @@ impl Agent {
         let replaces_much =
             matches!(command, Command::Restore { step: snapshot::Step::Finish { .. } | snapshot::Step::Abort, .. });
         let before = replaces_much.then(|| self.store.clone());
+        let restored_at = self.store.restored_at();
         let applied = self.store.apply(index, command);
+        if self.store.restored_at() != restored_at && self.raft.is_leader() {
+            events::announce_restore(&self.cx, &mut self.membership.gossip, &mut self.rng);
+            // Gossip sends the event from its timer.
+            (self.open_batch, self.owes_timeouts) = (true, true);
+        }
         self.storage.snapshots.retire(before);
         applied.touched.iter().for_each(|change| self.handle_change(change));
         applied.response

@@ -33,11 +33,29 @@ pub enum Request {
     /// step.
     Restore {
         /// A new ID for each restoration, so that two cannot get mixed up. Steps of the one that was completed last change
-        /// nothing.
+        /// nothing. An ID from [`conditional_id`] also keeps the restore from following a newer one.
         id: Uuid,
         /// The step.
         step: Step,
     },
+}
+
+/// The bits of a conditional ID that hold its generation. The others are the variant of the UUID.
+const GENERATION_MASK: u64 = (1 << 62) - 1;
+
+/// Returns the ID of a restore that fails if another restore has completed after `generation`.
+///
+/// `generation` is the index of any read that the client has made. Ordinary writes do not affect the condition. It is part of the ID, so
+/// every step and every late copy of a step carries it. Servers ignore the condition until protocol 10 is in force.
+#[must_use]
+pub fn conditional_id(generation: Index, random: u64) -> Uuid {
+    let bytes = Uuid::from_u64_pair(random, generation.0.min(GENERATION_MASK)).into_bytes();
+    uuid::Builder::from_custom_bytes(bytes).into_uuid()
+}
+
+/// Returns the generation in an ID from [`conditional_id`].
+pub(crate) fn generation_of(id: Uuid) -> Option<Index> {
+    (id.get_version() == Some(uuid::Version::Custom)).then(|| Index(id.as_u64_pair().1 & GENERATION_MASK))
 }
 
 /// One step of a restoration.

@@ -166,8 +166,10 @@ impl Drill {
         let running = |server: bool| {
             world.agents().map(|(host, _)| host).filter(move |host| world.hosts[*host].config.server == server)
         };
-        let hosts: BTreeSet<usize> =
+        let mut hosts: BTreeSet<usize> =
             [world.leader(), running(true).last(), running(false).last()].into_iter().flatten().collect();
+        // Each server of a secondary datacenter has a cache of its own, and a client agent may ask any of them.
+        hosts.extend(running(true).filter(|_| !world.is_primary()));
         let probes = |token: &str, requests: &[Request]| -> Vec<Probe> {
             let token = if token == MASTER { token.to_owned() } else { secret(token) };
             let at = |host: usize| requests.iter().map(move |request| (host, request.clone()));

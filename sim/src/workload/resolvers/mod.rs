@@ -200,8 +200,10 @@ impl Resolvers {
         let Some(paused) = self.plan.paused.filter(|paused| is_settled && is_independent(*paused)) else {
             return Ok(());
         };
+        // After a pause, a server has waited in vain for its tokens, and the down policy may hide all instances.
+        let may_hide = world.plan.has_access_control();
         ensure!(
-            is_whole || *homes == [paused] && code != Code::NoSuchName,
+            is_whole || *homes == [paused] && (code != Code::NoSuchName || may_hide),
             "only {} is ever paused, and after {:?} {host} has {code:?} and {found:?} for {name}",
             datacenter_name(paused),
             world.now().since(*begun),

@@ -31,6 +31,8 @@ pub(crate) struct Attempt {
     pub(crate) resend: Duration,
     /// Whether the message names no [run](crate::rpc::Forward::run) of the server, which therefore only tells its run.
     pub(crate) is_inquiry: bool,
+    /// The run that the message names; 0 if it names none.
+    pub(crate) run: u64,
 }
 
 /// The facts about a forwarded call whose timeout has passed.

@@ -9,6 +9,9 @@
 //! and new calls wait for what they say. Gossip takes longer than that to notice a death; but what it says counts at
 //! once.
 //!
+//! A write whose outcome would be unknown if its server had restarted is sent only to a leader that has confirmed its term, or a server
+//! that has confirmed its run, a moment ago. An idle agent asks first, which takes a round trip.
+//!
 //! If the servers still name that leader after their election timeout, only this agent cannot reach it. One of them
 //! relays the calls until the leader answers again.
 
@@ -29,8 +32,8 @@ const SHUFFLES_PER_SERVER: usize = 64;
 /// The most servers that one leader query goes to.
 const ASK_AT_ONCE: usize = 8;
 
-/// The time for which a silent server's run ID is trusted. Asking for it again takes a round trip.
-const RUN_TTL: Duration = Duration::from_secs(10);
+/// The time for which a confirmed run ID is trusted. It is shorter than a restart.
+const RUN_TTL: Duration = Duration::from_millis(100);
 
 /// A server that can be asked.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +44,8 @@ struct KnownServer {
     heard: Instant,
     /// Its run ID; 0 if unknown.
     run: u64,
+    /// The time at which it last confirmed that run.
+    run_confirmed: Instant,
 }
 
 /// The servers that a client agent can ask, and the leader among them.
@@ -59,6 +64,10 @@ pub(crate) struct ServerRouter {
     former: Option<LeaderInfo>,
     /// The time of the last leader query.
     asked: Option<Instant>,
+    /// The server that last confirmed that it leads a term, and when.
+    confirmed: Option<(PeerId, Term, Instant)>,
+    /// The times of the first and the last request for a confirmation that is still missing.
+    confirming: Option<(Instant, Instant)>,
 }
 
 impl ServerRouter {
@@ -72,6 +81,8 @@ impl ServerRouter {
             relay: None,
             former: None,
             asked: None,
+            confirmed: None,
+            confirming: None,
         }
     }
 
@@ -119,17 +130,52 @@ impl ServerRouter {
         self.list.iter().find(|server| server.id == id).map(|server| server.heard)
     }
 
-    /// Returns the run of a server that was heard a moment ago; else 0.
+    /// Returns the run of a server that has confirmed it a moment ago; else 0.
     pub(crate) fn run(&self, now: Instant, id: PeerId) -> u64 {
-        let known = self.list.iter().find(|server| server.id == id && now.since(server.heard) < RUN_TTL);
+        let known = self.list.iter().find(|server| server.id == id && now.since(server.run_confirmed) < RUN_TTL);
         known.map_or(0, |server| server.run)
     }
 
     /// Learns the run of a server.
-    pub(crate) fn learn_run(&mut self, id: PeerId, run: u64) {
+    pub(crate) fn learn_run(&mut self, now: Instant, id: PeerId, run: u64) {
         if let Some(known) = self.list.iter_mut().find(|known| known.id == id) {
-            known.run = run;
+            (known.run, known.run_confirmed) = (run, now);
         }
+    }
+
+    /// Returns whether the leader has confirmed its term within `fresh`.
+    pub(crate) fn is_leader_confirmed(&self, now: Instant, fresh: Duration) -> bool {
+        let is_current = |leader: LeaderInfo| {
+            self.confirmed.is_some_and(|(id, term, at)| (id, term) == (leader.id, leader.term) && now.since(at) < fresh)
+        };
+        self.leader.is_some_and(is_current)
+    }
+
+    /// Records that a server has shown that its present run leads a term. Returns whether calls may be waiting for that.
+    pub(crate) fn confirm_leader(&mut self, now: Instant, id: PeerId, term: Term) -> bool {
+        if self.confirmed.is_some_and(|(_, known, _)| known > term)
+            && self.leader.is_none_or(|leader| leader.term != term)
+        {
+            return false;
+        }
+        self.confirmed = Some((id, term, now));
+        self.confirming.take().is_some()
+    }
+
+    /// Returns the leader if it should be asked to confirm its term, at most once in `interval`. Suspects a leader that has not done so
+    /// within `timeout`.
+    pub(crate) fn poll_confirmation(&mut self, now: Instant, interval: Duration, timeout: Duration) -> Option<PeerId> {
+        let first = match self.confirming {
+            Some((_, last)) if now.since(last) < interval => return None,
+            Some((first, _)) => first,
+            None => now,
+        };
+        self.confirming = Some((first, now));
+        if now.since(first) >= timeout {
+            self.confirming = None;
+            self.suspect_leader(now);
+        }
+        self.leader.map(|leader| leader.id)
     }
 
     /// Returns the time of the last message from any server.
@@ -162,7 +208,13 @@ impl ServerRouter {
         for server in live {
             if self.list.iter().all(|known| known.id != server.id) {
                 let place = self.rng.below(self.list.len() as u64 + 1);
-                let known = KnownServer { id: server.id, address: server.address, heard: Instant::ZERO, run: 0 };
+                let known = KnownServer {
+                    id: server.id,
+                    address: server.address,
+                    heard: Instant::ZERO,
+                    run: 0,
+                    run_confirmed: Instant::ZERO,
+                };
                 self.list.insert(usize::try_from(place).unwrap_or(0), known);
             }
         }
@@ -201,7 +253,7 @@ impl ServerRouter {
             (None, None) => true,
         };
         if is_new {
-            self.leader = Some(reported);
+            (self.leader, self.confirming) = (Some(reported), None);
             self.suspect.take_if(|(suspect, _)| *suspect != reported);
         }
         is_new && !self.is_leader_suspect()

@@ -17,6 +17,15 @@ use crate::rng::Rng;
 /// The ID of the service that every server has.
 const CONSUL: &str = "consul";
 
+/// The name of the event by which the leader announces a restore. It is not listed.
+const RESTORED: &str = "_lictor-restored";
+
+/// Has all agents compare their registrations with the catalog, which a restore has replaced.
+pub(crate) fn announce_restore(cx: &Context, gossip: &mut Gossip, rng: &mut Rng) {
+    // If this agent is leaving, the periodic comparison corrects the catalog.
+    let _ = fire(cx, gossip, rng, Event { name: RESTORED.to_owned(), ..Event::default() });
+}
+
 /// Validates an event.
 ///
 /// # Errors
@@ -55,6 +64,10 @@ impl Services {
     /// Returns `None` if it cannot be decoded.
     pub(crate) fn handle_event(&mut self, cx: &mut Context, timed: TimedEvent) -> Option<Delivery> {
         let event = event::decode(timed)?;
+        if event.name == RESTORED {
+            self.registrations.handle_restore(cx.now);
+            return Some(Delivery { event, is_listed: false, evicted: None });
+        }
         let target = Target { node: &cx.config.name, services: &self.own_services(cx) };
         // The filters of another agent's event may be invalid.
         let is_selected = Audience::of(&event).is_ok_and(|audience| audience.has(&target));

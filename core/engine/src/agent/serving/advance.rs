@@ -22,6 +22,8 @@ enum Step {
     Refuse,
     /// Waits until this client agent knows a server to ask.
     AwaitServer,
+    /// Waits until the leader has confirmed its term to this client agent.
+    AwaitConfirmation,
     /// Waits for a leader that serves, and is retried after this pause at the latest.
     AwaitLeader(Duration),
     /// Waits until a quorum has confirmed that this server leads.
@@ -95,6 +97,7 @@ impl Agent {
             }
             Step::Refuse => self.refuse(ticket),
             Step::AwaitServer => self.await_server(ticket),
+            Step::AwaitConfirmation => self.await_confirmation(ticket),
             Step::AwaitLeader(pause) => self.calls.hold(ticket, self.cx.now + pause),
             Step::AwaitQuorum => self.confirm_leadership(ticket),
             Step::AwaitApplied(index, deadline) => self.calls.enter(ticket, Stage::CatchingUp(index), deadline),
@@ -159,9 +162,13 @@ impl Agent {
     /// Returns the step of a call on a client agent.
     fn route_to_server(&self, open: &OpenCall, target: Target) -> Step {
         let router = &self.membership.router;
+        // A leader that steps down refuses calls for two heartbeat intervals before it exits.
+        let needs_confirmation = !open.call.request.is_idempotent()
+            && !router.is_leader_confirmed(self.cx.now, self.cx.config.raft.heartbeat_interval);
         match (target, router.leader()) {
             // A client agent passes nothing on for other agents.
             _ if open.caller.is_agent() => Step::Refuse,
+            (Target::Leader, Some(_)) if needs_confirmation => Step::AwaitConfirmation,
             (Target::Leader, Some(leader)) => Step::Forward(leader.id, Some(leader.term)),
             (Target::Leader, None) => router.relay().map_or(Step::AwaitServer, Step::Relay),
             _ => router.first().map_or(Step::AwaitServer, |to| Step::Forward(to, None)),

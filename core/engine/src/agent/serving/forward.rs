@@ -36,7 +36,11 @@ impl Agent {
         let has_timeout = call.request.is_idempotent() || !self.cx.config.server;
         let resend = self.first_resend(call);
         let due = if has_timeout { give_up.min(self.cx.now + resend) } else { give_up };
-        self.calls.enter(ticket, Stage::Forwarded(Attempt { to, term, give_up, resend, is_inquiry: false }), Some(due));
+        self.calls.enter(
+            ticket,
+            Stage::Forwarded(Attempt { to, term, give_up, resend, is_inquiry: false, run: 0 }),
+            Some(due),
+        );
         self.send_forward(ticket);
     }
 
@@ -57,7 +61,7 @@ impl Agent {
         let needs_run = attempt.term.is_none() && !call.request.is_idempotent();
         let router = self.membership.router_for(&self.cx.config, call.datacenter.as_deref());
         let run = router.filter(|_| needs_run).map_or(0, |router| router.run(self.cx.now, to));
-        attempt.is_inquiry = needs_run && run == 0;
+        (attempt.is_inquiry, attempt.run) = (needs_run && run == 0, run);
         let term = attempt.term.unwrap_or(ANY_SERVER);
         self.send(to, Body::Forward(Forward { id: CallId(ticket.0), origin: self.calls.run_id, term, run, call }));
     }
@@ -97,6 +101,15 @@ impl Agent {
         } else {
             self.hold(ticket);
         }
+    }
+
+    /// Holds a write on a client agent until the leader has confirmed its term.
+    pub(super) fn await_confirmation(&mut self, ticket: Ticket) {
+        let interval = self.cx.config.raft.heartbeat_interval;
+        if let Some(leader) = self.membership.router.poll_confirmation(self.cx.now, interval, RESEND_AFTER) {
+            self.send(leader, Body::LeaderQuery);
+        }
+        self.hold(ticket);
     }
 
     /// Asks the servers who leads, unless they were asked a moment ago.

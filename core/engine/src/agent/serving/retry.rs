@@ -37,11 +37,27 @@ impl Agent {
                     // Another server may reach the leader.
                     self.membership.router.deprioritize(from);
                 }
+                // Only the run that a write was meant for answers it.
+                let mut has_waiting_calls = false;
+                if let Some(router) = self.membership.router_for(&self.cx.config, open.call.datacenter.as_deref())
+                    && !open.call.request.is_idempotent()
+                {
+                    match attempt.term {
+                        Some(term) if reply.is_ok() => {
+                            has_waiting_calls = router.confirm_leader(self.cx.now, from, term);
+                        }
+                        None if attempt.run != 0 => router.learn_run(self.cx.now, from, attempt.run),
+                        _ => {}
+                    }
+                }
                 self.calls.reply(ticket, reply);
+                if has_waiting_calls {
+                    self.advance_held();
+                }
             }
             ForwardOutcome::OtherRun { named, run } => {
                 if let Some(router) = self.membership.router_for(&self.cx.config, open.call.datacenter.as_deref()) {
-                    router.learn_run(from, run);
+                    router.learn_run(self.cx.now, from, run);
                 }
                 if named != 0 {
                     // The server has restarted, and its previous run may have carried the call out.
@@ -173,8 +189,14 @@ impl Agent {
     pub(in crate::agent) fn learn_leader(&mut self, from: PeerId, leader: Option<LeaderInfo>) {
         let raft = &self.cx.config.raft;
         let timeout = raft.election_timeout + raft.election_spread;
-        if self.membership.router.handle_leader(self.cx.now, from, leader, timeout) {
+        let (now, router) = (self.cx.now, &mut self.membership.router);
+        let is_new = router.handle_leader(now, from, leader, timeout);
+        let own_term = leader.filter(|leader| leader.id == from).map(|leader| leader.term);
+        let has_waiting_calls = own_term.is_some_and(|term| router.confirm_leader(now, from, term));
+        if is_new {
             self.handle_new_leader();
+        } else if has_waiting_calls {
+            self.advance_held();
         }
     }
 

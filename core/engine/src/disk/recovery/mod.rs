@@ -43,6 +43,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use crate::config::Config;
 use crate::file::{FileName, FileOp};
 use crate::id::{PeerId, WriteSeq};
 use crate::keyring;
@@ -119,7 +120,31 @@ impl Recovered {
     pub fn protocol(&self) -> Protocol {
         let in_force = self.snapshot.as_ref().map_or_else(Protocol::default, |snapshot| snapshot.store.protocol());
         // A crash may have left a command, but not the header of the segment that it was to begin.
-        in_force.max(self.log.protocol()).max(needed(&self.log.entries))
+        let upgraded = self.log.entries.iter().filter_map(upgrade_in).max().unwrap_or_default();
+        in_force.max(self.log.protocol()).max(needed(&self.log.entries)).max(upgraded)
+    }
+
+    /// Checks that a server with this configuration can take part in its cluster with the recovered state.
+    ///
+    /// # Errors
+    /// Returns the reason and the remedy if `max_protocol` is below the protocol in force, or if [`PEERS`] does not name the server.
+    pub fn check(&self, config: &Config) -> Result<(), String> {
+        let (needed, most) = (self.protocol(), config.protocol);
+        if config.server && needed > most {
+            return Err(format!(
+                "max_protocol is {most}, but this server's data already needs protocol {needed}. Remove max_protocol. To go back to an \
+                 earlier release, restore a snapshot from before the upgrade into empty data directories"
+            ));
+        }
+        let Some(forced) = self.forced.as_ref().filter(|forced| !forced.servers.contains_key(&config.id)) else {
+            return Ok(());
+        };
+        let (own, address) = (config.id, config.address);
+        let problem = match forced.servers.iter().find(|(_, server)| server.address == address) {
+            Some((id, _)) => format!("names this server's address {address} with the ID {id}"),
+            None => "does not name this server".to_owned(),
+        };
+        Err(format!("{PEERS} {problem}, but node-id is {own}. Correct the file, or remove it, and start again"))
     }
 
     /// Returns the latest members in the log or the snapshot.
@@ -136,6 +161,15 @@ pub(crate) fn needed<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> Protoc
         Payload::Noop | Payload::Configuration(_) => Protocol::default(),
     };
     entries.into_iter().map(version).max().unwrap_or_default()
+}
+
+/// Returns the protocol that an entry puts in force, if it is an upgrade. The command itself needs only protocol 8.
+fn upgrade_in(entry: &Entry) -> Option<Protocol> {
+    let Payload::Command(bytes) = &entry.payload else { return None };
+    match (Command::version_of(bytes) == Protocol::V8).then(|| Command::decode(bytes, Protocol::NEWEST))? {
+        Ok(Command::Upgrade { to }) => Some(to.min(Protocol::NEWEST)),
+        _ => None,
+    }
 }
 
 fn latest_members<'a>(log: &'a wal::Recovered, snapshot: Option<&'a Snapshot>) -> Option<&'a Configuration> {

@@ -223,6 +223,11 @@ impl Registrations {
         self.tokens.update(acl);
     }
 
+    /// Schedules a comparison with the catalog, which a restore has replaced.
+    pub(crate) fn handle_restore(&mut self, now: Instant) {
+        self.sync.handle_restore(now, &mut self.rng);
+    }
+
     /// Handles a change of the agent's tokens.
     pub fn handle_new_token(&mut self, now: Instant) {
         self.sync.handle_new_token(now);

@@ -494,6 +494,12 @@ impl Sync {
         }
     }
 
+    /// Compares soon, but not at the same time as all other agents. An open comparison may have read the former catalog.
+    pub(super) fn handle_restore(&mut self, now: Instant, rng: &mut Rng) {
+        let soon = now + rng.duration(Duration::ZERO, self.scaled(MAX_STAGGER));
+        (self.comparison, self.next_comparison) = (None, self.next_comparison.min(soon));
+    }
+
     /// Compares at once, as what was refused may be allowed.
     pub(super) fn handle_new_token(&mut self, now: Instant) {
         (self.comparison, self.next_comparison) = (None, now);

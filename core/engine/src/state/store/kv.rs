@@ -300,6 +300,27 @@ impl Table {
         Self { tombstones: Tombstones::default(), locks: self.locks.restored(index), changed: index, ..self }
     }
 
+    /// Starts lock delays after a restore at `index`, for the keys that were held or delayed in the `former` table and are free now.
+    /// Their holders may still be working. `sessions` are those of the former state.
+    pub(super) fn inherit_delays<'a>(
+        &mut self,
+        index: Index,
+        former: &Self,
+        sessions: impl Iterator<Item = &'a Session>,
+    ) {
+        let delayed = former.delays_after(None).map(|(key, delay)| (key, Delay { since: index, ..delay }));
+        let held = sessions.filter_map(|session| Some((session.id, Delay::after(index, session)?)));
+        let held = held.flat_map(|(id, delay)| former.locks.held_by(id).map(move |key| (key, delay)));
+        // Servers settle deletions at different times, and must all get the same result.
+        let exists = |key: &Key| former.rows.get(key).is_some_and(|row| former.backlog.pending(&row).deleted.is_none());
+        for (key, delay) in delayed.chain(held.filter(|(key, _)| exists(key))) {
+            let is_free = self.rows.get(key).is_none_or(|row| row.session.is_none());
+            if is_free && self.locks.delay_of(key).is_none_or(|known| known.length < delay.length) {
+                self.locks.delay(key.clone(), delay);
+            }
+        }
+    }
+
     /// Releases or deletes the keys of sessions that have ended, and starts their lock delays: at once, or step by step if there are
     /// many. Returns the changes.
     pub(super) fn end_sessions(&mut self, index: Index, sessions: Vec<Arc<Session>>) -> Vec<StoreChange> {

@@ -63,6 +63,11 @@ impl Locks {
         }
     }
 
+    /// Returns the keys that a session holds.
+    pub(super) fn held_by(&self, session: SessionId) -> impl Iterator<Item = &Key> {
+        self.held.get(&session).into_iter().flatten()
+    }
+
     /// Releases all keys that a session holds, and returns them.
     pub(super) fn release_all(&mut self, session: SessionId) -> OrdSet<Key> {
         self.held.remove(&session).unwrap_or_default()

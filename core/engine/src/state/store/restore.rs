@@ -15,13 +15,16 @@ use uuid::Uuid;
 use super::image::{Damaged, Decoder};
 use super::table::after;
 use super::{Applied, Store, StoreChange};
-use crate::api::snapshot::Step;
+use crate::api::snapshot::{Step, generation_of};
 use crate::api::{Error, Response};
 use crate::id::Index;
 use crate::protocol::Protocol;
 
 /// The limit of an image's index. A restored index raises all later ones, and there is none to spare beyond 64 bits.
 const MAX_INDEX: Index = Index(1 << 62);
+
+const OVERTAKEN: &str =
+    "the snapshot was not restored, because another restore has completed since this one was requested";
 
 /// An image that is to replace the state of a store. Every restoration reads its image by this type, and whoever only wants to
 /// know whether one would succeed does, too.
@@ -142,6 +145,9 @@ impl Store {
         let done = match step {
             // These are late copies of steps that were repeated. Carried out again, they would undo all writes since.
             _ if self.restored == Some(id) && self.protocol >= Protocol::V9 => Ok(()),
+            _ if self.protocol >= Protocol::V10 && generation_of(id).is_some_and(|seen| seen < self.restored_at) => {
+                Err(Error::Invalid(OVERTAKEN.to_owned()))
+            }
             Step::Piece { number, bytes } => self.stage(id, number, bytes),
             Step::Finish { pieces } => self.finish_restore(id, pieces, &mut changes),
             Step::Abort => {
@@ -215,7 +221,10 @@ impl Store {
         } = image;
         self.shift = self.shift.max(above.0.saturating_sub(self.applied.0));
         let at = self.visible_index();
-        self.kv = kv.restored(at);
+        let former = std::mem::replace(&mut self.kv, kv.restored(at));
+        if self.protocol >= Protocol::V10 {
+            self.kv.inherit_delays(at, &former, self.sessions.iter().map(|session| &**session));
+        }
         self.catalog = catalog.restored(at);
         self.sessions = sessions.restored(at);
         self.queries = queries.restored(at);

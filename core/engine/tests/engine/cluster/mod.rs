@@ -10,6 +10,8 @@ mod guarded;
 mod linearizability;
 mod operator;
 mod reconcile;
+mod restarts;
+mod restores;
 mod revocation;
 mod sessions;
 mod upgrade;

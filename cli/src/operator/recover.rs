@@ -1,0 +1,95 @@
+//! `lictor operator raft recover`: writes `raft/peers.json` into the data directory of a stopped server.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use lictor_core::id::PeerId;
+use lictor_core::raft::Configuration;
+use lictor_core::recovery::PEERS;
+use lictor_core::wal;
+use lictor_runtime::DataDir;
+use serde_json::{Value, json};
+
+/// Prepares a stopped server for recovery from a lost quorum
+#[derive(Debug, clap::Args)]
+#[command(
+    disable_help_flag = true,
+    long_about = "Prepares a stopped server for recovery from a lost quorum. Writes raft/peers.json with the servers that are \
+                  left, and\nprints what may be lost. Run it with the same -servers on each of them, then start them.\n\n    $ \
+                  lictor operator raft recover -data-dir=/var/lib/lictor -servers=10.1.0.1:8300,10.1.0.2:8300"
+)]
+pub(super) struct Args {
+    /// Data directory of the server.
+    #[arg(long, value_name = "path")]
+    data_dir: PathBuf,
+    /// Addresses of all servers that are left, IP:port, separated by commas. [default: this server alone]
+    #[arg(long, value_name = "addresses", value_delimiter = ',')]
+    servers: Vec<SocketAddr>,
+}
+
+pub(super) fn run(Args { data_dir, servers }: Args) -> Result<(), String> {
+    if !data_dir.join(wal::DIRECTORY).is_dir() {
+        return Err(format!("{} is not the data directory of a server", data_dir.display()));
+    }
+    let file = data_dir.join(PEERS);
+    if file.exists() {
+        return Err(format!("{} exists already: start the server, or remove the file", file.display()));
+    }
+    let directory = DataDir::open(data_dir).map_err(|error| error.to_string())?;
+    let recovered = directory.inspect().map_err(|error| error.to_string())?;
+    let known = recovered.configuration().cloned().unwrap_or_default();
+    let kept = survivors(&known, directory.node_id(), &servers)?;
+
+    let (stay, go): (Vec<_>, Vec<_>) = known.servers.iter().partition(|(id, _)| kept.contains(id));
+    let list: Value =
+        stay.iter().map(|(id, server)| json!({ "id": id.to_string(), "address": server.address })).collect();
+    std::fs::write(&file, format!("{list:#}\n"))
+        .map_err(|error| format!("cannot write {}: {error}", file.display()))?;
+
+    let last = recovered.log.last();
+    say!("Wrote {}", file.display());
+    stay.iter().for_each(|(id, server)| say!("Keeps    {} ({id})", server.address));
+    go.iter().for_each(|(id, server)| say!("Removes  {} ({id})", server.address));
+    say!("This server's log ends at entry {} of term {}.", last.index, last.term);
+    say!("Writes that reached only the removed servers are lost, even if they were acknowledged.");
+    say!("Unacknowledged writes in the remaining logs take effect.");
+    say!("Empty the data directory of a removed server before you start it again.");
+    Ok(())
+}
+
+/// Returns the IDs of the servers at these addresses, which must include the server `own`. Without addresses, returns that one alone.
+fn survivors(known: &Configuration, own: PeerId, addresses: &[SocketAddr]) -> Result<Vec<PeerId>, String> {
+    let Some(this) = known.servers.get(&own) else {
+        return Err(format!("this server ({own}) is not a member in its own log: recover from another server"));
+    };
+    if !addresses.is_empty() && !addresses.contains(&this.address) {
+        return Err(format!("-servers must include this server, {}", this.address));
+    }
+    let id_at = |address: &SocketAddr| {
+        let found = known.servers.iter().find(|(_, server)| server.address == *address).map(|(id, _)| *id);
+        found.ok_or_else(|| {
+            let all: Vec<String> = known.servers.values().map(|server| server.address.to_string()).collect();
+            format!("no server of this cluster had the address {address}; its servers are {}", all.join(", "))
+        })
+    };
+    addresses.iter().map(id_at).chain([Ok(own)]).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use lictor_core::raft::Server;
+
+    use super::*;
+
+    #[test]
+    fn survivors_are_known_and_include_this_server() {
+        let (id, address) = (PeerId::numbered, |n: u64| format!("10.0.0.{n}:8300").parse::<SocketAddr>().unwrap());
+        let mut known = Configuration::default();
+        known.servers.extend((1..=3).map(|n| (id(n), Server { address: address(n), voter: true })));
+        assert_eq!(survivors(&known, id(1), &[]), Ok(vec![id(1)]));
+        assert!(survivors(&known, id(1), &[address(2), address(1)]).unwrap().contains(&id(2)));
+        assert!(survivors(&known, id(1), &[address(2)]).unwrap_err().contains("must include"));
+        assert!(survivors(&known, id(1), &[address(1), address(4)]).unwrap_err().contains("10.0.0.4:8300"));
+        assert!(survivors(&known, id(4), &[]).unwrap_err().contains("not a member"));
+    }
+}

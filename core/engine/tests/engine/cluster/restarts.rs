@@ -1,0 +1,33 @@
+//! A server that has restarted does not fail the writes of idle client agents.
+
+use lictor_core::api::Consistency;
+use lictor_core::config::DownPolicy;
+
+use super::guarded::{CLIENT, ROOT, guarded};
+use crate::world::{DONE, SECOND, get, put};
+
+#[test]
+fn first_write_after_a_restart_of_the_leader_succeeds() {
+    for seed in 0..6 {
+        let mut world = guarded(seed, DownPolicy::ExtendCache);
+        assert_eq!(world.ask_as(CLIENT, ROOT, put("k", "1")), DONE);
+        let leader = world.leader().unwrap();
+        world.crash(leader);
+        world.restart(leader);
+        world.run(SECOND * 3);
+        if seed % 2 == 0 {
+            // A read does not show that the term has changed.
+            world.ask_as(CLIENT, ROOT, get("k", Consistency::Default)).unwrap();
+        }
+        assert_eq!(world.ask_as(CLIENT, ROOT, put("k", "2")), DONE, "seed {seed}");
+    }
+}
+
+#[test]
+fn write_waits_for_the_successor_of_a_leader_that_died_unnoticed() {
+    let mut world = guarded(1, DownPolicy::ExtendCache);
+    assert_eq!(world.ask_as(CLIENT, ROOT, put("k", "1")), DONE);
+    world.run(SECOND);
+    world.crash(world.leader().unwrap());
+    assert_eq!(world.ask_as(CLIENT, ROOT, put("k", "2")), DONE);
+}
