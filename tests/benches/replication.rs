@@ -62,9 +62,9 @@ fn main() {
 /// Starts the only server of a datacenter.
 fn start(number: usize, directory: &Path) -> Agent {
     let mut options = server_of(1, &format!("s{number}"), directory);
-    options.extend([format!("-datacenter=dc{number}"), format!("-bind=127.0.78.{number}"), ACL.to_owned()]);
+    options.extend([format!("-datacenter=dc{number}"), format!("-bind=127.0.79.{number}"), ACL.to_owned()]);
     options.extend(["-serf-wan-port=8302", "-log-level=warn"].map(str::to_owned));
-    options.extend((number > 1).then(|| "-retry-join-wan=127.0.78.1".to_owned()));
+    options.extend((number > 1).then(|| "-retry-join-wan=127.0.79.1".to_owned()));
     let agent = Agent::start(&options);
     agent.wait_for_leader();
     agent
