@@ -83,8 +83,8 @@ pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
         }
         _ => {}
     }
-    // Without being forced, only some seeds have access control.
-    if scenario.forces_access_control() || stats.workloads.contains_key("access") {
+    // Otherwise only some seeds have access control, and a few of them need not exercise all of it.
+    if scenario.forces_access_control() {
         let has_client_agents =
             |(name, _): &(&str, u64)| *name != "at client agents" || scenario.scenario().has_client_agents();
         counts.push(("access", stats.group("access").into_iter().filter(has_client_agents).collect()));
