@@ -80,8 +80,8 @@ async fn job_output_arrives_and_session_end_kills_job() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("numbers");
     let name = file.display();
-    let job_path =
-        run(&handle, &format!("trap 'exit 1' TERM; sleep 1000 & echo $! >>{name}; echo $$ >>{name}; wait")).await;
+    let command = format!("trap 'exit 1' TERM; sh -c 'echo $$ >>{name}; exec sleep 1000' & echo $$ >>{name}; wait");
+    let job_path = run(&handle, &command).await;
     let numbers = lines(&file, 2).await;
     let destroy = session::Request::Destroy { id: job_path.session().to_string() };
     assert_eq!(ask(&handle, destroy).await, Some(Response::Done(true)));

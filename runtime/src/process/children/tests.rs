@@ -166,7 +166,9 @@ async fn terminate_reaches_the_whole_group() {
     let file = directory.path().join("numbers");
     let mut fixture = Fixture::new();
     let name = file.display();
-    fixture.start(line(&format!("trap 'echo bye; exit 7' TERM; sleep 1000 & echo $! >{name}; wait")), PLENTY);
+    // A forked shell drops a signal that arrives before it has reset the trap, so the child reports after its `exec`.
+    let command = format!("trap 'echo bye; exit 7' TERM; sh -c 'echo $$ >{name}; exec sleep 1000' & wait");
+    fixture.start(line(&command), PLENTY);
     let sleeper = numbers(&file, 1).await[0];
     fixture.signal(Signal::Terminate);
     assert_eq!(fixture.follow_through(), (b"bye\n".to_vec(), exited(7)));
