@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
-use lictor_core::api::operator::{Autopilot, Health, Peer, RaftConfiguration, Request, ServerHealth, Usage};
+use lictor_core::api::operator::{Autopilot, Health, Peer, RaftConfiguration, Request, ServerHealth, Usage, Writes};
 use lictor_core::id::{Index, PeerId};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -251,6 +251,11 @@ pub(crate) struct HealthJson<'h> {
     healthy: bool,
     failure_tolerance: usize,
     servers: Vec<ServerHealthJson<'h>>,
+    /// Consul has neither this field nor the next, so both are absent while writes work.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    writes: Option<Writes>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    write_failure: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -270,13 +275,21 @@ struct ServerHealthJson<'h> {
     healthy: bool,
     voter: bool,
     stable_since: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    problem: Option<String>,
 }
 
 impl<'h> HealthJson<'h> {
     /// Converts the health at `now`.
     pub(crate) fn new(health: &'h Health, now: SystemTime) -> Self {
         let servers = health.servers.iter().map(|server| ServerHealthJson::new(server, now)).collect();
-        Self { healthy: health.healthy, failure_tolerance: health.failure_tolerance, servers }
+        Self {
+            healthy: health.healthy,
+            failure_tolerance: health.failure_tolerance,
+            servers,
+            writes: Some(health.writes()).filter(|writes| !health.healthy && *writes != Writes::Working),
+            write_failure: health.write_failure.as_ref().map(ToString::to_string),
+        }
     }
 }
 
@@ -296,6 +309,7 @@ impl<'h> ServerHealthJson<'h> {
             healthy: server.healthy,
             voter: server.voter,
             stable_since: humantime::format_rfc3339_seconds(since).to_string(),
+            problem: server.problem.map(|problem| problem.to_string()),
         }
     }
 }
@@ -441,6 +455,7 @@ mod tests {
     #[test]
     fn stable_since_is_wall_clock_time() {
         let server = ServerHealth {
+            problem: None,
             id: PeerId(Uuid::from_u128(7)),
             node: Some("a".into()),
             address: ([10, 0, 0, 1], 8300).into(),
@@ -453,7 +468,7 @@ mod tests {
             last_index: Index(9),
             stable_for: Duration::from_secs(60),
         };
-        let all = Health { healthy: false, failure_tolerance: 0, servers: vec![server] };
+        let all = Health { healthy: false, failure_tolerance: 0, servers: vec![server], write_failure: None };
         let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_480_000_060);
         assert_eq!(
             text(&HealthJson::new(&all, now)),

@@ -2,6 +2,7 @@
 //! file tasks. An agent that keeps everything in memory has no threads, and its writes are acknowledged at once.
 
 mod background_files;
+mod ballast;
 mod file_tasks;
 mod files;
 mod system;
@@ -17,9 +18,10 @@ use std::time::{Duration, Instant};
 
 use lictor_core::io::{FileName, FileOp, Input, Job, JobOutcome, Write};
 
+pub(crate) use ballast::Ballast;
 pub(crate) use files::Files;
 pub use system::FilesError;
-pub(crate) use system::{create_directory, parent, sync_directory};
+pub(crate) use system::{create_directory, is_full, parent, sync_directory};
 
 use crate::event::Event;
 use crate::panic_abort;
@@ -29,6 +31,9 @@ const BATCH: usize = 1024;
 
 /// Pause before a write that found the disk full is tried again.
 const FULL_DISK_PAUSE: Duration = Duration::from_millis(100);
+
+/// Pause between two attempts to restore the ballast.
+const BALLAST_PAUSE: Duration = Duration::from_secs(1);
 
 /// Limit on the bytes of the log and its snapshots, preallocated space included. It applies besides the limits of the
 /// system. An agent that reaches it behaves as with a full disk. The limit can be changed while the agent runs.
@@ -136,7 +141,8 @@ impl DiskThreads {
         let (link, tasks) = channel();
         let abort = Arc::new(AtomicBool::new(false));
         let (file_tasks, background) = file_tasks::start(files.background(), events.clone(), abort.clone())?;
-        let worker = Worker { files, tasks, pending: VecDeque::new(), events, abort: abort.clone() };
+        let worker =
+            Worker { files, tasks, pending: VecDeque::new(), events, abort: abort.clone(), lacks_space: false };
         let log = Builder::new().name("lictor-disk".to_owned()).spawn(move || {
             let _guard = panic_abort::AbortOnPanic("the disk's thread");
             worker.run();
@@ -166,17 +172,41 @@ struct Worker {
     pending: VecDeque<Task>,
     events: Sender<Event>,
     abort: Arc<AtomicBool>,
+    /// Whether the agent was last told that the disk has no space.
+    lacks_space: bool,
 }
 
 impl Worker {
     fn run(mut self) {
-        while let Some(first) = self.pending.pop_front().or_else(|| self.tasks.recv().ok()) {
+        self.report_space(self.files.restore_ballast());
+        while let Some(first) = self.next_task() {
             if let Err(error) = self.commit(first) {
                 if self.abort.load(Ordering::Acquire) {
                     return;
                 }
                 stop_process(&error);
             }
+        }
+    }
+
+    /// Waits for a task, and meanwhile notices when the disk has space again. Returns `None` once the agent has stopped.
+    fn next_task(&mut self) -> Option<Task> {
+        loop {
+            self.report_space(!self.lacks_space || self.files.restore_ballast());
+            if !self.lacks_space || !self.pending.is_empty() {
+                return self.pending.pop_front().or_else(|| self.tasks.recv().ok());
+            }
+            match self.tasks.recv_timeout(BALLAST_PAUSE) {
+                Err(RecvTimeoutError::Timeout) => {}
+                task => return task.ok(),
+            }
+        }
+    }
+
+    /// Tells the agent whether the disk has space, if that has changed.
+    fn report_space(&mut self, is_available: bool) {
+        if std::mem::replace(&mut self.lacks_space, !is_available) == is_available {
+            self.answer(Input::DiskSpace { is_available });
         }
     }
 
@@ -262,8 +292,10 @@ impl Worker {
         }
     }
 
-    /// Refuses reservations for a short time, so that the agent accepts no more writes.
+    /// Tells the agent to accept no more writes, frees the ballast, and refuses reservations for a short time.
     fn refuse_reservations(&mut self) {
+        self.report_space(false);
+        self.files.release_ballast();
         let until = Instant::now() + FULL_DISK_PAUSE;
         loop {
             let left = until.saturating_duration_since(Instant::now());

@@ -62,7 +62,8 @@ impl Io {
         directory: Option<PathBuf>,
     ) -> io::Result<Self> {
         Ok(Self {
-            peers: Peers::new(tasks.runtime().clone(), Share::Outbound.size(), protection),
+            peers: Peers::new(tasks.runtime().clone(), Share::Outbound.size(), protection)
+                .reporting_to(tasks.events().clone()),
             lan: GossipIo::start(udp, &tasks, Pool::Lan)?,
             wan: wan.map(|udp| GossipIo::start(udp, &tasks, Pool::Wan)).transpose()?,
             checks: CheckRunner::new(tasks.clone()),

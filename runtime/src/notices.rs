@@ -49,6 +49,7 @@ impl NoticeLog {
                 event @ (ServerEvent::Bootstrapped { .. }
                 | ServerEvent::WaitingForOthers { .. }
                 | ServerEvent::ReplicationResumed { .. }
+                | ServerEvent::CommitsAgain
                 | ServerEvent::InForce { .. }),
             ) => {
                 tracing::info!("{event}");
@@ -61,6 +62,7 @@ impl NoticeLog {
             Notice::Servers(event @ ServerEvent::ReplicationFailed { is_repeated: true, .. }) => {
                 tracing::debug!("{event}");
             }
+            Notice::Servers(event @ ServerEvent::CannotCommit { .. }) => tracing::error!("{event}"),
             Notice::Servers(event) => tracing::warn!("{event}"),
             Notice::PeersRecovered => {
                 tracing::warn!("{PEERS}: the members that it names are committed and in force; the file is removed");
@@ -158,6 +160,9 @@ fn log_raft(event: &Event) {
                 StepDown::HigherTerm => "another server began a later term",
                 StepDown::LostQuorum => "it could not reach a quorum of servers",
                 StepDown::Removed => "it no longer takes part in raft",
+                StepDown::LogRefused => {
+                    "the other servers have no space for its log, so one of them must lead to serve reads"
+                }
             };
             let line = format!("this server stepped down as leader of term {term}: {why}");
             // The others have a leader, or will have one, unless there is no quorum.

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read, Write as _};
 use std::path::{Path, PathBuf};
 
-use lictor_core::file::{FileName, FileOp};
+use lictor_core::file::FileName;
 use lictor_core::id::PeerId;
 use lictor_core::keyring;
 use lictor_core::raft::Position;
@@ -12,7 +12,7 @@ use lictor_core::recovery::{self, Failure, PEERS_INFO, Recovered};
 use lictor_core::state_file;
 use lictor_core::wal;
 
-use crate::disk::{Files, create_directory, sync_directory};
+use crate::disk::{Files, create_directory, is_full, sync_directory};
 use crate::error::StartError;
 
 /// Size of a read.
@@ -95,15 +95,7 @@ pub(crate) fn recover(
     for warning in &recovered.warnings {
         tracing::warn!("{warning}");
     }
-    for repair in &recovered.repairs {
-        tracing::debug!("repairing the server's files: {}", repair.file());
-        files.apply(repair)?;
-        // A log that is set aside must not lose a file from its middle in a power loss.
-        if matches!(repair, FileOp::Rename { .. }) {
-            files.sync()?;
-        }
-    }
-    files.sync()?;
+    files.repair(&recovered.repairs)?;
     if server {
         write_peers_info(&directory.join(PEERS_INFO))?;
     }
@@ -127,10 +119,14 @@ fn refusal(directory: &Path, failure: Failure<StartError>) -> StartError {
 
 /// Writes the instructions for recovery from the loss of most servers, where operators will look for them.
 fn write_peers_info(path: &Path) -> Result<(), StartError> {
-    match File::create_new(path) {
-        Ok(mut file) => file.write_all(PEERS_INFO_TEXT.as_bytes()).map_err(StartError::io("write", path)),
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-        Err(error) => Err(StartError::io("create", path)(error)),
+    match File::create_new(path).and_then(|mut file| file.write_all(PEERS_INFO_TEXT.as_bytes())) {
+        Err(error) if is_full(&error) => {
+            // The next start writes it.
+            let _ = std::fs::remove_file(path);
+            Ok(())
+        }
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(StartError::io("write", path)(error)),
+        _ => Ok(()),
     }
 }
 

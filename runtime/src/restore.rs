@@ -17,7 +17,7 @@ use lictor_core::wal;
 use rustix::fs::{FlockOperation, flock};
 use uuid::Uuid;
 
-use crate::disk::{Files, Quota, create_directory, parent, sync_directory};
+use crate::disk::{Ballast, Files, Quota, create_directory, is_full, parent, sync_directory};
 use crate::error::StartError;
 use crate::recover::{inspect, recover};
 
@@ -96,7 +96,8 @@ impl DataDir {
     /// Reads the persisted state, and repairs the files for further writes. Only a server has a log. The lock is
     /// released when the returned files are dropped. Also returns the server's ID: it has another one if its log has lost its end.
     pub(crate) fn restore(self, quota: Quota, server: bool) -> Result<(Recovered, Files, PeerId), StartError> {
-        let mut files = Files::new(self.path.clone(), quota, self.lock);
+        let ballast = Ballast::if_needed(&self.path).filter(|_| server);
+        let mut files = Files::new(self.path.clone(), quota, self.lock).with_ballast(ballast);
         let mut node_id = self.node_id;
         let renew_id = || {
             if self.is_id_fixed {
@@ -143,8 +144,11 @@ fn lock(directory: &Path) -> Result<File, StartError> {
         }
         Err(errno) => return Err(StartError::io("lock", &path)(errno.into())),
     }
-    file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id())).map_err(StartError::io("write", &path))?;
-    Ok(file)
+    match file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id())) {
+        Err(error) if !is_full(&error) => Err(StartError::io("write", &path)(error)),
+        // A server with a full disk must start, as it serves reads.
+        _ => Ok(file),
+    }
 }
 
 fn read_node_id(directory: &Path) -> Result<Option<PeerId>, StartError> {

@@ -104,7 +104,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("config", &["acl", "api", "wal"]),
     ("authorize", &["acl", "api", "config", "exec", "prepared", "store"]),
     ("view", &["acl", "api", "authorize", "config", "prepared", "registrations", "pool_view", "snapshot", "store"]),
-    ("notice", &["exec", "file", "registrations", "wire"]),
+    ("notice", &["error", "exec", "file", "registrations", "wire"]),
     ("io", &["api", "check_run", "exec", "file", "notice", "rpc", "store", "view", "wire"]),
     (
         "agent",

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use hyper::StatusCode;
 use lictor_core::api::health::SERVER_SERVICE;
+use lictor_core::api::operator::Writes;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
@@ -24,7 +25,7 @@ const NODES_ASKED: usize = 100;
 #[command(
     disable_help_flag = true,
     long_about = "Displays the health of the servers, how many more may fail, and which checks are critical.\n\nThe exit status \
-                  follows from the servers alone: 0 if all are healthy, 1 if one is not, 2 without a leader,\nand 3 if the agent does \
+                  follows from the servers alone: 0 if all are healthy, 1 if one is not, 2 if writes fail or there is no leader,\nand 3 if the agent does \
                   not tell. With access control, the token needs read for operator, nodes and services,\nand \
                   for the agent to show what the servers refuse to register for it.\n\n    $ lictor status"
 )]
@@ -33,12 +34,23 @@ pub(crate) struct Args {
     client: AgentOptions,
 }
 
-/// State of a cluster. The number is the exit status.
+/// State of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
-    Healthy = 0,
-    Degraded = 1,
-    NoLeader = 2,
+    Healthy,
+    Degraded,
+    ReadOnly,
+    NoLeader,
+}
+
+impl Verdict {
+    const fn exit_status(self) -> u8 {
+        match self {
+            Self::Healthy => 0,
+            Self::Degraded => 1,
+            Self::ReadOnly | Self::NoLeader => 2,
+        }
+    }
 }
 
 /// What an agent tells of its cluster.
@@ -79,6 +91,10 @@ enum Leadership {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Health {
+    healthy: bool,
+    /// `None` while writes work.
+    writes: Option<Writes>,
+    write_failure: Option<String>,
     failure_tolerance: usize,
     servers: Vec<Server>,
 }
@@ -94,6 +110,7 @@ struct Server {
     healthy: bool,
     last_contact: String,
     last_index: u64,
+    problem: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -128,7 +145,7 @@ pub(crate) fn run(args: Args) -> ExitCode {
     match Client::of_agent(args.client).and_then(|client| Cluster::ask(&client)) {
         Ok(cluster) => {
             show!("{}", screen::of(&cluster));
-            ExitCode::from(cluster.verdict() as u8)
+            ExitCode::from(cluster.verdict().exit_status())
         }
         Err(error) => {
             complain!("{}", error.message("querying the health of the cluster"));
@@ -167,7 +184,8 @@ impl Cluster {
 
     fn verdict(&self) -> Verdict {
         match &self.leadership {
-            Leadership::Led(health) if health.servers.iter().all(|server| server.healthy) => Verdict::Healthy,
+            Leadership::Led(Health { healthy: true, .. }) => Verdict::Healthy,
+            Leadership::Led(Health { writes: Some(Writes::Failing), .. }) => Verdict::ReadOnly,
             Leadership::Led(_) => Verdict::Degraded,
             Leadership::Lost { .. } | Leadership::Unreachable(_) => Verdict::NoLeader,
         }

@@ -22,6 +22,7 @@ pub(super) fn of(cluster: &Cluster) -> String {
     let verdict = match cluster.verdict() {
         Verdict::Healthy => "HEALTHY",
         Verdict::Degraded => "DEGRADED",
+        Verdict::ReadOnly => "READ-ONLY",
         Verdict::NoLeader => "NO LEADER",
     };
     let (summary, rows) = match &cluster.leadership {
@@ -60,13 +61,13 @@ fn summary(cluster: &Cluster, health: &Health) -> String {
         (_, true) => format!("{count} of {} {} not answer.", counted(all, "server"), verb(count, "does", "do")),
         (_, false) => format!("{count} of {} {} not healthy.", counted(all, "server"), verb(count, "is", "are")),
     };
-    let voters = health.servers.iter().filter(|server| server.voter);
-    let writes = match health.failure_tolerance {
-        0 if voters.clone().filter(|voter| voter.healthy).count() <= voters.count() / 2 => {
-            "Writes may stall: the healthy voters are no majority.".to_owned()
+    let writes = match (&health.write_failure, health.writes, health.failure_tolerance) {
+        (Some(cause), ..) => format!("Writes fail: {cause}."),
+        (None, Some(_), _) => "Writes may stall: the healthy voters are no majority.".to_owned(),
+        (None, None, 0) => "Writes work; the next loss stops them.".to_owned(),
+        (None, None, spare) => {
+            format!("Writes work, and survive the loss of {spare}{}.", if count > 0 { " more" } else { "" })
         }
-        0 => "Writes work; the next loss stops them.".to_owned(),
-        spare => format!("Writes work, and survive the loss of {spare}{}.", if count > 0 { " more" } else { "" }),
     };
     format!("{servers} {writes}")
 }
@@ -102,9 +103,12 @@ fn led_servers(cluster: &Cluster, health: &Health) -> Vec<Vec<String>> {
         let state = match server {
             Server { healthy: true, .. } => "healthy".to_owned(),
             _ if has_failed(cluster, server) => "FAILED".to_owned(),
-            Server { leader: true, .. } => "UNHEALTHY: its disk is full or slow".to_owned(),
-            Server { last_contact, last_index, .. } => {
-                format!("UNHEALTHY: heard {last_contact} ago, lags by {}", last - last_index)
+            Server { leader: true, problem, .. } => {
+                format!("UNHEALTHY: {}", problem.as_deref().unwrap_or("its disk is full or slow"))
+            }
+            Server { last_contact, last_index, problem, .. } => {
+                let problem = problem.as_ref().map(|problem| format!("{problem}, ")).unwrap_or_default();
+                format!("UNHEALTHY: {problem}heard {last_contact} ago, lags by {}", last - last_index)
             }
         };
         let version = cluster.server(&server.name).map_or("", Member::version);
@@ -246,6 +250,7 @@ impl Member {
 
 #[cfg(test)]
 mod tests {
+    use lictor_core::api::operator::Writes;
     use serde_json::{from_value, json};
 
     use super::*;
@@ -273,12 +278,16 @@ mod tests {
             healthy: kind == 'h',
             last_contact: "2s".to_owned(),
             last_index: if kind == 'h' { 900 } else { 100 },
+            problem: (kind == 's').then(|| "lagging".to_owned()),
         });
         let failure_tolerance = servers.matches('h').count().saturating_sub(servers.len() / 2 + 1);
+        let healthy = servers.matches('h').count();
+        let writes = (healthy <= servers.len() / 2).then_some(Writes::AtRisk);
+        let (healthy, servers) = (healthy == servers.len(), health.collect());
         Cluster {
             datacenter: "dc1".to_owned(),
             members: from_value(members).unwrap(),
-            leadership: Leadership::Led(Health { failure_tolerance, servers: health.collect() }),
+            leadership: Leadership::Led(Health { healthy, writes, write_failure: None, failure_tolerance, servers }),
             catalog: Some(Catalog { services: 4, critical: Vec::new() }),
             sync_failure: None,
             replication: None,
@@ -301,7 +310,7 @@ mod tests {
         ] {
             assert_eq!(of(&cluster(servers)).lines().next().unwrap(), format!("dc1: {line}"));
         }
-        assert!(of(&cluster("hhs")).contains("voter   UNHEALTHY: heard 2s ago, lags by 800  1.2.3"));
+        assert!(of(&cluster("hhs")).contains("voter   UNHEALTHY: lagging, heard 2s ago, lags by 800  1.2.3"));
     }
 
     #[test]

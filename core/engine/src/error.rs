@@ -318,6 +318,26 @@ pub enum Error {
         /// The rule that would allow the request.
         rule: String,
     },
+    /// The leader cannot commit entries. Reads still work.
+    #[error("{cause}{}", if *is_in_log { "; the write may or may not take place later" } else { "" })]
+    CannotCommit {
+        /// The cause.
+        cause: CommitFailure,
+        /// Whether the write has entered the leader's log. Otherwise nothing was done.
+        is_in_log: bool,
+    },
+}
+
+/// The reason why a leader cannot commit entries.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum CommitFailure {
+    /// These servers have no disk space for the log, and the others are no quorum.
+    #[error("no space left on the disk that holds the raft log of {}: free some and try again", .0.join(", "))]
+    NoSpace(Vec<String>),
+    /// These servers have not stored the pending entries for seconds, and the others are no quorum.
+    #[error("the leader cannot commit: the raft log of {} does not advance; check the disks and the network", .0.join(", "))]
+    Stalled(Vec<String>),
 }
 
 impl Error {
@@ -325,6 +345,18 @@ impl Error {
     #[must_use]
     pub const fn is_permission_denied(&self) -> bool {
         matches!(self, Self::PermissionDenied | Self::Lacks { .. })
+    }
+
+    /// Returns whether a write that has failed with this error may still have taken place, or may take place later.
+    #[must_use]
+    pub const fn is_outcome_unknown(&self) -> bool {
+        matches!(
+            self,
+            Self::LeadershipLost
+                | Self::LeaderUnreachable
+                | Self::DatacenterSilent(_)
+                | Self::CannotCommit { is_in_log: true, .. }
+        )
     }
 
     /// Returns the error without the missing rule of [`Lacks`](Self::Lacks).

@@ -26,7 +26,7 @@ pub use crate::file::{FileName, FileOp, Job, JobOutcome, Write};
 use crate::gossip::{Encryption, Received, Transmit};
 use crate::id::{CallId, CheckRunId, JobId, RunId, WriteSeq};
 pub use crate::notice::{Notice, PoolEvent, ServerEvent, SnapshotEvent};
-use crate::rpc::Envelope;
+use crate::rpc::{Envelope, SentCall};
 use crate::store::Store;
 use crate::time::Duration;
 use crate::view::View;
@@ -131,6 +131,20 @@ pub enum Input {
     /// The time that [`poll_timeout`](crate::agent::Agent::poll_timeout) returned has come. Feeding this early or twice
     /// does no harm.
     Timeout,
+    /// The connection for [`Output::Message`] to a peer has ended, or could not be opened. An owner need not report this, but it spares
+    /// clients errors when a server restarts.
+    Disconnected {
+        /// The peer's address.
+        to: SocketAddr,
+        /// The [calls](crate::rpc::Body::unrepeatable_call) of which no byte was sent, and none will be. The agent sends them elsewhere.
+        unsent: Vec<SentCall>,
+    },
+    /// The disk has run out of space although it was reserved, as a copy-on-write file system may, or has space again. Meanwhile the
+    /// owner keeps retrying the writes that it was given, and the agent accepts no others that it can refuse.
+    DiskSpace {
+        /// Whether there is space.
+        is_available: bool,
+    },
 }
 
 /// An action for the owner to carry out.

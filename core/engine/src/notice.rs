@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use uuid::Uuid;
 
+use crate::error::CommitFailure;
 use crate::exec;
 use crate::file::FileName;
 use crate::gossip;
@@ -254,6 +255,24 @@ pub enum ServerEvent {
          permanently, also remove that setting from all servers"
     )]
     InitialTokenCreated,
+    /// This server leads and cannot commit entries.
+    #[error("writes fail, and reads go on: {cause}")]
+    CannotCommit {
+        /// The cause.
+        cause: CommitFailure,
+    },
+    /// This server commits entries again.
+    #[error("the cluster commits writes again")]
+    CommitsAgain,
+    /// A follower needs a snapshot although it has not caught up from the last one.
+    #[error(
+        "server {name} needs another snapshot before it has caught up from the last one: its link or its disk may be slower than \
+         the rate of writes"
+    )]
+    SnapshotRepeated {
+        /// The follower's name.
+        name: String,
+    },
 }
 
 /// An event in the gossip pool.

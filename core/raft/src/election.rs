@@ -150,6 +150,16 @@ impl Raft {
         self.set_leader(None);
     }
 
+    /// Steps down, and starts no election until the others have had time for several. For a new leader that cannot commit its
+    /// first entry because the followers have no space for the entries before it: a follower with a shorter log can.
+    pub fn step_aside(&mut self) {
+        if self.is_leader() {
+            self.step_down(StepDown::LogRefused);
+            self.set_leader(None);
+            self.election_deadline = self.now + (self.config.election_timeout + self.config.election_spread) * 3;
+        }
+    }
+
     /// Handles an expired election deadline: asks whether an election would succeed (pre-vote, thesis 9.6).
     pub(super) fn campaign(&mut self) {
         self.arm_election();

@@ -40,4 +40,6 @@ pub enum StepDown {
     LostQuorum,
     /// The leader was removed from the cluster, or lost its vote.
     Removed,
+    /// The followers cannot store the leader's log ([`Raft::step_aside`](crate::Raft::step_aside)).
+    LogRefused,
 }

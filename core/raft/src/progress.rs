@@ -3,6 +3,9 @@
 //! A follower is in one of three modes. In *probe* mode the leader does not know where the logs agree, and sends one
 //! message at a time. In *replicate* mode it does, and messages follow each other without waiting for answers, up to a
 //! window. In *snapshot* mode the leader has compacted the entries that the follower needs, and sends it a snapshot.
+//!
+//! A timeout alone does not show that a message is lost: on a slow link it may still be on its way, and a copy would only
+//! delay what follows. So the leader resends only after the follower has answered a heartbeat that was sent later.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -36,6 +39,14 @@ pub struct Progress {
     pub commit_told: Index,
     /// The time since which messages are in flight and `matched` has not advanced.
     stalled_since: Instant,
+    /// The first round of heartbeats behind the oldest unanswered message; `None` until that round begins.
+    trailing_round: Option<Round>,
+    /// The size of the follower's last snapshot, as far as it was sent. Zero once the follower has caught up.
+    snapshot_bytes: usize,
+    /// The number of pieces that `snapshot_bytes` includes.
+    counted_pieces: u32,
+    /// Whether the follower has installed a snapshot and has not caught up since.
+    has_installed: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -98,6 +109,10 @@ impl Progress {
             round: Round(0),
             commit_told: Index(0),
             stalled_since: now,
+            trailing_round: None,
+            snapshot_bytes: 0,
+            counted_pieces: 0,
+            has_installed: false,
         }
     }
 
@@ -115,7 +130,8 @@ impl Progress {
 
     /// Returns what decides the leader's next steps towards this follower.
     pub(super) fn relative(&self, present: Present) -> impl Serialize {
-        let Self { matched, next, mode, heard, able, round, commit_told, stalled_since } = self;
+        let Self { matched, next, mode, heard, able, round, commit_told, stalled_since, trailing_round, .. } = self;
+        let trailing_round = trailing_round.filter(|_| self.has_unanswered()).map(|trailing| trailing.max(*round));
         let (pause, inflight, transfer) = match mode {
             Mode::Probe { paused_until } => (Some(present.until(*paused_until)), None, None),
             Mode::Replicate { inflight, .. } => {
@@ -124,7 +140,55 @@ impl Progress {
             }
             Mode::Snapshot(transfer) => (None, None, transfer.as_ref().map(|transfer| transfer.relative(present))),
         };
-        (*matched, *next, present.age(*heard), *able, *round, *commit_told, pause, inflight, transfer)
+        (*matched, *next, present.age(*heard), *able, *round, *commit_told, pause, inflight, transfer, trailing_round)
+    }
+
+    /// Returns whether entries or pieces were sent that the follower has not acknowledged.
+    fn has_unanswered(&self) -> bool {
+        match &self.mode {
+            Mode::Probe { paused_until } => *paused_until > Instant::ZERO,
+            Mode::Replicate { inflight, .. } => !inflight.is_empty(),
+            Mode::Snapshot(transfer) => transfer.is_some(),
+        }
+    }
+
+    /// Records that a round of heartbeats begins behind everything that was sent so far.
+    pub(super) fn note_round(&mut self, round: Round) {
+        self.trailing_round.get_or_insert(round);
+    }
+
+    /// Returns whether an unanswered message may still be on its way, as the heartbeat behind it is unanswered too.
+    pub(super) fn may_be_in_transit(&self) -> bool {
+        self.has_unanswered() && self.trailing_round.is_none_or(|trailing| self.round < trailing)
+    }
+
+    /// Returns whether a probe must wait, as the last one may still be on its way.
+    pub(super) fn awaits_probe(&self) -> bool {
+        matches!(self.mode, Mode::Probe { .. }) && self.may_be_in_transit()
+    }
+
+    /// Counts the size of a snapshot's piece, unless the piece was sent before.
+    pub(super) const fn count_piece(&mut self, number: u32, bytes: usize) {
+        if number == self.counted_pieces {
+            self.counted_pieces += 1;
+            self.snapshot_bytes += bytes;
+        }
+    }
+
+    /// Returns the size of the snapshot from which the follower is catching up, as far as it was sent.
+    pub(super) const fn snapshot_bytes(&self) -> usize {
+        self.snapshot_bytes
+    }
+
+    /// Records that the follower has all committed entries.
+    pub(super) const fn note_caught_up(&mut self) {
+        (self.snapshot_bytes, self.has_installed) = (0, false);
+    }
+
+    /// Returns whether the follower has installed a snapshot and has not caught up since.
+    #[must_use]
+    pub const fn is_behind_after_snapshot(&self) -> bool {
+        self.has_installed
     }
 
     /// Returns whether a message with entries (or, in probe mode, even without) may be sent now.
@@ -142,10 +206,10 @@ impl Progress {
     /// Records that a message with entries up to `last`, of `size` bytes, was sent.
     pub fn sent(&mut self, last: Index, size: usize, now: Instant, retry_timeout: Duration) {
         match &mut self.mode {
-            Mode::Probe { paused_until } => *paused_until = now + retry_timeout,
+            Mode::Probe { paused_until } => (*paused_until, self.trailing_round) = (now + retry_timeout, None),
             Mode::Replicate { inflight, bytes } => {
                 if inflight.is_empty() {
-                    self.stalled_since = now;
+                    (self.stalled_since, self.trailing_round) = (now, None);
                 }
                 inflight.push_back((last, size));
                 *bytes += size;
@@ -173,6 +237,7 @@ impl Progress {
     pub fn begin_transfer(&mut self, number: u64, position: Option<Position>, now: Instant) {
         if let Mode::Snapshot(transfer) = &mut self.mode {
             let (resend, resent) = (None, None);
+            (self.snapshot_bytes, self.counted_pieces) = (0, 0);
             *transfer = position.map(|position| Transfer {
                 number,
                 position,
@@ -195,7 +260,7 @@ impl Progress {
                 return;
             }
             if transfer.acked == transfer.next {
-                transfer.stalled_since = now;
+                (transfer.stalled_since, self.trailing_round) = (now, None);
             }
             transfer.next += 1;
             if last {
@@ -222,7 +287,7 @@ impl Progress {
         }
         if next > transfer.acked {
             transfer.acked = next;
-            transfer.stalled_since = now;
+            (transfer.stalled_since, self.trailing_round) = (now, None);
             transfer.has_stalled = false;
         }
         let in_flight = transfer.acked..transfer.next;
@@ -244,7 +309,7 @@ impl Progress {
         let advanced = matched > self.matched;
         if advanced {
             self.matched = matched;
-            self.stalled_since = now;
+            (self.stalled_since, self.trailing_round) = (now, None);
         }
         self.next = self.next.max(self.matched.next());
         match &mut self.mode {
@@ -266,6 +331,7 @@ impl Progress {
             // log holds what it needs.
             Mode::Snapshot(transfer) => {
                 if transfer.as_ref().is_none_or(|transfer| transfer.position.index <= matched) {
+                    self.has_installed |= transfer.is_some();
                     self.next = self.matched.next();
                     self.mode = Mode::Probe { paused_until: Instant::ZERO };
                 }

@@ -77,6 +77,7 @@ impl Raft {
         leader.next_heartbeat = self.now + self.config.heartbeat_interval;
         let commit = self.log.commit();
         for (peer, progress) in &mut leader.progress {
+            progress.note_round(round);
             let commit = commit.min(progress.matched());
             progress.commit_told = progress.commit_told.max(commit);
             self.outbox.push_back((*peer, Message { term: self.term, kind: MessageKind::Heartbeat { commit, round } }));

@@ -38,7 +38,7 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else { return };
         let (last, commit) = (self.log.last().index, self.log.commit());
         for (peer, progress) in &mut leader.progress {
-            while progress.may_send(last, self.now, &self.config) {
+            while progress.may_send(last, self.now, &self.config) && !progress.awaits_probe() {
                 let prev_index = progress.next().prev();
                 let Some(term) = self.log.term(prev_index) else {
                     // The entries that it needs were compacted.
@@ -68,7 +68,7 @@ impl Raft {
     pub(super) fn retry_stalled(&mut self) {
         let retry_timeout = self.retry_timeout();
         let Role::Leader(leader) = &mut self.role else { return };
-        for progress in leader.progress.values_mut() {
+        for progress in leader.progress.values_mut().filter(|progress| !progress.may_be_in_transit()) {
             progress.retry_if_stalled(self.now, retry_timeout);
         }
     }
@@ -121,6 +121,9 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.progress.get_mut(&from) else { return };
         if matched <= last && progress.appended(matched, self.now) {
+            if matched >= self.log.commit() {
+                progress.note_caught_up();
+            }
             self.maybe_commit();
             if !self.membership.latest().is_member(from) {
                 self.drop_removed_peers();

@@ -9,6 +9,9 @@
 //! stands. Heartbeats and entries for other followers do not wait for a transfer, so it may take any time. The pieces
 //! come from the leader's owner ([`Raft::poll_snapshot`], [`Raft::send_piece`]) and go to the follower's owner
 //! ([`Raft::take_pieces`], [`Raft::install`]).
+//!
+//! The leader keeps the entries behind a snapshot for its receiver, up to a fixed size plus the size of the snapshot. A link that
+//! is faster than the writers carries more of the snapshot than the log grows meanwhile, so such a follower needs only one.
 
 use std::sync::Arc;
 
@@ -110,6 +113,7 @@ impl Raft {
         let Some(progress) = leader.progress.get_mut(&peer) else { return };
         let Some(Some(transfer)) = progress.snapshot() else { return };
         let piece = Piece { transfer: transfer.number, snapshot: transfer.position, number, last, bytes };
+        progress.count_piece(number, piece.bytes.len());
         progress.sent_piece(number, last, now);
         self.outbox.push_back((peer, Message { term, kind: MessageKind::Piece(piece) }));
     }
@@ -172,8 +176,10 @@ impl Raft {
     /// Compacts the log: removes entries up to `snapshot`, which a durable snapshot covers. Returns whether there is
     /// more to remove: a call removes only so many entries that it does not take long.
     ///
-    /// The last `trailing` entries stay, and so do those that a lagging follower needs, within `kept_bytes`.
+    /// The last `trailing` entries stay, and so do those that a lagging follower needs, within `kept_bytes` plus the size of
+    /// the snapshot that it was sent.
     pub fn compact(&mut self, snapshot: Index, trailing: u64, kept_bytes: usize) -> bool {
+        let kept_bytes = self.with_snapshot_bytes(kept_bytes);
         let mut from = Index(snapshot.0.saturating_sub(trailing)).next();
         if let Some(needed) = self.needed_by_followers().filter(|needed| *needed < from) {
             from = needed.max(self.log.tail_within(needed.prev(), kept_bytes)).min(from);
@@ -191,13 +197,14 @@ impl Raft {
     /// may be more to remove. They are on the disk, for a restart; a follower that comes to need them gets a snapshot of the
     /// state machine as it is then.
     ///
-    /// Entries that a lagging follower needs stay, within `kept_bytes`.
+    /// Entries that a lagging follower needs stay, within `kept_bytes` plus the size of the snapshot that it was sent.
     pub fn trim(&mut self, applied: Index, bytes: usize, kept_bytes: usize) -> bool {
         let mut left = self.log.bytes();
         if left <= bytes {
             return false;
         }
         let (base, needed) = (self.log.base().index, self.needed_by_followers());
+        let kept_bytes = self.with_snapshot_bytes(kept_bytes);
         let at_once = Index(base.0.saturating_add(MAX_COMPACTED_AT_ONCE));
         let most = applied.min(self.log.applied()).min(self.stable.durable()).min(at_once);
         let mut up_to = base;
@@ -219,6 +226,12 @@ impl Raft {
         let timeout = self.silence_timeout();
         let alive = leader.progress.values().filter(|progress| self.now.since(progress.heard) < timeout);
         alive.map(super::Progress::needs_from).min()
+    }
+
+    /// Adds the size of the largest snapshot from which a follower is catching up.
+    fn with_snapshot_bytes(&self, kept_bytes: usize) -> usize {
+        let Role::Leader(leader) = &self.role else { return kept_bytes };
+        kept_bytes.saturating_add(leader.progress.values().map(super::Progress::snapshot_bytes).max().unwrap_or(0))
     }
 
     fn silence_timeout(&self) -> Duration {

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use lictor_core::api::agent::Request;
 use lictor_core::api::{Call, Error};
+use lictor_core::error::CommitFailure;
 use warp::http::header::{ACCEPT, CONTENT_TYPE};
 use warp::http::{HeaderValue, Method, StatusCode};
 
@@ -109,7 +110,7 @@ fn refusal(response: &HttpResponse) -> Option<&'static str> {
     Some(match (reason, response.status().as_u16()) {
         (Some(Error::UnknownToken), _) => "unknown_token",
         (Some(Error::NoLeader | Error::NoServers), _) => "no_leader",
-        (Some(Error::DiskFull), _) => "disk_full",
+        (Some(Error::DiskFull | Error::CannotCommit { cause: CommitFailure::NoSpace(_), .. }), _) => "disk_full",
         (Some(Error::NotYet { .. }), _) => "not_upgraded",
         (Some(Error::ShuttingDown), _) => return None,
         (_, 403) => "denied",

@@ -1,19 +1,16 @@
 //! The line on top of each page: whether writes work, and whether the next loss of a server stops them.
 
 use std::net::SocketAddr;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use lictor_core::api::agent::{Member, MemberStatus};
-use lictor_core::api::operator::{Health, ServerHealth};
+use lictor_core::api::operator::{Health, ServerHealth, Writes};
 use maud::{Markup, html};
 
 use super::health::Status;
 use super::place::Page;
 use super::reader::{Reader, Visitor};
 use super::widgets::{link, more, name, time};
-
-/// Time without contact after which a server is called silent, and not slow.
-const SILENT: Duration = Duration::from_millis(200);
 
 /// Most servers that the line names.
 const NAMED: usize = 3;
@@ -68,7 +65,10 @@ impl<'b> Banner<'b> {
             Ok(None) => ("There is no leader.", "Writes fail, and this page may be out of date."),
             Ok(Some(_)) if !self.may_ask_autopilot => return by_gossip(reader).await,
             Ok(Some(_)) => match reader.server_health().await {
-                Ok(health) => return by_autopilot(&health),
+                Ok(health) => {
+                    self.has_stopped = health.writes() == Writes::Failing;
+                    return by_autopilot(&health);
+                }
                 Err(failure) if failure.is_refusal() => {
                     self.may_ask_autopilot = false;
                     return by_gossip(reader).await;
@@ -90,16 +90,14 @@ fn by_autopilot(health: &Health) -> (Verdict, Vec<Markup>) {
     let unhealthy: Vec<_> = health.servers.iter().filter(|server| !server.healthy).collect();
     let culprits =
         unhealthy.iter().map(|server| html! { (name(&server_name(server))) ", " (ailment(server)) }).collect();
-    let voters = health.servers.iter().filter(|server| server.voter).count();
-    let lost = unhealthy.iter().filter(|server| server.voter).count();
-    let mut verdict = Verdict::of(health.servers.len(), unhealthy.len(), voters, lost);
-    if unhealthy.iter().any(|server| server.leader) {
-        (verdict.status, verdict.consequence) = (Status::Critical, "Writes may fail.".to_owned());
+    let mut verdict = Verdict::of(health.servers.len(), unhealthy.len(), health.writes(), health.failure_tolerance);
+    if let Some(cause) = &health.write_failure {
+        verdict.consequence = format!("Writes fail: {cause}.");
     }
     (verdict, culprits)
 }
 
-/// Judges by what needs no `operator` rule: the voters' addresses, and the members that the token may read.
+/// Names the voters that gossip has lost, which needs no `operator` rule. Gossip cannot tell whether writes work.
 async fn by_gossip(reader: &Reader<'_>) -> (Verdict, Vec<Markup>) {
     let (voters, servers) = tokio::join!(reader.voters(), servers_in_pool(reader));
     let member_at = |address: &SocketAddr| {
@@ -108,21 +106,24 @@ async fn by_gossip(reader: &Reader<'_>) -> (Verdict, Vec<Markup>) {
         there.min_by_key(|server| server.status != MemberStatus::Alive)
     };
     let members = voters.ok().and_then(|voters| voters.iter().map(member_at).collect::<Option<Vec<_>>>());
-    let Some(members) = members.filter(|members| !members.is_empty()) else {
-        let consequence = "To see whether the next loss stops writes, a token needs operator = \"read\".".to_owned();
-        return (
-            Verdict { status: Status::Unchecked, finding: "There is a leader.".to_owned(), consequence },
-            Vec::new(),
-        );
-    };
+    let members = members.unwrap_or_default();
     let lost: Vec<_> =
         members.iter().filter(|member| member.status != MemberStatus::Alive).map(|m| silent(m)).collect();
-    (Verdict::of(members.len(), lost.len(), members.len(), lost.len()), lost)
+    let (status, finding) = match (lost.len(), members.len()) {
+        (0, _) => (Status::Unchecked, "There is a leader.".to_owned()),
+        (count, all) => {
+            let has_spare = all - count > all / 2 + 1;
+            let finding = format!("{count} of {all} servers {} not healthy.", if count == 1 { "is" } else { "are" });
+            (if has_spare { Status::Warning } else { Status::Critical }, finding)
+        }
+    };
+    let consequence = "To see whether writes work, a token needs operator = \"read\".".to_owned();
+    (Verdict { status, finding, consequence }, lost)
 }
 
 impl Verdict {
-    /// Judges a cluster with a leader, in which `unhealthy` of all `servers` and `lost` of the `voters` are of no use.
-    fn of(servers: usize, unhealthy: usize, voters: usize, lost: usize) -> Self {
+    /// Words autopilot's verdict on a cluster in which `unhealthy` of all `servers` are not healthy.
+    fn of(servers: usize, unhealthy: usize, writes: Writes, tolerance: usize) -> Self {
         let finding = match (servers, unhealthy) {
             (1, 0) => "There is one server.".to_owned(),
             (1, _) => "The only server is not healthy.".to_owned(),
@@ -131,9 +132,9 @@ impl Verdict {
             (_, 1) => format!("1 of {servers} servers is not healthy."),
             _ => format!("{unhealthy} of {servers} servers are not healthy."),
         };
-        let tolerance = voters.saturating_sub(lost).checked_sub(voters / 2 + 1);
+        let tolerance = Some(tolerance).filter(|_| writes == Writes::Working);
         let (status, consequence) = match (tolerance, unhealthy) {
-            (None, _) => (Status::Critical, "Too few are left for writes.".to_owned()),
+            (None, _) => (Status::Critical, "Writes may stall: the healthy voters are no majority.".to_owned()),
             (Some(0), 0) if servers == 1 => (Status::Unchecked, "Writes work; its loss stops them.".to_owned()),
             (Some(0), 0) => (Status::Warning, "Writes work; the next loss stops them.".to_owned()),
             (Some(0), _) => (Status::Critical, "Writes work; the next loss stops them.".to_owned()),
@@ -171,12 +172,7 @@ fn server_name(server: &ServerHealth) -> String {
 
 /// Says why autopilot calls a server unhealthy, and since when.
 pub(super) fn ailment(server: &ServerHealth) -> Markup {
-    let what = match server {
-        ServerHealth { leader: true, .. } => "in trouble with its disk",
-        // A new leader knows no index of a server that has not answered it.
-        _ if server.dead || server.last_contact >= SILENT || server.last_index.0 == 0 => "silent",
-        _ => "lagging",
-    };
+    let what = server.problem.map_or_else(|| "not healthy".to_owned(), |problem| problem.to_string());
     let since = SystemTime::now().checked_sub(server.stable_for).unwrap_or(SystemTime::UNIX_EPOCH);
     html! { (what) " since " (time(since)) }
 }
@@ -187,18 +183,15 @@ mod tests {
 
     #[test]
     fn verdict_follows_the_quorum_of_voters() {
-        for (servers, unhealthy, voters, lost, status, consequence) in [
-            (1, 0, 1, 0, Status::Unchecked, "Writes work; its loss stops them."),
-            (2, 0, 2, 0, Status::Warning, "Writes work; the next loss stops them."),
-            (3, 0, 3, 0, Status::Passing, "Writes survive the loss of 1."),
-            (3, 0, 2, 0, Status::Warning, "Writes work; the next loss stops them."),
-            (3, 1, 3, 1, Status::Critical, "Writes work; the next loss stops them."),
-            (3, 2, 3, 2, Status::Critical, "Too few are left for writes."),
-            (4, 1, 3, 0, Status::Warning, "Writes work, and survive the loss of 1 more."),
-            (4, 1, 4, 1, Status::Critical, "Writes work; the next loss stops them."),
-            (5, 1, 5, 1, Status::Warning, "Writes work, and survive the loss of 1 more."),
+        for (servers, unhealthy, writes, tolerance, status, consequence) in [
+            (1, 0, Writes::Working, 0, Status::Unchecked, "Writes work; its loss stops them."),
+            (2, 0, Writes::Working, 0, Status::Warning, "Writes work; the next loss stops them."),
+            (3, 0, Writes::Working, 1, Status::Passing, "Writes survive the loss of 1."),
+            (3, 1, Writes::Working, 0, Status::Critical, "Writes work; the next loss stops them."),
+            (3, 2, Writes::AtRisk, 0, Status::Critical, "Writes may stall: the healthy voters are no majority."),
+            (5, 1, Writes::Working, 1, Status::Warning, "Writes work, and survive the loss of 1 more."),
         ] {
-            let verdict = Verdict::of(servers, unhealthy, voters, lost);
+            let verdict = Verdict::of(servers, unhealthy, writes, tolerance);
             assert_eq!((verdict.status, &*verdict.consequence), (status, consequence), "{verdict:?}");
         }
     }

@@ -83,7 +83,8 @@ async fn keyring_errors_have_consuls_status_and_name_the_nodes() {
 
 #[tokio::test]
 async fn unhealthy_cluster_has_status_429() {
-    let health = |healthy| Response::Health(Health { healthy, failure_tolerance: 0, servers: Vec::new() });
+    let health =
+        |healthy| Response::Health(Health { healthy, failure_tolerance: 0, servers: Vec::new(), write_failure: None });
     for (reply, status) in [(Ok(health(true)), 200), (Ok(health(false)), 429), (Err(Error::NoLeader), 500)] {
         let server = Server::start(move |_| ready(reply.clone() as Reply));
         let answer = server.client().get("/v1/operator/autopilot/health").await;

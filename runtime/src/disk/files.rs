@@ -10,6 +10,7 @@ use rustix::io::Errno;
 
 use super::Quota;
 use super::background_files::BackgroundFiles;
+use super::ballast::Ballast;
 use super::system::{self, FilesError, Open, allocate, failed, is_full};
 
 /// Consecutive writes are combined up to this size.
@@ -35,6 +36,7 @@ pub(crate) struct Files {
     tail: Tail,
     /// Lock of the directory. It must live as long as files may be written.
     lock: Arc<File>,
+    ballast: Option<Ballast>,
 }
 
 /// Bytes not yet written to the dirty file, combined from consecutive writes.
@@ -53,7 +55,47 @@ impl Tail {
 impl Files {
     /// Returns the files below `directory`, whose existing entries are durable. Keeps `lock` open.
     pub(crate) fn new(directory: PathBuf, quota: Quota, lock: File) -> Self {
-        Self { directory, quota, open: BTreeMap::new(), dirty: None, tail: Tail::default(), lock: Arc::new(lock) }
+        let (open, tail, lock) = (BTreeMap::new(), Tail::default(), Arc::new(lock));
+        Self { directory, quota, open, dirty: None, tail, lock, ballast: None }
+    }
+
+    /// Sets the ballast, which a server needs on some file systems.
+    pub(crate) fn with_ballast(self, ballast: Option<Ballast>) -> Self {
+        Self { ballast, ..self }
+    }
+
+    /// Frees the space of the ballast, if there is one.
+    pub(super) fn release_ballast(&self) {
+        self.ballast.iter().for_each(Ballast::release);
+    }
+
+    /// Returns whether the ballast is in place, or none is needed. Creates it if there is space.
+    pub(super) fn restore_ballast(&self) -> bool {
+        self.ballast.as_ref().is_none_or(Ballast::restore)
+    }
+
+    /// Makes the repairs of a recovery durable. Most repairs write the end of the log again, which needs space on a copy-on-write
+    /// file system. Without space, the bytes that the disk provably has are left alone.
+    pub(crate) fn repair(&mut self, repairs: &[FileOp]) -> Result<(), FilesError> {
+        let may_repeat = !repairs.iter().any(|op| matches!(op, FileOp::Rename { .. }));
+        match self.apply_durably(repairs.iter()) {
+            Err(error) if error.is_out_of_space() && may_repeat => {
+                (self.dirty, self.tail) = (None, Tail::default());
+                let is_done = |op: &&FileOp| matches!(op, FileOp::Write { file, offset, bytes } if system::has_on_disk(&self.directory.join(file), *offset, bytes));
+                let rest: Vec<&FileOp> = repairs.iter().filter(|op| !is_done(op)).collect();
+                self.release_ballast();
+                self.apply_durably(rest.into_iter())
+            }
+            done => done,
+        }
+    }
+
+    fn apply_durably<'o>(&mut self, ops: impl Iterator<Item = &'o FileOp>) -> Result<(), FilesError> {
+        for op in ops {
+            tracing::debug!("repairing the server's files: {}", op.file());
+            self.apply(op)?;
+        }
+        self.sync()
     }
 
     /// Returns access to the same directory for files that this struct does not touch.
@@ -159,7 +201,10 @@ impl Files {
     pub(crate) fn reserve(&mut self, name: &str, size: u64) -> Result<bool, FilesError> {
         let path = self.directory.join(name);
         let is_new = !self.open.contains_key(name) && !path.exists();
-        let open = self.open(name)?;
+        let open = match self.open(name) {
+            Err(error) if error.is_full() => return Ok(false),
+            open => open?,
+        };
         let before = open.size;
         if size <= before {
             return Ok(true);

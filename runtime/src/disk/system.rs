@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Once;
 
-use rustix::fs::FallocateFlags;
+use rustix::fs::{Advice, FallocateFlags};
 use rustix::io::Errno;
 
 use super::Quota;
@@ -289,8 +289,20 @@ pub(super) fn allocate_behind_end(open: &Open, size: u64) -> Result<bool, FilesE
     }
 }
 
+/// Returns whether the disk itself, and not only the page cache, has these bytes.
+pub(super) fn has_on_disk(path: &Path, offset: u64, bytes: &[u8]) -> bool {
+    let mut found = vec![0; bytes.len()];
+    let read = File::open(path).and_then(|file| {
+        file.sync_all()?;
+        // A failed sync may have left pages that look clean and were never written.
+        rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)?;
+        file.read_exact_at(&mut found, offset)
+    });
+    read.is_ok() && found == bytes
+}
+
 /// Returns whether an error means that the disk is full.
-pub(super) fn is_full(error: &io::Error) -> bool {
+pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 

@@ -322,7 +322,8 @@ fn what_a_sync_without_space_has_lost_is_written_again() {
     let (link, tasks) = channel();
     let (events, inbox) = channel();
     let files = Files::new(directory.path().to_owned(), Quota::default(), lock);
-    let mut worker = Worker { files, tasks, pending: VecDeque::new(), events, abort: Arc::default() };
+    let mut worker =
+        Worker { files, tasks, pending: VecDeque::new(), events, abort: Arc::default(), lacks_space: false };
     let written = |seq, file: &str, bytes: &'static [u8]| {
         let op = FileOp::Write { file: file.to_owned(), offset: 0, bytes: bytes.into() };
         Task::Write(Write { seq: lictor_core::id::WriteSeq(seq), ops: vec![op] })
@@ -333,6 +334,46 @@ fn what_a_sync_without_space_has_lost_is_written_again() {
     assert_eq!(system::SYNCS_WITHOUT_SPACE.get(), 0);
     let read = |file| std::fs::read(directory.path().join(file)).unwrap();
     assert_eq!((read("a"), read("b")), (b"one".to_vec(), b"two".to_vec()));
+    assert!(matches!(inbox.recv().unwrap(), Event::Input(Input::DiskSpace { is_available: false })));
     assert!(matches!(inbox.recv().unwrap(), Event::Input(Input::Persisted(seq)) if seq.0 == 2));
     assert!(inbox.try_recv().is_err(), "it is acknowledged once");
+}
+
+#[test]
+fn ballast_makes_room_for_a_write_and_returns_afterwards() {
+    let directory = tempfile::tempdir().unwrap();
+    let quota = Quota::default();
+    let files = files(directory.path(), quota.clone()).with_ballast(Some(Ballast::new(directory.path())));
+    let (events, inbox) = channel();
+    let (mut link, threads) = DiskThreads::start(files, events).unwrap();
+    let next = || match inbox.recv_timeout(Duration::from_secs(30)).expect("everything is answered") {
+        Event::Input(input) => input,
+        other => panic!("unexpected: {other:?}"),
+    };
+    // The quota counts the files of one directory, here with the ballast.
+    link.submit(Task::Write(Write { seq: WriteSeq(1), ops: vec![write("log", 0, "x")] }));
+    assert!(matches!(next(), Input::Persisted(_)));
+    let ballast = directory.path().join("ballast");
+    quota.set(ballast.metadata().unwrap().len());
+    link.submit(Task::Write(Write { seq: WriteSeq(2), ops: vec![write("log", 1, "y")] }));
+    assert!(matches!(next(), Input::DiskSpace { is_available: false }));
+    assert!(matches!(next(), Input::Persisted(WriteSeq(2))));
+    assert!(matches!(next(), Input::DiskSpace { is_available: true }));
+    assert!(ballast.exists());
+    drop(link);
+    threads.join();
+}
+
+#[test]
+fn repair_without_space_skips_only_what_the_disk_has() {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("log"), "frame torn").unwrap();
+    let mut files = files(directory.path(), Quota::default());
+    let repairs = [write("log", 0, "frame"), write("log", 6, [0; 4])];
+    system::SYNCS_WITHOUT_SPACE.set(1);
+    files.repair(&repairs).unwrap();
+    assert_eq!(std::fs::read(directory.path().join("log")).unwrap(), b"frame \0\0\0\0");
+    system::SYNCS_WITHOUT_SPACE.set(2);
+    files.repair(&repairs).unwrap();
+    assert_eq!(system::SYNCS_WITHOUT_SPACE.replace(0), 1, "nothing was written the second time");
 }

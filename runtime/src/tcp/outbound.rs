@@ -4,13 +4,15 @@
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
+use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use lictor_core::gossip::{Encryption, Key};
+use lictor_core::io::Input;
 use lictor_core::raft::MessageKind;
-use lictor_core::rpc::{Body, Envelope, ExecMessage};
+use lictor_core::rpc::{Body, Envelope, ExecMessage, SentCall};
 use lictor_core::wire;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -22,6 +24,7 @@ use tokio::time::{Instant, timeout};
 use super::protection::Protection;
 use super::roles::is_for_servers;
 use super::window::WatchedStream;
+use crate::event::Event;
 use crate::tls::{ALERT, PeerTls, Proof, explain};
 
 /// Most queued bytes for one peer, for messages and for snapshot pieces each. Beyond it, new messages are dropped: raft
@@ -49,6 +52,8 @@ pub(crate) struct Peers {
     protection: Protection,
     /// Queues with frames of which their tasks were not told yet.
     unflushed: Vec<Arc<Queue>>,
+    /// The agent's queue, for reports of ended connections.
+    events: Option<Sender<Event>>,
 }
 
 /// Destination of messages.
@@ -67,7 +72,13 @@ struct Lane {
 impl Peers {
     /// Returns an empty set. Its tasks run on `runtime`, for at most `limit` destinations at the same time.
     pub(crate) fn new(runtime: tokio::runtime::Handle, limit: usize, protection: Protection) -> Self {
-        Self { runtime, lanes: HashMap::new(), limit, protection, unflushed: Vec::new() }
+        Self { runtime, lanes: HashMap::new(), limit, protection, unflushed: Vec::new(), events: None }
+    }
+
+    /// Has ended and failed connections reported to the agent.
+    pub(crate) fn reporting_to(mut self, events: Sender<Event>) -> Self {
+        self.events = Some(events);
+        self
     }
 
     /// Authenticates connections by these keys from now on. Open connections are replaced when they are used next.
@@ -98,17 +109,17 @@ impl Peers {
         if envelope.body.is_long() {
             return self.send_long(to, envelope);
         }
-        let bulk = is_bulk(&envelope.body);
+        let (bulk, call) = (is_bulk(&envelope.body), envelope.body.unrepeatable_call());
         let Some(mut frame) = encode(address, &envelope) else { return };
         if let Some(lane) = self.lanes.get(&to) {
-            match lane.queue.push(frame, bulk) {
+            match lane.queue.push_with_call(frame, bulk, call) {
                 Ok(is_first) => return self.unflushed.extend(is_first.then(|| lane.queue.clone())),
                 Err(Closed(unsent)) => frame = unsent,
             }
         }
         if let Some(queue) = self.open_lane(to).map(|lane| lane.queue.clone()) {
             // A new task does not end before its idle time has passed.
-            let _ = queue.push(frame, bulk);
+            let _ = queue.push_with_call(frame, bulk, call);
             self.unflushed.push(queue);
         }
     }
@@ -141,8 +152,8 @@ impl Peers {
             return None;
         }
         let queue = Arc::new(Queue::default());
-        let task =
-            self.runtime.spawn(keep_connected(to.clone(), queue.clone(), self.protection.clone())).abort_handle();
+        let connecting = keep_connected(to.clone(), queue.clone(), self.protection.clone(), self.events.clone());
+        let task = self.runtime.spawn(connecting).abort_handle();
         Some(self.lanes.entry(to).insert_entry(Lane { queue, task }).into_mut())
     }
 }
@@ -187,6 +198,8 @@ struct Queue {
 struct Waiting {
     frames: Frames,
     bulk: Frames,
+    /// The calls among `frames` that must not be carried out twice.
+    calls: Vec<SentCall>,
     /// Number of messages that are being encoded.
     announced: usize,
     /// Whether the task has ended, so that no more frames are accepted.
@@ -204,6 +217,11 @@ impl Queue {
 
     /// Adds a frame, or drops it if the queue is full. Returns whether it is the only one, so that the task may be asleep.
     fn push(&self, frame: Bytes, bulk: bool) -> Result<bool, Closed> {
+        self.push_with_call(frame, bulk, None)
+    }
+
+    /// Adds a frame as [`push`](Self::push) does, and remembers its call until the frame is taken.
+    fn push_with_call(&self, frame: Bytes, bulk: bool, call: Option<SentCall>) -> Result<bool, Closed> {
         let mut waiting = self.lock();
         if waiting.closed {
             return Err(Closed(frame));
@@ -214,6 +232,7 @@ impl Queue {
             return Ok(false);
         }
         frames.push(frame);
+        waiting.calls.extend(call);
         Ok(was_empty)
     }
 
@@ -229,15 +248,18 @@ impl Queue {
     fn take(&self) -> Frames {
         let mut waiting = self.lock();
         let mut frames = std::mem::take(&mut waiting.frames);
+        waiting.calls.clear();
         if let Some(piece) = waiting.bulk.pop() {
             frames.push(piece);
         }
         frames
     }
 
-    fn clear(&self) {
+    /// Drops all frames, and returns their calls.
+    fn clear(&self) -> Vec<SentCall> {
         let mut waiting = self.lock();
         (waiting.frames, waiting.bulk) = Default::default();
+        std::mem::take(&mut waiting.calls)
     }
 
     fn is_empty(&self) -> bool {
@@ -330,6 +352,8 @@ enum Failure {
     /// One side does not accept the other, which only an operator can change.
     Refused(String),
     Lost(io::Error),
+    /// The peer has closed the connection.
+    Closed,
 }
 
 impl From<io::Error> for Failure {
@@ -339,7 +363,7 @@ impl From<io::Error> for Failure {
 }
 
 /// Connects whenever there is something to send, with exponential backoff after failures. Ends after the idle time.
-async fn keep_connected(to: Destination, queue: Arc<Queue>, protection: Protection) {
+async fn keep_connected(to: Destination, queue: Arc<Queue>, protection: Protection, events: Option<Sender<Event>>) {
     let address = to.address;
     let mut backoff = BACKOFF;
     let mut last_refusal = None;
@@ -353,7 +377,10 @@ async fn keep_connected(to: Destination, queue: Arc<Queue>, protection: Protecti
         }
         let begun = Instant::now();
         if let Err(failure) = connect_and_send(&to, &queue, &protection).await {
+            // What waits is old by now, and its senders repeat what still matters. A peer that closes may accept another connection.
+            let unsent = if matches!(failure, Failure::Closed) { Vec::new() } else { queue.clear() };
             match failure {
+                Failure::Closed => tracing::debug!("peer {address} has closed the connection"),
                 // One line is enough for the operator, who must act.
                 Failure::Refused(why) if last_refusal.as_ref() != Some(&why) => {
                     tracing::warn!("no connection to peer {address}: {why}");
@@ -362,8 +389,10 @@ async fn keep_connected(to: Destination, queue: Arc<Queue>, protection: Protecti
                 Failure::Refused(why) => tracing::debug!("no connection to peer {address}: {why}"),
                 Failure::Lost(error) => tracing::debug!("no connection to peer {address}: {error}"),
             }
-            // What waits is old by now, and its senders repeat what still matters.
-            queue.clear();
+            if let Some(events) = &events {
+                // A stopped agent needs no report.
+                let _ = events.send(Event::Input(Input::Disconnected { to: address, unsent }));
+            }
         }
         // Only a connection that lasted shows that the peer is healthy. A peer that accepts and closes at once must not
         // be tried again without a pause.
@@ -466,15 +495,15 @@ async fn send_frames(
             continue;
         }
         tokio::select! {
+            // A frame that is written to a closed connection is lost, and its sender cannot tell.
             biased;
-            something = queue.wait() => if !something {
-                return Ok(stream.shutdown().await?);
-            },
             end = stream.read(&mut unexpected) => return match end {
                 Ok(1) if unexpected[0] == ALERT => Err(Failure::Refused(refusal())),
-                // The end of a TLS connection without a farewell.
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
-                end => Ok(end.map(|_| ())?),
+                Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => Err(error.into()),
+                _ => Err(Failure::Closed),
+            },
+            something = queue.wait() => if !something {
+                return Ok(stream.shutdown().await?);
             },
         }
     }

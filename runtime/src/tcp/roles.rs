@@ -11,6 +11,7 @@ pub(super) fn is_for_servers(body: &Body) -> bool {
         Body::Raft(_)
         | Body::Forward(_)
         | Body::Announce
+        | Body::NoSpace
         | Body::Moved { .. }
         | Body::CancelForward { .. }
         | Body::LeaderQuery
@@ -26,6 +27,7 @@ pub(super) fn is_from_servers(body: &Body) -> bool {
         Body::Raft(_)
         | Body::ForwardReply { .. }
         | Body::Announce
+        | Body::NoSpace
         | Body::Moved { .. }
         | Body::LeaderReply(_)
         | Body::Bootstrap(_) => true,

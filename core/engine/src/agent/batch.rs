@@ -36,6 +36,7 @@ impl Agent {
 
         // 3. All later steps see a store that has everything committed.
         self.apply_committed();
+        self.observe_commits();
         self.access.report_useless_tokens(&mut self.cx, &self.store);
         self.reconcile();
         self.poll_snapshots();

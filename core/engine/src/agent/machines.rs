@@ -109,6 +109,10 @@ impl Agent {
         {
             self.cx.notify(Notice::Servers(ServerEvent::HandsOver { to }));
         }
+        if self.leadership.should_step_aside(&self.cx.config, &RaftView::of(&self.raft)) {
+            lictor_base::reached!("a new leader steps aside, as its followers have no space for its log");
+            return self.raft.step_aside();
+        }
         while let Some(command) = self.leadership.poll_command(self.cx.now, self.raft.is_leader(), &self.store) {
             self.propose_command(&command);
         }
@@ -131,6 +135,17 @@ impl Agent {
                 Proposal::Change { change, .. } => self.change_members(*change),
             };
             self.leadership.handle_proposed(self.cx.now, proposal, result);
+        }
+    }
+
+    /// Fails the writes in the log of a leader that cannot commit them.
+    pub(super) fn observe_commits(&mut self) {
+        let raft = RaftView::of(&self.raft);
+        self.leadership.observe_commits(&mut self.cx, &raft, self.membership.view(), self.storage.is_full());
+        let Some(cause) = self.leadership.failure_of_pending(&self.cx.config) else { return };
+        for ticket in self.calls.proposed_up_to(raft.last_index) {
+            lictor_base::reached!("a write fails in the log of a leader that cannot commit");
+            self.calls.reply(ticket, Err(Error::CannotCommit { cause: cause.clone(), is_in_log: true }));
         }
     }
 

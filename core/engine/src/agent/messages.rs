@@ -38,14 +38,13 @@ impl Agent {
             // A client agent takes no part in raft or its bootstrap.
             Body::Raft(_) | Body::Moved { .. } | Body::Bootstrap(_) | Body::LeaderQuery if !self.cx.config.server => {}
             Body::Raft(mut message) => {
-                if let MessageKind::Append { entries, .. } = &mut message.kind {
-                    let size = entries.iter().map(Entry::size).sum();
-                    if !self.storage.take_room(size) {
-                        // Without room on the disk the append acts as a heartbeat. A new leader's no-op is always
-                        // accepted, or it could not serve reads.
-                        let noops = entries.iter().take_while(|entry| matches!(entry.payload, Payload::Noop));
-                        entries.truncate(noops.count());
-                    }
+                let lacks_space = match &mut message.kind {
+                    MessageKind::Append { entries, .. } => !self.keep_fitting(entries),
+                    MessageKind::Heartbeat { .. } => self.storage.is_full(),
+                    _ => false,
+                };
+                if lacks_space && knows.min(self.cx.config.protocol) >= Protocol::V10 {
+                    self.cx.reply_to(from, address, knows, Body::NoSpace);
                 }
                 if let MessageKind::PreVote { .. } | MessageKind::Vote { .. } = message.kind {
                     self.peers.note_candidate(from, address);
@@ -60,6 +59,8 @@ impl Agent {
             }
             Body::ForwardReply { id, origin, outcome } => self.handle_answer(from, id, origin, outcome),
             Body::Announce => {}
+            Body::NoSpace if self.raft.members().is_member(from) => self.leadership.note_no_space(self.cx.now, from),
+            Body::NoSpace => {}
             Body::Moved { id, address } if self.conflicting_address(id, address).is_none() => {
                 // The report is second-hand, so the server's version is unknown.
                 self.note_address(id, address, None);
@@ -80,6 +81,18 @@ impl Agent {
             }
             Body::Exec(message) => self.services.handle_exec(&self.cx, from, address, message),
         }
+    }
+
+    /// Truncates a leader's entries to those for which the disk has room, and returns whether all have. An append without entries
+    /// acts as a heartbeat. A new leader's no-op is always accepted, or that leader could not serve reads.
+    fn keep_fitting(&mut self, entries: &mut Vec<Entry>) -> bool {
+        let log = self.raft.log();
+        let fits = |entry: &&Entry| {
+            log.has(entry.position()) || self.storage.take_room(entry.size()) || matches!(entry.payload, Payload::Noop)
+        };
+        let (all, fitting) = (entries.len(), entries.iter().take_while(fits).count());
+        entries.truncate(fitting);
+        fitting == all
     }
 
     /// Refuses what no correct agent sends. Even an authenticated one may have damaged memory.
@@ -155,7 +168,9 @@ impl Agent {
             Some(leader) if leader == self.cx.config.id => {
                 let _ = self.change_members(Change::Move { id: from, address });
             }
-            Some(leader) if leader != from => self.send(leader, Body::Moved { id: from, address }),
+            Some(leader) if leader != from => {
+                self.send(leader, Body::Moved { id: from, address });
+            }
             _ => {}
         }
     }

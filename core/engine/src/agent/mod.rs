@@ -100,6 +100,8 @@ pub struct Agent {
     peers: Peers,
     /// The time of the last change of leader.
     led_since: Instant,
+    /// The time at which this follower's connection to its leader last ended.
+    leader_disconnected: Option<Instant>,
     /// The time of the next announcement of this server's address.
     next_announcement: Instant,
     /// The time of the next sweep of the store's backlog.
@@ -180,6 +182,7 @@ impl Agent {
             access: Access::default(),
             peers: Peers::default(),
             led_since: Instant::ZERO,
+            leader_disconnected: None,
             next_announcement: now,
             next_sweep: None,
             has_swept: false,
@@ -224,6 +227,8 @@ impl Agent {
             Input::JobDone { id, outcome } => self.handle_file_task(id, outcome),
             Input::FileRead { bytes, .. } => self.handle_reset_file(&bytes),
             Input::TimeOfDay(time) => self.cx.set_time_of_day(time),
+            Input::Disconnected { to, unsent } => self.handle_disconnected(to, &unsent),
+            Input::DiskSpace { is_available } => self.storage.handle_disk_space(is_available),
             Input::Timeout => {}
         }
         self.perform_actions();

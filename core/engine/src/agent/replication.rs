@@ -1,10 +1,17 @@
 //! Raft and its surroundings: proposals that need room on the disk, snapshots, and messages to servers.
 
+use std::net::SocketAddr;
+
 use super::Agent;
 use super::raft_view::RaftView;
+use crate::api::Error;
 use crate::api::operator::Health;
+use crate::error::CommitFailure;
 use crate::id::PeerId;
-use crate::raft::{Change, ChangeError, Entry, Message, MessageKind, Position, SnapshotRequest, UnstableEntries};
+use crate::io::{Notice, ServerEvent};
+use crate::raft::{
+    Change, ChangeError, Entry, Message, MessageKind, Position, Progress, SnapshotRequest, UnstableEntries,
+};
 use crate::recovery::needed;
 use crate::rpc::{Body, LeaderInfo};
 use crate::store::Command;
@@ -13,16 +20,30 @@ use crate::store::Command;
 const CHANGE_BYTES: usize = 1024;
 
 impl Agent {
-    /// Proposes a command for which no call waits. Returns `None` if the disk has no room, or this server does not
+    /// Claims room in the log for an entry of this size.
+    ///
+    /// # Errors
+    /// Fails if the disk is full, or the leader cannot commit. An entry would then only block those that follow it.
+    pub(super) fn claim_room(&mut self, size: usize) -> Result<(), Error> {
+        match self.leadership.commit_failure() {
+            Some(CommitFailure::NoSpace(_)) if self.raft.members().voter_count() == 1 => Err(Error::DiskFull),
+            Some(cause) => Err(Error::CannotCommit { cause: cause.clone(), is_in_log: false }),
+            None => self.storage.take_room(size).then_some(()).ok_or(Error::DiskFull),
+        }
+    }
+
+    /// Proposes a command for which no call waits. Returns `None` if the log has no room, or this server does not
     /// lead.
     pub(super) fn propose_command(&mut self, command: &Command) -> Option<Position> {
         let (bytes, _) = command.encode();
-        if self.storage.take_room(Entry::size_of(&bytes)) { self.raft.propose(bytes) } else { None }
+        self.claim_room(Entry::size_of(&bytes)).ok()?;
+        self.raft.propose(bytes)
     }
 
     /// Proposes a change of raft's members.
     pub(super) fn change_members(&mut self, change: Change) -> Result<Position, ChangeError> {
-        if self.storage.take_room(CHANGE_BYTES) { self.raft.change_members(change) } else { Err(ChangeError::TooSoon) }
+        self.claim_room(CHANGE_BYTES).map_err(|_| ChangeError::TooSoon)?;
+        self.raft.change_members(change)
     }
 
     /// Writes raft's unstable entries, and sends its messages. Those that must wait for the disk stay inside raft.
@@ -56,6 +77,11 @@ impl Agent {
         while let Some(request) = raft.poll_snapshot(cx.config.snapshots.inflight_pieces) {
             match request {
                 SnapshotRequest::Begin(peer) => {
+                    let followers = RaftView::of(raft).followers;
+                    if followers.and_then(|all| all.get(&peer)).is_some_and(Progress::is_behind_after_snapshot) {
+                        let name = self.membership.view().name_of(peer);
+                        cx.notify(Notice::Servers(ServerEvent::SnapshotRepeated { name }));
+                    }
                     let meta = raft.snapshot_meta();
                     raft.begin_transfer(peer, Some(meta.position));
                     snapshots.begin_sending(cx, peer, &meta, &self.store);
@@ -77,8 +103,8 @@ impl Agent {
         self.storage.maybe_delete_peers_file(cx, are_committed);
     }
 
-    /// Sends a message to a server.
-    pub(super) fn send(&mut self, to: PeerId, body: Body) {
+    /// Sends a message to a server. Returns the address if the message went to exactly one.
+    pub(super) fn send(&mut self, to: PeerId, body: Body) -> Option<SocketAddr> {
         let listed = self.raft.address(to);
         let heard = self.peers.address(to, listed);
         if let (Some(heard), Some(listed)) = (heard, listed)
@@ -87,15 +113,20 @@ impl Agent {
             // The observed address may come from a late message or from a copy, so both get the message. Another agent
             // at the listed address drops it, as it names another receiver.
             self.cx.send_to(to, listed, body.clone());
+            self.cx.send_to(to, heard, body);
+            return None;
         }
-        if let Some(address) = heard.or(listed).or_else(|| self.membership.router.address(to)) {
-            self.cx.send_to(to, address, body);
-        } else if let Some((datacenter, address)) = self.membership.find_remote_server(to) {
+        let local = heard.or(listed).or_else(|| self.membership.router.address(to));
+        if local.is_none()
+            && let Some((datacenter, address)) = self.membership.find_remote_server(to)
+        {
             let datacenter = datacenter.to_owned();
             self.cx.send_remote(to, address, datacenter, body);
-        } else if let Some(address) = self.peers.candidate_address(to) {
-            self.cx.send_to(to, address, body);
+            return Some(address);
         }
+        let address = local.or_else(|| self.peers.candidate_address(to))?;
+        self.cx.send_to(to, address, body);
+        Some(address)
     }
 
     /// Returns whether a server can decode a message. It may have returned with an earlier build.

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use super::ReadOptions;
+use crate::error::CommitFailure;
 use crate::id::{Index, PeerId, Term};
 use crate::time::Duration;
 
@@ -124,6 +125,60 @@ pub struct Health {
     pub failure_tolerance: usize,
     /// The health of each server.
     pub servers: Vec<ServerHealth>,
+    /// The reason why writes fail, if they do.
+    pub write_failure: Option<CommitFailure>,
+}
+
+impl Health {
+    /// Returns what clients can expect of writes. `lictor status`, the UI and the metrics all show this verdict.
+    #[must_use]
+    pub fn writes(&self) -> Writes {
+        let voters = self.servers.iter().filter(|server| server.voter);
+        if self.write_failure.is_some() {
+            Writes::Failing
+        } else if voters.clone().filter(|voter| voter.healthy).count() <= voters.count() / 2 {
+            Writes::AtRisk
+        } else {
+            Writes::Working
+        }
+    }
+}
+
+/// The state of writes in a cluster with a leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Writes {
+    /// A quorum of the voters is healthy.
+    Working,
+    /// The healthy voters are no quorum, so writes may stall.
+    AtRisk,
+    /// The leader cannot commit.
+    Failing,
+}
+
+/// The reason why a server is not healthy. The text describes the server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum Problem {
+    /// The server does not answer the leader.
+    #[error("silent")]
+    Silent,
+    /// The server's disk has no space for the log.
+    #[error("out of disk space")]
+    DiskFull,
+    /// The server's disk hangs or is too slow. A follower before protocol 10 reports a full disk this way, too.
+    #[error("slowed by its disk")]
+    DiskSlow,
+    /// The server answers, but has taken none of the entries that it lacks for seconds.
+    #[error("not replicating")]
+    NotReplicating,
+    /// The server lacks more entries than [`Autopilot::max_trailing_logs`].
+    #[error("lagging")]
+    Lagging,
+    /// The server leads and cannot commit.
+    #[error("unable to commit")]
+    CannotCommit,
 }
 
 /// The health of one server.
@@ -151,6 +206,8 @@ pub struct ServerHealth {
     pub last_index: Index,
     /// How long `healthy` has had its value.
     pub stable_for: Duration,
+    /// The reason why the server is not healthy. A leader before protocol 10 gives none.
+    pub problem: Option<Problem>,
 }
 
 /// The size of the catalog.

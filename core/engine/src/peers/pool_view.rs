@@ -33,3 +33,10 @@ pub(crate) struct PoolView {
     /// The names of the known datacenters, this agent's own first and then the nearest.
     pub(crate) datacenters: Vec<String>,
 }
+
+impl PoolView {
+    /// Returns a server's node name, or its ID if the pool does not have it.
+    pub(crate) fn name_of(&self, id: PeerId) -> String {
+        self.names.get(&id).cloned().unwrap_or_else(|| id.to_string())
+    }
+}

@@ -5,7 +5,7 @@
 //! | 7 | the base, that of release 89cece7: every agent of a cluster knows it |
 //! | 8 | the version in force as an entry of the log; prepared queries that choose by metadata and ignore checks |
 //! | 9 | policies, roles, and tokens with accessors and expiry; refusals that name what is missing; types of checks, lists of checks in sessions, registrations that keep or rename their node |
-//! | 10 | incremental replication of tokens, policies and roles, and the cause of its failure; a transaction that deletes a node by its ID ends the node's sessions; conditional restores, and lock delays for the locks that a restore removes |
+//! | 10 | incremental replication of tokens, policies and roles, and the cause of its failure; a transaction that deletes a node by its ID ends the node's sessions; conditional restores, and lock delays for the locks that a restore removes; followers report full disks, and errors and server health name the cause |
 //!
 //! A message is written in the oldest version that has a place for its content, and its layout (`layout/`) says which that is. A command
 //! of the log may only need what is *in force*: see [`Store::protocol`](crate::store::Store::protocol).

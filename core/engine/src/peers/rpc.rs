@@ -76,9 +76,26 @@ pub enum Body {
     Bootstrap(BootstrapMessage),
     /// Output of remote execution that bypasses the log.
     Exec(ExecMessage),
+    /// A follower's report to its leader that its disk has no space for further entries. It is repeated while that lasts.
+    NoSpace,
+}
+
+/// A message with a call that must not be carried out twice: see [`Input::Disconnected`](crate::io::Input::Disconnected).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SentCall {
+    pub(crate) id: CallId,
+    pub(crate) term: Term,
+    pub(crate) run: u64,
 }
 
 impl Body {
+    /// Returns what identifies this message if it forwards a call that must not be carried out twice.
+    #[must_use]
+    pub fn unrepeatable_call(&self) -> Option<SentCall> {
+        let Self::Forward(Forward { id, term, run, call, .. }) = self else { return None };
+        (!call.request.is_idempotent()).then_some(SentCall { id: *id, term: *term, run: *run })
+    }
+
     /// Returns whether servers of different datacenters say this to each other: calls that name the datacenter, their replies, and
     /// whether a server is there. All else stays in a datacenter.
     #[must_use]
@@ -86,7 +103,12 @@ impl Body {
         match self {
             Self::Forward(forward) => forward.call.datacenter.is_some(),
             Self::ForwardReply { .. } | Self::CancelForward { .. } | Self::LeaderQuery | Self::LeaderReply(_) => true,
-            Self::Raft(_) | Self::Announce | Self::Moved { .. } | Self::Bootstrap(_) | Self::Exec(_) => false,
+            Self::Raft(_)
+            | Self::Announce
+            | Self::Moved { .. }
+            | Self::Bootstrap(_)
+            | Self::Exec(_)
+            | Self::NoSpace => false,
         }
     }
 

@@ -3,7 +3,10 @@
 //! A client agent chooses among the servers of its datacenter, and a server among those of another one. Both follow
 //! [`Silence::remedy`].
 
+use std::net::SocketAddr;
+
 use crate::api::{Error, Reply, Response};
+use crate::error::CommitFailure;
 use crate::id::{PeerId, Term};
 use crate::layout;
 use crate::protocol::Protocol;
@@ -33,6 +36,8 @@ pub(crate) struct Attempt {
     pub(crate) is_inquiry: bool,
     /// The run that the message names; 0 if it names none.
     pub(crate) run: u64,
+    /// The address to which the message went; `None` if it went to several.
+    pub(crate) address: Option<SocketAddr>,
 }
 
 /// The facts about a forwarded call whose timeout has passed.
@@ -112,6 +117,13 @@ pub(crate) fn fit(reply: Reply, reads: Protocol) -> Reply {
             | Response::Collected(_),
         ) => wire::size(&reply),
         Err(Error::Lacks { .. }) if reads < Protocol::V9 => return Err(Error::PermissionDenied),
+        Err(Error::CannotCommit { cause, is_in_log }) if reads < Protocol::V10 => {
+            return Err(match cause {
+                _ if *is_in_log => Error::LeadershipLost,
+                CommitFailure::NoSpace(_) => Error::DiskFull,
+                CommitFailure::Stalled(_) => Error::NoLeader,
+            });
+        }
         // Every version can decode this error, which is plain text.
         Err(error) if layout::needed(error) > reads => return Err(Error::BadQuery(error.to_string())),
         Ok(_) | Err(_) => 0,

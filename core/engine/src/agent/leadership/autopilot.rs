@@ -6,10 +6,11 @@
 
 use std::collections::BTreeMap;
 
+use super::commit_monitor::CommitMonitor;
 use crate::agent::raft_view::RaftView;
-use crate::api::operator::{Autopilot as Settings, Health, ServerHealth};
+use crate::api::operator::{Autopilot as Settings, Health, Problem, ServerHealth};
 use crate::config::Config;
-use crate::id::{Index, PeerId, Term};
+use crate::id::{Index, PeerId, Round, Term};
 use crate::io::ServerEvent;
 use crate::pool_view::PoolView;
 use crate::raft::{Change, Configuration, Progress, quorum};
@@ -25,6 +26,8 @@ pub(super) struct Autopilot {
     /// The time since which checks have run on schedule. Earlier silence may have been this server's own pause.
     awake_since: Instant,
     seen: BTreeMap<PeerId, Seen>,
+    /// The followers that lacked entries at the last check, each with its last entry and the time since which that is its last.
+    behind: BTreeMap<PeerId, (Index, Instant)>,
 }
 
 /// The inputs of a check.
@@ -35,6 +38,7 @@ pub(super) struct AutopilotContext<'a> {
     pub(super) raft: &'a RaftView<'a>,
     pub(super) settings: &'a Settings,
     pub(super) pool_view: &'a PoolView,
+    pub(super) commits: &'a CommitMonitor,
 }
 
 /// The health of a server at the last check.
@@ -50,7 +54,8 @@ struct Seen {
 struct Condition {
     contact: Duration,
     last: Index,
-    healthy: bool,
+    /// `None` if it is healthy.
+    problem: Option<Problem>,
     /// Whether it has exceeded the contact threshold.
     silent: bool,
     dead: bool,
@@ -59,7 +64,7 @@ struct Condition {
 impl Autopilot {
     pub(super) fn new(now: Instant) -> Self {
         // A leader that was just elected has heard nobody yet.
-        Self { next_check: now + LONGEST_PAUSE, awake_since: now, seen: BTreeMap::new() }
+        Self { next_check: now + LONGEST_PAUSE, awake_since: now, seen: BTreeMap::new(), behind: BTreeMap::new() }
     }
 
     /// Returns when to look again; a server that is alone need not.
@@ -75,13 +80,20 @@ impl Autopilot {
         }
         if now.since(self.next_check) >= config.raft.election_timeout {
             self.awake_since = now;
+            self.behind.clear();
         }
         let pause = (settings.server_stabilization_time / 4).min(LONGEST_PAUSE).max(config.raft.heartbeat_interval);
         self.next_check = now + pause;
         let members = raft.members;
         self.seen.retain(|id, _| members.is_member(*id));
+        let followers = raft.followers.into_iter().flatten();
+        // A snapshot in transfer advances no index.
+        let behind =
+            followers.filter(|(_, progress)| progress.matched() < raft.last_index && progress.snapshot().is_none());
+        let since = |id, last| self.behind.get(id).copied().filter(|(known, _)| *known == last).unwrap_or((last, now));
+        self.behind = behind.map(|(id, progress)| (*id, since(id, progress.matched()))).collect();
         for id in members.servers.keys() {
-            let healthy = condition(*id, cx).healthy;
+            let healthy = self.condition(*id, cx).problem.is_none();
             let seen = self.seen.entry(*id).or_insert(Seen { healthy, since: now });
             if seen.healthy != healthy {
                 *seen = Seen { healthy, since: now };
@@ -92,10 +104,10 @@ impl Autopilot {
 
     /// Returns the change that is due.
     fn due(&self, cx: &AutopilotContext<'_>) -> Option<Change> {
-        let AutopilotContext { now, config, raft, settings, pool_view } = *cx;
+        let AutopilotContext { now, config, raft, settings, pool_view, .. } = *cx;
         let members = raft.members;
         let mut conditions: BTreeMap<PeerId, Condition> =
-            members.servers.keys().map(|id| (*id, condition(*id, cx))).collect();
+            members.servers.keys().map(|id| (*id, self.condition(*id, cx))).collect();
         // Silence counts only for as long as this leader has listened. If gossip agrees, the stabilization time
         // suffices: so a dead voter is removed before its replacement is promoted.
         let awake = now.since(self.awake_since);
@@ -125,7 +137,8 @@ impl Autopilot {
             .servers
             .iter()
             .map(|(id, server)| {
-                let Condition { contact, last, healthy, dead, .. } = condition(*id, cx);
+                let Condition { contact, last, problem, dead, .. } = self.condition(*id, cx);
+                let healthy = problem.is_none();
                 let since = self.seen.get(id).filter(|seen| seen.healthy == healthy).map_or(now, |seen| seen.since);
                 ServerHealth {
                     id: *id,
@@ -139,6 +152,7 @@ impl Autopilot {
                     last_term: term_at(last).unwrap_or(Term(0)),
                     last_index: last,
                     stable_for: now.since(since),
+                    problem,
                 }
             })
             .collect();
@@ -147,6 +161,48 @@ impl Autopilot {
             healthy: servers.iter().all(|server| server.healthy),
             failure_tolerance: healthy_voters.saturating_sub(quorum::majority(members.voter_count())),
             servers,
+            write_failure: cx.commits.failure().cloned(),
+        }
+    }
+
+    /// Returns the condition of a server. This is the only place that decides whether a server is healthy.
+    fn condition(&self, id: PeerId, cx: &AutopilotContext<'_>) -> Condition {
+        let AutopilotContext { now, config, raft, settings, pool_view, commits } = *cx;
+        let first = |problems: &[(bool, Problem)]| problems.iter().find(|(has, _)| *has).map(|(_, problem)| *problem);
+        if id == config.id {
+            let problem = first(&[
+                (commits.has_no_space(id), Problem::DiskFull),
+                (raft.is_disk_unhealthy, Problem::DiskSlow),
+                (commits.failure().is_some(), Problem::CannotCommit),
+            ]);
+            return Condition { contact: Duration::ZERO, last: raft.last_index, problem, silent: false, dead: false };
+        }
+        let progress = raft.followers.and_then(|followers| followers.get(&id));
+        let contact = progress.map_or(Duration::MAX, |progress| now.since(progress.heard));
+        let last = progress.map_or(Index(0), Progress::matched);
+        // A follower answers once per heartbeat, so the threshold is at least three heartbeats.
+        let timeout = settings.last_contact_threshold.max(config.raft.heartbeat_interval * 3);
+        let is_stuck = |(known, since): &(Index, Instant)| {
+            *known == last && now.since(*since) >= (config.raft.election_timeout * 2).max(LONGEST_PAUSE)
+        };
+        let problem = first(&[
+            (contact > timeout, Problem::Silent),
+            (commits.has_no_space(id), Problem::DiskFull),
+            (progress.is_some_and(|progress| progress.snapshot().is_some()), Problem::Lagging),
+            // A server that has never answered may not exist.
+            (progress.is_none_or(|progress| progress.round == Round(0)), Problem::Silent),
+            (progress.is_none_or(|progress| !progress.able), Problem::DiskSlow),
+            (self.behind.get(&id).is_some_and(is_stuck), Problem::NotReplicating),
+            // Uncommitted entries do not count as lag.
+            (last == Index(0) || raft.commit.0.saturating_sub(last.0) > settings.max_trailing_logs, Problem::Lagging),
+        ]);
+        Condition {
+            contact,
+            last,
+            problem,
+            silent: last == Index(0) || contact > timeout,
+            // Gossip detects failures sooner, but a server that still answers raft is alive.
+            dead: contact >= config.limits.dead_after || (pool_view.failed.contains(&id) && contact > timeout),
         }
     }
 }
@@ -154,44 +210,12 @@ impl Autopilot {
 /// Returns the event that tells operators of a change that autopilot is about to make.
 pub(in crate::agent) fn event_of(change: Change, raft: &RaftView<'_>, pool_view: &PoolView) -> Option<ServerEvent> {
     let (Change::Promote(id) | Change::Remove(id)) = change else { return None };
-    let name = pool_view.names.get(&id).cloned().unwrap_or_else(|| id.to_string());
+    let name = pool_view.name_of(id);
     let address = raft.members.servers.get(&id)?.address;
     Some(match change {
         Change::Promote(_) => ServerEvent::Promoted { name, address },
         _ => ServerEvent::RemovedDead { name, address, silent_for: raft.now.since(raft.followers?.get(&id)?.heard) },
     })
-}
-
-/// Returns the condition of a server.
-fn condition(id: PeerId, cx: &AutopilotContext<'_>) -> Condition {
-    let AutopilotContext { now, config, raft, settings, pool_view } = *cx;
-    let Some(followers) = raft.followers else {
-        return Condition { contact: Duration::ZERO, last: Index(0), healthy: false, silent: false, dead: false };
-    };
-    if id == config.id {
-        let last = raft.last_index;
-        let healthy = !raft.is_disk_unhealthy;
-        return Condition { contact: Duration::ZERO, last, healthy, silent: false, dead: false };
-    }
-    let progress = followers.get(&id);
-    let contact = progress.map_or(Duration::MAX, |progress| now.since(progress.heard));
-    let last = progress.map_or(Index(0), Progress::matched);
-    // A follower answers once per heartbeat, so the threshold is at least three heartbeats. Uncommitted entries do not
-    // count as lag.
-    let timeout = settings.last_contact_threshold.max(config.raft.heartbeat_interval * 3);
-    let trailing = raft.commit.0.saturating_sub(last.0);
-    Condition {
-        contact,
-        last,
-        // A server that has never answered may not exist.
-        healthy: last > Index(0)
-            && contact <= timeout
-            && trailing <= settings.max_trailing_logs
-            && progress.is_some_and(|progress| progress.able),
-        silent: last == Index(0) || contact > timeout,
-        // Gossip detects failures sooner, but a server that still answers raft is alive.
-        dead: contact >= config.limits.dead_after || (pool_view.failed.contains(&id) && contact > timeout),
-    }
 }
 
 /// Returns the change that is due: the number of seats with a vote is kept odd if there is a choice, as an even one
@@ -208,7 +232,7 @@ fn due(
     expected: usize,
 ) -> Option<Change> {
     let voters: Vec<PeerId> = members.voters().collect();
-    let healthy = voters.iter().filter(|id| conditions[id].healthy).count();
+    let healthy = voters.iter().filter(|id| conditions[id].problem.is_none()).count();
     let is_dead = |id: &PeerId| conditions[id].dead;
     if let Some(gone) = members.servers.keys().find(|id| !members.is_voter(**id) && is_dead(id)) {
         return Some(Change::Remove(*gone));
@@ -250,7 +274,13 @@ mod tests {
     }
 
     fn condition_of(healthy: bool, silent: bool, dead: bool) -> Condition {
-        Condition { contact: Duration::ZERO, last: Index(0), healthy, silent, dead }
+        Condition {
+            contact: Duration::ZERO,
+            last: Index(0),
+            problem: (!healthy).then_some(Problem::Lagging),
+            silent,
+            dead,
+        }
     }
 
     #[test]
@@ -321,7 +351,7 @@ mod tests {
                 let conditions: BTreeMap<PeerId, Condition> =
                     (0..seats + gone).map(|n| (PeerId::numbered(n), condition(n))).collect();
                 let mut newcomers = (seats..seats + gone).map(PeerId::numbered);
-                let waiting = newcomers.find(|id| !members.is_voter(*id) && conditions[id].healthy);
+                let waiting = newcomers.find(|id| !members.is_voter(*id) && conditions[id].problem.is_none());
                 let waiting = waiting.filter(|_| bit(stable, 0));
                 match due(&members, &conditions, waiting, 0) {
                     Some(Change::Promote(id)) => members.servers.get_mut(&id).unwrap().voter = true,

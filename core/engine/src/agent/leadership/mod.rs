@@ -5,6 +5,7 @@
 
 mod autopilot;
 mod bootstrap_tokens;
+mod commit_monitor;
 mod coordinates;
 mod first_settings;
 pub(super) mod lock_delays;
@@ -20,6 +21,7 @@ mod upgrade;
 pub(super) use autopilot::event_of;
 use autopilot::{Autopilot, AutopilotContext};
 use bootstrap_tokens::BootstrapTokens;
+use commit_monitor::CommitMonitor;
 use coordinates::Coordinates;
 use first_settings::FirstSettings;
 use lock_delays::LockDelays;
@@ -39,6 +41,7 @@ use crate::api::coordinate::NodeCoordinate;
 use crate::api::operator::Health;
 use crate::api::{Call, Error, Reply, Response};
 use crate::config::Config;
+use crate::error::CommitFailure;
 use crate::gossip::{Gossip, Member, Status};
 use crate::id::{Index, PeerId, Term};
 use crate::io::{Notice, ServerEvent};
@@ -116,6 +119,44 @@ impl Leadership {
         tasks.upgrade.poll_command(cx.now).into_iter().chain(tokens).collect()
     }
 
+    /// Finds out whether this leader can commit, and reports a change. `is_disk_full` is about its own disk.
+    pub(super) fn observe_commits(
+        &mut self,
+        cx: &mut Context,
+        raft: &RaftView<'_>,
+        pool: &PoolView,
+        is_disk_full: bool,
+    ) {
+        let Some(LeaderTasks { commits, .. }) = &mut self.tasks else { return };
+        commits.observe(cx.now, &cx.config, raft, pool, is_disk_full);
+        // A single server has reported its full disk already.
+        if let Some(event) = commits.poll_event().filter(|_| !is_disk_full || raft.members.voter_count() > 1) {
+            cx.notify(Notice::Servers(event));
+        }
+    }
+
+    /// Records a follower's report that its disk is full.
+    pub(super) fn note_no_space(&mut self, now: Instant, id: PeerId) {
+        if let Some(tasks) = &mut self.tasks {
+            tasks.commits.note_no_space(now, id);
+        }
+    }
+
+    /// Returns the reason why this leader cannot commit further entries, if there is one.
+    pub(super) fn commit_failure(&self) -> Option<&CommitFailure> {
+        self.tasks.as_ref()?.commits.failure()
+    }
+
+    /// Returns the reason why the entries in this leader's log are not committed, once they have waited long enough.
+    pub(super) fn failure_of_pending(&self, config: &Config) -> Option<&CommitFailure> {
+        self.tasks.as_ref()?.commits.failure_of_pending(config)
+    }
+
+    /// Returns whether this leader should step down so that a follower with a shorter log can serve reads.
+    pub(super) fn should_step_aside(&self, config: &Config, raft: &RaftView<'_>) -> bool {
+        self.tasks.as_ref().is_some_and(|tasks| tasks.commits.should_step_aside(config, raft))
+    }
+
     /// Returns whether this server leads and serves calls. Until then, clients know of no leader.
     pub(super) fn is_ready(&self) -> bool {
         self.tasks.as_ref().is_some_and(|tasks| tasks.is_ready)
@@ -138,11 +179,12 @@ impl Leadership {
     ) -> Option<Change> {
         let tasks = self.tasks.as_mut()?;
         while let Some((id, knows)) = tasks.upgrade.poll_too_old() {
-            let name = pool_view.names.get(&id).cloned().unwrap_or_else(|| id.to_string());
+            let name = pool_view.name_of(id);
             cx.notify(Notice::Servers(ServerEvent::TooOld { name, knows, needed: tasks.upgrade.needed(store) }));
         }
         let (now, config, settings) = (cx.now, &*cx.config, store.autopilot());
-        tasks.autopilot.poll_change(&AutopilotContext { now, config, raft, settings, pool_view })
+        let commits = &tasks.commits;
+        tasks.autopilot.poll_change(&AutopilotContext { now, config, raft, settings, pool_view, commits })
     }
 
     /// Returns the proposals that bring raft's members and the catalog in line with the pool. All that is committed
@@ -277,12 +319,8 @@ impl Leadership {
         term_at: impl Fn(Index) -> Option<Term>,
     ) -> Option<Health> {
         let (now, config, settings) = (cx.now, &*cx.config, store.autopilot());
-        Some(
-            self.tasks
-                .as_ref()?
-                .autopilot
-                .health(&AutopilotContext { now, config, raft, settings, pool_view }, term_at),
-        )
+        let LeaderTasks { autopilot, commits, .. } = self.tasks.as_ref()?;
+        Some(autopilot.health(&AutopilotContext { now, config, raft, settings, pool_view, commits }, term_at))
     }
 }
 
@@ -290,6 +328,7 @@ impl Leadership {
 #[derive(Debug)]
 struct LeaderTasks {
     autopilot: Autopilot,
+    commits: CommitMonitor,
     coordinates: Coordinates,
     session_timers: SessionTimers,
     reaper: Reaper,
@@ -310,6 +349,7 @@ impl LeaderTasks {
     fn new(config: &Config, needed_by_log: Protocol, now: Instant) -> Self {
         Self {
             autopilot: Autopilot::new(now),
+            commits: CommitMonitor::new(now),
             coordinates: Coordinates::default(),
             session_timers: SessionTimers::default(),
             reaper: Reaper::new(config.limits.tombstone_ttl),
@@ -353,6 +393,7 @@ impl LeaderTasks {
         // With a full disk these entries cannot be written, and reads are served without them.
         let is_there =
             || store.node(&cx.config.name).is_some() && self.bootstrap_tokens.are_there() && self.upgrade.is_settled();
+        let is_full = is_full || self.commits.failure().is_some();
         self.is_ready = self.is_ready || caught_up && (is_full || is_there());
     }
 
@@ -364,6 +405,7 @@ impl LeaderTasks {
             self.reaper.poll_timeout(),
             self.restoration.poll_timeout(),
             self.autopilot.poll_timeout(raft),
+            self.commits.poll_timeout(raft),
             self.bootstrap_tokens.poll_timeout(),
             self.first_settings.poll_timeout(),
             self.upgrade.poll_timeout(),

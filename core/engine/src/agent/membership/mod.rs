@@ -404,6 +404,12 @@ impl Membership {
         if config.server { self.wan.as_mut()?.router_mut(datacenter?) } else { Some(&mut self.router) }
     }
 
+    /// Tells all routers that the connection to an address has ended.
+    pub(super) fn handle_disconnected(&mut self, address: SocketAddr) {
+        let remote = self.wan.iter_mut().flat_map(|wan| wan.routers_mut());
+        remote.chain([&mut self.router]).for_each(|router| router.handle_disconnected(address));
+    }
+
     /// Returns the datacenter and the address of a server of another one.
     pub(super) fn find_remote_server(&self, id: PeerId) -> Option<(&str, SocketAddr)> {
         self.wan.as_ref()?.find(id)

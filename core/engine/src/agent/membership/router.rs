@@ -178,6 +178,18 @@ impl ServerRouter {
         self.leader.map(|leader| leader.id)
     }
 
+    /// Forgets what the server at an address has confirmed, and prefers the others, as the connection to it has ended.
+    pub(crate) fn handle_disconnected(&mut self, address: SocketAddr) {
+        if self.leader.is_some_and(|leader| leader.address == address) {
+            self.confirmed = None;
+        }
+        if let Some(known) = self.list.iter_mut().find(|known| known.address == address) {
+            known.run = 0;
+            let id = known.id;
+            self.deprioritize(id);
+        }
+    }
+
     /// Returns the time of the last message from any server.
     pub(crate) fn last_heard(&self) -> Instant {
         self.list.iter().map(|server| server.heard).max().unwrap_or(Instant::ZERO)

@@ -297,6 +297,10 @@ impl Wan {
         self.routes.get(datacenter)
     }
 
+    pub(super) fn routers_mut(&mut self) -> impl Iterator<Item = &mut ServerRouter> {
+        self.routes.values_mut()
+    }
+
     pub(super) fn router_mut(&mut self, datacenter: &str) -> Option<&mut ServerRouter> {
         self.routes.get_mut(datacenter)
     }

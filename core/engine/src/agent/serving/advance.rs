@@ -194,10 +194,20 @@ impl Agent {
             // The built-in tokens or the leader's own node are not in the store yet.
             _ if self.raft.is_leader() => Step::AwaitLeader(options.heartbeat_interval),
             _ if open.caller.is_neighbour() && open.asked_in.is_some() => Step::Refuse,
+            // A restarted leader cannot tell whether its previous run has carried out a write for that run's term.
+            Some(_) if !open.call.request.is_idempotent() && self.may_have_lost_leader() => {
+                Step::AwaitLeader(options.heartbeat_interval / 2)
+            }
             Some((leader, _)) => Step::Forward(leader, Some(self.raft.status().term)),
             // A leader may be lost and found in one batch, which no event reports.
             None => Step::AwaitLeader(options.election_timeout),
         }
+    }
+
+    /// Returns whether this follower's leader has missed two heartbeats, or has sent none since its connection ended.
+    fn may_have_lost_leader(&self) -> bool {
+        self.raft.contact_age(self.cx.now) > self.cx.config.raft.heartbeat_interval * 2
+            || self.leader_disconnected.is_some_and(|at| at >= self.raft.last_contact())
     }
 
     /// Returns whether leadership is as certain as a call needs. A deposed leader that does not know it can commit

@@ -38,7 +38,7 @@ impl Agent {
         let due = if has_timeout { give_up.min(self.cx.now + resend) } else { give_up };
         self.calls.enter(
             ticket,
-            Stage::Forwarded(Attempt { to, term, give_up, resend, is_inquiry: false, run: 0 }),
+            Stage::Forwarded(Attempt { to, term, give_up, resend, is_inquiry: false, run: 0, address: None }),
             Some(due),
         );
         self.send_forward(ticket);
@@ -63,7 +63,11 @@ impl Agent {
         let run = router.filter(|_| needs_run).map_or(0, |router| router.run(self.cx.now, to));
         (attempt.is_inquiry, attempt.run) = (needs_run && run == 0, run);
         let term = attempt.term.unwrap_or(ANY_SERVER);
-        self.send(to, Body::Forward(Forward { id: CallId(ticket.0), origin: self.calls.run_id, term, run, call }));
+        let forward = Forward { id: CallId(ticket.0), origin: self.calls.run_id, term, run, call };
+        let address = self.send(to, Body::Forward(forward));
+        if let Some(OpenCall { stage: Stage::Forwarded(attempt), .. }) = self.calls.get_mut(ticket) {
+            attempt.address = address;
+        }
     }
 
     /// Returns the datacenter that a call is for, unless it is this one.
@@ -155,6 +159,11 @@ impl Agent {
     pub(super) fn not_yet(&self, needed: Protocol) -> Error {
         let behind = self.membership.behind(&self.cx.config, needed);
         Error::NotYet { behind }
+    }
+
+    /// Returns the error of a call that has certainly reached no server which could carry it out.
+    pub(super) fn unreached(&self, call: &Call) -> Error {
+        self.remote_datacenter(call).map_or(Error::NoLeader, |name| Error::DatacenterUnreachable(name.to_owned()))
     }
 
     /// Returns the error of a forwarded call that is not answered.

@@ -2,6 +2,8 @@
 //!
 //! A call goes to a second server only if it is idempotent, or the first one is known to have done nothing.
 
+use std::net::SocketAddr;
+
 use super::forward::changes_keyring;
 use crate::agent::Agent;
 use crate::agent::calls::resend::{Attempt, LONGEST_RESEND, Remedy, Silence};
@@ -9,7 +11,7 @@ use crate::agent::calls::target::Target;
 use crate::agent::calls::{ANY_SERVER, OpenCall, Stage};
 use crate::api::{Error, Request, Response, prepared};
 use crate::id::{CallId, PeerId, Ticket};
-use crate::rpc::{Body, ForwardOutcome, LeaderInfo};
+use crate::rpc::{Body, ForwardOutcome, LeaderInfo, SentCall};
 
 impl Agent {
     /// Handles the answer to a forwarded call.
@@ -73,6 +75,26 @@ impl Agent {
         }
     }
 
+    /// Handles the end of a connection. The server may restart, so it must confirm its term or run before it gets another write.
+    /// The `unsent` writes have reached nobody, and wait for that confirmation or for another server.
+    pub(in crate::agent) fn handle_disconnected(&mut self, address: SocketAddr, unsent: &[SentCall]) {
+        self.membership.handle_disconnected(address);
+        if self.raft.leader_address().is_some_and(|(_, leader)| leader == address) {
+            self.leader_disconnected = Some(self.cx.now);
+        }
+        for sent in unsent {
+            let ticket = Ticket(sent.id.0);
+            let is_current = |(_, attempt): (&OpenCall, Attempt)| {
+                (attempt.address, attempt.term.unwrap_or(ANY_SERVER), attempt.run)
+                    == (Some(address), sent.term, sent.run)
+            };
+            if self.calls.forwarded(ticket).is_some_and(is_current) {
+                lictor_base::reached!("a write has not left this agent, as its server is down");
+                self.hold(ticket);
+            }
+        }
+    }
+
     /// Looks for another server, as this one does not lead and has done nothing.
     fn handle_refusal(&mut self, ticket: Ticket, Attempt { to, term, .. }: Attempt, leader: Option<LeaderInfo>) {
         if self.cx.config.server {
@@ -98,7 +120,8 @@ impl Agent {
         let (now, config, call) = (self.cx.now, &self.cx.config, &open.call);
         let Attempt { to, give_up, .. } = attempt;
         if give_up <= now {
-            return self.fail_forwarded(ticket, to, self.lost_contact(call));
+            let error = if attempt.is_inquiry { self.unreached(call) } else { self.lost_contact(call) };
+            return self.fail_forwarded(ticket, to, error);
         }
         let may_repeat = attempt.is_inquiry || call.request.is_idempotent();
         let is_first = attempt.resend == self.first_resend(call);
@@ -215,7 +238,7 @@ impl Agent {
     pub(in crate::agent) fn reroute(&mut self, is_lost: impl Fn(&Attempt) -> bool) {
         for ticket in self.calls.in_stage(|open| matches!(&open.stage, Stage::Forwarded(attempt) if is_lost(attempt))) {
             let Some((open, attempt)) = self.calls.forwarded(ticket) else { continue };
-            if open.call.request.is_idempotent() {
+            if attempt.is_inquiry || open.call.request.is_idempotent() {
                 self.abandon(attempt.to, ticket);
                 self.restart(ticket);
             } else {

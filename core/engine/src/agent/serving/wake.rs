@@ -201,6 +201,9 @@ impl Agent {
             (Stage::ReadingReset, _) => return self.handle_reset_file(&[]),
             (Stage::SteppingDown, _) => Ok(Response::Done(true)),
             (Stage::Pending, Request::Exec(request)) => Ok(self.services.end_collecting(ticket, request)),
+            (Stage::Held, _) if self.cx.config.server && self.remote_datacenter(&open.call).is_some() => {
+                Err(self.unreached(&open.call))
+            }
             // A leader holds a call only while its members or its leadership are changing.
             (Stage::Held, _) if self.serves_as_leader() => Err(Error::ChangeUnderWay),
             (Stage::Held, _) if !self.cx.config.server && self.membership.router.is_empty() => Err(Error::NoServers),

@@ -112,8 +112,8 @@ impl Agent {
             let busy = Error::Busy { what: Busy::UncommittedBytes, limit: limit as u64 };
             return self.calls.reply(ticket, Err(busy));
         }
-        if !self.storage.take_room(Entry::size_of(&bytes)) {
-            return self.calls.reply(ticket, Err(Error::DiskFull));
+        if let Err(error) = self.claim_room(Entry::size_of(&bytes)) {
+            return self.calls.reply(ticket, Err(error));
         }
         match self.raft.propose(bytes) {
             Some(position) => self.calls.enter(ticket, Stage::Proposed(position), None),
@@ -154,7 +154,10 @@ impl Agent {
     fn await_change(&mut self, ticket: Ticket, result: Result<Position, ChangeError>, invalid: Error) {
         match result {
             Ok(position) => self.calls.enter(ticket, Stage::Proposed(position), None),
-            Err(ChangeError::TooSoon | ChangeError::NotLeader) => self.hold(ticket),
+            Err(ChangeError::TooSoon | ChangeError::NotLeader) => match self.claim_room(0) {
+                Err(error @ Error::CannotCommit { .. }) => self.calls.reply(ticket, Err(error)),
+                _ => self.hold(ticket),
+            },
             Err(ChangeError::Unchanged) => self.calls.reply(ticket, Ok(Response::Done(true))),
             Err(ChangeError::LastVoter) => self.calls.reply(ticket, Err(Error::LastVoter)),
             Err(ChangeError::Unknown | ChangeError::AddressTaken) => self.calls.reply(ticket, Err(invalid)),

@@ -27,6 +27,8 @@ pub(super) struct Storage {
     pub(super) snapshots: Snapshots,
     /// Bytes that this batch has brought into the log: they need room on the disk, but are not written yet.
     batch_bytes: usize,
+    /// Whether the owner has run out of space that was reserved.
+    lacks_reserved_space: bool,
     /// The time since which the disk has no room for the log.
     full_since: Option<Instant>,
     /// A write by which the disk's delay is measured, and when it was made. Once it is durable, the latest one takes
@@ -47,6 +49,7 @@ impl Storage {
             writer,
             snapshots: Snapshots::new(recovered.kept.clone()),
             batch_bytes: 0,
+            lacks_reserved_space: false,
             full_since: None,
             measured: (WriteSeq::default(), Instant::ZERO),
             unhealthy_since: None,
@@ -69,9 +72,14 @@ impl Storage {
         self.writer.handle_reserved(now, file, size, granted);
     }
 
+    /// Handles the owner's report that even reserved space has run out, or that there is space again.
+    pub(super) const fn handle_disk_space(&mut self, is_available: bool) {
+        self.lacks_reserved_space = !is_available;
+    }
+
     /// Claims room for entries of this size in this batch's write. Returns false if there is none.
     pub(super) fn take_room(&mut self, size: usize) -> bool {
-        let has_room = self.writer.has_room(self.batch_bytes + size);
+        let has_room = !self.lacks_reserved_space && self.writer.has_room(self.batch_bytes + size);
         if has_room {
             self.batch_bytes += size;
         }
@@ -101,7 +109,7 @@ impl Storage {
         if let Some((file, size)) = self.writer.poll_reserve(cx.now) {
             cx.output(Output::Reserve { file, size });
         }
-        match (self.writer.is_full(), self.full_since) {
+        match (self.writer.is_full() || self.lacks_reserved_space, self.full_since) {
             (true, None) => {
                 self.full_since = Some(cx.now);
                 cx.notify(Notice::DiskFull);

@@ -58,7 +58,8 @@ enums! {
         6 LeaderQuery,
         7 LeaderReply(leader),
         8 Bootstrap(message),
-        9 Exec(message),
+        9 Exec(message);
+        V10: 10 NoSpace
     }
     ForwardOutcome {
         0 Reply(reply),

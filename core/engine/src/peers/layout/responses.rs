@@ -9,12 +9,12 @@ use crate::api::event::EventList;
 use crate::api::exec::{self, Inbox};
 use crate::api::health;
 use crate::api::keyring::Ring;
-use crate::api::operator::{Health, RaftConfiguration, RaftServer, ServerHealth, Usage};
+use crate::api::operator::{Health, Problem, RaftConfiguration, RaftServer, ServerHealth, Usage};
 use crate::api::prepared::ExecutedQuery;
 use crate::api::snapshot::{self, Image};
 use crate::api::txn::{OpError, OpResult, Outcome};
 use crate::api::{Read, ReadMeta, Response};
-use crate::error::{Busy, Error, EventFilter};
+use crate::error::{Busy, CommitFailure, Error, EventFilter};
 use crate::id::UuidError;
 
 impl<T: Layout> Layout for Read<T> {
@@ -60,9 +60,10 @@ structs! {
     Replication { source, index, succeeded, failed; V10: error }
     RaftConfiguration { servers, index }
     RaftServer { id, node, address, leader, voter }
-    Health { healthy, failure_tolerance, servers }
+    Health { healthy, failure_tolerance, servers; V10: write_failure }
     ServerHealth {
-        id, node, address, leader, voter, healthy, dead, last_contact, last_term, last_index, stable_for
+        id, node, address, leader, voter, healthy, dead, last_contact, last_term, last_index, stable_for;
+        V10: problem
     }
     Usage { nodes, services, instances, servers }
     Ring { wan, datacenter, keys, nodes, refused, errors }
@@ -120,6 +121,8 @@ enums! {
     } => local(Cached)
     MemberStatus { 0 None, 1 Alive, 2 Leaving, 3 Left, 4 Failed }
     OpResult { 0 Kv { entry, with_value }, 1 Catalog(record) }
+    CommitFailure { 0 NoSpace(servers), 1 Stalled(servers) }
+    Problem { 0 Silent, 1 DiskFull, 2 DiskSlow, 3 NotReplicating, 4 Lagging, 5 CannotCommit }
     EventFilter { 0 Node, 1 Service, 2 Tag }
     UuidError { 0 Length, 1 Hyphens(count), 2 HalfByte, 3 Digit(byte) }
     Busy {
@@ -209,6 +212,7 @@ enums! {
         72 NotCollected,
         73 ProtectedService;
         V8: 74 NotYet { behind };
-        V9: 75 Invalid(why), 76 NoSuchAclRecord, 77 Bootstrapped { reset_index }, 78 Lacks { token, rule }
+        V9: 75 Invalid(why), 76 NoSuchAclRecord, 77 Bootstrapped { reset_index }, 78 Lacks { token, rule };
+        V10: 79 CannotCommit { cause, is_in_log }
     }
 }

@@ -550,6 +550,7 @@ pub(super) fn is_transient(error: &Error) -> bool {
             | Error::NoPathToDatacenter
             | Error::Busy { .. }
             | Error::DiskFull
+            | Error::CannotCommit { .. }
             | Error::NoServers
             | Error::NoAnswer
             | Error::ShuttingDown
