@@ -38,7 +38,7 @@ pub fn unreached() -> Vec<&'static str> {
 pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
     let mut counts: Vec<(&str, Counts)> = vec![("clients", vec![("operations", stats.operations())])];
     let faults = |may_happen: fn(Needs) -> bool| {
-        let kinds = KINDS.iter().filter(|kind| may_happen(kind.needs));
+        let kinds = KINDS.iter().filter(|kind| may_happen(kind.needs) && !kind.is_routine());
         kinds.map(|kind| (kind.name, stats.faults.get(kind.name).copied().unwrap_or_default())).collect()
     };
     match scenario.scenario().name {
@@ -76,6 +76,7 @@ pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
         "api" => counts.push(("users", stats.group("users"))),
         "acl" => counts.push(("tokens", stats.group("tokens"))),
         "archives" => counts.push(("archives", stats.group("archives"))),
+        "operations" => counts.push(("load", stats.group("load"))),
         "wan" => {
             counts.push(("faults", faults(|needs| needs == Needs::Datacenters)));
             counts.push(("gossip", vec![("packets lost", stats.packets_lost)]));

@@ -81,7 +81,7 @@ pub const DEFAULT: &str = "kv";
 const QUICK: &[u32] = &[1, 1, 1, 2, 3, 5];
 
 /// All scenarios.
-pub const SCENARIOS: [Scenario; 14] = [
+pub const SCENARIOS: [Scenario; 15] = [
     Scenario {
         name: "kv",
         about: "clients of the key-value store, and all faults of machines that stay members",
@@ -278,6 +278,22 @@ pub const SCENARIOS: [Scenario; 14] = [
         small_in: Some(2),
         piece_bytes: 300,
         workloads: &["archives"],
+    },
+    Scenario {
+        name: "operations",
+        about: "steady writes and idle client agents, while the leader restarts, most disks fill up, or a follower returns behind a \
+                slow link",
+        servers: &[3, 3, 5],
+        datacenters: &[1],
+        client_agents: ClientAgents::Few,
+        multipliers: &[2, 5],
+        clients: (0, 0),
+        deletes_trees: false,
+        fault_ms: (70_000, 120_000),
+        long_ms: None,
+        small_in: None,
+        piece_bytes: 0,
+        workloads: &["load"],
     },
     Scenario {
         name: "bench",
@@ -503,6 +519,11 @@ impl Plan {
         plan.rare_choices = Severity::of(&plan.faults) == Severity::Full && scenario.name != "bench" && rng.one_in(2);
         if is_pooled && client_agents > 0 {
             fault::add_replacement(&mut rng, frame, &mut plan.faults);
+        }
+        if scenario.workloads.contains(&"load") {
+            // Any other trouble would excuse the failures that this scenario looks for.
+            plan.faults = fault::routine::draw(&mut rng, frame);
+            (plan.rare_choices, plan.network.loss_ppm, plan.network.damage_ppm) = (false, 0, 0);
         }
         plan
     }

@@ -8,6 +8,7 @@ pub(crate) mod access;
 pub(crate) mod acl;
 pub(crate) mod budget;
 pub(crate) mod catalog;
+pub(crate) mod catch_up;
 pub(crate) mod dns;
 pub(crate) mod elections;
 pub(crate) mod events;
@@ -21,6 +22,7 @@ pub(crate) mod leases;
 pub(crate) mod linear;
 pub(crate) mod lock;
 pub(crate) mod model;
+pub(crate) mod needless_failures;
 pub(crate) mod news;
 pub(crate) mod nodes;
 pub(crate) mod raft;
@@ -133,6 +135,7 @@ pub(crate) fn standard(plan: &Plan) -> Vec<Box<dyn Checker>> {
         Box::new(news::News::new(plan)),
         Box::new(relay::Relay::new(plan)),
         Box::new(budget::Budget::new(plan)),
+        Box::new(needless_failures::NeedlessFailures),
     ]
 }
 

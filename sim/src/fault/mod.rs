@@ -14,6 +14,7 @@ pub mod members;
 pub mod network;
 pub mod newcomers;
 pub mod replacement;
+pub mod routine;
 pub mod strangers;
 
 use std::fmt;
@@ -213,7 +214,7 @@ macro_rules! of_kind {
 pub(crate) use of_kind;
 
 /// All kinds of faults that can be drawn and read.
-pub const KINDS: [&Kind; 32] = [
+pub const KINDS: [&Kind; 34] = [
     &machines::Crash::KIND,
     &machines::PowerCut::KIND,
     &machines::PowerLoss::KIND,
@@ -246,6 +247,8 @@ pub const KINDS: [&Kind; 32] = [
     &newcomers::TakenName::KIND,
     &aimed::Aimed::KIND,
     &replacement::Replacement::KIND,
+    &routine::FullDisks::KIND,
+    &routine::Bandwidth::KIND,
 ];
 
 fn read<F: Fault + DeserializeOwned + 'static>(settings: Value) -> Result<Arc<dyn Fault>, serde_json::Error> {
@@ -312,6 +315,12 @@ impl Kind {
     fn is_apart(&self) -> bool {
         matches!(self.needs, Needs::Encryption | Needs::Recovery | Needs::Datacenters)
             || self.key == replacement::Replacement::KIND.key
+            || self.is_routine()
+    }
+
+    /// Returns whether only the scenario `operations` draws such faults.
+    pub(crate) fn is_routine(&self) -> bool {
+        [routine::FullDisks::KIND.key, routine::Bandwidth::KIND.key].contains(&self.key)
     }
 }
 

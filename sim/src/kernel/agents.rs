@@ -7,7 +7,7 @@ use lictor_core::id::CallId;
 use lictor_core::io::{Input, Notice, Output, PoolEvent, ServerEvent, SnapshotEvent};
 use lictor_core::protocol::Protocol;
 use lictor_core::raft::{self, MessageKind};
-use lictor_core::rpc::{Body, Envelope};
+use lictor_core::rpc::{Body, Envelope, SentCall};
 use lictor_core::time::Instant;
 use lictor_core::wire::{self, Frame, HEADER_BYTES, Malformed};
 
@@ -256,7 +256,16 @@ impl World {
         self.trace.word(u64::from(checksum(&frame)) << 32 | frame.len() as u64);
         self.stats.messages += 1;
         self.hosts[from].work.messages += 1;
-        let fate = self.net.send(self.now, from, to, frame.len());
+        // Mostly the connection is refused. Otherwise an old connection takes the bytes.
+        if let Some(call) = envelope.body.unrepeatable_call().filter(|_| self.hosts[to].agent.is_none())
+            && !self.fault_rng.one_in(4)
+        {
+            self.log_message(from, Ok(to), &envelope.body, [None; 2]);
+            self.stats.messages_lost += 1;
+            self.report_disconnection(from, to, Some(call));
+            return Ok(());
+        }
+        let fate = self.net.send_frame(self.now, from, to, frame.len());
         if let Body::Raft(message) = &envelope.body {
             self.stats.count_message(&message.kind);
         }
@@ -272,6 +281,22 @@ impl World {
             self.at(at, Event::Deliver { from, to, frame: frame.clone() });
         }
         Ok(())
+    }
+
+    /// Tells an agent after a round trip that it has no connection to a host, and which call it has therefore not sent.
+    pub(super) fn report_disconnection(&mut self, host: usize, peer: usize, unsent: Option<SentCall>) {
+        if self.hosts[host].agent.is_some() && self.net.is_open(peer, host) {
+            let (generation, to, after) =
+                (self.hosts[host].generation, self.hosts[peer].address(), self.net.round_trip());
+            self.after(after, Event::Disconnected { host, generation, to, unsent });
+        }
+    }
+
+    pub(super) fn on_disconnected(&mut self, host: usize, generation: u64, to: SocketAddr, unsent: Option<SentCall>) {
+        if self.hosts[host].generation == generation && self.hosts[host].agent.is_some() {
+            self.note(Mark::Unreachable, host as u64);
+            self.feed(host, Input::Disconnected { to, unsent: unsent.into_iter().collect() });
+        }
     }
 
     pub(super) fn on_frame(&mut self, from: usize, to: usize, frame: &Bytes) {
@@ -291,6 +316,7 @@ impl World {
 
     fn handle_notice(&mut self, host: usize, notice: &Notice) -> CheckOutcome {
         self.log_notice(host, notice);
+        self.disturb_by(notice);
         self.each_workload(|workload, world| workload.handle_notice(world, host, notice))?;
         self.each_checker(|checker, world| checker.handle_notice(world, host, notice))?;
         match notice {

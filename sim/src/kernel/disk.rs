@@ -49,6 +49,10 @@ pub(crate) struct Disk {
     renames: Vec<Renamed>,
     /// Capacity in bytes, if it is limited.
     capacity: Option<u64>,
+    /// Whether even reserved space takes no writes while the capacity is limited.
+    pub(crate) copies_on_write: bool,
+    /// Whether the group in progress waits for space.
+    pub(crate) is_blocked: bool,
     /// Whether it confirms syncs without doing them.
     lies: bool,
     /// Whether the next sync fails.
@@ -67,7 +71,7 @@ struct Renamed {
 /// Reason why a group of writes failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteError {
-    /// The disk is full, and the write had no reservation.
+    /// The disk is full, and the write had no reservation. The group stays in progress.
     NoRoom,
     /// The sync failed. Any part of the unsynced changes may be lost.
     Sync,
@@ -91,14 +95,14 @@ impl Disk {
 
     /// Completes the group with a sync. Returns the last of its writes.
     pub(crate) fn complete(&mut self) -> Result<Option<WriteSeq>, WriteError> {
+        if !self.has_room_for_group() {
+            return Err(WriteError::NoRoom);
+        }
         let group = std::mem::take(&mut self.active);
         for write in &group {
             for op in &write.ops {
                 self.apply(op);
             }
-        }
-        if self.capacity.is_some_and(|capacity| self.used() > capacity) {
-            return Err(WriteError::NoRoom);
         }
         if !group.is_empty() && std::mem::take(&mut self.fails) {
             return Err(WriteError::Sync);
@@ -107,6 +111,20 @@ impl Disk {
             self.sync(op);
         }
         Ok(group.last().map(|write| write.seq))
+    }
+
+    fn has_room_for_group(&self) -> bool {
+        let Some(capacity) = self.capacity.filter(|_| !self.active.is_empty()) else { return true };
+        let mut growth = BTreeMap::new();
+        for op in self.active.iter().flat_map(|write| &write.ops) {
+            if let FileOp::Write { file, offset, bytes } = op {
+                let length = self.files.get(file).map_or(0, File::length);
+                let most: &mut u64 = growth.entry(file).or_default();
+                *most = (offset + bytes.len() as u64).saturating_sub(length).max(*most);
+            }
+        }
+        let growth: u64 = growth.values().sum();
+        !self.copies_on_write && (growth == 0 || self.used() + growth <= capacity)
     }
 
     /// Reserves space, if there is any. A file that is long enough needs none.
@@ -122,12 +140,13 @@ impl Disk {
 
     /// Limits the free space to `spare` bytes. `None` removes the limit.
     pub(crate) fn limit(&mut self, spare: Option<u64>) {
+        self.copies_on_write = false;
         self.capacity = spare.map(|spare| self.used() + spare);
     }
 
     /// Removes the limit, and ends lies: all that was confirmed is durable.
     pub(crate) fn heal(&mut self) {
-        self.capacity = None;
+        self.limit(None);
         self.fails = false;
         self.stop_lying();
     }
@@ -161,7 +180,7 @@ impl Disk {
         self.break_off_jobs(rng);
         self.queue.clear();
         let ops: Vec<FileOp> = std::mem::take(&mut self.active).into_iter().flat_map(|write| write.ops).collect();
-        if ops.is_empty() {
+        if std::mem::take(&mut self.is_blocked) || ops.is_empty() {
             return;
         }
         // Mostly all of them: writing is quick, and the sync is slow.

@@ -14,6 +14,9 @@ use crate::event_log::name;
 /// Longest duration of a sync, well below the length of the liveness phase.
 const SLOWEST_SYNC: Duration = Duration::from_secs(2);
 
+/// Pause before a write that found no space is tried again.
+const FULL_DISK_PAUSE: Duration = Duration::from_millis(100);
+
 impl World {
     pub(super) fn write(&mut self, host: usize, write: Write) {
         self.note(Mark::Write, host as u64);
@@ -57,6 +60,9 @@ impl World {
         self.note(Mark::Sync, host as u64);
         match self.hosts[host].disk.complete() {
             Ok(Some(seq)) => {
+                if std::mem::take(&mut self.hosts[host].disk.is_blocked) {
+                    self.feed(host, Input::DiskSpace { is_available: true });
+                }
                 self.stats.syncs += 1;
                 self.hosts[host].work.syncs += 1;
                 self.record.raft.wrote(self.hosts[host].server, seq);
@@ -71,16 +77,21 @@ impl World {
                 self.feed(host, Input::Persisted(seq));
             }
             Ok(None) => {}
-            // After a failed write, the process stops, because the state of the disk is unknown.
+            // As in the production driver, the write waits for space.
             Err(WriteError::NoRoom) => {
-                self.stats.disk_failures += 1;
-                log_fault!(self, [host], 0, "{} cannot write: its disk is full", name(host));
-                return self.fail_disk(host, false);
+                if !std::mem::replace(&mut self.hosts[host].disk.is_blocked, true) {
+                    self.stats.disk_failures += 1;
+                    log_fault!(self, [host], 0, "{} cannot write: its disk is full", name(host));
+                    self.feed(host, Input::DiskSpace { is_available: false });
+                }
+                self.after(FULL_DISK_PAUSE, Event::Synced { host, generation });
+                return Ok(());
             }
+            // After a failed sync, the process stops, because the state of the disk is unknown.
             Err(WriteError::Sync) => {
                 self.stats.disk_failures += 1;
                 log_fault!(self, [host], 0, "{} cannot sync its disk", name(host));
-                return self.fail_disk(host, true);
+                return self.fail_disk(host);
             }
         }
         self.begin_sync(host);

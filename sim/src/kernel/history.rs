@@ -89,6 +89,7 @@ pub(crate) fn outcome_of_error(error: Error) -> Outcome {
     match error {
         Error::LeadershipLost => Outcome::Unknown("leadership lost"),
         Error::LeaderUnreachable | Error::DatacenterSilent(_) => Outcome::Unknown("leader unreachable"),
+        Error::CannotCommit { is_in_log: true, .. } => Outcome::Unknown("not committed"),
         Error::ShuttingDown => Outcome::Unknown("shutting down"),
         refused => Outcome::Refused(refused),
     }

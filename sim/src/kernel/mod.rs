@@ -7,6 +7,7 @@
 pub(crate) mod abroad;
 mod agents;
 mod calls;
+mod calm;
 pub(crate) mod clock;
 mod damage;
 pub(crate) mod disk;
@@ -35,6 +36,7 @@ use lictor_core::config::Config;
 use lictor_core::id::CallId;
 use lictor_core::io::FileName;
 use lictor_core::rng::Rng;
+use lictor_core::rpc::SentCall;
 use lictor_core::time::{Duration, Instant};
 
 use crate::check::{self, CheckOutcome, Checker};
@@ -70,6 +72,8 @@ enum Event {
     Packet { from: usize, to: usize, packet: Packet },
     /// An agent learns that a stream could not be delivered.
     Unreachable { host: usize, generation: u64, to: SocketAddr },
+    /// An agent learns that its connection to a peer has ended.
+    Disconnected { host: usize, generation: u64, to: SocketAddr, unsent: Option<SentCall> },
     /// A disk has synced a group of writes.
     Synced { host: usize, generation: u64 },
     /// A disk has reserved space, or refused to.
@@ -178,6 +182,7 @@ pub struct World {
     recorder: Option<Recorder>,
     /// Time since which no running server leads, if none does.
     leaderless_since: Option<Instant>,
+    disturbances: calm::Disturbances,
 }
 
 impl World {
@@ -223,6 +228,7 @@ impl World {
             stats: Stats::default(),
             recorder: level.map(Recorder::new),
             leaderless_since: Some(Instant::ZERO),
+            disturbances: calm::Disturbances::default(),
             plan: plan.clone(),
         })
     }
@@ -324,6 +330,7 @@ impl World {
             Event::Packet { from, to, packet } => self.on_packet(from, to, packet),
             Event::Parcel(from, parcel) => self.on_parcel(from, *parcel),
             Event::Unreachable { host, generation, to } => self.on_unreachable(host, generation, to),
+            Event::Disconnected { host, generation, to, unsent } => self.on_disconnected(host, generation, to, unsent),
             Event::Synced { host, generation } => return self.on_synced(host, generation),
             Event::Reserved { host, generation, file, size, granted } => {
                 self.on_reserved(host, generation, file, size, granted);
@@ -336,6 +343,8 @@ impl World {
             Event::Fault(number) => return self.on_fault(number),
             Event::Action(Action { name, change }) => {
                 self.note(Mark::Action, 0);
+                self.disturbances.pending -= 1;
+                self.disturb();
                 log_event!(self, Kind::Action, "{name}");
                 return change(self);
             }
@@ -354,6 +363,7 @@ impl World {
         change: impl FnOnce(&mut Self) -> CheckOutcome + Send + 'static,
     ) {
         let action = Action { name: name.into(), change: Box::new(change) };
+        self.disturbances.pending += 1;
         self.after(after, Event::Action(action));
     }
 

@@ -1,5 +1,7 @@
 //! The network: which bytes arrive where and when. It does not look into them.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
@@ -9,6 +11,9 @@ use crate::plan::NetworkPlan;
 
 /// Greatest delay of a large message on a narrow link.
 const LONGEST: Duration = Duration::from_secs(2);
+
+/// Longest queue before a throttled host. Further frames are dropped.
+const LONGEST_QUEUE: Duration = Duration::from_secs(10);
 
 /// Links between all pairs of hosts.
 #[derive(Debug)]
@@ -21,6 +26,8 @@ pub(crate) struct Net {
     narrow: Vec<Narrow>,
     /// Delays after which everything that is sent arrives a second time.
     duplications: Vec<Duration>,
+    /// Hosts whose incoming frames are limited: the bytes per second, and the time at which the last frame is through.
+    throttled: BTreeMap<usize, (u64, Instant)>,
 }
 
 /// Narrow link: large messages from one host get lost or take longer.
@@ -85,6 +92,7 @@ impl Net {
             lossy_phases: Vec::new(),
             narrow: Vec::new(),
             duplications: Vec::new(),
+            throttled: BTreeMap::new(),
         }
     }
 
@@ -96,6 +104,40 @@ impl Net {
     /// Returns the time until a sender learns that nobody listens.
     pub(crate) fn round_trip(&mut self) -> Duration {
         self.rng.micros(self.plan.latency_us) * 2
+    }
+
+    /// Sends a frame of this size. It waits for the earlier frames to a throttled host.
+    pub(crate) fn send_frame(&mut self, now: Instant, from: usize, to: usize, bytes: usize) -> Fate {
+        let Some((rate, busy_until)) = self.throttled.get_mut(&to) else { return self.send(now, from, to, bytes) };
+        if busy_until.since(now) > LONGEST_QUEUE {
+            return Fate::default();
+        }
+        *busy_until = now.max(*busy_until) + Duration::from_nanos(bytes as u64 * 1_000_000_000 / *rate);
+        let through = *busy_until;
+        self.send(through, from, to, bytes)
+    }
+
+    /// Limits the frames to a host to so many bytes per second. `None` removes the limit.
+    pub(crate) fn throttle(&mut self, host: usize, rate: Option<u64>) {
+        match rate {
+            Some(rate) => self.throttled.insert(host, (rate.max(1), Instant::ZERO)),
+            None => self.throttled.remove(&host),
+        };
+    }
+
+    /// Returns the limit of the frames to a host in bytes per second, if there is one.
+    pub(crate) fn bandwidth(&self, host: usize) -> Option<u64> {
+        self.throttled.get(&host).map(|(rate, _)| *rate)
+    }
+
+    /// Returns whether every message arrives in its usual time. `is_old` says whether a fault that ended then has no effect any more.
+    pub(crate) fn is_sound(&self, is_old: impl Fn(Instant) -> bool) -> bool {
+        let is_clear = |link: &Link| link.blocked == 0 && link.extra.is_zero() && is_old(link.held_until);
+        self.plan.loss_ppm + self.plan.damage_ppm == 0
+            && self.lossy_phases.is_empty()
+            && self.narrow.is_empty()
+            && self.throttled.is_empty()
+            && self.links.iter().all(is_clear)
     }
 
     /// Sends a message of this size now.
@@ -227,6 +269,7 @@ impl Net {
         self.lossy_phases.clear();
         self.narrow.clear();
         self.duplications.clear();
+        self.throttled.clear();
         self.plan.loss_ppm = 0;
         self.plan.damage_ppm = 0;
     }

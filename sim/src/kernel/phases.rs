@@ -28,6 +28,7 @@ impl World {
     pub(super) fn on_heal(&mut self) -> CheckOutcome {
         self.note(Mark::Heal, 0);
         log_event!(self, Kind::Action, "all faults end");
+        self.disturb_by_fault(None);
         self.net.heal();
         self.aims.clear();
         self.phase = Phase::Liveness { since: self.now };

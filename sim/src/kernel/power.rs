@@ -23,6 +23,7 @@ impl World {
             return Ok(());
         }
         self.note(Mark::Start, host as u64);
+        self.disturb();
         let now = self.now;
         let server = self.hosts[host].server;
         match (self.hosts[host].start(now), self.hosts[host].refuses) {
@@ -70,6 +71,10 @@ impl World {
             return Ok(());
         }
         let server = target.server;
+        // The system closes the connections of a process that ends. A machine without power sends nothing.
+        if was_up && !power && !target.plan.client {
+            (0..self.hosts.len()).for_each(|other| self.report_disconnection(other, host, None));
+        }
         self.note(Mark::Stop, host as u64 | u64::from(power) << 8);
         if was_up || power {
             let persisted = self.hosts[host]
@@ -83,15 +88,15 @@ impl World {
     /// Breaks the connections of a process that has stopped.
     pub(super) fn went_down(&mut self, host: usize) -> CheckOutcome {
         log_event!(self, Kind::Down, "{} is down", name(host));
+        self.disturb();
         self.follow_leadership(host);
         self.break_connections(host);
         self.each_workload(|workload, world| workload.handle_host(world, host, HostChange::Stopped))
     }
 
-    /// Stops a process after a failed disk write. It is restarted soon. After a failed sync, unsynced changes are lost in
-    /// part, as in a power loss.
-    pub(super) fn fail_disk(&mut self, host: usize, loses_data: bool) -> CheckOutcome {
-        self.stop_host(host, loses_data)?;
+    /// Stops a process after a failed sync. It is restarted soon. Unsynced changes are lost in part, as in a power loss.
+    pub(super) fn fail_disk(&mut self, host: usize) -> CheckOutcome {
+        self.stop_host(host, true)?;
         self.start_after(RESTART, host);
         Ok(())
     }
@@ -108,6 +113,7 @@ impl World {
         let fault = self.plan.faults[number].fault.clone();
         *self.stats.faults.entry(fault.name()).or_default() += 1;
         self.note(Mark::Fault, number as u64);
+        self.disturb_by_fault(Some(fault.name()));
         // Those of the simulator tell what they do once they know whom they hit.
         if KINDS.iter().any(|kind| kind.name == fault.name()) {
             log_event!(self, Kind::Detail, "the plan's fault {}", fault.to_json());

@@ -236,6 +236,7 @@ impl World {
                     StepDown::HigherTerm => "it has heard of a later term",
                     StepDown::LostQuorum => "no quorum answers",
                     StepDown::Removed => "it is no voter any more",
+                    StepDown::LogRefused => "the followers have no space for its log",
                 };
                 log_event!(self, Kind::StepDown, "{me} steps down from term {term}: {reason}");
             }

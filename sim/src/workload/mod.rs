@@ -11,6 +11,7 @@ pub mod copies;
 pub mod exec;
 pub mod keyring;
 pub mod keys;
+mod load;
 pub mod locks;
 pub mod operator;
 pub mod registrations;
@@ -153,7 +154,7 @@ pub struct Kind {
 }
 
 /// All kinds of workloads that can be drawn and read. Clients of the key-value store are part of every plan.
-pub const KINDS: [&Kind; 12] = [
+pub const KINDS: [&Kind; 13] = [
     &operator::KIND,
     &registrations::KIND,
     &locks::KIND,
@@ -166,6 +167,7 @@ pub const KINDS: [&Kind; 12] = [
     &archives::KIND,
     &resolvers::KIND,
     &administrator::KIND,
+    &load::KIND,
 ];
 
 /// Builds the workloads of a plan.

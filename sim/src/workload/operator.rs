@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use lictor_core::api::operator::{Autopilot, Peer, Request};
-use lictor_core::api::{Consistency, Error, ReadOptions, Response};
+use lictor_core::api::{Consistency, ReadOptions, Response};
 use lictor_core::config::Config;
 use lictor_core::id::{CallId, Index, PeerId};
 use lictor_core::raft::Configuration;
@@ -210,7 +210,7 @@ impl Workload for Operator {
     fn handle_answer(&mut self, world: &mut World, id: CallId, _: OpenCall, answer: Answer) -> CheckOutcome {
         let Some(open) = self.open.remove(&id) else { return Ok(()) };
         let is_unknown = !matches!(&answer, Answer::Reply(reply)
-            if !matches!(reply, Err(Error::LeadershipLost | Error::LeaderUnreachable)));
+            if !matches!(reply, Err(error) if error.is_outcome_unknown()));
         if let Some(server) = open.removes.filter(|_| is_unknown) {
             // It may have taken effect, or may still do so.
             self.unknown.insert(server, world.now() + LATE_EFFECT);

@@ -476,6 +476,7 @@ fn is_transient(error: &Error) -> bool {
             | Error::LeaderUnreachable
             | Error::NoServers
             | Error::DiskFull
+            | Error::CannotCommit { .. }
             | Error::NoAnswer
             | Error::ShuttingDown
             | Error::Leaving

@@ -89,6 +89,7 @@ fn without_names(mut reply: Reply) -> Option<String> {
             | Error::NoAnswer
             | Error::Busy { .. }
             | Error::DiskFull
+            | Error::CannotCommit { .. }
             | Error::ShuttingDown
             | Error::NotYet { .. }
             | Error::UnknownToken,

@@ -1,0 +1,78 @@
+//! In a calm cluster with a leader, no request fails. While most disks are full and nothing else goes wrong, reads still succeed, and
+//! writes fail with that cause.
+
+use lictor_core::agent::Agent;
+use lictor_core::api::{Error, Request};
+use lictor_core::gossip::Status;
+use lictor_core::id::CallId;
+
+use super::{CheckOutcome, Checker};
+use crate::event_log::name;
+use crate::fault::routine::FullDisks;
+use crate::kernel::{Answer, OpenCall, World};
+
+/// Most entries by which a server may lag in a calm cluster.
+const IN_TRANSIT: u64 = 20;
+
+/// Watches the errors that clients get.
+#[derive(Debug)]
+pub(crate) struct NeedlessFailures;
+
+impl Checker for NeedlessFailures {
+    fn handle_answer(&mut self, world: &mut World, _: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
+        let Answer::Reply(Err(error)) = answer else { return Ok(()) };
+        let names_the_disks = matches!(error, Error::DiskFull | Error::CannotCommit { .. });
+        let is_unavailable =
+            matches!(error, Error::NoLeader | Error::NoServers | Error::LeadershipLost | Error::LeaderUnreachable);
+        if !names_the_disks && !is_unavailable || involves_other_datacenters(world, call) {
+            return Ok(());
+        }
+        let has_full_disks = world.sole_fault(FullDisks::KIND.name).is_some();
+        let situation = if has_full_disks && is_unavailable && world.is_steady_since(call.invoked) {
+            // A disk that takes no write at all keeps a new leader from committing its first entry.
+            if world.hosts.iter().any(|host| host.disk.is_blocked && !host.disk.copies_on_write) {
+                return Ok(());
+            }
+            "nothing but full disks is wrong"
+        } else if world.is_calm_since(call.invoked) && is_caught_up(world) {
+            "the cluster is calm"
+        } else {
+            return Ok(());
+        };
+        match world.leader().filter(|leader| belongs_to_cluster(world, call.host, *leader)) {
+            Some(leader) => {
+                Err(format!("{} answers \"{error}\", although {situation} and {} leads", name(call.host), name(leader)))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+/// Returns whether a call depends on a datacenter whose state this world does not know.
+fn involves_other_datacenters(world: &World, call: &OpenCall) -> bool {
+    let is_named = call.abroad.is_some() || call.call.datacenter.is_some();
+    // A secondary datacenter resolves tokens in the primary one.
+    let is_implied =
+        world.plan.is_secondary() || matches!(call.call.request, Request::Prepared(_) | Request::Keyring(_));
+    is_named || world.plan.datacenter.is_some() && is_implied
+}
+
+/// Returns whether all members have the leader's log, apart from the entries that are on their way.
+fn is_caught_up(world: &World) -> bool {
+    let Some(leader) = world.leader().and_then(|host| world.agent(host)) else { return false };
+    let last = |agent: &Agent| agent.raft().log().last().index.0;
+    let is_member = |(host, _): &(usize, &Agent)| leader.raft().members().is_member(world.hosts[*host].config.id);
+    world.agents().filter(is_member).all(|(_, agent)| last(agent) + IN_TRANSIT >= last(leader))
+}
+
+/// Returns whether a host is a member of the leader's cluster, or a client agent in its pool, and can read its messages.
+fn belongs_to_cluster(world: &World, host: usize, leader: usize) -> bool {
+    let (Some(agent), Some(leading)) = (world.agent(host), world.agent(leader)) else { return false };
+    let config = &world.hosts[host].config;
+    if config.server {
+        return leading.raft().members().is_member(config.id) && config.protocol >= leading.store().protocol();
+    }
+    let sees =
+        |agent: &Agent, name: &str| agent.gossip().member(name).is_some_and(|member| member.status() == Status::Alive);
+    sees(agent, &world.hosts[leader].config.name) && sees(leading, &config.name)
+}

@@ -1,0 +1,134 @@
+//! Trouble from everyday operation. The scenario `operations` has one such fault at a time, so that its checkers can demand an exact
+//! reaction to each.
+
+use lictor_core::rng::Rng;
+use lictor_core::time::Duration;
+
+use super::machines::Crash;
+use super::{Common, Fault, Frame, ScheduledFault, Target, fault, of_kind};
+use crate::check::CheckOutcome;
+use crate::event_log::name;
+use crate::kernel::rng::RngExt as _;
+use crate::kernel::{World, log_fault};
+
+/// Time between the end of one fault and the beginning of the next, in milliseconds.
+const GAP_MS: u64 = 15_000;
+
+fault! {
+    /// The disks of a majority of the servers are full.
+    FullDisks("full_disks", "majority of full disks", Nothing) {
+        /// Whether even reserved space takes no writes, as on a copy-on-write file system.
+        copy_on_write: bool = false,
+        /// Whether the leader restarts when half of the time is over.
+        restart: bool = false,
+        /// Duration.
+        ms: u64 = 30_000,
+    }
+}
+
+impl FullDisks {
+    fn draw(rng: &mut Rng, _: Frame, _: Common) -> Self {
+        let copy_on_write = rng.one_in(4);
+        Self { copy_on_write, restart: !copy_on_write && !rng.one_in(4), ms: rng.between(30_000, 45_000) }
+    }
+}
+
+impl Fault for FullDisks {
+    of_kind!();
+
+    fn begin(&self, world: &mut World) -> CheckOutcome {
+        let servers = world.plan.servers();
+        // Mostly the leader has space, and so takes entries that the others cannot.
+        let first = world.resolve(Target::Leader) + usize::from(!world.fault_rng.one_in(4));
+        let full: Vec<usize> = (0..=servers / 2).map(|offset| (first + offset) % servers).collect();
+        for host in full.iter().copied() {
+            log_fault!(world, [host], self.ms, "the disk of {} is full", world.title(host));
+            world.hosts[host].disk.limit(Some(0));
+            world.hosts[host].disk.copies_on_write = self.copy_on_write;
+        }
+        if self.restart {
+            let crash = Crash { target: Target::Leader, down_ms: 0 };
+            world.schedule(Duration::from_millis(self.ms / 2), "the leader restarts", move |world| {
+                if world.phase() == crate::kernel::Phase::Faults { crash.begin(world) } else { Ok(()) }
+            });
+        }
+        world.schedule(Duration::from_millis(self.ms), "the disks have space again", move |world| {
+            full.into_iter().for_each(|host| world.hosts[host].disk.limit(None));
+            Ok(())
+        });
+        Ok(())
+    }
+}
+
+fault! {
+    /// A process ends, and returns behind a link with limited bandwidth.
+    Bandwidth("bandwidth", "limited bandwidth", Nothing) {
+        /// The host.
+        target: Target = Target::Follower,
+        /// Bytes per second that reach the host from other agents, apart from gossip.
+        bytes_per_s: u64 = 24_000,
+        /// Downtime. With 0 the process keeps running.
+        down_ms: u64 = 0,
+        /// Duration of the limit, downtime included.
+        ms: u64 = 30_000,
+    }
+}
+
+impl Bandwidth {
+    fn draw(rng: &mut Rng, _: Frame, _: Common) -> Self {
+        let down_ms = rng.between(6_000, 12_000);
+        Self { target: Target::Follower, bytes_per_s: rng.between(23_000, 28_000), down_ms, ms: down_ms + 45_000 }
+    }
+}
+
+impl Fault for Bandwidth {
+    of_kind!(target);
+
+    fn begin(&self, world: &mut World) -> CheckOutcome {
+        let host = match self.target {
+            // A client agent replicates nothing.
+            Target::Follower => (world.resolve(Target::Leader) + 1) % world.plan.servers(),
+            target => world.resolve(target),
+        };
+        log_fault!(world, [host], self.ms, "{} receives {} bytes per second", world.title(host), self.bytes_per_s);
+        world.net.throttle(host, Some(self.bytes_per_s));
+        world.schedule(
+            Duration::from_millis(self.ms),
+            format!("the link to {} is fast again", name(host)),
+            move |world| {
+                world.net.throttle(host, None);
+                Ok(())
+            },
+        );
+        if self.down_ms == 0 {
+            Ok(())
+        } else {
+            Crash { target: Target::Host(host), down_ms: self.down_ms }.begin(world)
+        }
+    }
+}
+
+/// Draws a schedule in which the cluster recovers from each fault before the next one begins.
+pub(crate) fn draw(rng: &mut Rng, frame: Frame) -> Vec<ScheduledFault> {
+    let common = Common { target: Target::Leader, ms: 0, down_ms: 0 };
+    let (mut faults, mut at_ms) = (Vec::new(), GAP_MS);
+    while at_ms + GAP_MS < frame.fault_ms {
+        let (fault, ms) = match rng.below(4) {
+            0 => {
+                let fault = FullDisks::draw(rng, frame, common);
+                (ScheduledFault::new(at_ms, fault.clone()), fault.ms)
+            }
+            1 => {
+                let fault = Bandwidth::draw(rng, frame, common);
+                (ScheduledFault::new(at_ms, fault.clone()), fault.ms)
+            }
+            _ => {
+                let down_ms = *rng.pick(&[0, 50, 500, 3_000]);
+                (ScheduledFault::new(at_ms, Crash { target: Target::Leader, down_ms }), down_ms)
+            }
+        };
+        faults.push(fault);
+        at_ms += ms + GAP_MS;
+    }
+    faults
+}

@@ -1,0 +1,181 @@
+//! A steady load of writes through the servers, rare writes through otherwise idle client agents, and a monitor that reads a key and
+//! the servers' health. The monitor demands that a cluster whose writes keep failing is not called healthy.
+
+use lictor_core::api::kv::{PutMode, Request};
+use lictor_core::api::{Error, ReadOptions, Response, operator};
+use lictor_core::config::Config;
+use lictor_core::id::CallId;
+use lictor_core::rng::Rng;
+use lictor_core::time::{Duration, Instant};
+use serde::{Deserialize, Serialize};
+
+use super::{Kind, Workload, json, read};
+use crate::check::catch_up::CatchUp;
+use crate::check::{CheckOutcome, Checker, ensure};
+use crate::fault::routine::FullDisks;
+use crate::kernel::rng::RngExt as _;
+use crate::kernel::{Answer, Ask, OpenCall, World};
+use crate::stats::{Counts, counts};
+
+/// Kind of this workload.
+pub(super) const KIND: Kind = Kind {
+    key: "load",
+    draw: |_, _| json(&LoadPlan::default()),
+    build: |_, settings| {
+        let plan: LoadPlan = read(settings)?;
+        if plan.keys == 0 || plan.every_ms == 0 || plan.value_bytes > 64 << 10 {
+            return Err("`keys` and `every_ms` must be above 0, and `value_bytes` at most 65536".to_owned());
+        }
+        Ok(Box::new(Load { plan, rng: Rng::seeded(0), written: 0, failing_since: None, counts: Loaded::default() }))
+    },
+};
+
+/// The clients, each of which has the timer of its number.
+const WRITER: usize = 0;
+const MONITOR: usize = 1;
+const OCCASIONAL_WRITER: usize = 2;
+
+/// Timeout of all clients. An agent answers sooner, whatever happens.
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Time for which writes may fail before the servers' health shows it.
+const NOTICED_WITHIN: Duration = Duration::from_secs(2);
+
+/// Settings of the load.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct LoadPlan {
+    /// Number of keys, which are overwritten in turn.
+    keys: u64,
+    /// Size of each value.
+    value_bytes: usize,
+    /// Time between two writes.
+    every_ms: u64,
+}
+
+impl Default for LoadPlan {
+    fn default() -> Self {
+        Self { keys: 100, value_bytes: 1_000, every_ms: 100 }
+    }
+}
+
+counts! {
+    /// Calls of the load.
+    Loaded {
+        /// Writes that took place.
+        written: "writes",
+        /// Those of them that went through an idle client agent.
+        by_idle_agents: "through idle client agents",
+        /// Writes that a leader refused, as it could not commit.
+        refused: "refused for full disks",
+        /// Writes that failed in the log of such a leader.
+        stuck: "failed in the log",
+        /// Reads that succeeded while writes failed.
+        read_meanwhile: "reads while writes fail",
+    }
+}
+
+/// The load.
+#[derive(Debug)]
+struct Load {
+    plan: LoadPlan,
+    rng: Rng,
+    /// Number of writes that were sent.
+    written: u64,
+    /// Time since which every write has failed for a leader that cannot commit.
+    failing_since: Option<Instant>,
+    counts: Loaded,
+}
+
+impl Load {
+    fn put(&mut self) -> Request {
+        self.written += 1;
+        let mut value = format!("write {:08}", self.written).into_bytes();
+        value.resize(self.plan.value_bytes, b'.');
+        let key = format!("load/{}", self.written % self.plan.keys);
+        Request::Put { key: key.into(), value: value.into(), flags: 0, mode: PutMode::Set }
+    }
+
+    /// Picks one of the servers or one of the client agents. Clients avoid a host with a slow link.
+    fn pick(&mut self, world: &World, is_client_agent: bool) -> Option<usize> {
+        let fits =
+            |host: &usize| world.hosts[*host].plan.client == is_client_agent && world.net.bandwidth(*host).is_none();
+        let hosts: Vec<usize> = (0..world.host_count()).filter(fits).collect();
+        hosts.get(self.rng.below(hosts.len().max(1) as u64) as usize).copied()
+    }
+}
+
+impl Workload for Load {
+    fn name(&self) -> &'static str {
+        "load"
+    }
+
+    fn configure(&self, _: usize, config: &mut Config) {
+        // The store takes several seconds on a slow link, in which the log grows by far more than the leader keeps by itself.
+        let snapshots = &mut config.snapshots;
+        (snapshots.bytes, snapshots.trailing_entries, snapshots.kept_bytes, snapshots.piece_bytes) =
+            (1, 3, 8_000, 2_000);
+    }
+
+    fn checkers(&self) -> Vec<Box<dyn Checker>> {
+        vec![Box::new(CatchUp::new(self.plan.value_bytes as u64 * 1_000 / self.plan.every_ms))]
+    }
+
+    fn begin(&mut self, world: &mut World) -> CheckOutcome {
+        self.rng = world.rng("load", 0);
+        [WRITER, MONITOR, OCCASIONAL_WRITER]
+            .into_iter()
+            .for_each(|client| world.set_timer(Duration::ZERO, client as u64));
+        Ok(())
+    }
+
+    fn handle_timer(&mut self, world: &mut World, timer: u64) -> CheckOutcome {
+        if !world.has_clients() {
+            return Ok(());
+        }
+        let client = timer as usize;
+        let (ask, pause_ms) = match client {
+            WRITER => (Ask::new(self.put()), self.plan.every_ms),
+            MONITOR if self.rng.one_in(2) => (Ask::new(operator::Request::AutopilotHealth), 500),
+            MONITOR => (Ask::new(Request::Get { key: "load/1".into(), read: ReadOptions::default() }), 500),
+            _ => (Ask::new(self.put()), self.rng.between(3_000, 12_000)),
+        };
+        if let Some(host) = self.pick(world, client == OCCASIONAL_WRITER) {
+            world.ask(host, ask.by(client).within(TIMEOUT));
+        }
+        world.set_timer(Duration::from_millis(pause_ms), timer);
+        Ok(())
+    }
+
+    fn handle_answer(&mut self, world: &mut World, _: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
+        let has_full_disks = world.sole_fault(FullDisks::KIND.name).is_some_and(|since| since <= call.invoked);
+        match answer {
+            Answer::TimedOut => ensure!(!has_full_disks, "a call hangs for {TIMEOUT:?} while most disks are full"),
+            Answer::Reply(Ok(Response::Done(_))) => {
+                self.failing_since = None;
+                self.counts.written += 1;
+                self.counts.by_idle_agents += u64::from(call.client == OCCASIONAL_WRITER);
+            }
+            Answer::Reply(Err(Error::CannotCommit { is_in_log, .. })) => {
+                self.failing_since.get_or_insert(world.now());
+                *(if is_in_log { &mut self.counts.stuck } else { &mut self.counts.refused }) += 1;
+            }
+            Answer::Reply(Ok(Response::KvEntries(_))) => {
+                self.counts.read_meanwhile += u64::from(self.failing_since.is_some())
+            }
+            Answer::Reply(Ok(Response::Health(health))) => {
+                let is_known = self.failing_since.is_some_and(|since| since + NOTICED_WITHIN <= call.invoked);
+                ensure!(
+                    !(has_full_disks && is_known && world.is_steady_since(call.invoked) && health.healthy),
+                    "all servers are called healthy, and writes have failed for {NOTICED_WITHIN:?}"
+                );
+            }
+            Answer::Reply(_) | Answer::Disconnected => {}
+        }
+        Ok(())
+    }
+
+    fn counts(&self) -> Vec<(&'static str, Counts)> {
+        vec![("load", self.counts.named())]
+    }
+}
