@@ -7,7 +7,7 @@
 //! If this program is killed without a chance to react, the guard process kills the child and its group.
 
 use std::ffi::{OsStr, OsString};
-use std::io::{self, IsTerminal as _};
+use std::io::{self, IsTerminal as _, PipeWriter};
 use std::os::fd::BorrowedFd;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{ExitStatus, Stdio};
@@ -42,10 +42,25 @@ impl Child {
         variables: &[(&str, String)],
         guard: Option<&Guard>,
     ) -> io::Result<Self> {
+        Self::start_with_output(program, input, None, variables, guard).await
+    }
+
+    /// Like [`start`](Self::start), and sends the standard output and standard error to `output` if it is given.
+    pub(crate) async fn start_with_output(
+        program: &[String],
+        input: Option<BorrowedFd<'_>>,
+        output: Option<PipeWriter>,
+        variables: &[(&str, String)],
+        guard: Option<&Guard>,
+    ) -> io::Result<Self> {
+        let output = output.map(|writer| Ok::<_, io::Error>((writer.try_clone()?, writer))).transpose()?;
         let [name, arguments @ ..] = program else { return Err(io::ErrorKind::InvalidInput.into()) };
         let grouped = !input.is_some_and(|input| input.is_terminal());
         let prepare = |command: &mut Command| {
             command.envs(variables.iter().map(|(name, value)| (*name, value)));
+            if let Some((stdout, stderr)) = output {
+                command.stdout(stdout).stderr(stderr);
+            }
         };
         let Some(guard) = guard else {
             let mut command = Command::new(name);

@@ -287,6 +287,12 @@ impl Client {
         Ok(Answer { status, index, body })
     }
 
+    /// Returns the datacenter that requests are for; `None` for the agent's own.
+    #[must_use]
+    pub fn datacenter(&self) -> Option<&str> {
+        Some(&*self.datacenter).filter(|name| !name.is_empty())
+    }
+
     /// Returns the `stale` parameter if any server may answer.
     #[must_use]
     pub fn staleness(&self) -> Option<(&'static str, &'static str)> {

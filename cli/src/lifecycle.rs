@@ -2,8 +2,12 @@
 
 use std::process::ExitCode;
 
+use bytes::Bytes;
+use serde::Deserialize;
+
 use crate::client::{AgentOptions, Answer, Client};
 use crate::error::{self, CommandError};
+use crate::line::one_line;
 
 /// Gracefully leaves the cluster and shuts down the agent
 #[derive(Debug, clap::Args)]
@@ -24,8 +28,9 @@ pub(crate) struct LeaveArgs {
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Reloads the agent's configuration files. The log level, services and checks can change while the \
-                  agent runs. Unlike\nSIGHUP, this command reports errors in the files.\n\n    $ lictor reload"
+    long_about = "Reloads the agent's configuration files: services, checks, watches, tokens, certificates, DNS \
+                  settings, node metadata,\nconnection limits and the log level. Reports errors in the files, and \
+                  changed settings that need a restart.\n\n    $ lictor reload"
 )]
 pub(crate) struct ReloadArgs {
     #[command(flatten)]
@@ -36,18 +41,32 @@ pub(crate) struct ReloadArgs {
 }
 
 pub(crate) fn leave(args: LeaveArgs) -> ExitCode {
-    trigger(args.client, "agent/leave", "leaving", "Graceful leave complete")
+    let left = trigger(args.client, "agent/leave", "leaving");
+    error::status_on_stdout(left.map(|_| say!("Graceful leave complete")))
 }
 
 pub(crate) fn reload(args: ReloadArgs) -> ExitCode {
-    trigger(args.client, "agent/reload", "reloading", "Configuration reload triggered")
+    error::status_on_stdout(trigger(args.client, "agent/reload", "reloading").map(|body| {
+        say!("Configuration reload triggered");
+        // The body is empty if all settings were applied.
+        if let Ok(Reloaded { restart_required }) = serde_json::from_slice(&body) {
+            let keys = restart_required.join(", ");
+            complain!("These settings have changed, and take effect only after a restart: {}", one_line(&keys));
+        }
+    }))
 }
 
-/// Sends a PUT without a body, and prints `done`, or the error of `doing` that.
-fn trigger(options: AgentOptions, path: &str, doing: &str, done: &str) -> ExitCode {
-    let answer = Client::of_agent(options)
+/// The response to a reload that could not apply all settings.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Reloaded {
+    restart_required: Vec<String>,
+}
+
+/// Sends a PUT without a body, and returns the body of the response. The error says what the command was `doing`.
+fn trigger(options: AgentOptions, path: &str, doing: &str) -> Result<Bytes, CommandError> {
+    Client::of_agent(options)
         .and_then(|client| client.put(path, &[], ""))
         .and_then(Answer::ok)
-        .map_err(|error| CommandError(error.message(doing)));
-    error::status_on_stdout(answer.map(|_| say!("{done}")))
+        .map_err(|error| CommandError(error.message(doing)))
 }

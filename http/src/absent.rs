@@ -1,7 +1,7 @@
 //! The service mesh, namespaces, partitions and peering: refused by the answers by which clients recognize a Consul without them.
 
-use lictor_core::api::Response;
 use lictor_core::api::catalog::{Filter, Request};
+use lictor_core::api::{Read, ReadOptions, Response, health};
 use warp::http::{HeaderMap, HeaderName, Method, StatusCode};
 
 use crate::api_call::{Form, Parsing, Shape, required, text};
@@ -54,11 +54,25 @@ pub(crate) fn mesh_configuration(form: Form<'_>) -> Parsing {
 
 /// Parses a request for the instances of a service that are in the mesh. It blocks as one for all instances does, and finds none.
 pub(crate) fn mesh_instances(form: Form<'_>) -> Parsing {
+    let (name, read) = service_and_options(form)?;
+    form.call(Request::Service { name, tag: None, filter: Filter::default(), read }, EMPTY_LIST)
+}
+
+/// The same for `/v1/health`, where a filter has other fields.
+pub(crate) fn mesh_health(form: Form<'_>) -> Parsing {
+    let (name, read) = service_and_options(form)?;
+    form.call(health::Request::Service { name, tag: None, passing: false, filter: Filter::default(), read }, EMPTY_LIST)
+}
+
+const EMPTY_LIST: Shape = Shape::Own(|reply, target| match reply {
+    Ok(Response::Instances(Read { meta, .. }) | Response::HealthOf(Read { meta, .. })) => {
+        Some(reply::read(meta, &[(); 0], target))
+    }
+    _ => None,
+});
+
+fn service_and_options(form: Form<'_>) -> Result<(String, ReadOptions), Refusal> {
     form.check_method()?;
-    let shape = Shape::Own(|reply, target| match reply {
-        Ok(Response::Instances(read)) => Some(reply::read(&read.meta, &[(); 0], target)),
-        _ => None,
-    });
-    let (read, name) = (form.params.read_options()?, required(form.name, "Missing service name")?);
-    form.call(Request::Service { name, tag: None, filter: Filter::default(), read }, shape)
+    let read = form.params.read_options()?;
+    Ok((required(form.name, "Missing service name")?, read))
 }

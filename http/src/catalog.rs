@@ -18,6 +18,7 @@ use crate::decode::Fields;
 use crate::definition::positive;
 use crate::params::Params;
 use crate::reply::{self, Refusal};
+use crate::unsupported;
 
 /// Parses a registration of a node, and of a service and checks on it.
 pub(crate) fn register(form: Form<'_>) -> Parsing {
@@ -109,6 +110,7 @@ pub(crate) fn filter(params: &Params<'_>) -> Filter {
 }
 
 fn registration(fields: &Fields<'_>) -> Registration {
+    unsupported::refuse_scope(fields);
     Registration {
         node: Node {
             id: fields.text("ID"),
@@ -125,6 +127,7 @@ fn registration(fields: &Fields<'_>) -> Registration {
 
 /// Reads a service without its node.
 pub(crate) fn service(fields: &Fields<'_>) -> Service {
+    unsupported::refuse_service(fields);
     Service {
         id: fields.text("ID"),
         name: fields.text("Service"),
@@ -154,6 +157,7 @@ pub(crate) fn details(fields: &Fields<'_>, missing: i64) -> Option<Box<ServiceDe
 
 /// Reads a check.
 pub(crate) fn check(fields: &Fields<'_>) -> Check {
+    unsupported::refuse_scope(fields);
     Check {
         node: fields.text("Node"),
         id: fields.check_id("CheckID"),
@@ -170,7 +174,10 @@ pub(crate) fn check(fields: &Fields<'_>) -> Check {
 }
 
 fn definition(fields: &Fields<'_>) -> Box<HealthCheckDefinition> {
+    unsupported::refuse_definition(fields);
     Box::new(HealthCheckDefinition {
+        grpc: fields.text("GRPC"),
+        grpc_use_tls: fields.flag("GRPCUseTLS"),
         interval: positive(fields.nanos("Interval")),
         timeout: positive(fields.nanos("Timeout")),
         deregister_critical_service_after: positive(fields.nanos("DeregisterCriticalServiceAfter")),
@@ -185,6 +192,7 @@ fn definition(fields: &Fields<'_>) -> Box<HealthCheckDefinition> {
 }
 
 fn deregistration(fields: &Fields<'_>) -> Deregistration {
+    unsupported::refuse_scope(fields);
     Deregistration {
         node: fields.text("Node"),
         service_id: fields.text("ServiceID"),

@@ -157,6 +157,7 @@ pub(crate) fn kind(check: &Check) -> &str {
     match check.definition.as_deref().filter(|_| check.kind.is_empty()) {
         Some(definition) if !definition.http.is_empty() => "http",
         Some(definition) if !definition.tcp.is_empty() => "tcp",
+        Some(definition) if !definition.grpc.is_empty() => "grpc",
         _ => &check.kind,
     }
 }
@@ -193,6 +194,10 @@ struct DefinitionJson<'d> {
     body: &'d str,
     #[serde(rename = "TCP", skip_serializing_if = "str::is_empty")]
     tcp: &'d str,
+    #[serde(rename = "GRPC", skip_serializing_if = "str::is_empty")]
+    grpc: &'d str,
+    #[serde(rename = "GRPCUseTLS", skip_serializing_if = "std::ops::Not::not")]
+    grpc_use_tls: bool,
 }
 
 impl<'d> From<&'d HealthCheckDefinition> for DefinitionJson<'d> {
@@ -209,6 +214,8 @@ impl<'d> From<&'d HealthCheckDefinition> for DefinitionJson<'d> {
             method: &definition.method,
             body: &definition.body,
             tcp: &definition.tcp,
+            grpc: &definition.grpc,
+            grpc_use_tls: definition.grpc_use_tls,
         }
     }
 }

@@ -278,7 +278,7 @@ impl Fields<'_> {
     }
 
     /// Returns a field's value.
-    fn value(&self, name: &str) -> Option<&Value> {
+    pub(crate) fn value(&self, name: &str) -> Option<&Value> {
         self.entry(name).map(|(_, value)| value).filter(|value| !value.is_null())
     }
 

@@ -135,7 +135,16 @@ async fn visit(ui: &Ui, head: &Head, path: &[u8], body: Body<'_>) -> Result<Http
         _ => Bytes::new(),
     };
     Ok(ui
-        .serve(Visit { method, path, query: head.query(), headers, token: token.as_deref(), client, form: &form })
+        .serve(Visit {
+            method,
+            path,
+            raw_path: head.uri.path(),
+            query: head.query(),
+            headers,
+            token: token.as_deref(),
+            client,
+            form: &form,
+        })
         .await)
 }
 
@@ -215,6 +224,7 @@ pub(crate) fn service(
         connections_per_client: options.max_connections_per_client,
         tls: options.tls.clone(),
         translates_addresses: options.translates_addresses,
+        hooks: hooks.clone(),
     });
     let jobs = exec::Jobs::new(options.remote_exec);
     let memory = Memory::new();

@@ -6,13 +6,14 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _};
+use futures_util::{Stream, StreamExt as _, TryFutureExt as _};
+use serde_json::{Map, Value};
 use tracing::Level;
 
 use crate::agent::metrics::{MetricsBody, MetricsFormat, Served};
 
-/// Running reload.
-pub(crate) type Reloading = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
+/// A running reload. It returns the changed settings that need a restart.
+pub(crate) type Reloading = Pin<Box<dyn Future<Output = Result<Vec<String>, String>> + Send>>;
 /// Stream of log lines.
 pub(crate) type Lines = Pin<Box<dyn Stream<Item = Bytes> + Send>>;
 /// Metrics in the making; `None` if the agent stops meanwhile.
@@ -21,6 +22,7 @@ pub(crate) type Gathering = Pin<Box<dyn Future<Output = Option<MetricsBody>> + S
 type Reload = dyn Fn() -> Reloading + Send + Sync;
 type Metrics = dyn Fn(MetricsFormat) -> Gathering + Send + Sync;
 type Count = dyn Fn(&Served) + Send + Sync;
+type DebugConfig = dyn Fn() -> Map<String, Value> + Send + Sync;
 type Monitor = dyn Fn(Level) -> Lines + Send + Sync;
 
 /// Functions of the process that clients may call. Requests for a missing one are refused.
@@ -31,16 +33,28 @@ pub struct Hooks {
     json_line: Option<fn(&[u8]) -> Bytes>,
     metrics: Option<Arc<Metrics>>,
     count: Option<Arc<Count>>,
+    debug_config: Option<Arc<DebugConfig>>,
 }
 
 impl Hooks {
     /// Sets the function that reloads the configuration files for `/v1/agent/reload`. The client receives its error as
     /// text. A reload runs to its end even if the client goes away.
     #[must_use]
-    pub fn on_reload<F, Fut>(mut self, reload: F) -> Self
+    pub fn on_reload<F, Fut>(self, reload: F) -> Self
     where
         F: Fn() -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<(), String>> + Send + 'static,
+    {
+        self.on_reload_with_report(move || reload().map_ok(|()| Vec::new()))
+    }
+
+    /// Like [`on_reload`](Self::on_reload), for a function that returns the changed settings that need a restart. The client
+    /// receives them as `{"RestartRequired": [...]}`.
+    #[must_use]
+    pub fn on_reload_with_report<F, Fut>(mut self, reload: F) -> Self
+    where
+        F: Fn() -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<Vec<String>, String>> + Send + 'static,
     {
         self.reload = Some(Arc::new(move || Box::pin(reload())));
         self
@@ -79,6 +93,16 @@ impl Hooks {
     #[must_use]
     pub fn on_served(self, count: impl Fn(&Served) + Send + Sync + 'static) -> Self {
         Self { count: Some(Arc::new(count)), ..self }
+    }
+
+    /// Sets the function that returns further keys for `DebugConfig` in `/v1/agent/self`: settings that only the process knows.
+    #[must_use]
+    pub fn on_debug_config(self, keys: impl Fn() -> Map<String, Value> + Send + Sync + 'static) -> Self {
+        Self { debug_config: Some(Arc::new(keys)), ..self }
+    }
+
+    pub(crate) fn debug_config(&self) -> Map<String, Value> {
+        self.debug_config.as_ref().map(|keys| keys()).unwrap_or_default()
     }
 
     pub(crate) fn metrics(&self, format: MetricsFormat) -> Option<Gathering> {

@@ -20,7 +20,8 @@ pub(crate) fn read(form: Form<'_>) -> Parsing {
     let key = || Key::copy_from_slice(form.name);
     if form.params.has("keys") {
         let separator = form.params.first("separator").map(Bytes::copy_from_slice).unwrap_or_default();
-        return form.call(Request::Keys { prefix: key(), separator, read }, Shape::Json);
+        let shape = if form.name.is_empty() { Shape::Own(root_keys) } else { Shape::Json };
+        return form.call(Request::Keys { prefix: key(), separator, read }, shape);
     }
     if form.params.has("recurse") {
         return form.call(Request::List { prefix: key(), read }, Shape::Json);
@@ -76,6 +77,12 @@ pub(crate) fn entries(read: &Read<Entries>, target: Target<'_>) -> HttpResponse 
         None => reply::nothing(&read.meta),
         Some(_) => reply::read(&read.meta, &EntriesJson(&read.value), target),
     }
+}
+
+/// Returns an empty list for a root without keys. Any other folder without keys is not found.
+fn root_keys(reply: &Reply, target: Target<'_>) -> Option<HttpResponse> {
+    let Ok(Response::KvKeys(read)) = reply else { return None };
+    read.value.is_empty().then(|| reply::read(&read.meta, &[(); 0], target))
 }
 
 /// Returns the response to a read of keys.

@@ -88,6 +88,7 @@ pub mod spelling;
 mod status;
 mod txn;
 mod ui;
+mod unsupported;
 
 pub use agent::metrics::{MetricsBody, MetricsFormat, Served};
 pub use hooks::Hooks;

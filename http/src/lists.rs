@@ -56,6 +56,7 @@ pub(crate) struct Own {
     pub(crate) tls: TlsSettings,
     /// Whether nodes of other datacenters are shown with the addresses that are known there.
     pub(crate) translates_addresses: bool,
+    pub(crate) hooks: crate::hooks::Hooks,
 }
 
 /// What a client asks for, and how it is shown.
@@ -507,6 +508,7 @@ mod tests {
     fn question(index: u64) -> Question {
         let read = ReadOptions { consistency: Consistency::Default, index: Index(index), wait: None };
         let own = Own {
+            hooks: crate::Hooks::default(),
             datacenter: String::new(),
             tls: TlsSettings::default(),
             translates_addresses: false,

@@ -153,7 +153,13 @@ fn settings(body: &[u8]) -> Result<Autopilot, Refusal> {
                 settings.server_stabilization_time = span(value).ok_or_else(|| unfit("a duration such as \"10s\""))?;
             }
             "minquorum" if *value != 0 => return Err(unfit("0: to keep dead servers, switch CleanupDeadServers off")),
-            // The rest belongs to what Consul sells; clients send it along with its default.
+            // Clients send these settings of Consul Enterprise along with their defaults.
+            "redundancyzonetag" | "upgradeversiontag" if *value != "" => {
+                return Err(unfit("empty, as all servers are treated alike"));
+            }
+            "disableupgrademigration" if *value != false => {
+                return Err(unfit("false, as all servers are treated alike"));
+            }
             _ => {}
         }
     }

@@ -68,7 +68,7 @@ impl RequestLines {
 }
 
 const fn must_be_escaped(byte: &u8) -> bool {
-    matches!(byte, b'<' | b'>' | b'#' | b'`' | b'^' | 0x80..)
+    matches!(byte, b'"' | b'<' | b'>' | b'#' | b'`' | b'^' | 0x80..)
 }
 
 #[cfg(test)]
@@ -96,6 +96,7 @@ mod tests {
     #[test]
     fn urls_are_escaped_and_nothing_else() {
         assert_eq!(read(&[(0, "GET /a<b>#ä HTTP/1.1\r\n")]), "GET /a%3Cb%3E%23%C3%A4 HTTP/1.1\r\n");
+        assert_eq!(read(&[(0, "GET /?f=\"a\" HTTP/1.1\r\n")]), "GET /?f=%22a%22 HTTP/1.1\r\n");
         assert_eq!(
             read(&[(0, "GET /a<"), (0, "b> HTTP/1.1\r\nA: <"), (0, "b>\r\n")]),
             "GET /a%3Cb%3E HTTP/1.1\r\nA: <b>\r\n"

@@ -4,10 +4,10 @@
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use lictor_core::admission::{self, Addresses, LINE_EVERY, Repeated};
+use lictor_core::admission::{self, AddressLimit, Addresses, LINE_EVERY, Repeated};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -32,7 +32,10 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Room {
     limit: usize,
     places: Arc<Semaphore>,
+    /// The number of places that are kept free, because a reload has lowered the limit.
+    withheld: Arc<AtomicUsize>,
     addresses: Addresses,
+    per_address: AddressLimit,
     /// Whether all places have been taken for so long that nobody waits for one any more.
     is_full: Arc<AtomicBool>,
     refused: Arc<Semaphore>,
@@ -55,6 +58,13 @@ impl Connections {
     #[must_use]
     pub const fn limit(&self) -> usize {
         self.0.limit
+    }
+
+    /// Changes the limits for new connections: in total, and from one address. The total cannot exceed the
+    /// [`limit`](Self::limit) with which the server started.
+    pub fn set_limits(&self, total: usize, per_client: Option<usize>) {
+        self.0.withheld.store(self.0.limit.saturating_sub(total), Ordering::Relaxed);
+        self.0.per_address.set(per_client);
     }
 
     /// Returns how many were refused since the start.
@@ -118,7 +128,9 @@ impl Room {
         Self {
             limit,
             places: Arc::new(Semaphore::new(limit)),
-            addresses: Addresses::new(limit, options.max_connections_per_client),
+            withheld: Arc::default(),
+            addresses: Addresses::new(limit, None),
+            per_address: AddressLimit::new(options.max_connections_per_client),
             is_full: Arc::default(),
             refused: Arc::new(Semaphore::new(REFUSED_AT_ONCE)),
             turned_away: Arc::default(),
@@ -138,9 +150,14 @@ impl Room {
     /// Takes a place for a connection. Unix sockets have no address.
     pub(crate) fn enter(&self, address: Option<IpAddr>) -> Result<Place, Full> {
         let place = Arc::clone(&self.places).try_acquire_owned().map_err(|_| Full::All(self.limit))?;
+        let withheld = self.withheld.load(Ordering::Relaxed);
+        if self.places.available_permits() < withheld {
+            return Err(Full::All(self.limit - withheld));
+        }
         self.is_full.store(false, Ordering::Relaxed);
+        let addresses = self.addresses.within(&self.per_address);
         let of_address = match address {
-            Some(address) => Some(self.addresses.enter(address).ok_or(Full::Address(self.addresses.limit()))?),
+            Some(address) => Some(addresses.enter(address).ok_or(Full::Address(addresses.limit()))?),
             None => None,
         };
         Ok(Place { _place: place, _of_address: of_address })

@@ -75,6 +75,14 @@ fn http_connections_of(limit: usize, asks_recursors: bool) -> usize {
     (Share::Http.of(limit) + unused).min(MAX_HTTP)
 }
 
+/// Returns one part in `parts` of the descriptors that this process may open: at least 1, and at most `most`.
+#[deprecated(note = "use `descriptors::Share`, which keeps all shares within one budget")]
+#[must_use]
+pub fn share_of_files(parts: usize, most: usize) -> usize {
+    let limit = limit();
+    if limit == usize::MAX { most } else { (limit / parts).clamp(1, most) }
+}
+
 /// Returns how many descriptors this process may have open.
 fn limit() -> usize {
     getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok()).unwrap_or(usize::MAX)

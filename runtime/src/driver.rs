@@ -88,6 +88,8 @@ impl Driver {
     pub(crate) fn run(mut self) {
         let mut batch = Vec::with_capacity(BATCH);
         let mut next_time_of_day = Instant::ZERO;
+        // This starts the recording of operations.
+        drop(self.agent.drain_operations());
         self.drain_outputs();
         while !self.has_stopped() {
             self.collect(&mut batch);
@@ -109,7 +111,7 @@ impl Driver {
                 self.agent.handle_input(now, Input::Timeout);
             }
             self.drain_outputs();
-            self.observer.observe_batch(now, &self.agent, self.written, self.durable);
+            self.observer.observe_batch((now, self.shared.clock.now()), &mut self.agent, self.written, self.durable);
         }
         for (id, caller) in self.callers.drain() {
             let _ = caller.send(Err(self.agent.shutdown_error(id)));
@@ -148,6 +150,9 @@ impl Driver {
                 self.agent.handle_input(now, Input::Call { id, call });
             }
             Event::Message(input, share) => {
+                if let Input::Message(envelope) = &input {
+                    self.observer.activity.observe_received(now, envelope);
+                }
                 self.agent.handle_input(now, input);
                 drop(share);
             }
@@ -220,7 +225,10 @@ impl Driver {
             }
             Output::Reply { id, reply } => self.replies.extend(self.callers.remove(&id).map(|caller| (caller, reply))),
             Output::Authenticate(encryption) => self.io.peers.authenticate(encryption),
-            Output::Message { to, envelope } => self.io.peers.send(to, envelope),
+            Output::Message { to, envelope } => {
+                self.observer.activity.observe_sent(|| self.shared.clock.now(), &envelope);
+                self.io.peers.send(to, envelope);
+            }
             Output::Persist(write) => {
                 self.written = write.seq;
                 self.disk.submit(Task::Write(write));

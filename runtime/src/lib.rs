@@ -6,6 +6,9 @@
 //! Front ends call the agent through a [`Handle`]; [`dns`] is one of them. [`tls`] reads certificates for all of them, and
 //! [`descriptors`] says how many connections each may have open. [`statistics`] has the numbers behind the metrics.
 
+#[cfg(not(target_os = "linux"))]
+compile_error!("Lictor's agent and commands need Linux. On other systems, use a container or a virtual machine.");
+
 mod check_runner;
 mod clock;
 pub mod descriptors;
@@ -39,6 +42,8 @@ use lictor_test_signals as _;
 
 pub use check_runner::run_once;
 pub use clock::Clock;
+#[allow(deprecated)]
+pub use descriptors::share_of_files;
 pub use disk::{FilesError, Quota};
 pub use error::StartError;
 pub use gossip::GossipSockets;

@@ -6,6 +6,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
+use lictor_core::admission::AddressLimit;
 use lictor_core::agent::Agent;
 use lictor_core::api::Call;
 use lictor_core::api::agent::Request;
@@ -88,6 +89,7 @@ pub struct Runtime {
     events: Sender<Event>,
     address: SocketAddr,
     gossip_address: SocketAddr,
+    per_address: AddressLimit,
     parts: Option<Parts>,
 }
 
@@ -150,8 +152,9 @@ impl Runtime {
         let (wan_udp, wan_tcp) = wan.map(|sockets| (sockets.udp, sockets.tcp)).unzip();
         let io = Io::start(gossip.udp, wan_udp, protection.clone(), tasks, path).map_err(StartError::Gossip)?;
         let driver = Driver::new(agent, inbox, shared.clone(), link, io);
+        let per_address = AddressLimit::new(connections_per_address);
         let listen = |listener, share: Share, pool| {
-            let limits = Limits { all: share.size(), per_address: connections_per_address };
+            let limits = Limits { all: share.size(), per_address: per_address.clone() };
             Listening::start(listener, events.clone(), limits, protection.clone(), pool)
         };
         let mut listening = vec![listen(gossip.tcp, Share::Lan, Pool::Lan).map_err(StartError::Gossip)?];
@@ -171,7 +174,12 @@ impl Runtime {
 
         let handle = Handle::new(shared.clone(), events.clone());
         let parts = Some(Parts { agent, disk, tasks: tasks_end, listening });
-        Ok(Self { handle, shared, events, address, gossip_address, parts })
+        Ok(Self { handle, shared, events, address, gossip_address, per_address, parts })
+    }
+
+    /// Changes [`Options::connections_per_address`] for new connections.
+    pub fn set_connections_per_address(&self, limit: Option<usize>) {
+        self.per_address.set(limit);
     }
 
     /// Returns a handle to call the agent.

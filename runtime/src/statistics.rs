@@ -1,5 +1,7 @@
 //! Statistics of a running agent. The core has no clock and keeps no history, so its owner counts notices and times the log.
 
+mod activity;
+
 use std::sync::Arc;
 use std::time::Instant as WallInstant;
 
@@ -14,6 +16,8 @@ use lictor_core::server_info::ServerInfo;
 use lictor_core::time::{Duration, Instant};
 
 use crate::timer::{Timer, Times};
+use activity::Recorder;
+pub use activity::{Activity, Replication};
 
 /// Time between two samples of how long the followers have been silent.
 const CONTACT_EVERY: Duration = Duration::from_secs(1);
@@ -55,6 +59,8 @@ pub struct Statistics {
     pub writes: Times,
     /// Times for which followers had been silent.
     pub contacts: Times,
+    /// Operations of the core, and replication.
+    pub activity: Activity,
 }
 
 /// State of a gossip pool.
@@ -129,6 +135,9 @@ pub(crate) struct Observer {
     commits: Timer,
     writes: Timer,
     contacts: Timer,
+    applied: Index,
+    is_follower: bool,
+    pub(crate) activity: Recorder,
 }
 
 impl Observer {
@@ -136,10 +145,27 @@ impl Observer {
         Self { last_index: agent.raft_status().last.index, ..Self::default() }
     }
 
-    /// Records what the batch at `now` has begun and completed. `written` is the last write of the log, `durable` the last one that is.
-    pub(crate) fn observe_batch(&mut self, now: Instant, agent: &Agent, written: WriteSeq, durable: WriteSeq) {
+    /// Records what the batch from `now` to `end` has begun and completed. `written` is the last write of the log, and `durable`
+    /// the last one that is on disk.
+    pub(crate) fn observe_batch(
+        &mut self,
+        (now, end): (Instant, Instant),
+        agent: &mut Agent,
+        written: WriteSeq,
+        durable: WriteSeq,
+    ) {
+        self.activity.observe_operations(end, agent.drain_operations());
+        let is_follower = matches!(agent.raft().role(), Role::Follower);
+        self.activity.became_follower +=
+            u64::from(!std::mem::replace(&mut self.is_follower, is_follower) && is_follower);
+        if std::mem::replace(&mut self.applied, agent.store().index()) < self.applied && is_follower {
+            self.activity.applying.record(end.since(now), WallInstant::now());
+        }
         if let Some((_, start)) = self.written.take_if(|(write, _)| *write <= durable) {
             self.writes.record(now.since(start), WallInstant::now());
+            if is_follower {
+                self.activity.storing.record(now.since(start), WallInstant::now());
+            }
         }
         if written > durable {
             self.written.get_or_insert((written, now));
@@ -149,6 +175,7 @@ impl Observer {
         let before = std::mem::replace(&mut self.last_index, last.index);
         let Role::Leader(leader) = agent.raft().role() else {
             self.proposed = None;
+            self.activity.retain_followers(|_| false);
             return;
         };
         if last.index > before {
@@ -162,6 +189,7 @@ impl Observer {
         }
         if self.next_contacts <= now {
             self.next_contacts = now + CONTACT_EVERY;
+            self.activity.retain_followers(|id| leader.progress.contains_key(id));
             for follower in leader.progress.values() {
                 self.contacts.record(now.since(follower.heard), WallInstant::now());
             }
@@ -212,6 +240,7 @@ impl Observer {
             commits: self.commits.read(),
             writes: self.writes.read(),
             contacts: self.contacts.read(),
+            activity: self.activity.read(),
             view,
         }
     }

@@ -7,6 +7,7 @@ use clap::ArgAction;
 use super::files;
 use super::plan::Plan;
 use super::settings::PartialConfig;
+use super::sources::Sources;
 
 /// Runs a Lictor agent
 #[derive(Debug, clap::Args)]
@@ -46,11 +47,22 @@ impl Args {
         config
     }
 
+    /// Returns whether `log_json` is set in those parts of the configuration that can be read.
+    pub(super) fn asks_for_json(&self) -> bool {
+        let format = files::Format::parse(&self.config_format).unwrap_or_default();
+        let files = files::read(&self.config_file, format).unwrap_or_default().config;
+        let pieces = files::read_pieces(&self.hcl).unwrap_or_default().config;
+        files.overlaid(self.partial_config()).overlaid(pieces).log_json == Some(true)
+    }
+
     /// Makes the plan from files and flags. A reload calls this again.
     pub(super) fn plan(&self) -> Result<Plan, String> {
-        let files = files::read(&self.config_file, files::Format::parse(&self.config_format)?)?;
+        let format = files::Format::parse(&self.config_format)?;
+        let sources = Sources::of(&self.config_file, format);
+        let files = files::read(&self.config_file, format)?;
         let pieces = files::read_pieces(&self.hcl)?;
         let mut plan = Plan::of(files.config.overlaid(self.partial_config()).overlaid(pieces.config))?;
+        plan.sources = sources.with_certificates(&plan.tls);
         if !self.dc.is_empty() {
             let warning = "the 'dc' flag has been deprecated. Use 'datacenter' instead";
             plan.warnings.insert(0, warning.to_owned());

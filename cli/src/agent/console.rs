@@ -83,8 +83,10 @@ pub(super) fn flush() {
 
 /// Prints a line on standard error and into the file, and waits for each unless it is stuck.
 pub(super) fn print_error(line: &str) {
+    let json = json_line(Level::ERROR, line.trim_start_matches("==> "));
+    let line = json.as_deref().map_or(line, str::trim_end);
     if let Some(file) = FILE.get() {
-        file.send(json_line(Level::ERROR, line.trim_start_matches("==> ")).unwrap_or_else(|| format!("{line}\n")));
+        file.send(format!("{line}\n"));
         file.flush();
     }
     let text = line.to_owned();

@@ -19,6 +19,11 @@ impl Kind for Vec<ServiceDefinition> {
             if service.name.is_empty() {
                 return Err(format!("Failed to register service '{}': Service name missing", service.id));
             }
+            let checks = fields(value, &["check", "checks"]).map(|(_, checks)| checks);
+            for check in checks.flat_map(|checks| checks.as_array().map_or(std::slice::from_ref(checks), Vec::as_slice))
+            {
+                check_units(check, &service.name, remarks)?;
+            }
             remarks.extend(definition::judge_service(value, &service, Origin::File)?);
             Ok(service)
         };
@@ -36,6 +41,7 @@ impl Kind for Vec<CheckDefinition> {
     fn read(key: &str, value: &Value, remarks: &mut Vec<String>) -> Result<Self, String> {
         let read = |value| {
             let check = definition::check_in_file(value, key.ends_with('s'))?;
+            check_units(value, if check.name.is_empty() { &check.id } else { &check.name }, remarks)?;
             remarks.extend(definition::judge_check(value, &check, Origin::File)?);
             Ok(check)
         };
@@ -45,6 +51,30 @@ impl Kind for Vec<CheckDefinition> {
     fn overlaid(self, over: Self) -> Self {
         [self, over].concat()
     }
+}
+
+/// Refuses a duration of a check that is a small number without a unit. It would mean nanoseconds, which nobody intends. A
+/// number that is plausible as nanoseconds is accepted with a remark.
+fn check_units(check: &Value, name: &str, remarks: &mut Vec<String>) -> Result<(), String> {
+    const PLAUSIBLE_NANOS: f64 = 1e8;
+    for (key, value) in fields(check, &["ttl", "interval", "timeout", "deregistercriticalserviceafter"]) {
+        match value.as_f64() {
+            Some(nanos) if nanos >= PLAUSIBLE_NANOS => {
+                remarks.push(format!("'{name}': {key} has no unit, so {value} means nanoseconds"));
+            }
+            Some(nanos) if nanos > 0.0 => {
+                return Err(format!("'{name}': {key} needs a unit: write \"{value}s\" for {value} seconds"));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Returns the fields of an object with these names, in any case and with or without underscores.
+fn fields<'v>(object: &'v Value, names: &'v [&str]) -> impl Iterator<Item = (&'v String, &'v Value)> {
+    let is_named = |key: &str| names.contains(&&*key.replace('_', "").to_ascii_lowercase());
+    object.as_object().into_iter().flatten().filter(move |(key, _)| is_named(key))
 }
 
 /// Returns the objects of a key: a list if its name is in the plural, or else a single one.
@@ -102,6 +132,16 @@ mod tests {
         assert!(
             remarks("check", &json!({ "name": "x", "os_service": "w" })).unwrap_err().contains("no OSService checks")
         );
+    }
+
+    #[test]
+    fn small_numbers_are_not_taken_for_nanoseconds() {
+        let tcp = json!({ "name": "w", "tcp": "localhost:1", "interval": "10s", "timeout": 5 });
+        assert_eq!(remarks("check", &tcp).unwrap_err(), "'w': timeout needs a unit: write \"5s\" for 5 seconds");
+        assert!(remarks("service", &json!({ "name": "w", "checks": [tcp] })).is_err());
+        assert!(remarks("service", &json!({ "name": "w", "Check": { "TTL": 30 } })).is_err());
+        let exact = remarks("check", &json!({ "name": "w", "ttl": 30_000_000_000_u64, "timeout": 0 }));
+        assert_eq!(exact.unwrap(), ["'w': ttl has no unit, so 30000000000 means nanoseconds"]);
     }
 
     #[test]

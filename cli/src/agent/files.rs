@@ -109,7 +109,11 @@ pub(crate) fn validated(files: Files) -> Result<Vec<String>, String> {
 
 /// Lists a file itself, or the files of a directory. Empty files in a directory are skipped, as Consul does; others that are not read
 /// are named. A file that cannot be looked at is an error: it may be the one with the tokens, which a link leads to.
-fn list_files(path: &Path, format: Option<Format>, warnings: &mut Vec<String>) -> Result<Vec<PathBuf>, String> {
+pub(super) fn list_files(
+    path: &Path,
+    format: Option<Format>,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<PathBuf>, String> {
     let unreadable = |path: &Path, error| format!("Error reading '{}': {}", path.display(), reason(path, &error));
     let at_path = |error| unreadable(path, error);
     if !fs::metadata(path).map_err(at_path)?.is_dir() {

@@ -7,6 +7,7 @@ mod autopilot;
 mod bounded;
 mod certificates;
 mod console;
+mod debug_config;
 mod definitions;
 mod dns;
 pub(crate) mod files;
@@ -21,8 +22,10 @@ mod metrics;
 mod notify;
 mod pid_file;
 mod plan;
+mod reload;
 mod running;
 mod settings;
+mod sources;
 mod tls;
 mod validate;
 mod wan;
@@ -46,8 +49,9 @@ use plan::Plan;
 use running::Running;
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 pub(crate) use settings::{ignored_options, with_ignored_options};
+use sources::ChangeDetector;
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{MissedTickBehavior, interval, timeout};
 use tracing::{info, warn};
 use watches::Watches;
 
@@ -102,7 +106,11 @@ pub(crate) fn run(args: Args, ignored: &[&'static str]) -> ExitCode {
 }
 
 fn try_run(args: Args, ignored: &[&str]) -> Result<ExitReason, String> {
-    let mut plan = args.plan()?;
+    let mut plan = args.plan().inspect_err(|_| {
+        if args.asks_for_json() {
+            json_line::enable();
+        }
+    })?;
     if plan.given.0.log_json()? {
         json_line::enable();
     }
@@ -152,7 +160,8 @@ async fn start(args: Args, plan: Arc<Plan>, log: Log, files: Option<u64>) -> Res
     };
     tokio::spawn(allocator::collect());
     let watches = Watches::new(running.connector.clone());
-    let agent = Agent { args: Arc::new(args), plan, log, requests, running, watches };
+    let changes = ChangeDetector::new(plan.sources.clone());
+    let agent = Agent { args: Arc::new(args), plan, log, requests, running, watches, changes };
     Ok(agent.run(ending).await)
 }
 
@@ -176,6 +185,7 @@ struct Agent {
     requests: Signals,
     running: Running,
     watches: Watches,
+    changes: ChangeDetector,
 }
 
 impl Agent {
@@ -257,14 +267,20 @@ impl Agent {
         if leave { self.leave(ending).await } else { ExitReason::Stopped }
     }
 
-    /// Serves reloads, by signal or by the API, and requests for metrics.
+    /// Serves reloads, by signal, by the API or after a change to a file, and requests for metrics.
     async fn serve(&mut self) -> Infallible {
+        let mut polls = interval(reload::POLL_INTERVAL);
+        polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let signal = tokio::select! {
                 Some(reload) = self.running.reloads.recv() => {
                     let done = self.reload().await;
                     // The client may have gone.
                     let _ = reload.send(done);
+                    continue;
+                }
+                _ = polls.tick(), if self.plan.reloads_automatically => {
+                    self.reload_if_changed().await;
                     continue;
                 }
                 signal = self.requests.next() => signal,
@@ -274,9 +290,7 @@ impl Agent {
                 Signal::HUP => {
                     say(&format!("==> Caught signal: {}", signal_name(signal)));
                     say("==> Reloading configuration...");
-                    if let Err(why) = self.reload().await {
-                        warn!("agent: reload failed, the configuration stays as it was: {why}");
-                    }
+                    self.reload_or_warn().await;
                 }
                 _ => {}
             }
@@ -295,38 +309,6 @@ impl Agent {
             },
             _ = ending.next_ending() => ExitReason::Stopped,
         }
-    }
-
-    /// Reads the configuration files again, and applies the settings that may change while the agent runs.
-    async fn reload(&mut self) -> Result<(), String> {
-        notify::tell(State::Reloading);
-        let reloaded = self.try_reload().await;
-        notify::tell(State::Ready);
-        reloaded
-    }
-
-    async fn try_reload(&mut self) -> Result<(), String> {
-        let (args, certificates) = (self.args.clone(), self.running.certificates.clone());
-        let read = move || {
-            let plan = args.plan()?;
-            certificates.reload(&plan)?;
-            Ok::<_, String>(plan)
-        };
-        let plan = beside(read).await?;
-        let definitions = Box::new(plan.core.local.definitions);
-        let redefined = self.running.handle().call(Call::new(Request::Redefine(definitions))).await;
-        redefined.map_err(|error| error.to_string())?;
-        let unchanged = self.plan.given.0.changed(&plan.given.0);
-        if !unchanged.is_empty() {
-            warn!("agent: these settings change only with a restart: {}", unchanged.join(", "));
-        }
-        self.watches.set(plan.given.0.watches.as_deref().unwrap_or_default());
-        self.log.set_level(plan.log_level);
-        self.running.metrics.reload(plan.telemetry);
-        let level = Request::SetLogLevel(plan.core.settings.log_level.clone());
-        self.running.handle().call(Call::new(level)).await.map_err(|error| error.to_string())?;
-        info!("agent: configuration reloaded, the log level is {}", plan.core.settings.log_level);
-        Ok(())
     }
 }
 

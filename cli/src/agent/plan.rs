@@ -25,6 +25,7 @@ use super::listeners::Address;
 use super::log::{Level, LogFile};
 use super::metrics::Telemetry;
 use super::settings::PartialConfig;
+use super::sources::Sources;
 use super::tls::Tls;
 use super::{acl, autopilot, dns, gossip, tls, validate, wan};
 use crate::version::{REVISION, VERSION};
@@ -60,6 +61,10 @@ pub(crate) struct Plan {
     pub(crate) core: Config,
     /// The settings as given, to tell what a reload has changed.
     pub(crate) given: Given,
+    /// The files that the settings were read from.
+    pub(crate) sources: Sources,
+    /// Whether a change to those files causes a reload.
+    pub(crate) reloads_automatically: bool,
     /// Reason why the agent cannot start although the settings are valid.
     pub(crate) start_error: Option<String>,
     /// Warnings for the operator.
@@ -218,6 +223,8 @@ impl Plan {
             start_error: protocol.or(definitions),
             peer_addresses: addresses,
             given,
+            sources: Sources::default(),
+            reloads_automatically: config.auto_reload_config()?,
             warnings,
         })
     }

@@ -19,6 +19,7 @@ use tokio::sync::{mpsc, oneshot};
 use tracing::warn;
 
 use super::certificates::Certificates;
+use super::debug_config::DebugConfig;
 use super::listeners::{Address, Addresses, Listeners};
 use super::log::{Level, Log};
 use super::metrics::Metrics;
@@ -31,7 +32,7 @@ const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 const MAX_RELOADS: usize = 16;
 
 /// Reload requested by a client, as the sender of its result.
-pub(super) type ReloadRequest = oneshot::Sender<Result<(), String>>;
+pub(super) type ReloadRequest = oneshot::Sender<Result<Vec<String>, String>>;
 
 /// Running agent with its front end.
 pub(super) struct Running {
@@ -46,6 +47,7 @@ pub(super) struct Running {
     /// Whether the agent has a gossip encryption key.
     pub(super) has_keyring: bool,
     pub(super) certificates: Certificates,
+    pub(super) debug_config: DebugConfig,
     pub(super) reloads: mpsc::Receiver<ReloadRequest>,
 }
 
@@ -83,6 +85,8 @@ impl Running {
         let stored = plan.data_dir.as_ref().map(|directory| directory.join(keyring::LOCAL));
         let has_keyring = config.gossip.encryption.key.is_some() || stored.is_some_and(|file| file.exists());
         let given = &plan.given.0;
+        let served: Vec<SocketAddr> = names.iter().filter_map(|sockets| sockets.address().ok()).collect();
+        let debug_config = DebugConfig::new(given, &served)?;
         let denies = config.acl.is_on() && config.acl.by_default == DefaultPolicy::Deny;
         let default_policy =
             ("X-Consul-Default-ACL-Policy".to_owned(), if denies { "deny" } else { "allow" }.to_owned());
@@ -134,10 +138,23 @@ impl Running {
         let dns = dns::Server::start(names, plan.dns.options.clone(), runtime.handle())
             .map_err(|error| format!("cannot serve DNS: {error}"))?;
         let metrics = Metrics::start(plan, runtime.handle(), Arc::clone(dns.counts()));
-        let hooks = metrics.hooked(hooks(log, requests));
+        let shown = debug_config.clone();
+        let hooks = metrics.hooked(hooks(log, requests)).on_debug_config(move || shown.keys());
         let http = lictor_http::Server::start(listeners, &limits, hooks, call);
         metrics.follow(http.connections());
-        Ok(Self { runtime, http, dns, metrics, connector, addresses, ports, has_keyring, certificates, reloads })
+        Ok(Self {
+            runtime,
+            http,
+            dns,
+            metrics,
+            connector,
+            addresses,
+            ports,
+            has_keyring,
+            certificates,
+            debug_config,
+            reloads,
+        })
     }
 
     /// Returns a handle for calls to the agent.
@@ -219,7 +236,10 @@ fn hooks(log: &Log, requests: mpsc::Sender<ReloadRequest>) -> Hooks {
             done.await.unwrap_or_else(|_| busy())
         }
     };
-    Hooks::default().on_reload(reload).on_monitor(move |level| lines(&log, level)).on_json_line(json_line::converted)
+    Hooks::default()
+        .on_reload_with_report(reload)
+        .on_monitor(move |level| lines(&log, level))
+        .on_json_line(json_line::converted)
 }
 
 /// Streams the log from now on, or the reason why there are too many listeners.

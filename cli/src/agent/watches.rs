@@ -11,7 +11,7 @@ use lictor_runtime::guard::Guard;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use tracing::{debug, warn};
+use tracing::{debug, info, warn};
 
 use crate::client::Client;
 use crate::watch::{Change, Definition, Follower, Handler, HandlerKind};
@@ -101,7 +101,10 @@ async fn handle(handler: &HandlerKind, change: Change) -> Result<(), String> {
         HandlerKind::Program(program) => (program.clone(), false),
         HandlerKind::Http(request, timeout) => return post(request, *timeout, index, json).await,
     };
-    Handler::new(command, is_line).run(index, &json, Some(&guard)).await
+    Handler::new(command, is_line)
+        .logging(|line| info!("watch: handler output: {line}"))
+        .run(index, &json, Some(&guard))
+        .await
 }
 
 async fn post(request: &CheckKind, timeout: Duration, index: u64, json: String) -> Result<(), String> {

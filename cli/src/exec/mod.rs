@@ -237,7 +237,7 @@ impl From<OptionsError> for Refused {
 fn prepare(args: &Args) -> Result<Coordinator, Refused> {
     let refused = |why: String| Refused::Other(CommandError(why));
     let options = coordinator::Options {
-        prefix: args.prefix.clone(),
+        prefix: crate::kv::normalized(&args.prefix),
         node: args.node.clone(),
         service: args.service.clone(),
         tag: args.tag.clone(),

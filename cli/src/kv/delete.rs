@@ -1,6 +1,6 @@
 //! `lictor kv delete`: removes entries of the key-value store.
 
-use super::{CommandError, only_key, path};
+use super::{CommandError, normalized, only_argument, path};
 use crate::client::{Answer, Client, Error, Options};
 use crate::flags;
 
@@ -24,7 +24,14 @@ pub(crate) struct Args {
 }
 
 pub(super) fn run(args: Args) -> Result<(), CommandError> {
-    let key = only_key(args.key)?;
+    let given = only_argument(args.key)?;
+    let key = normalized(&given);
+    // In a script, `app/$NAME/` with an empty variable would delete all of `app/`.
+    if args.recurse && key != given {
+        return Err(CommandError::error(format!(
+            "Did not delete prefix {given}: it has an empty, . or .. segment. To delete the prefix \"{key}\", name it that way"
+        )));
+    }
     if key.is_empty() && !args.recurse {
         return Err(CommandError::error("Missing KEY argument"));
     }

@@ -6,10 +6,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use lictor_core::text_file;
 use lictor_http::parse;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::export::Exported;
-use super::{CommandError, path, put};
+use super::{CommandError, normalized, path, put};
 use crate::client::{self, Answer, Client};
 
 /// Most bytes of an export.
@@ -53,14 +53,23 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
         let value = STANDARD
             .decode(&value)
             .map_err(|error| CommandError::error(format!("base 64 decoding value for key {key}: {error}")))?;
-        let key = joined(&args.prefix, key);
-        let flags = flags.to_string();
-        let query = if flags == "0" { vec![] } else { vec![("flags", &*flags)] };
-        let written = client.put(&path(&key), &query, value).and_then(Answer::ok);
+        let key = joined(&normalized(&args.prefix), key);
+        let written = store(&client, &key, flags, value).and_then(Answer::ok);
         written.map_err(|error| CommandError::error(format!("Failed writing data for key {key}: {error}")))?;
         say!("Imported: {key}");
     }
     Ok(())
+}
+
+/// Stores an entry under exactly this key. A key such as `a//b` cannot be named in a URL, so it needs a transaction.
+fn store(client: &Client, key: &str, flags: u64, value: Vec<u8>) -> Result<Answer, client::Error> {
+    if normalized(key) != key {
+        let set = json!([{ "KV": { "Verb": "set", "Key": key, "Flags": flags, "Value": STANDARD.encode(value) } }]);
+        return client.put("txn", &[], set.to_string());
+    }
+    let flags = flags.to_string();
+    let query = if flags == "0" { vec![] } else { vec![("flags", &*flags)] };
+    client.put(&path(key), &query, value)
 }
 
 /// Returns a key below a prefix, with one slash between them.

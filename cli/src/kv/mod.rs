@@ -40,8 +40,13 @@ pub(crate) fn run(args: Args) -> ExitCode {
     error::status(done)
 }
 
-/// Returns the only key argument. A leading slash is removed, because no key begins with one.
+/// Returns the only key argument, [`normalized`].
 fn only_key(args: Vec<String>) -> Result<String, CommandError> {
+    only_argument(args).map(|key| normalized(&key))
+}
+
+/// Returns the only argument without a leading slash; empty if there is none.
+fn only_argument(args: Vec<String>) -> Result<String, CommandError> {
     let number = args.len();
     match <[String; 1]>::try_from(args) {
         Ok([key]) => Ok(key.strip_prefix('/').map(str::to_owned).unwrap_or(key)),

@@ -72,6 +72,7 @@ pub(super) fn run(mut args: Args) -> Result<(), CommandError> {
         return Err(failed(Error::Unsupported(wrong)));
     }
     let client = Client::new(args.client).map_err(failed)?;
+    let key = super::normalized(&key);
     let done = client.put(&path(&key), &query, value).and_then(Answer::ok).map_err(failed)?;
     let done = done.trim_ascii() == b"true";
     let done_or = |why: String| if done { Ok(()) } else { Err(CommandError::error(why)) };

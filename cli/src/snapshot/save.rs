@@ -48,11 +48,18 @@ fn save(args: Args) -> Result<(), CommandError> {
     client.download("snapshot", &mut partial.file).and_then(Answer::ok).map_err(failed)?;
     let meta = partial.verify().map_err(|error| CommandError(format!("Error verifying snapshot file: {error}")))?;
     if is_for_consul {
-        partial = partial.for_consul(&name)?;
+        let datacenter = client.datacenter().map_or_else(|| own_datacenter(&client), str::to_owned);
+        partial = partial.for_consul(&name, &datacenter)?;
     }
     partial.persist(&name).map_err(|error| CommandError(format!("Error writing snapshot file: {error}")))?;
     say!("Saved and verified snapshot to index {}", meta.index);
     Ok(())
+}
+
+/// Returns the agent's datacenter, which is the first in its list. Returns an empty name if the agent does not answer.
+fn own_datacenter(client: &Client) -> String {
+    let listed = client.get("catalog/datacenters", &[]).and_then(Answer::ok).unwrap_or_default();
+    serde_json::from_slice::<Vec<String>>(&listed).unwrap_or_default().into_iter().next().unwrap_or_default()
 }
 
 /// Returns the file to replace. A symbolic link is followed and stays in place. Anything but an ordinary file, such as
@@ -95,7 +102,7 @@ impl PartialFile {
     }
 
     /// Writes the state of this archive as Consul does, to another file beside the final name.
-    fn for_consul(mut self, name: &OsStr) -> Result<Self, CommandError> {
+    fn for_consul(mut self, name: &OsStr, datacenter: &str) -> Result<Self, CommandError> {
         let failed = |why: String| CommandError(format!("Error converting snapshot: {why}"));
         let mut decoder = lictor_core::snapshot::Decoder::new();
         self.file.rewind().map_err(|error| failed(error.to_string()))?;
@@ -108,7 +115,7 @@ impl PartialFile {
         let converted = Self::create_beside(name)?;
         let directory = Path::new(name).parent().filter(|directory| !directory.as_os_str().is_empty());
         let (contents, term) = (snapshot.store.contents(), snapshot.meta.position.term);
-        archive::consul::write(&contents, term, directory.unwrap_or(Path::new(".")), &converted.file)
+        archive::consul::write_for(&contents, term, datacenter, directory.unwrap_or(Path::new(".")), &converted.file)
             .map_err(|error| failed(error.to_string()))?;
         Ok(converted)
     }

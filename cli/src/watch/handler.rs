@@ -1,23 +1,34 @@
 //! Handler command, which runs on each change.
 
+use std::io::{self, PipeWriter};
 use std::os::fd::AsFd as _;
 
 use lictor_runtime::guard::Guard;
-use tokio::io::AsyncWriteExt as _;
-use tokio::net::unix::pipe::Sender;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::unix::pipe::{Receiver, Sender};
 
 use crate::child::{Child, describe_status, shell_command};
 use crate::client::go_file_reason;
+
+/// The longest line of a command's output. A longer one is split.
+const LINE_BYTES: u64 = 4096;
 
 /// Command that receives JSON.
 #[derive(Debug)]
 pub(crate) struct Handler {
     program: Vec<String>,
+    /// The function that receives each line of the output. Without it, the command inherits this program's output.
+    log: Option<fn(&str)>,
 }
 
 impl Handler {
     pub(crate) fn new(command: Vec<String>, shell: bool) -> Self {
-        Self { program: if shell { shell_command(&command.join(" ")) } else { command } }
+        Self { program: if shell { shell_command(&command.join(" ")) } else { command }, log: None }
+    }
+
+    /// Passes each line of the command's output to `log`.
+    pub(crate) fn logging(self, log: fn(&str)) -> Self {
+        Self { log: Some(log), ..self }
     }
 
     /// Runs the command and waits for its end. It ends with this program, whatever ends that. The error is a message for
@@ -25,7 +36,8 @@ impl Handler {
     pub(crate) async fn run(&self, index: u64, json: &str, guard: Option<&Guard>) -> Result<(), String> {
         let (input, writer) = std::io::pipe().map_err(|error| error.to_string())?;
         let index = [("CONSUL_INDEX", index.to_string())];
-        let child = Child::start(&self.program, Some(input.as_fd()), &index, guard).await;
+        let output = self.log.map(read_lines).transpose().map_err(|error| error.to_string())?;
+        let child = Child::start_with_output(&self.program, Some(input.as_fd()), output, &index, guard).await;
         let mut child = child.map_err(|error| go_file_reason(&error))?;
         drop(input);
         let feeding = async {
@@ -40,6 +52,20 @@ impl Handler {
             Err(error) => Err(error.to_string()),
         }
     }
+}
+
+/// Returns a pipe whose lines a task passes to `log`. The task ends when the last process has closed the pipe.
+fn read_lines(log: fn(&str)) -> io::Result<PipeWriter> {
+    let (reader, writer) = io::pipe()?;
+    let mut reader = BufReader::new(Receiver::from_owned_fd(reader.into())?);
+    tokio::spawn(async move {
+        let mut line = Vec::new();
+        while (&mut reader).take(LINE_BYTES).read_until(b'\n', &mut line).await.is_ok_and(|length| length > 0) {
+            log(String::from_utf8_lossy(&line).trim_end_matches(['\r', '\n']));
+            line.clear();
+        }
+    });
+    Ok(writer)
 }
 
 #[cfg(test)]

@@ -15,6 +15,8 @@ pub const LINE_EVERY: Duration = Duration::from_secs(10);
 /// The numbers of open connections by address, with the limit for each. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Addresses {
+    /// The most connections from all addresses together.
+    all: usize,
     limit: usize,
     open: Arc<Mutex<BTreeMap<IpAddr, usize>>>,
 }
@@ -24,7 +26,13 @@ impl Addresses {
     /// others.
     #[must_use]
     pub fn new(all: usize, limit: Option<usize>) -> Self {
-        Self { limit: limit.unwrap_or(all - all / 4), open: Arc::default() }
+        Self { all, limit: limit.unwrap_or(all - all / 4), open: Arc::default() }
+    }
+
+    /// Returns a handle to the same connections that applies the current value of `limit`.
+    #[must_use]
+    pub fn within(&self, limit: &AddressLimit) -> Self {
+        Self { open: Arc::clone(&self.open), ..Self::new(self.all, limit.get()) }
     }
 
     /// Returns the most connections that one address may have open.
@@ -48,6 +56,28 @@ impl Addresses {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<IpAddr, usize>> {
         // The numbers are right after a panic, too.
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A limit on the connections from one address, which a reload may change. `None` selects the default of [`Addresses`].
+/// Clones share the value.
+#[derive(Clone, Debug, Default)]
+pub struct AddressLimit(Arc<Mutex<Option<usize>>>);
+
+impl AddressLimit {
+    /// Creates a limit with an initial value.
+    #[must_use]
+    pub fn new(limit: Option<usize>) -> Self {
+        Self(Arc::new(Mutex::new(limit)))
+    }
+
+    /// Changes the limit for new connections. Open connections are not affected.
+    pub fn set(&self, limit: Option<usize>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = limit;
+    }
+
+    fn get(&self) -> Option<usize> {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -132,6 +162,17 @@ mod tests {
         drop(places);
         assert!(addresses.lock().is_empty());
         assert_eq!(Addresses::new(8, Some(20)).limit(), 20);
+    }
+
+    #[test]
+    fn changed_limit_counts_the_open_connections() {
+        let (addresses, limit) = (Addresses::new(8, None), AddressLimit::new(Some(1)));
+        let enter = || addresses.within(&limit).enter(IpAddr::from([10, 0, 0, 1]));
+        let mut places: Vec<Place> = std::iter::from_fn(enter).collect();
+        assert_eq!(places.len(), 1);
+        limit.set(None);
+        places.extend(std::iter::from_fn(enter));
+        assert_eq!(places.len(), 6);
     }
 
     #[test]

@@ -465,6 +465,19 @@ impl Acl {
     /// The default of [`ttl`](Self::ttl).
     pub const TTL: Duration = Duration::from_secs(30);
 
+    /// Returns all kinds of the agent's tokens with their secrets. The secret of a token that is not set is empty.
+    pub(crate) fn agent_tokens(&self) -> impl Iterator<Item = (AgentToken, String)> {
+        let tokens = [
+            (AgentToken::Default, &self.token),
+            (AgentToken::Agent, &self.agent_token),
+            (AgentToken::Recovery, &self.agent_master_token),
+            (AgentToken::Replication, &self.replication_token),
+            (AgentToken::Dns, &self.dns_token),
+            (AgentToken::ConfigFileRegistration, &self.config_file_token),
+        ];
+        tokens.into_iter().map(|(which, secret)| (which, secret.clone().unwrap_or_default()))
+    }
+
     /// Replaces one of the agent's tokens. An empty secret takes it away.
     pub(crate) fn set_token(&mut self, which: AgentToken, secret: &str) {
         let token = match which {

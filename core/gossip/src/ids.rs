@@ -33,6 +33,13 @@ impl IdHolders {
 }
 
 impl Gossip {
+    /// Returns the live member that has this ID.
+    #[must_use]
+    pub fn member_with_id(&self, id: &str) -> Option<&Member> {
+        let holder = self.members.get(self.ids.0.get(id)?)?;
+        (holder.state.is_live() && id_of(&holder.tags) == Some(id)).then_some(holder)
+    }
+
     /// Returns whether a claim gives a live member's ID to another name at another address. Then the claim is reported,
     /// and if the ID is ours, the others are asked whose it is.
     pub(super) fn refuses_id(&mut self, name: &Name, claim: &Claim) -> bool {
@@ -44,11 +51,8 @@ impl Gossip {
         let former = || self.members.get(name).filter(is_brought_back).map(Member::profile);
         let Some(profile) = claim.profile.clone().or_else(former) else { return false };
         let Some(id) = id_of(&profile.tags) else { return false };
-        let holder = self.ids.0.get(id).filter(|holder| *holder != name).and_then(|holder| self.members.get(holder));
-        let is_held = |holder: &&Member| {
-            holder.state.is_live() && holder.address != profile.address && id_of(&holder.tags) == Some(id)
-        };
-        let Some(holder) = holder.filter(is_held) else { return false };
+        let is_other = |holder: &&Member| holder.name != *name && holder.address != profile.address;
+        let Some(holder) = self.member_with_id(id).filter(is_other) else { return false };
         let (known, at, claimed) = (holder.name.clone(), holder.address, profile.address);
         if self.is_news(name, claimed) {
             self.pool_events.push_back(Event::IdConflict {

@@ -4,7 +4,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use lictor_core::api::Error;
-use lictor_core::api::acl::{Grants, Link, NodeIdentity, Policy, Role, RuleSet, ServiceIdentity, TokenSpec};
+use lictor_core::api::acl::{
+    Grants, Link, NodeIdentity, Policy, Role, RuleSet, ServiceIdentity, Spelling, Syntax, TokenSpec,
+};
 use lictor_core::duration;
 use uuid::Uuid;
 
@@ -14,6 +16,9 @@ use crate::reply::Refusal;
 
 /// Fields of all three. Clients write back what they have read.
 const COMMON: &[&str] = &["Description", "Hash", "CreateIndex", "ModifyIndex", "Namespace", "Partition"];
+
+/// The length of a time with nanoseconds and a zone. A longer one is shown in the usual form.
+const LONGEST_TIME: usize = "2006-01-02T15:04:05.999999999+07:00".len();
 
 /// Fields of tokens and roles.
 const GRANTS: &[&str] = &["Policies", "ServiceIdentities", "NodeIdentities", "TemplatedPolicies"];
@@ -71,8 +76,18 @@ pub(super) fn token(fields: &Fields<'_>) -> Result<TokenSpec, Refusal> {
         "" | super::NEVER => None,
         text => Some(time(text).ok_or_else(|| bad(format!("Token decoding failed: {text:?} is no time of RFC 3339")))?),
     };
+    let accessor = id(&fields.text("AccessorID"), "Invalid Token: AccessorID")?;
+    let mut spelling = Spelling::default();
+    if fields.text("AccessorID") != accessor.to_string() && !accessor.is_nil() {
+        spelling.accessor = fields.text("AccessorID");
+    }
+    let written = fields.text("ExpirationTime");
+    if expires.is_some_and(|expires| written != super::json::time(expires)) && written.len() <= LONGEST_TIME {
+        spelling.expires = written;
+    }
     Ok(TokenSpec {
-        accessor: id(&fields.text("AccessorID"), "Invalid Token: AccessorID")?,
+        accessor,
+        spelling,
         secret: fields.text("SecretID"),
         description: fields.text("Description"),
         grants: grants(fields)?,
@@ -84,7 +99,9 @@ pub(super) fn token(fields: &Fields<'_>) -> Result<TokenSpec, Refusal> {
 
 pub(super) fn policy(fields: &Fields<'_>) -> Result<Policy, Refusal> {
     fields.only(&[COMMON, &["ID", "Name", "Rules", "Datacenters"]]);
-    let rules = RuleSet::new(fields.text("Rules"), fields.texts("Datacenters").unwrap_or_default());
+    let text = fields.text("Rules");
+    let syntax = Syntax::for_policy(&text);
+    let rules = RuleSet { text, syntax, datacenters: fields.texts("Datacenters").unwrap_or_default() };
     let (name, description) = (fields.text("Name"), fields.text("Description"));
     Ok(Policy { id: id(&fields.text("ID"), "Policy ID")?, name, description, rules, ..Policy::default() })
 }
@@ -119,7 +136,7 @@ fn grants(fields: &Fields<'_>) -> Result<Grants, Refusal> {
 }
 
 /// Parses a time of RFC 3339 in any zone. `humantime` knows UTC alone.
-fn time(text: &str) -> Option<Duration> {
+pub(super) fn time(text: &str) -> Option<Duration> {
     let utc = |text: &str| humantime::parse_rfc3339(text).ok()?.duration_since(UNIX_EPOCH).ok();
     if text.ends_with('Z') {
         return utc(text);

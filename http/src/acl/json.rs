@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use lictor_core::api::acl::{Grants, Link, Policy, Records, Role, Token};
+use lictor_core::api::acl::{Grants, Link, Policy, Records, Role, Spelling, Token};
 use lictor_core::api::{Error, Read, Reply, Response};
 use lictor_core::id::Index;
 use serde_json::{Value, json};
@@ -45,10 +45,14 @@ fn token(token: &Token, is_whole: bool) -> Value {
     let mut json = json!({ "Description": token.name, "Local": details.local_to.is_some() });
     add_grants(&mut json, &details.grants);
     seal(&mut json, &token.rules, token.create_index, token.modify_index);
-    json["AccessorID"] = json!(token.accessor());
+    // A clone has the spelling of its source, and another accessor.
+    let Spelling { accessor: written, expires: written_time, .. } = &details.spelling;
+    let is_written = written.parse() == Ok(token.accessor());
+    json["AccessorID"] = if is_written { json!(written) } else { json!(token.accessor()) };
     json["CreateTime"] = time(details.created).into();
     if let Some(expires) = details.expires {
-        json["ExpirationTime"] = time(expires).into();
+        let is_written = super::body::time(written_time) == Some(expires);
+        json["ExpirationTime"] = if is_written { written_time.clone() } else { time(expires) }.into();
     }
     if is_whole {
         json["SecretID"] = json!(token.id);
@@ -111,7 +115,7 @@ fn seal(json: &mut Value, rules: &str, created: Index, modified: Index) {
     json["ModifyIndex"] = modified.0.into();
 }
 
-fn time(time: Duration) -> String {
+pub(super) fn time(time: Duration) -> String {
     if time.is_zero() {
         super::NEVER.to_owned()
     } else {

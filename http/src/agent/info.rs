@@ -1,5 +1,7 @@
 //! `/v1/agent/self`: configuration, membership and statistics of the agent.
 
+use std::net::SocketAddr;
+
 use lictor_core::api::agent::{AgentInfo, Settings};
 use lictor_core::config::COMPATIBLE_BUILD;
 use serde_json::{Value, json};
@@ -15,13 +17,19 @@ pub(crate) fn agent_info(info: &AgentInfo, own: Option<&Own>) -> Value {
     let own = own.unwrap_or(&none);
     let mut stats = json!(info.stats);
     stats["runtime"] = runtime();
+    let mut member = json!(MemberJson::new(&info.member, false));
+    // Nomad reads this tag. All members are in the default segment.
+    member["Tags"]["segment"] = "".into();
+    let mut debug = debug_config(&info.config, own);
+    debug["SerfAdvertiseAddrLAN"] = format!("tcp://{}", SocketAddr::new(info.member.address, info.member.port)).into();
     json!({
         "Config": config(&info.config, &own.tls),
-        "DebugConfig": debug_config(&info.config, own),
+        "DebugConfig": debug,
         "Coord": CoordinateJson::from(&info.coordinate),
-        "Member": MemberJson::new(&info.member, false),
+        "Member": member,
         "Stats": stats,
         "Meta": info.config.node_meta,
+        "xDS": { "SupportedProxies": { "envoy": [] } },
     })
 }
 
@@ -75,6 +83,7 @@ fn debug_config(settings: &Settings, own: &Own) -> Value {
         "DataDir": settings.data_dir,
         "Datacenter": settings.datacenter,
         "DevMode": settings.dev_mode,
+        "EnableDebug": false,
         "GRPCPort": -1,
         "HTTPMaxConnsPerClient": own.connections_per_client.unwrap_or(CONNECTIONS),
         "NodeID": settings.node_id,
@@ -98,6 +107,9 @@ fn debug_config(settings: &Settings, own: &Own) -> Value {
     ];
     for (port, field) in ports {
         json[field] = json!(settings.ports.get(port).copied().unwrap_or(-1));
+    }
+    for (key, value) in own.hooks.debug_config() {
+        json[key] = value;
     }
     json
 }

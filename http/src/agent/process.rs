@@ -6,6 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use futures_util::StreamExt as _;
 use futures_util::stream::poll_fn;
 use lictor_core::api::acl::Permission;
+use serde_json::json;
 use tracing::Level;
 use warp::http::StatusCode;
 
@@ -34,7 +35,8 @@ pub(crate) fn reload(form: Form<'_>) -> Parsing {
         Box::pin(async move {
             let Some(reloading) = exchange.handler.hooks.reload() else { return Err(not_supported("reloads")) };
             match tokio::spawn(reloading).await {
-                Ok(Ok(())) => Ok(reply::empty()),
+                Ok(Ok(keys)) if keys.is_empty() => Ok(reply::empty()),
+                Ok(Ok(keys)) => Ok(reply::json(&json!({ "RestartRequired": keys }), reply::Layout::default())),
                 Ok(Err(why)) => Err(reply::plain(StatusCode::INTERNAL_SERVER_ERROR, why)),
                 Err(_) => Err(reply::plain(StatusCode::INTERNAL_SERVER_ERROR, "the reload was interrupted")),
             }

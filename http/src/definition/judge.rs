@@ -9,6 +9,7 @@ use lictor_core::registrations::{self, Origin};
 use serde_json::Value;
 
 use crate::spelling::nearest;
+use crate::unsupported::{asks, is_mesh_kind};
 
 /// Most keys of one object that are named.
 const NAMED: usize = 20;
@@ -160,19 +161,6 @@ fn field<'v>(value: &'v Value, name: &str) -> Option<&'v Value> {
     value.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
 }
 
-/// Returns whether a value asks for something, which an empty one does not. `typical` is the usual kind of service.
-fn asks(value: &Value) -> bool {
-    match value {
-        Value::Null | Value::Bool(false) => false,
-        Value::Bool(true) => true,
-        Value::Number(number) => number.as_f64() != Some(0.0),
-        Value::String(text) => !text.is_empty() && text != "typical",
-        Value::Array(values) => values.iter().any(asks),
-        // A sidecar with nothing of its own is one.
-        Value::Object(fields) => fields.values().any(|field| field.is_object() || asks(field)),
-    }
-}
-
 impl Keys {
     /// Returns remarks on the first keys of an object that have no effect.
     fn remarks(&self, value: &Value) -> Vec<Remark> {
@@ -199,9 +187,7 @@ impl Keys {
     /// Returns the first key of an object that promises clients what there is not.
     fn promise<'v>(&self, value: &'v Value) -> Option<&'v str> {
         let mut fields = value.as_object()?.iter();
-        // Consul takes any other word for a kind, and treats the service as a usual one.
-        let is_of_mesh = |kind: &str| kind.ends_with("-proxy") || kind.ends_with("-gateway");
-        let promises = |key: &str, value: &Value| key != "kind" || value.as_str().is_none_or(is_of_mesh);
+        let promises = |key: &str, value: &Value| key != "kind" || is_mesh_kind(value);
         fields
             .find(|(key, value)| {
                 let key = plain(key);

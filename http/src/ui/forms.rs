@@ -11,6 +11,7 @@ use super::keys;
 use super::place::{Page, Place};
 use super::reader::Visitor;
 use crate::params::Params;
+use crate::path;
 use crate::reply::Refusal;
 
 /// Most fields of a form. Each takes memory, however short it is.
@@ -38,8 +39,12 @@ pub(super) async fn submit(visitor: Visitor<'_>, form: &[u8]) -> Result<Submitte
     Ok(match (&place.page, fields.first("do")) {
         (Page::Key(key), None) => save(visitor, key.clone(), edit()?, place.clone()).await,
         (Page::Folder(_), None) => {
-            let key =
-                fields.first("key").filter(|key| !key.is_empty()).map(Key::copy_from_slice).ok_or_else(malformed)?;
+            // The API redirects a name such as `/a` or `a//b`, so no request could reach that key.
+            let path = [b"/", fields.first("key").unwrap_or_default()].concat();
+            let key = Key::from(path::clean(&path).unwrap_or(path)).slice(1..);
+            if key.is_empty() {
+                return Err(Refusal::bad_request("the name of the key is empty"));
+            }
             save(visitor, key.clone(), edit()?, place.to(Page::Key(key))).await
         }
         (Page::Key(key), Some(b"delete")) => {

@@ -57,6 +57,13 @@ pub(super) async fn key(reader: &Reader<'_>, key: &Key, draft: Option<&Draft>) -
     content.beside("keys", &listing, true)
 }
 
+/// Returns the folder with this name, if it has keys and no key has the name.
+pub(super) async fn as_folder(reader: &Reader<'_>, name: &Key) -> Option<Key> {
+    let folder = Key::from([name, &b"/"[..]].concat());
+    let is_folder = reader.entry(name).await.ok()?.is_none() && !reader.keys(&folder, "/").await.ok()?.is_empty();
+    is_folder.then_some(folder)
+}
+
 /// Returns the folder that a key is listed in. A key that ends with a slash is listed in the folder of its name.
 pub(super) fn folder_of(key: &Key) -> Key {
     key.slice(..key.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1))

@@ -60,6 +60,22 @@
   // Requests
 
   /**
+   * Returns a signal that aborts with `signal`, or when the agent takes too long. Browsers before 2024 lack `AbortSignal.any`.
+   * @param {AbortSignal} signal
+   */
+  function withTimeout(signal) {
+    const both = new AbortController();
+    const abort = () => both.abort(signal.reason);
+    if (signal.aborted) abort();
+    signal.addEventListener("abort", abort);
+    setTimeout(() => {
+      signal.removeEventListener("abort", abort);
+      both.abort(new DOMException("the agent does not answer", "TimeoutError"));
+    }, ANSWER_TIMEOUT_MS);
+    return both.signal;
+  }
+
+  /**
    * Asks the agent for a page. Returns none if nothing has changed, and throws if the answer is no page.
    * @param {string} url
    * @param {AbortSignal} signal
@@ -75,7 +91,7 @@
       headers,
       // Else tabs with the same URL would wait for each other's answers.
       cache: "no-store",
-      signal: AbortSignal.any([signal, AbortSignal.timeout(ANSWER_TIMEOUT_MS)]),
+      signal: withTimeout(signal),
     });
     const text = await response.text();
     if (response.status === 204) return { url: response.url };

@@ -88,6 +88,8 @@ pub(crate) struct Visit<'v> {
     pub(crate) method: &'v Method,
     /// Decoded and clean path.
     pub(crate) path: &'v [u8],
+    /// The path as the client has sent it.
+    pub(crate) raw_path: &'v str,
     pub(crate) query: &'v str,
     pub(crate) headers: &'v HeaderMap,
     /// Token of a header. One in the URL does not count: it would stay in the browser's history.
@@ -144,8 +146,17 @@ impl Ui {
         }
         self.clock.start(&self.call);
         let params = Params::parse(visit.query);
-        let place = Place::parse(visit.path, &params).unwrap_or_else(|| Place::new(&self.datacenter, Page::Unknown));
+        let place = Place::parse(visit.path, &params).map(|place| place.with_escaped_name(visit.raw_path));
+        let place = place.unwrap_or_else(|| Place::new(&self.datacenter, Page::Unknown));
         let visitor = Visitor { ui: self, place: &place, token: visit.token.unwrap_or_default() };
+        // Consul's UI writes the URL of a folder without the last slash.
+        if let Page::Key(key) = &place.page
+            && !is_post
+            && !visit.path.ends_with(b"/edit")
+            && let Some(folder) = keys::as_folder(&reader::Reader::new(visitor), key).await
+        {
+            return send::see_other(&place.to(Page::Folder(folder)).to_string());
+        }
         if !is_post && let Some(seen) = Cursor::of(visit.headers) {
             return match live::follow(visitor, seen).await {
                 Some(update) => send::page(StatusCode::OK, update, &self.memory, visit.client).await,

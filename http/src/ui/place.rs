@@ -118,6 +118,15 @@ impl Place {
         })
     }
 
+    /// Takes the name of a service or node from the path as it was sent, if the name has an escaped slash: `services/a%2Fb`.
+    pub(super) fn with_escaped_name(mut self, raw_path: &str) -> Self {
+        let escaped = raw_path.split('/').nth(4).and_then(path::decode).filter(|name| name.contains(&b'/'));
+        if let (Page::Services(Some(name)) | Page::Nodes(Some(name)), Some(escaped)) = (&mut self.page, escaped) {
+            *name = text(&escaped);
+        }
+        self
+    }
+
     /// Returns another page of this datacenter.
     pub(super) fn to(&self, page: Page) -> Self {
         let name_bytes = match &page {
@@ -215,10 +224,10 @@ mod tests {
 
     /// Parses a URL, which must be one that neither browsers nor the handler change.
     fn parsed(url: &str) -> Option<Place> {
-        let (path, query) = url.split_once('?').unwrap_or((url, ""));
-        let path = path::decode(path).unwrap();
+        let (raw, query) = url.split_once('?').unwrap_or((url, ""));
+        let path = path::decode(raw).unwrap();
         assert_eq!(path::clean(&path), None, "{url}");
-        Place::parse(&path, &Params::parse(query))
+        Place::parse(&path, &Params::parse(query)).map(|place| place.with_escaped_name(raw))
     }
 
     #[test]
@@ -227,6 +236,7 @@ mod tests {
             ("/ui/dc1", Page::Services(None)),
             ("/ui/dc1/services/web/instances", Page::Services(Some("web".into()))),
             ("/ui/DC1/nodes/n1/health-checks", Page::Nodes(Some("n1".into()))),
+            ("/ui/dc1/services/a%2Fb/instances", Page::Services(Some("a/b".into()))),
             ("/ui/dc1/kv", Page::Folder("".into())),
             ("/ui/dc1/kv/a/b/", Page::Folder("a/b/".into())),
             ("/ui/dc1/kv/a/b/edit", Page::Key("a/b".into())),

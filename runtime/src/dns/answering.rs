@@ -62,18 +62,18 @@ impl Resolver {
     /// Answers a question. Also returns what it is about.
     async fn answer(self: &Arc<Self>, bytes: &[u8], asked: &Arc<Asked>) -> (Class, Vec<u8>) {
         let Asked { request, transport, question, .. } = &**asked;
-        let mut lookup = dns::look_up(&self.options.names, question.clone());
+        let mut lookup = dns::look_up(&self.options.load().names, question.clone());
         let class = lookup.class();
         loop {
             lookup = match lookup {
-                Lookup::Elsewhere(_) if request.recursion_desired() && !self.options.recursors.is_empty() => {
+                Lookup::Elsewhere(_) if request.recursion_desired() && !self.options.load().recursors.is_empty() => {
                     return (class, self.ask_recursors(bytes, request, *transport).await);
                 }
                 Lookup::Answer(answer) | Lookup::Elsewhere(answer) => {
-                    return (class, request.answered(&answer, &self.options, *transport));
+                    return (class, request.answered(&answer, &self.options.load(), *transport));
                 }
                 Lookup::Ask(query) => {
-                    let query = query.up_to(request.most_records(&self.options, *transport));
+                    let query = query.up_to(request.most_records(&self.options.load(), *transport));
                     let asked_there = Arc::clone(asked);
                     let next = move |resolver: &Self, lookup| resolver.go_on(lookup, &asked_there);
                     match self.ask(query, asked.from, next).await {
@@ -81,7 +81,7 @@ impl Resolver {
                         Some(Next::Lookup(lookup)) => lookup,
                         Some(Next::Follow(following, questions)) => {
                             let answer = self.follow(*following, questions, asked).await;
-                            return (class, request.answered(&answer, &self.options, *transport));
+                            return (class, request.answered(&answer, &self.options.load(), *transport));
                         }
                         None => return (class, request.failed()),
                     }
@@ -116,16 +116,18 @@ impl Resolver {
 
     /// Returns the records of a name that an answer leads to, from the catalog or from recursors, as far as the client wants these asked.
     async fn find(self: &Arc<Self>, question: &Question, asked: &Asked) -> Vec<Record> {
-        let mut lookup = dns::look_up(&self.options.names, question.clone());
+        let mut lookup = dns::look_up(&self.options.load().names, question.clone());
         loop {
             lookup = match lookup {
                 Lookup::Answer(answer) => return answer.answers,
-                Lookup::Elsewhere(_) if asked.request.recursion_desired() && !self.options.recursors.is_empty() => {
+                Lookup::Elsewhere(_)
+                    if asked.request.recursion_desired() && !self.options.load().recursors.is_empty() =>
+                {
                     return self.ask_recursors_about(question).await;
                 }
                 Lookup::Elsewhere(_) => return Vec::new(),
                 Lookup::Ask(query) => {
-                    let query = query.up_to(asked.request.most_records(&self.options, asked.transport));
+                    let query = query.up_to(asked.request.most_records(&self.options.load(), asked.transport));
                     match self.ask(query, asked.from, |_, lookup| lookup).await {
                         Some(lookup) => lookup,
                         None => return Vec::new(),
@@ -144,7 +146,7 @@ impl Resolver {
         next: impl FnOnce(&Self, Lookup) -> T + Send + 'static,
     ) -> Option<T> {
         let view = self.handle.view();
-        let call = query.call_with_token(&self.options.names, view.config().acl.dns_token.as_deref());
+        let call = query.call_with_token(&self.options.load().names, view.config().acl.dns_token.as_deref());
         let (query, call, next) = if view.goes_through_much(&call.request) {
             // Whoever waits for a turn would keep an old state of the store in memory.
             drop(view);
@@ -181,7 +183,7 @@ impl Resolver {
     }
 
     fn look_at(&self, query: Query, reply: Reply) -> Lookup {
-        query.answer(&self.options.names, reply, &mut self.rng())
+        query.answer(&self.options.load().names, reply, &mut self.rng())
     }
 
     /// Goes on with what follows from the agent's reply.
@@ -192,7 +194,7 @@ impl Resolver {
         if !questions.is_empty() {
             return Next::Follow(Box::new(following), questions);
         }
-        Next::Response(asked.request.answered(&following.into_answer(), &self.options, asked.transport))
+        Next::Response(asked.request.answered(&following.into_answer(), &self.options.load(), asked.transport))
     }
 
     /// Returns random numbers for the order of answers, on which nothing else depends.

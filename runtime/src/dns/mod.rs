@@ -30,6 +30,7 @@ use std::task::Poll;
 use std::thread::available_parallelism;
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use lictor_core::admission::Addresses;
 use lictor_core::dns;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -125,6 +126,9 @@ pub struct Server {
     /// Threads that serve nothing else. Only dropping takes them.
     threads: Option<Runtime>,
     counts: Arc<Counts>,
+    options: Arc<ArcSwap<Options>>,
+    /// The addresses of the sockets.
+    own: Vec<SocketAddr>,
 }
 
 impl Server {
@@ -132,18 +136,12 @@ impl Server {
     ///
     /// # Errors
     /// If the system refuses a thread.
-    pub fn start(sockets: Vec<Sockets>, mut options: Options, handle: Handle) -> io::Result<Self> {
+    pub fn start(sockets: Vec<Sockets>, options: Options, handle: Handle) -> io::Result<Self> {
         let own: Vec<SocketAddr> = sockets.iter().filter_map(|sockets| sockets.address().ok()).collect();
-        options.recursors.retain(|recursor| {
-            let is_own = own.iter().any(|own| serves(*own, *recursor));
-            if is_own {
-                tracing::warn!("dns: {recursor} is this agent itself, and is not asked about other domains");
-            }
-            !is_own
-        });
+        let options = Arc::new(ArcSwap::from_pointee(without_own_recursors(options, &own)));
         let counts = Arc::<Counts>::default();
         if sockets.is_empty() {
-            return Ok(Self { threads: None, counts });
+            return Ok(Self { threads: None, counts, options, own });
         }
         let processors = available_parallelism().map_or(1, usize::from);
         let threads = Builder::new_multi_thread()
@@ -153,7 +151,7 @@ impl Server {
             .build()?;
         let resolver = Arc::new(Resolver {
             counts: Arc::clone(&counts),
-            options,
+            options: Arc::clone(&options),
             handle,
             seed: AtomicU64::new(random_seed()),
             // Half of the processors are left to others, whatever is asked.
@@ -161,7 +159,7 @@ impl Server {
             waiting: Arc::new(Semaphore::new(MAX_WAITING)),
             recursing: Recursing::new(Share::Recursors.size()),
         });
-        let server = Self { threads: Some(threads), counts };
+        let server = Self { threads: Some(threads), counts, options, own };
         let within = server.threads.as_ref().map(Runtime::enter);
         let connections = Share::Dns.size().max(sockets.len());
         let room = (Arc::new(Semaphore::new(connections)), Addresses::new(connections, None));
@@ -174,11 +172,28 @@ impl Server {
         Ok(server)
     }
 
+    /// Replaces the options while the server runs.
+    pub fn set_options(&self, options: Options) {
+        self.options.store(Arc::new(without_own_recursors(options, &self.own)));
+    }
+
     /// Returns the counts of questions, which go on with each one.
     #[must_use]
     pub const fn counts(&self) -> &Arc<Counts> {
         &self.counts
     }
+}
+
+/// Removes the recursors that are this agent itself. A question to one of them would loop.
+fn without_own_recursors(mut options: Options, own: &[SocketAddr]) -> Options {
+    options.recursors.retain(|recursor| {
+        let is_own = own.iter().any(|own| serves(*own, *recursor));
+        if is_own {
+            tracing::warn!("dns: {recursor} is this agent itself, and is not asked about other domains");
+        }
+        !is_own
+    });
+    options
 }
 
 /// Returns whether a socket of this agent has what is sent to an address.
@@ -201,7 +216,7 @@ impl Drop for Server {
 /// Answers questions.
 struct Resolver {
     counts: Arc<Counts>,
-    options: Options,
+    options: Arc<ArcSwap<Options>>,
     handle: Handle,
     /// Seed of the next answer's order.
     seed: AtomicU64,

@@ -40,28 +40,29 @@ impl Recursing {
     }
 }
 
-/// Recursors that were silent while another one has answered: their places in the list, and when each is tried again.
+/// The recursors that were silent while another one answered, and when each is tried again.
 #[derive(Debug, Default)]
-struct Silent(BTreeMap<usize, Instant>);
+struct Silent(BTreeMap<SocketAddr, Instant>);
 
 impl Silent {
-    /// Returns the places of so many recursors in the order in which they are asked.
-    fn order(&self, number: usize) -> Vec<usize> {
-        let (silent, others): (Vec<_>, Vec<_>) = (0..number).partition(|place| self.0.contains_key(place));
+    /// Returns the recursors in the order in which they are asked. Forgets those that a reload has removed.
+    fn order(&mut self, recursors: &[SocketAddr]) -> Vec<SocketAddr> {
+        self.0.retain(|recursor, _| recursors.contains(recursor));
+        let (silent, others): (Vec<_>, Vec<_>) = recursors.iter().partition(|recursor| self.0.contains_key(recursor));
         [others, silent].concat()
     }
 
     /// Returns a recursor that is to be tried again. The next attempt comes later.
-    fn due(&mut self, now: Instant) -> Option<usize> {
-        let (place, again) = self.0.iter_mut().find(|(_, again)| **again <= now)?;
+    fn due(&mut self, now: Instant) -> Option<SocketAddr> {
+        let (recursor, again) = self.0.iter_mut().find(|(_, again)| **again <= now)?;
         *again = now + AGAIN_AFTER;
-        Some(*place)
+        Some(*recursor)
     }
 
     /// Notes that a recursor has answered, after those that were silent.
-    fn note(&mut self, answered: usize, silent: &[usize], now: Instant) {
+    fn note(&mut self, answered: SocketAddr, silent: &[SocketAddr], now: Instant) {
         self.0.remove(&answered);
-        self.0.extend(silent.iter().map(|place| (*place, now + AGAIN_AFTER)));
+        self.0.extend(silent.iter().map(|recursor| (*recursor, now + AGAIN_AFTER)));
     }
 }
 
@@ -108,20 +109,20 @@ impl Resolver {
             refused.note(format_args!("refused a question for another domain, as {most} wait for recursors already"));
             return request.failed();
         };
+        let options = self.options.load_full();
         let (order, again) = {
             let mut silent = locked(silent);
-            (silent.order(self.options.recursors.len()), silent.due(Instant::now()))
+            (silent.order(&options.recursors), silent.due(Instant::now()))
         };
-        if let Some(place) = again {
-            self.try_again(place, question, transport);
+        if let Some(recursor) = again {
+            self.try_again(recursor, question, transport);
         }
         let (mut failure, mut silent_here) = (None, Vec::new());
-        for place in order {
-            let recursor = self.options.recursors[place];
+        for recursor in order {
             let asking = ask(recursor, question, request, transport);
-            match timeout(self.options.recursor_timeout, asking).await {
+            match timeout(options.recursor_timeout, asking).await {
                 Ok(Ok((answer, Reply::Answer { .. }))) => {
-                    locked(silent).note(place, &silent_here, Instant::now());
+                    locked(silent).note(recursor, &silent_here, Instant::now());
                     return answer;
                 }
                 Ok(Ok((_, Reply::Failure(code)))) => {
@@ -130,9 +131,9 @@ impl Resolver {
                 }
                 Ok(Err(error)) => unanswered.note(format_args!("{recursor} did not answer: {error}")),
                 Err(_) => {
-                    let limit = self.options.recursor_timeout;
+                    let limit = options.recursor_timeout;
                     unanswered.note(format_args!("{recursor} did not answer within {limit:?}"));
-                    silent_here.push(place);
+                    silent_here.push(recursor);
                 }
             }
         }
@@ -140,13 +141,13 @@ impl Resolver {
     }
 
     /// Asks a silent recursor the question that others answer meanwhile. Once it says anything it has its place again.
-    fn try_again(&self, place: usize, question: &[u8], transport: Transport) {
-        let (recursor, limit) = (self.options.recursors[place], self.options.recursor_timeout);
+    fn try_again(&self, recursor: SocketAddr, question: &[u8], transport: Transport) {
+        let limit = self.options.load().recursor_timeout;
         let (question, silent) = (question.to_vec(), Arc::clone(&self.recursing.silent));
         tokio::spawn(async move {
             let Ok(request) = Request::parse(&question) else { return };
             if let Ok(Ok(_)) = timeout(limit, ask(recursor, &question, &request, transport)).await {
-                locked(&silent).0.remove(&place);
+                locked(&silent).0.remove(&recursor);
             }
         });
     }
@@ -208,12 +209,15 @@ mod tests {
     #[test]
     fn silent_recursors_are_asked_last_until_they_answer() {
         let (mut silent, now) = (Silent::default(), Instant::now());
-        silent.note(2, &[0, 1], now);
-        assert_eq!(silent.order(4), [2, 3, 0, 1]);
+        let [a, b, c, d] = [1, 2, 3, 4].map(|last| SocketAddr::from(([10, 0, 0, last], 53)));
+        silent.note(c, &[a, b], now);
+        assert_eq!(silent.order(&[a, b, c, d]), [c, d, a, b]);
         assert_eq!(silent.due(now), None);
         let later = now + AGAIN_AFTER;
-        assert_eq!([(); 3].map(|()| silent.due(later)), [Some(0), Some(1), None], "each is tried once");
-        silent.note(0, &[], later);
-        assert_eq!(silent.order(4), [0, 2, 3, 1]);
+        assert_eq!([(); 3].map(|()| silent.due(later)), [Some(a), Some(b), None], "each is tried once");
+        silent.note(a, &[], later);
+        assert_eq!(silent.order(&[a, b, c, d]), [a, c, d, b]);
+        assert_eq!(silent.order(&[a]), [a]);
+        assert_eq!(silent.due(later + AGAIN_AFTER), None, "a removed recursor is not tried again");
     }
 }

@@ -8,7 +8,7 @@ use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
-use lictor_core::admission::Addresses;
+use lictor_core::admission::{AddressLimit, Addresses};
 use lictor_core::gossip::Received;
 use lictor_core::io::Input;
 use lictor_core::log_text::RATE_LIMITED;
@@ -77,17 +77,16 @@ impl Listening {
 }
 
 /// Most connections at the same time: in all, and from one address.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Limits {
     pub(crate) all: usize,
-    /// Without a limit of its own, one address leaves a quarter to others.
-    pub(crate) per_address: Option<usize>,
+    pub(crate) per_address: AddressLimit,
 }
 
 /// Accepts connections until the listener is stopped. Those beyond the limits are closed.
 async fn accept(listener: TcpListener, receiver: Receiver, limits: Limits, mut stopped: oneshot::Receiver<()>) {
     let mut connections = JoinSet::new();
-    let addresses = Addresses::new(limits.all, limits.per_address);
+    let addresses = Addresses::new(limits.all, None);
     let mut refusals = Refusals::of(&listener);
     loop {
         let accepted = tokio::select! {
@@ -104,6 +103,7 @@ async fn accept(listener: TcpListener, receiver: Receiver, limits: Limits, mut s
                     refusals.note(from, format_args!("{} are open already", limits.all));
                     continue;
                 }
+                let addresses = addresses.within(&limits.per_address);
                 let Some(place) = addresses.enter(from.ip()) else {
                     refusals.note(from, format_args!("{} are open from there already", addresses.limit()));
                     continue;
@@ -308,13 +308,13 @@ mod tests {
     use super::*;
 
     const CONNECTIONS: usize = 100;
-    const LIMITS: Limits = Limits { all: 2 * CONNECTIONS, per_address: Some(CONNECTIONS) };
 
     fn listen() -> (Listening, SocketAddr, Receiver<Event>) {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let (events, inbox) = channel();
-        (Listening::start(listener, events, LIMITS, Protection::unkeyed(None), Pool::Lan).unwrap(), address, inbox)
+        let limits = Limits { all: 2 * CONNECTIONS, per_address: AddressLimit::new(Some(CONNECTIONS)) };
+        (Listening::start(listener, events, limits, Protection::unkeyed(None), Pool::Lan).unwrap(), address, inbox)
     }
 
     fn frame(n: u64) -> Vec<u8> {

@@ -118,7 +118,7 @@ mod tests {
         let listening = Listening::start(
             listener,
             events,
-            Limits { all: 100, per_address: None },
+            Limits { all: 100, per_address: Default::default() },
             Protection::unkeyed(None),
             Pool::Lan,
         )

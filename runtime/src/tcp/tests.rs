@@ -28,7 +28,7 @@ fn listen(protection: &Protection) -> (Listening, SocketAddr, Receiver<Event>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let (events, inbox) = channel();
-    let limits = Limits { all: CONNECTIONS, per_address: None };
+    let limits = Limits { all: CONNECTIONS, per_address: Default::default() };
     (Listening::start(listener, events, limits, protection.clone(), Pool::Lan).unwrap(), address, inbox)
 }
 

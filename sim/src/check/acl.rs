@@ -266,6 +266,7 @@ impl Tokens {
                     local_to,
                     created: stamp.time,
                     expires,
+                    spelling: spec.spelling,
                     ..TokenDetails::default()
                 };
                 self.enter(

@@ -53,7 +53,7 @@ impl Checker for CatchUp {
     fn handle_notice(&mut self, world: &mut World, _: usize, notice: &Notice) -> CheckOutcome {
         match notice {
             Notice::Raft(Event::BecameLeader { .. }) => {
-                self.progress.values_mut().for_each(|it| *it = (world.now(), 0))
+                self.progress.values_mut().for_each(|it| *it = (world.now(), 0));
             }
             Notice::Snapshot(SnapshotEvent::Sending { to, .. }) => {
                 let host = world.hosts.iter().position(|host| host.config.id == *to);

@@ -67,10 +67,10 @@ pub struct Administrator {
 }
 
 impl Administrator {
-    fn draw(&mut self, world: &World) -> Request {
+    fn draw(&mut self, world: &World, host: usize) -> Request {
         let read = ReadOptions::default();
         let may_restart = world.phase() == Phase::Faults && Severity::of(&world.plan.faults) == Severity::Full;
-        match self.rng.below(16) {
+        match self.rng.below(17) {
             0 | 1 => {
                 let (name, ttl) = (CHECK.to_owned(), Duration::from_secs(3_600));
                 agent::Request::RegisterCheck(Box::new(CheckDefinition { name, ttl, ..CheckDefinition::default() }))
@@ -103,6 +103,11 @@ impl Administrator {
             12 => health::Request::State { state: health::CRITICAL.to_owned(), filter: Filter::default(), read }.into(),
             13 => coordinate::Request::Datacenters.into(),
             14 => coordinate::Request::Nodes { read }.into(),
+            15 => {
+                let mut settings = agent::Reloadable::of(&world.hosts[host].config);
+                settings.node_meta.insert("rack".to_owned(), self.rng.below(3).to_string());
+                agent::Request::Reconfigure(Box::new(settings)).into()
+            }
             _ => snapshot::Request::Save { read }.into(),
         }
     }
@@ -129,6 +134,9 @@ impl Administrator {
             (Response::LocalServices(services), Some(agent::Request::Redefine(files))) => {
                 let from_files = services.iter().map(|service| &service.id).filter(|id| id.starts_with(FROM_FILE));
                 from_files.eq(files.services.iter().map(|service| &service.id))
+            }
+            (Response::AgentInfo(info), Some(agent::Request::Reconfigure(reloaded))) => {
+                info.config.node_meta == reloaded.node_meta
             }
             (Response::Leader(leader), _) => leader.iter().all(is_server),
             (Response::Datacenters(names), _) => names.first() == Some(own),
@@ -179,23 +187,30 @@ impl Workload for Administrator {
 
     fn handle_timer(&mut self, world: &mut World, _: u64) -> CheckOutcome {
         if world.has_clients() {
-            let (host, request) = (self.rng.below(world.host_count() as u64) as usize, self.draw(world));
+            let host = self.rng.below(world.host_count() as u64) as usize;
+            let request = self.draw(world, host);
             self.ask(world, host, request);
         }
         Ok(())
     }
 
     fn handle_answer(&mut self, world: &mut World, _: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
-        use agent::Request::{Checks, DeregisterCheck, Redefine, RegisterCheck, Services, StepDown};
+        use agent::Request::{
+            AgentInfo, Checks, DeregisterCheck, Reconfigure, Redefine, RegisterCheck, Services, StepDown,
+        };
 
         match (&call.call.request, &answer) {
             (Request::Agent(StepDown), _) => self.restart(world, &call),
             (
-                Request::Agent(done @ (RegisterCheck(_) | DeregisterCheck { .. } | Redefine(_))),
+                Request::Agent(done @ (RegisterCheck(_) | DeregisterCheck { .. } | Redefine(_) | Reconfigure(_))),
                 Answer::Reply(Ok(_)),
             ) => {
                 self.done = Some(done.clone());
-                let list = if let Redefine(_) = done { Services } else { Checks };
+                let list = match done {
+                    Redefine(_) => Services,
+                    Reconfigure(_) => AgentInfo,
+                    _ => Checks,
+                };
                 self.ask(world, call.host, list.into());
                 return Ok(());
             }

@@ -161,7 +161,7 @@ impl Workload for Load {
                 *(if is_in_log { &mut self.counts.stuck } else { &mut self.counts.refused }) += 1;
             }
             Answer::Reply(Ok(Response::KvEntries(_))) => {
-                self.counts.read_meanwhile += u64::from(self.failing_since.is_some())
+                self.counts.read_meanwhile += u64::from(self.failing_since.is_some());
             }
             Answer::Reply(Ok(Response::Health(health))) => {
                 let is_known = self.failing_since.is_some_and(|since| since + NOTICED_WITHIN <= call.invoked);

@@ -250,3 +250,19 @@ fn help_follows_what_is_wrong_with_the_arguments() {
         assert!(told.starts_with(&usage), "{args:?}: {told}");
     }
 }
+
+#[test]
+fn commands_normalize_key_names_alike_and_import_keeps_what_export_wrote() {
+    let agent = dev();
+    let run = |args: &[&str]| crate::operator::run(&agent, &[&["kv"], args].concat());
+    assert_eq!(run(&["put", "app//x/../db", "1"]).1, "Success! Data written to: app/db\n");
+    assert_eq!(run(&["get", "//app/./db"]).1, "1\n");
+    let refused = run(&["delete", "-recurse", "app//"]);
+    assert_eq!((refused.0, run(&["get", "app/db"]).1.as_str()), (1, "1\n"), "{refused:?}");
+
+    agent.ask("PUT", "/v1/txn", br#"[{"KV": {"Verb": "set", "Key": "/odd//key", "Value": "eA==", "Flags": 7}}]"#);
+    let exported = run(&["export"]).1;
+    assert!(exported.contains("/odd//key"), "{exported}");
+    assert_eq!((run(&["delete", "-recurse", "/"]).0, agent.get("/v1/kv/?keys").text().trim()), (0, "[]"));
+    assert_eq!((run(&["import", &exported]).0, run(&["export"]).1), (0, exported));
+}

@@ -23,19 +23,19 @@ fn has(program: &str, package: &str) -> bool {
     has
 }
 
-fn has_dig() -> bool {
+pub(crate) fn has_dig() -> bool {
     has("dig", "bind9-dnsutils")
 }
 
 /// Returns the port on which an agent serves DNS.
-fn port(agent: &Agent) -> String {
+pub(crate) fn port(agent: &Agent) -> String {
     let output = agent.output();
     let port = output.split_once("DNS: ").and_then(|(_, rest)| rest.split(')').next());
     port.unwrap_or_else(|| panic!("no port for DNS: {output}")).to_owned()
 }
 
 /// Asks a question, and returns all that `dig` prints.
-fn dig(agent: &Agent, arguments: &str) -> String {
+pub(crate) fn dig(agent: &Agent, arguments: &str) -> String {
     dig_at(&port(agent), arguments)
 }
 

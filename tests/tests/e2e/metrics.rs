@@ -115,6 +115,30 @@ fn leader_tells_how_far_each_follower_lags() {
     wait_for(&other, r#"consul_members_servers{datacenter="dc1"}"#, 3.0);
     assert!(!scrape(&other).keys().any(|series| series.starts_with("consul_raft_")), "a client agent has no raft");
 
+    // Writes through the client agent are counted on the leader, and their replication on both sides.
+    other.put("/v1/kv/a", b"1");
+    other.ask("PUT", "/v1/agent/service/register", br#"{"Name": "web"}"#);
+    let total = |agents: &[Agent], name: &str| {
+        let all = agents.iter().flat_map(scrape);
+        all.filter(|(series, _)| series.split('{').next() == Some(name)).map(|(_, value)| value).sum::<f64>()
+    };
+    for name in [
+        "consul_kvs_apply_count",
+        "consul_catalog_register_count",
+        "consul_raft_replication_appendEntries_logs",
+        "consul_raft_replication_appendEntries_rpc_count",
+        "consul_raft_replication_heartbeat_count",
+        "consul_raft_rpc_appendEntries_count",
+        "consul_raft_rpc_appendEntries_processLogs_count",
+        "consul_raft_rpc_appendEntries_storeLogs_count",
+        "consul_raft_rpc_processHeartbeat_count",
+        "consul_raft_state_follower",
+    ] {
+        until(&format!("{name} moves"), || (total(&servers, name) > 0.0).then_some(()));
+    }
+    let of_client = scrape(&other);
+    assert!(of_client["consul_client_rpc"] > 0.0 && of_client["consul_kvs_apply_count"] == 0.0);
+
     let gone = (until("there is a leader", || leader(&other, &servers)) + 1) % 3;
     servers.remove(gone).end(Signal::KILL);
     let lag = format!("lictor_raft_follower_lag_entries{{follower=\"s{}\",", gone + 1);

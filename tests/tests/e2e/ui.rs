@@ -213,3 +213,17 @@ fn long_lists_are_paged_with_what_fails_first() {
     assert_eq!(names("q=SVC11").len(), 10);
     assert_eq!(agent.get("/ui/dc1/services").text().matches("<small>c2: disk is full</small>").count(), 2);
 }
+
+#[test]
+fn names_from_forms_and_from_consuls_urls_lead_to_reachable_things() {
+    let agent = dev();
+    let form = ["Content-Type: application/x-www-form-urlencoded"];
+    for (typed, key) in [("/app/db", "app/db"), ("app//x", "app/x"), ("app/../y", "y")] {
+        let answer = ask(&agent, "POST /ui/dc1/kv/", &form, &format!("key={typed}&value=1&index=0&flags=0&crlf=0"));
+        assert_eq!((answer.status, agent.get(&format!("/v1/kv/{key}?raw")).text()), (303, "1"), "{typed}");
+    }
+    assert_eq!(agent.get("/ui/dc1/kv/app").header("Location"), Some("/ui/dc1/kv/app/"));
+    assert_eq!([agent.get("/ui/dc1/kv/app/edit").status, agent.get("/ui/dc1/kv/y").status], [200; 2]);
+    register(&agent, "a/b", "c1", "passing", "its output");
+    assert!(agent.get("/ui/dc1/services/a%2Fb").text().contains("its output"));
+}

@@ -22,11 +22,17 @@ use tempfile::TempDir;
 
 use super::acl::{ROOT, ask, configured, wait_for_tokens};
 
-/// The released binary, from the workspace's root.
-const RELEASED: &str = "../shared/released/89cece7/lictor.xz";
-/// The protocol that it speaks.
-const RELEASED_PROTOCOL: &str = "7";
-/// The one that is in force once all servers have been upgraded.
+/// A released commit, and the protocol that it speaks.
+#[derive(Clone, Copy)]
+struct Release {
+    commit: &'static str,
+    protocol: &'static str,
+}
+
+const FIRST: Release = Release { commit: "89cece7", protocol: "7" };
+const SECOND: Release = Release { commit: "78c5138", protocol: "9" };
+
+/// The protocol that is in force once all servers have been upgraded.
 const PROTOCOL: &str = "10";
 const GOSSIP_KEY: &str = "pUqJrVyVRj5jsiYEkM/tFQ==";
 /// Three servers, a client agent that stays a member when it is stopped, and one that leaves, as is the default.
@@ -53,13 +59,14 @@ const WRITE_ERRORS: [&str; 1] =
 const WAITING_ERRORS: [&str; 1] = ["500 No cluster leader"];
 
 /// Unpacks the released binary into a folder; `Err` says why it cannot be had.
-fn unpack(folder: &Path) -> Result<PathBuf, String> {
-    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(RELEASED);
+fn unpack(release: Release, folder: &Path) -> Result<PathBuf, String> {
+    let relative = format!("../shared/released/{}/lictor.xz", release.commit);
+    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(&relative);
     if !cfg!(all(target_os = "linux", target_arch = "x86_64")) {
         return Err("the released binary is for Linux on x86-64".to_owned());
     }
     if !packed.exists() {
-        return Err(format!("there is no {RELEASED} beside the checkout"));
+        return Err(format!("there is no {relative} beside the checkout"));
     }
     let binary = folder.join("lictor");
     let python = "import lzma, shutil, sys; shutil.copyfileobj(lzma.open(sys.argv[1]), sys.stdout.buffer)";
@@ -103,9 +110,9 @@ struct Cluster {
 
 impl Cluster {
     /// Starts a cluster of the released build. `None` if there is none.
-    fn start(first: u8) -> Option<Self> {
+    fn start(release: Release, first: u8) -> Option<Self> {
         let directory = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder can be made");
-        let released = unpack(directory.path()).map_err(|why| println!("not run: {why}")).ok()?;
+        let released = unpack(release, directory.path()).map_err(|why| println!("not run: {why}")).ok()?;
         // It may have to be built first, and the clients do not wait for that.
         binary::lictor();
         let (agents, step, restarted) = (Vec::new(), Arc::default(), Vec::new());
@@ -212,7 +219,7 @@ impl Cluster {
         let rows = table.lines().skip(1).map(|line| {
             let cells: Vec<_> = line.split("  ").map(str::trim).filter(|cell| !cell.is_empty()).collect();
             let [name, build, protocol, "2"] = cells[..] else { panic!("{printed}") };
-            assert_eq!(build == "0.1.0 or earlier", protocol == RELEASED_PROTOCOL, "{printed}");
+            assert_eq!(build == "0.1.0 or earlier", protocol == FIRST.protocol, "{printed}");
             (name.to_owned(), protocol.to_owned())
         });
         (rows.collect(), below.trim_end().to_owned())
@@ -587,8 +594,27 @@ fn assert_all_there(agent: &Agent, folder: &str, acknowledged: &[u64]) {
 }
 
 #[test]
-fn released_cluster_is_upgraded_under_load() {
-    let Some(mut cluster) = Cluster::start(1) else { return };
+fn first_release_is_upgraded_under_load() {
+    upgrade(FIRST, 1);
+}
+
+#[test]
+fn second_release_is_upgraded_under_load() {
+    upgrade(SECOND, 21);
+}
+
+#[test]
+fn first_release_upgraded_half_way_is_put_back_under_load() {
+    upgrade_half_way_and_return(FIRST, 11);
+}
+
+#[test]
+fn second_release_upgraded_half_way_is_put_back_under_load() {
+    upgrade_half_way_and_return(SECOND, 31);
+}
+
+fn upgrade(release: Release, first_address: u8) {
+    let Some(mut cluster) = Cluster::start(release, first_address) else { return };
     let mut work = Work::start(&cluster);
     for at in [0, STAYS] {
         cluster.restart(at, binary::lictor(), &[]);
@@ -598,7 +624,11 @@ fn released_cluster_is_upgraded_under_load() {
     let upgraded: Vec<_> =
         protocols.iter().filter(|(_, protocol)| *protocol == PROTOCOL).map(|(name, _)| name.as_str()).collect();
     assert_eq!((upgraded, protocols.len()), (vec!["s0", "stays"], NAMES.len()));
-    assert_eq!(below, "Protocol 7 is in force. 10 waits until all servers know it: s1 is at 7, s2 is at 7.");
+    let old = release.protocol;
+    assert_eq!(
+        below,
+        format!("Protocol {old} is in force. 10 waits until all servers know it: s1 is at {old}, s2 is at {old}.")
+    );
     for at in [1, LEAVES, 2] {
         cluster.restart(at, binary::lictor(), &[]);
     }
@@ -611,17 +641,16 @@ fn released_cluster_is_upgraded_under_load() {
     cluster.assert_no_way_back();
 }
 
-#[test]
-fn cluster_upgraded_half_way_is_put_back_under_load() {
-    let Some(mut cluster) = Cluster::start(11) else { return };
+fn upgrade_half_way_and_return(release: Release, first_address: u8) {
+    let Some(mut cluster) = Cluster::start(release, first_address) else { return };
     let mut work = Work::start(&cluster);
     for at in [LEAVES, 2, STAYS, 1] {
         cluster.restart(at, binary::lictor(), &[]);
     }
     work.compare(&cluster);
     // One server is enough to keep the way back open.
-    cluster.restart(0, binary::lictor(), &["-max-protocol=7"]);
-    cluster.wait_for_protocol(RELEASED_PROTOCOL);
+    cluster.restart(0, binary::lictor(), &[&format!("-max-protocol={}", release.protocol)]);
+    cluster.wait_for_protocol(release.protocol);
     let released = cluster.released.clone();
     for at in [2, LEAVES, 0, STAYS, 1] {
         cluster.restart(at, &released, &[]);

@@ -7,40 +7,12 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use lictor_http::Served;
 use lictor_runtime::timer::{Timer, Times};
 
-/// Operations for which Consul has a timer of their own.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Operation {
-    Kv,
-    Txn,
-    Register,
-    Deregister,
-    Session,
-    Renew,
-}
-
-impl Operation {
-    const COUNT: usize = Self::Renew as usize + 1;
-
-    fn of(method: &str, path: &str) -> Option<Self> {
-        match (method, path) {
-            ("PUT" | "DELETE", "kv/") => Some(Self::Kv),
-            (_, "txn") => Some(Self::Txn),
-            (_, "catalog/register") => Some(Self::Register),
-            (_, "catalog/deregister") => Some(Self::Deregister),
-            (_, "session/create" | "session/destroy/") => Some(Self::Session),
-            (_, "session/renew/") => Some(Self::Renew),
-            _ => None,
-        }
-    }
-}
-
 /// Counts of all requests since the start.
 #[derive(Debug)]
 pub(super) struct Requests {
     by_number: Box<[OnceLock<Arc<Endpoint>>]>,
     /// The same by method and path. Routes that differ only behind a name share one.
     by_labels: Mutex<BTreeMap<[String; 2], Arc<Endpoint>>>,
-    operations: [Timer; Operation::COUNT],
     refusals: [AtomicU64; Served::REFUSALS.len()],
 }
 
@@ -48,7 +20,6 @@ pub(super) struct Requests {
 #[derive(Debug, Default)]
 struct Endpoint {
     timer: Timer,
-    operation: Option<Operation>,
     /// Responses with status 200, which are spared the lock.
     ok: AtomicU64,
     other_statuses: Mutex<BTreeMap<u16, u64>>,
@@ -61,8 +32,6 @@ pub(super) struct RequestCounts {
     pub(super) durations: Vec<([String; 2], Times)>,
     /// Responses by method, path and status.
     pub(super) responses: Vec<([String; 3], u64)>,
-    /// Durations of those that succeeded, by [`Operation`].
-    pub(super) operations: [Times; Operation::COUNT],
     /// Refusals by [`Served::REFUSALS`].
     pub(super) refusals: [u64; Served::REFUSALS.len()],
 }
@@ -72,7 +41,6 @@ impl Requests {
         Self {
             by_number: (0..Served::endpoints()).map(|_| OnceLock::new()).collect(),
             by_labels: Mutex::default(),
-            operations: Default::default(),
             refusals: Default::default(),
         }
     }
@@ -82,9 +50,6 @@ impl Requests {
         endpoint.timer.record(served.duration, served.end);
         if served.status == 200 {
             endpoint.ok.fetch_add(1, Ordering::Relaxed);
-            if let Some(operation) = endpoint.operation {
-                self.operations[operation as usize].record(served.duration, served.end);
-            }
             return;
         }
         *endpoint.other_statuses.lock().unwrap_or_else(PoisonError::into_inner).entry(served.status).or_default() += 1;
@@ -96,10 +61,8 @@ impl Requests {
     /// Finds or makes the counts for the first request with its number. Paths are written as Consul does: `v1_kv_`.
     fn endpoint_of(&self, served: &Served) -> Arc<Endpoint> {
         let path = served.path.map_or_else(|| "other".to_owned(), |path| format!("v1_{}", path.replace('/', "_")));
-        let operation = served.path.and_then(|path| Operation::of(served.method, path));
         let mut all = self.by_labels.lock().unwrap_or_else(PoisonError::into_inner);
-        let endpoint = all.entry([served.method.to_owned(), path]);
-        Arc::clone(endpoint.or_insert_with(|| Arc::new(Endpoint { operation, ..Endpoint::default() })))
+        Arc::clone(all.entry([served.method.to_owned(), path]).or_default())
     }
 
     pub(super) fn read(&self) -> RequestCounts {
@@ -115,7 +78,6 @@ impl Requests {
         RequestCounts {
             durations: endpoints.into_iter().map(|(labels, endpoint)| (labels, endpoint.timer.read())).collect(),
             responses,
-            operations: self.operations.each_ref().map(Timer::read),
             refusals: self.refusals.each_ref().map(|count| count.load(Ordering::Relaxed)),
         }
     }

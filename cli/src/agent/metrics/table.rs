@@ -1,13 +1,13 @@
 //! Table of all metrics. What Consul has keeps its name and kind, with times in milliseconds. All else is named as Prometheus
 //! advises, with times in seconds.
 
+use lictor_core::agent::Operation;
 use lictor_core::api::operator::ServerHealth;
 use lictor_http::{Connections, Served};
-use lictor_runtime::statistics::{CHECK_STATES, MEMBER_STATES, Pool};
+use lictor_runtime::statistics::{CHECK_STATES, MEMBER_STATES, Pool, Replication};
 use lictor_runtime::timer::Times;
 
 use super::readings::Readings;
-use super::requests::Operation;
 use crate::version::{REVISION, VERSION};
 use Kind::{Counter, Gauge, Histogram, Summary};
 
@@ -75,8 +75,26 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
             "Elections that this server has begun."),
         row(Counter, "consul.raft.state.leader", "", |r| of_server(r, r.agent.totals.elections_won),
             "Elections that this server has won."),
+        row(Counter, "consul.raft.state.follower", "", |r| of_server(r, r.agent.activity.became_follower),
+            "Times that this server has become a follower, its start included."),
         row(Gauge, "lictor.raft.term", "", |r| maybe(r.agent.raft.map(|raft| raft.term.0)),
             "Current term."),
+    ]),
+    ("Replication", &[
+        row(Counter, "consul.raft.replication.appendEntries.logs", "peer_id", |r| replication(r, |to| to.entries),
+            "Entries that this leader has sent to a follower."),
+        row(Summary, "consul.raft.replication.appendEntries.rpc", "peer_id", |r| replication(r, |to| to.appends.clone()),
+            "Times from an append to the follower's reply. One append is timed at a time."),
+        row(Summary, "consul.raft.replication.heartbeat", "peer_id", |r| replication(r, |to| to.heartbeats.clone()),
+            "Times from a heartbeat to the follower's reply."),
+        row(Summary, "consul.raft.rpc.appendEntries", "", |r| of_server(r, r.agent.activity.appends.clone()),
+            "Times that this follower took to reply to an append."),
+        row(Summary, "consul.raft.rpc.appendEntries.storeLogs", "", |r| of_server(r, r.agent.activity.storing.clone()),
+            "Times until this follower's writes of the log were durable."),
+        row(Summary, "consul.raft.rpc.appendEntries.processLogs", "", |r| of_server(r, r.agent.activity.applying.clone()),
+            "Times of the batches in which this follower applied entries."),
+        row(Summary, "consul.raft.rpc.processHeartbeat", "", |r| of_server(r, r.agent.activity.heartbeats.clone()),
+            "Times that this follower took to reply to a heartbeat."),
     ]),
     ("Log and disk", &[
         row(Counter, "consul.raft.apply", "", |r| of_server(r, r.agent.totals.proposals),
@@ -111,6 +129,12 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
             "Names of services in the catalog."),
         row(Gauge, "consul.state.service_instances", "datacenter", |r| of_datacenter(r, r.catalog.map(|all| all.instances)),
             "Instances of services in the catalog."),
+        row(Gauge, "consul.consul.state.nodes", "datacenter", |r| of_datacenter(r, r.catalog.map(|all| all.nodes)),
+            "Nodes in the catalog, under the name in Consul 1.10."),
+        row(Gauge, "consul.consul.state.services", "datacenter", |r| of_datacenter(r, r.catalog.map(|all| all.services)),
+            "Names of services, under the name in Consul 1.10."),
+        row(Gauge, "consul.consul.state.service_instances", "datacenter", |r| of_datacenter(r, r.catalog.map(|all| all.instances)),
+            "Instances of services, under the name in Consul 1.10."),
         row(Gauge, "lictor.catalog.checks", "state", |r| by(CHECK_STATES, r.catalog.iter().flat_map(|all| all.checks)),
             "Checks in the catalog that are `passing`, `warning` or `critical`."),
         row(Gauge, "consul.state.kv_entries", "datacenter", |r| of_datacenter(r, r.catalog.map(|all| all.keys)),
@@ -181,25 +205,43 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
             "Blocking queries that wait here for a change."),
         row(Gauge, "lictor.open_calls", "", |r| one(r.agent.open_calls),
             "Other calls without an answer, with those that wait for another agent."),
+    ]),
+    ("Writes, timed on the leader", &[
         row(Summary, "consul.kvs.apply", "", |r| operation(r, Operation::Kv),
             "Times of writes and deletions of keys."),
         row(Summary, "consul.txn.apply", "", |r| operation(r, Operation::Txn),
-            "Times of transactions."),
+            "Times of transactions that write."),
         row(Summary, "consul.session.apply", "", |r| operation(r, Operation::Session),
             "Times to create or destroy a session."),
         row(Summary, "consul.session.renew", "", |r| operation(r, Operation::Renew),
             "Times to renew a session."),
         row(Summary, "consul.catalog.register", "", |r| operation(r, Operation::Register),
-            "Times of `/v1/catalog/register`."),
+            "Times of registrations in the catalog, by agents or through the API."),
         row(Summary, "consul.catalog.deregister", "", |r| operation(r, Operation::Deregister),
-            "Times of `/v1/catalog/deregister`."),
+            "Times of deregistrations."),
+        row(Summary, "consul.acl.apply", "", |r| operation(r, Operation::Acl),
+            "Times of changes to tokens, policies and roles."),
+    ]),
+    ("Tokens and calls to servers", &[
+        row(Summary, "consul.acl.ResolveToken", "", |r| one(r.agent.activity.token_resolutions.clone()),
+            "Times for which calls waited for their token to be resolved: 0 if this agent knew it. Reads that a server answers at once are not counted."),
+        row(Counter, "consul.acl.token.cache_hit", "", |r| count(r, Operation::TokenKnown),
+            "Tokens that were resolved from this agent's store or cache."),
+        row(Counter, "consul.acl.token.cache_miss", "", |r| count(r, Operation::TokenFetched),
+            "Tokens for which this agent had to ask a server."),
+        row(Counter, "consul.client.rpc", "", |r| count(r, Operation::Rpc),
+            "Calls that this agent has sent to a server, for itself or for its clients."),
+        row(Counter, "consul.client.rpc.failed", "", |r| count(r, Operation::RpcFailed),
+            "Calls that failed because no server or no leader answered, or the leader could not commit."),
+        row(Counter, "consul.client.rpc.exceeded", "", |r| count(r, Operation::RpcExceeded),
+            "Calls that were refused because of a limit on open calls or uncommitted data."),
     ]),
     ("DNS", &[
         row(Counter, "lictor.dns.questions_total", "kind code", |r| each(r.dns.all().into_iter().map(|(kind, code, count)| ([kind, code], count))),
             "Questions about a `node`, `service`, `query`, address (`reverse`), the `domain` or something `elsewhere`, and `malformed` ones, by response code."),
-        row(Summary, "consul.dns.domain_query", "", |r| one(r.dns.own.read()),
+        row(Summary, "consul.dns.domain_query", "node", |r| of_node(r, r.dns.own.read()),
             "Times of questions about the agent's own domain."),
-        row(Summary, "consul.dns.ptr_query", "", |r| one(r.dns.reverse.read()),
+        row(Summary, "consul.dns.ptr_query", "node", |r| of_node(r, r.dns.reverse.read()),
             "Times of questions about the names of an address."),
         row(Histogram, "lictor.dns.question_duration_seconds", "domain",
             |r| by(["own", "reverse", "elsewhere"], [r.dns.own.read(), r.dns.reverse.read(), r.dns.elsewhere.read()]),
@@ -302,8 +344,21 @@ fn of_datacenter(readings: &Readings<'_>, value: Option<usize>) -> Vec<Series> {
     by([readings.agent.view.config().datacenter.as_str()], value)
 }
 
+fn of_node(readings: &Readings<'_>, times: Times) -> Vec<Series> {
+    by([readings.agent.view.config().name.as_str()], [times])
+}
+
 fn operation(readings: &Readings<'_>, operation: Operation) -> Vec<Series> {
-    one(readings.requests.operations[operation as usize].clone())
+    one(readings.agent.activity.of(operation))
+}
+
+fn count(readings: &Readings<'_>, operation: Operation) -> Vec<Series> {
+    one(readings.agent.activity.of(operation).histogram.get_sample_count())
+}
+
+/// Makes a series of each follower to which this leader replicates.
+fn replication<V: Into<Value>>(readings: &Readings<'_>, value: fn(&Replication) -> V) -> Vec<Series> {
+    each(readings.agent.activity.replication.iter().map(|(id, follower)| ([id.0.to_string()], value(follower))))
 }
 
 /// Makes a series of each follower of this leader. `value` also gets the last index of the leader's log. A server and its

@@ -24,7 +24,8 @@ pub(super) fn check_data_dir(config: &PartialConfig) -> Result<(), String> {
 impl Role {
     pub(super) fn of(config: &PartialConfig, warnings: &mut Vec<String>) -> Result<Self, String> {
         let dev = config.dev.unwrap_or(false);
-        let expect = config.bootstrap_expect()?;
+        // Development mode is a single server already.
+        let expect = Some(config.bootstrap_expect()?).filter(|expect| !dev || *expect != 1).unwrap_or(0);
         let bootstrap = config.bootstrap()?;
         let server = config.server()? || dev;
         if bootstrap && !server {

@@ -71,6 +71,10 @@ impl ParsedFile {
         }
         if without_effect::keys().any(|known| known == key) {
             without_effect::refuse_promise(key, value)?;
+            if key == "auto_config" && value.pointer("/authorization/enabled") == Some(&Value::Bool(true)) {
+                self.remarks
+                    .push("no effect: auto_config.authorization: servers give no configuration to agents".to_owned());
+            }
             self.without_effect.push(key.to_owned());
             return Ok(());
         }

@@ -41,11 +41,13 @@ settings! {
         /// ID of this node, a UUID. No two nodes may have the same.
         node_id: String, default "generated once and stored in the data directory", "-node-id=<uuid>";
         /// Facts about this node, such as its rack. Queries can filter by them.
-        node_meta: BTreeMap<String, String>, "-node-meta=<key:value>";
+        node_meta: BTreeMap<String, String>, "-node-meta=<key:value>", on reload;
         /// Directory in which the agent keeps its data. It is required, except with `-dev`.
         data_dir: String, "-data-dir=<path>";
         /// File to which the agent writes its process ID.
         pid_file: String, "-pid-file=<path>";
+        /// Reloads the configuration within about two seconds after a configuration file or a certificate has changed.
+        auto_reload_config: bool = false, "-auto-reload-config";
         /// Least severe messages that are logged: `TRACE`, `DEBUG`, `INFO`, `WARN` or `ERR`, in any letter case.
         log_level: String = "INFO".into(), "-log-level=<level>", on reload;
         /// Writes each line of the output as a JSON object, for programs that collect logs.
@@ -141,7 +143,7 @@ settings! {
         /// Headers that the API adds to each answer.
         http_api_response_headers | "http_config.response_headers": BTreeMap<String, String>;
         /// Number of connections that one IP address may have open to the HTTP API.
-        http_max_conns_per_client as "limits.http_max_conns_per_client": usize, default "three quarters of all";
+        http_max_conns_per_client as "limits.http_max_conns_per_client": usize, default "three quarters of all", on reload;
         /// User who owns the unix sockets, by name or number.
         socket_user as "unix_sockets.user": String, default "the agent's user";
         /// Group that owns the unix sockets, by name or number.
@@ -155,25 +157,25 @@ settings! {
         /// Second domain with the same names.
         alt_domain: String, "-alt-domain=<name>";
         /// DNS servers, by address or name, that are asked for names of other domains, one after the other. Without any, such questions are refused.
-        recursors | "recursor": Vec<String>, "-recursor=<address>";
+        recursors | "recursor": Vec<String>, "-recursor=<address>", on reload;
         /// Time that each of the `recursors` has to answer.
-        dns_recursor_timeout as "dns_config.recursor_timeout": Duration = Duration::from_secs(2);
+        dns_recursor_timeout as "dns_config.recursor_timeout": Duration = Duration::from_secs(2), on reload;
         /// Leaves out services that have a check with a warning. Those with a critical check are always left out.
-        dns_only_passing as "dns_config.only_passing": bool = false;
+        dns_only_passing as "dns_config.only_passing": bool = false, on reload;
         /// Time for which clients may remember the address of a node.
-        dns_node_ttl as "dns_config.node_ttl": Duration = Duration::ZERO;
+        dns_node_ttl as "dns_config.node_ttl": Duration = Duration::ZERO, on reload;
         /// Time for which clients may remember a service, by its name: `{"web": "10s", "db*": "5s", "*": "1s"}`.
-        dns_service_ttl as "dns_config.service_ttl": BTreeMap<String, String>, default "0s for each";
+        dns_service_ttl as "dns_config.service_ttl": BTreeMap<String, String>, default "0s for each", on reload;
         /// Lets each server answer, not only the leader. Answers may then be slightly old.
-        dns_allow_stale as "dns_config.allow_stale": bool = true;
+        dns_allow_stale as "dns_config.allow_stale": bool = true, on reload;
         /// Oldest answer that a server may give without asking the leader.
-        dns_max_stale as "dns_config.max_stale": Duration = 87_600 * HOUR;
+        dns_max_stale as "dns_config.max_stale": Duration = 87_600 * HOUR, on reload;
         /// Number of addresses in an answer to a client that does not say how much it can take (over UDP, without EDNS). 0 means the default.
-        dns_udp_answer_limit as "dns_config.udp_answer_limit": usize = 3;
+        dns_udp_answer_limit as "dns_config.udp_answer_limit": usize = 3, on reload;
         /// Marks answers that were cut, so that clients ask again over TCP.
-        dns_enable_truncate as "dns_config.enable_truncate": bool = false;
+        dns_enable_truncate as "dns_config.enable_truncate": bool = false, on reload;
         /// Sends answers without compression, for clients that cannot read it.
-        dns_disable_compression as "dns_config.disable_compression": bool = false;
+        dns_disable_compression as "dns_config.disable_compression": bool = false, on reload;
     }
     "Services, checks and sessions" {
         /// Services that run on this node, with their checks.
@@ -209,17 +211,17 @@ settings! {
         /// Token with all rights. Choose a long secret, and set it on servers only: the leader creates the token.
         acl_master_token | "acl.tokens.master" | "acl.tokens.initial_management": String;
         /// Token that counts for requests without one.
-        acl_token | "acl.tokens.default": String, default "the anonymous token";
+        acl_token | "acl.tokens.default": String, default "the anonymous token", on reload;
         /// Token that the agent uses for its own work, such as registering its node.
-        acl_agent_token | "acl.tokens.agent": String, default "`acl_token`";
+        acl_agent_token | "acl.tokens.agent": String, default "`acl_token`", on reload;
         /// Secret that gives control over this agent alone, even while no server answers.
-        acl_agent_master_token | "acl.tokens.agent_master" | "acl.tokens.agent_recovery": String;
+        acl_agent_master_token | "acl.tokens.agent_master" | "acl.tokens.agent_recovery": String, on reload;
         /// Token with all rights, with which servers of other datacenters copy the tokens.
-        acl_replication_token | "acl.tokens.replication": String;
+        acl_replication_token | "acl.tokens.replication": String, on reload;
         /// Token for DNS queries.
-        acl_dns_token as "acl.tokens.dns": String, default "`acl_token`";
+        acl_dns_token as "acl.tokens.dns": String, default "`acl_token`", on reload;
         /// Token that registers the services and checks in configuration files that have no `token`.
-        acl_config_file_token as "acl.tokens.config_file_service_registration": String, default "`acl_token`";
+        acl_config_file_token as "acl.tokens.config_file_service_registration": String, default "`acl_token`", on reload;
         /// Time for which an agent remembers what a token allows.
         acl_ttl | "acl.token_ttl": Duration, default "30s";
         /// Shortens `acl_ttl`: a token is remembered together with its policies.
@@ -347,7 +349,7 @@ settings! {
         /// How long servers wait for a silent leader before they elect another. Slow disks and networks need a higher number.
         raft_multiplier as "performance.raft_multiplier": u32 = 5, default "5, or 1 with `-dev`", in 1..=10;
         /// Number of connections that one IP address may have open to the ports for other agents.
-        rpc_max_conns_per_client as "limits.rpc_max_conns_per_client": usize, default "three quarters of all";
+        rpc_max_conns_per_client as "limits.rpc_max_conns_per_client": usize, default "three quarters of all", on reload;
         /// Version of Consul's protocol. It changes nothing: 2 and 3 mean the same here.
         protocol: i64, default "2", in PROTOCOLS, "-protocol=<number>";
         /// Newest version of the protocol between agents that this one uses. An older one on one server lets you return to an earlier release.

@@ -182,7 +182,7 @@ mod tests {
         let before = PartialConfig { log_level: text("info"), node_name: text("a"), ..PartialConfig::default() };
         let meta = Some([("rack".to_owned(), "1".to_owned())].into());
         let after = PartialConfig { log_level: text("debug"), https_port: Some(1), node_meta: meta, ..before.clone() };
-        assert_eq!(before.changed(&after), ["node_meta", "ports.https"]);
+        assert_eq!(before.changed(&after), ["ports.https"]);
         assert!(before.changed(&before).is_empty());
     }
 }

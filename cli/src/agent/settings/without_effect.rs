@@ -46,7 +46,6 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
         "telemetry.disable_compat_1.9", "telemetry.disable_per_tenancy_usage_metrics", "telemetry.enable_host_metrics",
     ], &[]),
     because("the log goes to standard output and to log_file", &["enable_syslog", "syslog_facility"], &["syslog"]),
-    because("files are read again only when you run lictor reload", &["auto_reload_config"], &["auto-reload-config"]),
     because("no agents are looked up there: set retry_join", &[
         "retry_join_azure", "retry_join_ec2", "retry_join_gce",
     ], &["retry-join-ec2-region=", "retry-join-ec2-tag-key=", "retry-join-ec2-tag-value="]),

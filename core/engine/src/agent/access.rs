@@ -43,6 +43,8 @@ const MAX_REPORTS: usize = 64;
 pub(super) struct Access {
     /// They count instead of those of the configuration.
     given: BTreeMap<AgentToken, String>,
+    /// The tokens of the configuration, as of the start or the last reload.
+    configured: BTreeMap<AgentToken, String>,
     /// Hashes of the refusals of this period.
     refusals: BTreeSet<u64>,
     period_ends: Instant,
@@ -53,6 +55,7 @@ pub(super) struct Access {
 impl Access {
     /// Takes up the tokens that a previous run was given.
     pub(super) fn restore(&mut self, cx: &mut Context, files: &BTreeMap<FileName, Bytes>) {
+        self.configured = cx.config.acl.agent_tokens().collect();
         if cx.config.acl.persists_tokens {
             for file in [FILE, LATER_FILE] {
                 let given: BTreeMap<AgentToken, String> = cx.read_state(files, file).unwrap_or_default();
@@ -60,6 +63,22 @@ impl Access {
             }
             self.given.iter().for_each(|(which, secret)| Arc::make_mut(&mut cx.config).acl.set_token(*which, secret));
         }
+    }
+
+    /// Applies the tokens that have changed in the configuration. A stored token takes precedence, as it does at a start.
+    /// Returns whether all changes took effect.
+    pub(super) fn reload_tokens(&mut self, cx: &mut Context, tokens: Vec<(AgentToken, String)>) -> bool {
+        let mut is_complete = true;
+        for (which, secret) in tokens {
+            if self.configured.insert(which, secret.clone()).as_ref() == Some(&secret) {
+                continue;
+            }
+            match self.given.get(&which) {
+                Some(stored) => is_complete &= *stored == secret,
+                None => Arc::make_mut(&mut cx.config).acl.set_token(which, &secret),
+            }
+        }
+        is_complete
     }
 
     /// Replaces one of the agent's tokens.

@@ -77,6 +77,7 @@ use crate::store::Store;
 use crate::time::{Duration, Instant};
 use crate::view::AgentStatistics;
 pub use crate::view::View;
+pub use calls::activity::Operation;
 
 /// An agent: see [`crate::io`] for the contract with its owner.
 ///
@@ -321,6 +322,12 @@ impl Agent {
     #[must_use]
     pub fn open_calls(&self) -> (usize, usize) {
         (self.calls.blocked_len(), self.calls.busy_len())
+    }
+
+    /// Returns the operations that were completed since the last call, each with its start if it took time. The first call
+    /// starts the recording. After that, call it after every batch.
+    pub fn drain_operations(&mut self) -> impl Iterator<Item = (Operation, Option<Instant>)> {
+        self.calls.activity.drain()
     }
 
     /// Returns whether something is under way that should come to its end before the agent stops: writes whose

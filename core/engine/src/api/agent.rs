@@ -108,6 +108,34 @@ pub enum Request {
     },
     /// Reads all services of one name in the same way.
     ServicesNamed(String),
+    /// Applies the settings that a reload may change, besides [`Redefine`](Self::Redefine) and the log level. There is no
+    /// such call over HTTP. The reply is `Done(false)` if a stored token takes precedence over one that has changed.
+    Reconfigure(Box<Reloadable>),
+}
+
+/// The settings of the core that a reload may change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Reloadable {
+    /// The agent's tokens in the configuration. Only those that differ from the previous configuration take effect, so a
+    /// reload keeps a token that was set through the API.
+    pub tokens: Vec<(super::acl::AgentToken, String)>,
+    /// The node's metadata.
+    pub node_meta: BTreeMap<String, String>,
+    /// The DNS recursors, for [`Settings::dns_recursors`].
+    pub dns_recursors: Vec<String>,
+}
+
+impl Reloadable {
+    /// Returns the reloadable settings of a configuration.
+    #[must_use]
+    pub fn of(config: &crate::config::Config) -> Self {
+        Self {
+            tokens: config.acl.agent_tokens().collect(),
+            node_meta: config.local.node_meta.clone(),
+            dns_recursors: config.settings.dns_recursors.clone(),
+        }
+    }
 }
 
 impl Request {

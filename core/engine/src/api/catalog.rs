@@ -136,6 +136,10 @@ pub struct HealthCheckDefinition {
     pub timeout: Duration,
     /// How long the check may be critical before its service is deregistered; zero for ever.
     pub deregister_critical_service_after: Duration,
+    /// The address and service of a gRPC health check; empty for none.
+    pub grpc: String,
+    /// Whether the gRPC check uses TLS.
+    pub grpc_use_tls: bool,
 }
 
 /// A registration of a node, with an optional service and checks. Applying it changes what exists and differs, and

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{ReadOptions, Request, catalog, session, txn};
+use super::{ReadOptions, Request, acl, catalog, session, txn};
 use crate::id::Index;
 use crate::protocol::Protocol;
 
@@ -159,6 +159,17 @@ impl Request {
     /// servers are upgraded.
     pub(crate) fn fit(&mut self, version: Protocol) {
         match self {
+            _ if version >= Protocol::V10 => {}
+            Self::Acl(acl::Request::Change(change)) => match &mut **change {
+                acl::Change::CreateToken(token) | acl::Change::UpdateToken(token) => {
+                    token.spelling = acl::Spelling::default();
+                }
+                // Older servers could not read these rules. They keep the meaning that those servers give them.
+                acl::Change::SetPolicy(policy) if policy.rules.syntax.is_of_policy() => {
+                    policy.rules.syntax = acl::Syntax::POLICY;
+                }
+                _ => {}
+            },
             _ if version >= Protocol::V9 => {}
             Self::Catalog(catalog::Request::Register(what)) => {
                 what.checks.iter_mut().for_each(|check| check.kind.clear());

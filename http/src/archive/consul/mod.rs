@@ -31,7 +31,7 @@ use lictor_core::raft::{Configuration, Position, SnapshotMeta};
 use lictor_core::snapshot;
 
 use super::{Error, Meta};
-pub use write::write;
+pub use write::{write, write_for};
 
 /// How the state of Consul's archives begins: a map whose first key is `LastIndex`.
 const BEGINNING: &[u8] = b"\x81\xa9LastIndex";

@@ -194,6 +194,8 @@ impl Reader {
             method: it.method,
             body: it.body,
             tcp: it.tcp,
+            grpc: it.grpc,
+            grpc_use_tls: it.grpc_use_tls,
             interval: Duration::from_nanos(it.interval),
             timeout: Duration::from_nanos(it.timeout),
             deregister_critical_service_after: Duration::from_nanos(it.deregister_critical_service_after),

@@ -121,6 +121,8 @@ records! {
         method: String,
         body: String,
         tcp: String = "TCP",
+        grpc: String = "GRPC",
+        grpc_use_tls: bool = "GRPCUseTLS",
         interval: u64,
         timeout: u64,
         deregister_critical_service_after: u64,

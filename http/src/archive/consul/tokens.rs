@@ -2,7 +2,8 @@
 
 use lictor_core::acl::{Policy as Rules, Syntax};
 use lictor_core::api::acl::{
-    GLOBAL_MANAGEMENT, Grants, Kind, Link, NodeIdentity, Policy, Role, RuleSet, ServiceIdentity, Token, TokenDetails,
+    GLOBAL_MANAGEMENT, Grants, Kind, Link, NodeIdentity, Policy, Role, RuleSet, ServiceIdentity, Spelling, Token,
+    TokenDetails,
 };
 use lictor_core::hcl::quote;
 use lictor_core::id::Index;
@@ -32,7 +33,7 @@ impl Tokens {
         for records::Policy { id, name, description, rules, syntax, datacenters, create_index, modify_index, .. } in
             self.policies
         {
-            let syntax = if syntax == 1 { Syntax::CONSUL_TOKEN } else { Syntax::POLICY };
+            let syntax = if syntax == 1 { Syntax::CONSUL_TOKEN } else { Syntax::for_policy(&rules) };
             Rules::parse_as(&rules, syntax).map_err(|why| Error::State(format!("the ACL policy {name:?}: {why}")))?;
             if Rules::check_words_as(&rules, syntax).is_err() {
                 left_out.count("rules of ACL policies that mean nothing here");
@@ -62,7 +63,12 @@ impl Tokens {
                 if grants == Grants::default() { (token.kind, token.rules) } else { Default::default() };
             let records::Token { secret_id: id, description: name, create_index, modify_index, .. } = token;
             let bare = older(records::TokenV1 { id, name, kind, rules, create_index, modify_index }, false);
+            let mut spelling = Spelling::default();
+            if token.accessor_id.contains(|c: char| c.is_ascii_uppercase()) {
+                spelling.accessor.clone_from(&token.accessor_id);
+            }
             let details = TokenDetails {
+                spelling,
                 accessor: if token.accessor_id.is_empty() { bare.accessor() } else { uuid(&token.accessor_id)? },
                 grants,
                 local_to: token.local.then(String::new),
@@ -170,7 +176,7 @@ pub(super) fn records(contents: &Contents) -> Vec<(u8, Value<'_>)> {
     for policy in contents.policies.iter().filter(|policy| policy.id != GLOBAL_MANAGEMENT) {
         let RuleSet { text, syntax, datacenters } = &policy.rules;
         let mut fields = named_fields(policy.id, &policy.name, &policy.description);
-        let syntax = Value::Signed((*syntax != Syntax::POLICY).into());
+        let syntax = Value::Signed((!syntax.is_of_policy()).into());
         fields.extend([("Rules", text.into()), ("Syntax", syntax), ("Datacenters", datacenters.into())]);
         add(records::POLICY, fields, policy.create_index, policy.modify_index);
     }

@@ -119,9 +119,23 @@ fn write_raw(out: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
 /// # Errors
 /// If a file cannot be written.
 pub fn write(contents: &Contents, term: Term, directory: &Path, out: impl Write) -> io::Result<()> {
+    write_for(contents, term, "", directory, out)
+}
+
+/// Like [`write()`], and records the datacenter in each node, as Consul does.
+///
+/// # Errors
+/// If a file cannot be written.
+pub fn write_for(
+    contents: &Contents,
+    term: Term,
+    datacenter: &str,
+    directory: &Path,
+    out: impl Write,
+) -> io::Result<()> {
     let mut file = tempfile::tempfile_in(directory)?;
     let mut buffered = BufWriter::new(&mut file);
-    write_records(contents, &mut buffered)?;
+    write_records(contents, datacenter, &mut buffered)?;
     buffered.flush()?;
     drop(buffered);
     let size = file.metadata()?.len();
@@ -158,7 +172,7 @@ fn by_node<T>(all: &[T], node: impl Fn(&T) -> &String) -> BTreeMap<String, Vec<&
     sorted
 }
 
-fn write_records(contents: &Contents, out: &mut impl Write) -> io::Result<()> {
+fn write_records(contents: &Contents, datacenter: &str, out: &mut impl Write) -> io::Result<()> {
     Value::Map(vec![("LastIndex", contents.index.into())]).write(out)?;
     let mut record = |kind: u8, value: Value<'_>| {
         out.write_all(&[kind])?;
@@ -168,12 +182,12 @@ fn write_records(contents: &Contents, out: &mut impl Write) -> io::Result<()> {
     let checks = by_node(&contents.checks, |check| &check.node);
     for node in &contents.nodes {
         let name = node.name.to_lowercase();
-        record(REGISTER, registration(node, Value::Nil, Value::Nil))?;
+        record(REGISTER, registration(node, datacenter, Value::Nil, Value::Nil))?;
         for service in services.get(&name).into_iter().flatten() {
-            record(REGISTER, registration(node, service_value(service), Value::Nil))?;
+            record(REGISTER, registration(node, datacenter, service_value(service), Value::Nil))?;
         }
         for check in checks.get(&name).into_iter().flatten() {
-            record(REGISTER, registration(node, Value::Nil, check_value(check)))?;
+            record(REGISTER, registration(node, datacenter, Value::Nil, check_value(check)))?;
         }
     }
     // Coordinates are left out: their record is a list, on which `consul snapshot inspect` fails, and agents tell them again within minutes.
@@ -262,8 +276,9 @@ fn write_records(contents: &Contents, out: &mut impl Write) -> io::Result<()> {
     Ok(())
 }
 
-fn registration<'a>(node: &'a Node, service: Value<'a>, check: Value<'a>) -> Value<'a> {
+fn registration<'a>(node: &'a Node, datacenter: &'a str, service: Value<'a>, check: Value<'a>) -> Value<'a> {
     Value::Map(vec![
+        ("Datacenter", Value::Raw(datacenter.as_bytes())),
         ("ID", (&node.id).into()),
         ("Node", (&node.name).into()),
         ("Address", (&node.address).into()),
@@ -335,6 +350,8 @@ fn definition_value(definition: &HealthCheckDefinition) -> Value<'_> {
         ("Method", (&definition.method).into()),
         ("Body", (&definition.body).into()),
         ("TCP", (&definition.tcp).into()),
+        ("GRPC", (&definition.grpc).into()),
+        ("GRPCUseTLS", definition.grpc_use_tls.into()),
         ("Interval", definition.interval.into()),
         ("Timeout", definition.timeout.into()),
         ("DeregisterCriticalServiceAfter", definition.deregister_critical_service_after.into()),

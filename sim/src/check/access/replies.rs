@@ -217,7 +217,10 @@ fn action(request: &Request, response: &Response, agent: &str) -> Option<Need> {
                 write("agent", agent)
             }
             agent::Request::ForceLeave { .. } => write("operator", ""),
-            agent::Request::StepDown | agent::Request::Redefine(_) | agent::Request::SetLogLevel(_) => write("acl", ""),
+            agent::Request::StepDown
+            | agent::Request::Redefine(_)
+            | agent::Request::SetLogLevel(_)
+            | agent::Request::Reconfigure(_) => write("acl", ""),
             agent::Request::AgentInfo
             | agent::Request::Members { .. }
             | agent::Request::Services

@@ -12,10 +12,12 @@
 //! | `token_cache.rs` | the bounded map in which `tokens.rs` keeps its answers |
 //! | `permissions.rs` | the tokens of waiting calls, which are resolved again when they may have changed |
 //! | `dedup.rs` | the writes of other agents that were seen before |
+//! | `activity.rs` | the record of completed operations, for metrics |
 //! | `internal.rs` | calls that the agent itself makes |
 //!
 //! The way of a call from one stage to the next stands in `serving/`, beside this folder.
 
+pub(super) mod activity;
 mod dedup;
 pub(super) mod failover;
 pub(super) mod internal;
@@ -32,6 +34,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::ops::Bound;
 
+use activity::Activity;
 use dedup::Deduplication;
 use failover::Failover;
 use internal::InternalCalls;
@@ -125,6 +128,8 @@ pub(super) struct OpenCall {
     pub(super) caller: Caller,
     pub(super) call: Call,
     pub(super) stage: Stage,
+    /// The time at which the call arrived.
+    pub(super) opened: Instant,
     /// The end of its wait for a leader.
     pub(super) leader_deadline: Instant,
     /// The end of a blocking query's wait, drawn once.
@@ -162,6 +167,7 @@ pub(super) struct Calls {
     pub(super) seen: Deduplication,
     pub(super) tokens: KnownTokens,
     pub(super) permissions: PermissionWatches,
+    pub(super) activity: Activity,
     last: Ticket,
     open: BTreeMap<Ticket, OpenCall>,
     by_caller: BTreeMap<Caller, Ticket>,
@@ -201,7 +207,7 @@ impl Calls {
         &mut self,
         caller: Caller,
         call: Call,
-        leader_deadline: Instant,
+        (opened, leader_deadline): (Instant, Instant),
         asked_in: Option<Term>,
     ) -> Ticket {
         let ticket = self.last.next();
@@ -211,6 +217,7 @@ impl Calls {
             caller,
             call,
             stage: Stage::Held,
+            opened,
             leader_deadline,
             block_until: None,
             seen: None,
@@ -229,6 +236,13 @@ impl Calls {
 
     pub(super) fn get_mut(&mut self, ticket: Ticket) -> Option<&mut OpenCall> {
         self.open.get_mut(&ticket)
+    }
+
+    /// Records a step of a call for the metrics.
+    pub(super) fn note(&mut self, ticket: Ticket, note: fn(&mut Activity, &OpenCall)) {
+        if let Some(open) = self.open.get(&ticket) {
+            note(&mut self.activity, open);
+        }
     }
 
     pub(super) fn by_caller(&self, caller: &Caller) -> Option<Ticket> {
@@ -408,6 +422,7 @@ impl Calls {
             if let (Some(authority), Ok(response)) = (&open.authority, &mut reply) {
                 authorize::filter_local(authority, response);
             }
+            self.activity.note_reply(&open, &reply);
             self.replies.push((open.caller, reply));
         }
     }

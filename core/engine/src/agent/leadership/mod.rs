@@ -237,20 +237,27 @@ impl Leadership {
         }
     }
 
-    /// Completes a command that is about to be proposed, for this agent if one has asked for itself.
+    /// Completes a command that is about to be proposed. `caller` is the agent that asked for it, if one did. Fails for the
+    /// registration of a node that has the ID of another live agent.
     pub(super) fn complete_command(
         command: &mut Command,
         caller: Option<PeerId>,
         authority: &Authority,
         gossip: &Gossip,
         store: &Store,
-    ) {
+    ) -> Result<(), Error> {
+        let Command::Register(registration) = command else { return Ok(()) };
+        let node = &registration.node;
+        let is_stored = store.node(&node.name).is_some_and(|stored| stored.id.eq_ignore_ascii_case(&node.id));
+        if !is_stored && reconcile::has_foreign_id(node, gossip) {
+            let id = &node.id;
+            return Err(Error::BadDefinition(format!("node ID {id} belongs to a live agent with another name")));
+        }
         // This adds a check to the node, so the caller needs the permission for that.
-        if let Command::Register(registration) = command
-            && authority.may_write_node(&registration.node.name)
-        {
+        if authority.may_write_node(&node.name) {
             reconcile::mark_as_member(registration, caller, gossip, store);
         }
+        Ok(())
     }
 
     /// Inspects a command before it is applied, to notice a late registration by an agent that has left.

@@ -223,6 +223,7 @@ impl Reconcile {
         let ReconcileContext { config, gossip, store, .. } = cx;
         let Some(member) = gossip.member(name) else {
             let gone = self.reaped.contains_key(name)
+                || store.node(name).is_some_and(|node| has_foreign_id(node, gossip))
                 || self.missing.get(name).is_some_and(|since| now.since(*since) >= MISSING_FOR);
             return if gone { deregister(store, name, None).filter(|_| !has_namesake(name, gossip)) } else { None };
         };
@@ -300,6 +301,13 @@ fn has_namesake(name: &str, gossip: &Gossip) -> bool {
     let lower = name.to_lowercase();
     let mut others = gossip.members().filter(|other| other.status().is_live() && other.name.as_str() != name);
     others.any(|other| other.name.as_str().to_lowercase() == lower)
+}
+
+/// Returns whether a node that is no member of the pool has the ID of a live member. Its agent runs on a copy of that
+/// member's data directory, or it is that member under a former name.
+pub(super) fn has_foreign_id(node: &Node, gossip: &Gossip) -> bool {
+    let is_other = |holder: &Member| holder.name.as_str().to_lowercase() != node.name.to_lowercase();
+    gossip.member(&node.name).is_none() && gossip.member_with_id(&node.id.to_lowercase()).is_some_and(is_other)
 }
 
 fn serf_check<'a>(store: &'a Store, name: &str) -> Option<&'a Arc<Check>> {

@@ -3,6 +3,7 @@
 use super::resolution::{Relay, is_about_one_token};
 use crate::acl::Authority;
 use crate::agent::Agent;
+use crate::agent::calls::activity::Activity;
 use crate::agent::calls::target::Target;
 use crate::agent::calls::{Caller, OpenCall, Stage, limits};
 use crate::api::{Call, Consistency, Error, Kind, Reply, Request, Source};
@@ -80,7 +81,7 @@ impl Agent {
             return self.calls.reply_to(caller, Err(busy));
         }
         let deadline = self.leader_deadline();
-        let ticket = self.calls.open(caller, call, deadline, asked_in);
+        let ticket = self.calls.open(caller, call, (self.cx.now, deadline), asked_in);
         self.advance(ticket);
     }
 
@@ -88,7 +89,15 @@ impl Agent {
     pub(super) fn advance(&mut self, ticket: Ticket) {
         self.calls.unblock(ticket);
         let Some(open) = self.calls.get(ticket) else { return };
-        match self.next_step(open) {
+        let step = self.next_step(open);
+        match step {
+            Step::Forward(..) | Step::Relay(_) => self.calls.note(ticket, Activity::note_forwarded),
+            Step::Local(_) | Step::Read(_) | Step::Write(_) if self.cx.config.acl.is_on() => {
+                self.calls.note(ticket, Activity::note_authorized);
+            }
+            _ => {}
+        }
+        match step {
             Step::Forward(to, term) => self.forward(ticket, to, term),
             Step::Relay(to) => {
                 // The leader may be within reach again.

@@ -49,6 +49,9 @@ impl Agent {
                 Arc::make_mut(&mut self.cx.config).settings.log_level = level;
                 Served::Now(Ok(Response::Done(true)))
             }
+            Request::Agent(agent::Request::Reconfigure(settings)) => {
+                Served::Now(Ok(Response::Done(self.reconfigure(*settings))))
+            }
             Request::Agent(agent::Request::SetToken { which, secret }) => {
                 self.services.registrations.handle_new_token(self.cx.now);
                 // A stream may rely on the recovery token.
@@ -80,6 +83,23 @@ impl Agent {
             other => unreachable!("{other:?} is not about this agent"),
         };
         self.calls.handle_served(ticket, served);
+    }
+
+    /// Applies reloaded settings. Returns whether all changed tokens took effect.
+    fn reconfigure(&mut self, settings: agent::Reloadable) -> bool {
+        let agent::Reloadable { tokens, node_meta, dns_recursors } = settings;
+        let before = Arc::clone(&self.cx.config);
+        let is_complete = self.access.reload_tokens(&mut self.cx, tokens);
+        if self.cx.config.acl != before.acl {
+            self.services.registrations.handle_new_token(self.cx.now);
+            self.calls.permissions.recheck_all();
+        }
+        self.services.registrations.set_node_meta(self.cx.now, &node_meta);
+        let config = Arc::make_mut(&mut self.cx.config);
+        config.settings.dns_recursors = dns_recursors;
+        config.settings.node_meta.clone_from(&node_meta);
+        config.local.node_meta = node_meta;
+        is_complete
     }
 
     /// Prepares for the agent's end: stops the commands that it runs, and transfers leadership if it has it.

@@ -102,7 +102,10 @@ impl Agent {
             Caller::Peer { peer, remote: false, .. } => Some(peer),
             Caller::Peer { .. } | Caller::Client(_) => None,
         };
-        Leadership::complete_command(&mut command, caller, authority, &self.membership.gossip, &self.store);
+        let gossip = &self.membership.gossip;
+        if let Err(error) = Leadership::complete_command(&mut command, caller, authority, gossip, &self.store) {
+            return self.calls.reply(ticket, Err(error));
+        }
         let (bytes, needed) = command.encode();
         if needed > self.store.protocol() {
             return self.calls.reply(ticket, Err(self.not_yet(needed)));

@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 pub use records::{
     ANONYMOUS_ACCESSOR, GLOBAL_MANAGEMENT, Grants, Link, NodeIdentity, Policy, Records, Role, RuleSet, ServiceIdentity,
-    TokenDetails,
+    Spelling, TokenDetails,
 };
 pub use replication::{Cursor, Page, RecordKey};
 pub use requests::{AgentToken, Change, Query, TokenSpec};

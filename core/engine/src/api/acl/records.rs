@@ -32,6 +32,19 @@ pub struct TokenDetails {
     /// In what other agents are told: all rules that the token has, from wherever. They count in place of its own, which stand in for them
     /// where this field is not known.
     pub resolved: Option<Vec<RuleSet>>,
+    /// How the client wrote the accessor and the expiration time.
+    pub spelling: Spelling,
+}
+
+/// Values of a token as a client wrote them, if that differs from their usual form. They are only shown, never compared:
+/// tools such as Terraform replace a token that does not come back as it was sent.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Spelling {
+    /// The accessor, if it had capital letters; otherwise empty.
+    pub accessor: String,
+    /// The expiration time in RFC 3339, if it had a time zone or a shortened fraction; otherwise empty.
+    pub expires: String,
 }
 
 /// The sources of the rules of a token or a role.

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Grants, Link, Policy, Role};
+use super::{Grants, Link, Policy, Role, Spelling};
 use crate::time::Duration;
 
 /// A change of a token, a policy or a role. To delete what does not exist is no error.
@@ -54,6 +54,8 @@ pub struct TokenSpec {
     pub expires: Option<Duration>,
     /// The time after which it expires, in place of that.
     pub ttl: Option<Duration>,
+    /// How the client wrote the accessor and the expiration time.
+    pub spelling: Spelling,
 }
 
 /// A read of tokens, policies or roles. What does not exist gives an empty list.

@@ -28,7 +28,8 @@ structs! {
     }
     HealthCheckDefinition {
         http, tls_server_name, tls_skip_verify, header, method, body, tcp, interval, timeout,
-        deregister_critical_service_after
+        deregister_critical_service_after;
+        V10: grpc, grpc_use_tls
     }
     NodeCoordinate { node, coordinate }
     Coordinate { vector, error, adjustment, height }
@@ -45,7 +46,8 @@ structs! {
     Failover { nearest_n, datacenters }
     Token { id, name, kind, rules, create_index, modify_index; V9: syntax, details }
     Syntax { 0 }
-    TokenDetails { accessor, grants, local_to, created, expires, resolved }
+    TokenDetails { accessor, grants, local_to, created, expires, resolved; V10: spelling }
+    crate::api::acl::Spelling { accessor, expires }
     Grants { policies, roles, services, nodes }
     Link { id, name }
     ServiceIdentity { name, datacenters }

@@ -19,13 +19,14 @@ structs! {
     Registration { node, service, checks }
     Deregistration { node, service_id, check_id }
     NewToken { id, name, kind, rules }
-    acl::TokenSpec { accessor, secret, description, grants, local_to, expires, ttl }
+    acl::TokenSpec { accessor, secret, description, grants, local_to, expires, ttl; V10: spelling }
     NewSession { name, node, checks, lock_delay, behavior, ttl; V9: check_lists }
     Progress { taken, have }
     txn::Request { ops, read }
     KvOp { verb, key, value, flags, index, session }
     CatalogOp { verb, record }
     Definitions { services, checks }
+    agent::Reloadable { tokens, node_meta, dns_recursors }
     CheckDefinition {
         id, name, notes, service_id, status, script, args, http, method, header, body, tls_skip_verify, tcp,
         docker_container_id, shell, interval, timeout, ttl, deregister_critical_service_after, token;
@@ -81,7 +82,8 @@ enums! {
         14 StepDown,
         15 Redefine(definitions),
         16 SetLogLevel(level);
-        V9: 17 SetToken { which, secret }, 18 ReplaceService(definition), 19 Service { id, known, wait }, 20 ServicesNamed(name)
+        V9: 17 SetToken { which, secret }, 18 ReplaceService(definition), 19 Service { id, known, wait }, 20 ServicesNamed(name);
+        V10: 21 Reconfigure(settings)
     }
     operator::Request {
         0 RaftConfiguration { read },

@@ -32,10 +32,28 @@ impl Syntax {
     pub const CONSUL_TOKEN: Self = Self(1);
     /// That of policies. `key` is for one name. Of several rules for the same, a denial counts, and else the widest.
     pub const POLICY: Self = Self(2);
+    /// Like [`POLICY`](Self::POLICY), with two more rules of Consul's: the last of several `acl`, `exec`, `keyring` or
+    /// `operator` rules applies, and an access may have capital letters.
+    pub const POLICY_LAST_WINS: Self = Self(3);
+
+    /// Returns the version for the rules of a new policy. It is the older one unless that gives them another meaning, so that
+    /// older agents can read them.
+    #[must_use]
+    pub fn for_policy(rules: &str) -> Self {
+        let newer = Policy::parse_as(rules, Self::POLICY_LAST_WINS);
+        let differs = newer.is_ok() && newer != Policy::parse_as(rules, Self::POLICY);
+        if differs { Self::POLICY_LAST_WINS } else { Self::POLICY }
+    }
+
+    /// Returns whether this is a version of the language of policies.
+    #[must_use]
+    pub const fn is_of_policy(self) -> bool {
+        matches!(self, Self::POLICY | Self::POLICY_LAST_WINS)
+    }
 
     /// Returns whether this version lacks a kind of rule, in small letters, that others have.
     pub(super) fn lacks(self, name: &str) -> bool {
-        name == "acl" && self != Self::POLICY
+        name == "acl" && !self.is_of_policy()
             || self == Self::CONSUL_TOKEN && (name == "exec" || name.ends_with(PREFIX))
     }
 }
@@ -96,8 +114,12 @@ impl Policy {
     fn of(tree: Tree, syntax: Syntax) -> Result<Self, BadRules> {
         let mut policy = Self::default();
         let (rules, is_later) = meaningful(tree, syntax);
-        for (name, rule) in rules {
-            if syntax == Syntax::POLICY {
+        for (name, mut rule) in rules {
+            if syntax == Syntax::POLICY_LAST_WINS {
+                lowercase_texts(&mut rule);
+            }
+            let replaces = syntax == Syntax::POLICY_LAST_WINS && matches!(rule, Tree::Text(_));
+            if syntax.is_of_policy() && !replaces {
                 let mut one = Self::default();
                 one.add(&name, rule, is_later)?;
                 policy.merge(one);
@@ -146,7 +168,7 @@ pub(super) fn meaningful(tree: Tree, syntax: Syntax) -> (Vec<(String, Tree)>, bo
     rules.retain(|(name, _)| !syntax.lacks(name));
     let is_prefixed =
         |name: &str| name.strip_suffix(PREFIX).is_some_and(|kind| Policy::default().prefixes(kind).is_some());
-    let is_later = syntax == Syntax::POLICY || rules.iter().any(|(name, _)| is_prefixed(name));
+    let is_later = syntax.is_of_policy() || rules.iter().any(|(name, _)| is_prefixed(name));
     (rules, is_later)
 }
 
@@ -155,7 +177,7 @@ pub(super) fn tree_of(rules: &str, syntax: Syntax) -> Result<Tree, BadRules> {
     if rules.len() > MAX_RULES_BYTES {
         return Err(BadRules(format!("Failed to parse ACL rules: they exceed the {MAX_RULES_BYTES} byte limit")));
     }
-    if syntax.0 > Syntax::POLICY.0 {
+    if syntax.0 > Syntax::POLICY_LAST_WINS.0 {
         return Err(BadRules(format!("Failed to parse ACL rules: their version {} is unknown", syntax.0)));
     }
     // Some editors put a byte-order mark before a text.
@@ -165,9 +187,19 @@ pub(super) fn tree_of(rules: &str, syntax: Syntax) -> Result<Tree, BadRules> {
     } else if syntax == Syntax::TOKEN {
         hcl::read(rules).map_err(|error| error.to_string())
     } else {
-        hcl::read_config(rules).map_err(|error| error.to_string())
+        hcl::read_policy(rules).map_err(|error| error.to_string())
     };
     tree.map_err(|error| BadRules(format!("Failed to parse ACL rules: {error}")))
+}
+
+/// Converts the values in a rule to lowercase. Names and prefixes are keys, and do not change.
+fn lowercase_texts(rule: &mut Tree) {
+    match rule {
+        Tree::Text(text) => text.make_ascii_lowercase(),
+        Tree::List(items) => items.iter_mut().for_each(lowercase_texts),
+        Tree::Fields(fields) => fields.iter_mut().for_each(|(_, value)| lowercase_texts(value)),
+        _ => {}
+    }
 }
 
 /// Adds rules by prefix, given one by one or in a list.

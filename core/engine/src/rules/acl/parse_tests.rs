@@ -297,3 +297,17 @@ proptest! {
         let _ = Policy::parse(&text);
     }
 }
+
+#[test]
+fn new_policies_follow_consul_and_stored_ones_keep_their_meaning() {
+    let meaning = |rules: &str| Policy::parse_as(rules, Syntax::for_policy(rules)).unwrap();
+    let twice = "acl = \"write\" operator = \"deny\" acl = \"read\" operator = \"read\"";
+    assert_eq!(meaning(twice), meaning("acl = \"read\" operator = \"read\""));
+    assert_eq!(Policy::parse_as(twice, Syntax::POLICY).unwrap(), meaning("acl = \"write\" operator = \"deny\""));
+    assert_eq!(meaning("key \"A\" { policy = \"Write\" }"), meaning("key \"A\" { policy = \"write\" }"));
+    for plain in
+        ["acl = \"read\" acl = \"write\"", "key \"a\" { policy = \"deny\" } key \"a\" { policy = \"write\" }", "{"]
+    {
+        assert_eq!(Syntax::for_policy(plain), Syntax::POLICY, "older agents can read {plain}");
+    }
+}

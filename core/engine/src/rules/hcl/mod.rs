@@ -70,6 +70,13 @@ pub fn read(text: &str) -> Result<Tree, Malformed> {
 /// # Errors
 /// As [`read`].
 pub fn read_config(text: &str) -> Result<Tree, Malformed> {
+    // HCL allows quotes within `${}`. A text that is valid without that rule keeps its meaning.
+    read_policy(text)
+        .or_else(|error| Parser::new(text, Language::Whole).with_interpolation().parse().map_err(|_| error))
+}
+
+/// Parses HCL as policies may have it. Like [`read`], this never changes.
+pub(crate) fn read_policy(text: &str) -> Result<Tree, Malformed> {
     Parser::new(text, Language::Whole).parse()
 }
 

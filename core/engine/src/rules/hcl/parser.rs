@@ -36,6 +36,12 @@ impl<'a> Parser<'a> {
         Self { text, language, tokens: Tokens::new(text), last: 0, names: Vec::new() }
     }
 
+    /// Lets strings have quotes within `${}`.
+    pub(super) const fn with_interpolation(mut self) -> Self {
+        self.tokens.has_interpolation = true;
+        self
+    }
+
     /// Parses the text.
     pub(super) fn parse(&mut self) -> Result<Tree, Malformed> {
         self.fields(Level::TOP, Within::Text).map_err(|error| {

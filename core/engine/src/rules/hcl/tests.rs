@@ -213,3 +213,11 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn configurations_may_have_quotes_within_interpolations() {
+    let tree = |text: &str| read_config(text).unwrap();
+    assert_eq!(tree(r#"tags = ["x=${attr["k"]}", "y"]"#), tree(r#"tags = ["x=${attr[\"k\"]}", "y"]"#));
+    assert_eq!(tree(r#"a = "${" b = "}""#), tree("a = \"${\"\nb = \"}\""), "valid texts keep their meaning");
+    assert!(read_policy(r#"tags = ["x=${attr["k"]}"]"#).is_err());
+}

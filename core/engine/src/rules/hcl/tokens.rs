@@ -49,11 +49,13 @@ impl fmt::Display for Token<'_> {
 pub(super) struct Tokens<'a> {
     text: &'a str,
     chars: Peekable<CharIndices<'a>>,
+    /// Whether a quote within `${}` belongs to the string around it.
+    pub(super) has_interpolation: bool,
 }
 
 impl<'a> Tokens<'a> {
     pub(super) fn new(text: &'a str) -> Self {
-        Self { text, chars: text.char_indices().peekable() }
+        Self { text, chars: text.char_indices().peekable(), has_interpolation: false }
     }
 
     /// Returns the next token and its offset; `None` at the end of the text.
@@ -104,9 +106,13 @@ impl<'a> Tokens<'a> {
     }
 
     fn string(&mut self, at: usize) -> Result<&'a str, Malformed> {
+        let mut open_braces = 0_usize;
         while let Some((_, c)) = self.chars.next() {
             match c {
-                '"' => return Ok(&self.text[at..self.end()]),
+                '"' if open_braces == 0 => return Ok(&self.text[at..self.end()]),
+                '$' if self.has_interpolation && self.chars.next_if(|(_, c)| *c == '{').is_some() => open_braces += 1,
+                '{' if open_braces > 0 => open_braces += 1,
+                '}' if open_braces > 0 => open_braces -= 1,
                 '\\' => drop(self.chars.next_if(|(_, c)| *c != '\n')),
                 '\n' => break,
                 _ => {}

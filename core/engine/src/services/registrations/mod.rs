@@ -233,6 +233,15 @@ impl Registrations {
         self.sync.handle_new_token(now);
     }
 
+    /// Replaces the node's metadata, and compares with the catalog at once if it has changed.
+    pub fn set_node_meta(&mut self, now: Instant, meta: &api::catalog::Meta) {
+        if self.node.meta != *meta {
+            self.node.meta.clone_from(meta);
+            self.sync.note_node(false);
+            self.sync.handle_new_token(now);
+        }
+    }
+
     /// Pauses or resumes anti-entropy. It pauses when the agent is about to leave.
     pub const fn set_silent(&mut self, silent: bool) {
         self.is_sync_paused = silent || self.options.sync_interval.is_zero();

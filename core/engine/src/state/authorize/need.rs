@@ -245,7 +245,10 @@ fn of_agent(request: &agent::Request) -> Need<'_> {
         | agent::Request::ServiceMaintenance { .. }
         | agent::Request::NodeMaintenance { .. } => Need::AgentToken,
         agent::Request::SetToken { .. } => Need::SetAgentToken,
-        agent::Request::StepDown | agent::Request::Redefine(_) | agent::Request::SetLogLevel(_) => Need::Ownership,
+        agent::Request::StepDown
+        | agent::Request::Redefine(_)
+        | agent::Request::SetLogLevel(_)
+        | agent::Request::Reconfigure(_) => Need::Ownership,
     }
 }
 

@@ -77,6 +77,7 @@ fn the_agent() -> Vec<(Request, Need<'static>)> {
         (agent::Request::SetToken { which: acl::AgentToken::Agent, secret: text("s") }, Need::SetAgentToken),
         (agent::Request::StepDown, Need::Ownership),
         (agent::Request::Redefine(Box::default()), Need::Ownership),
+        (agent::Request::Reconfigure(Box::default()), Need::Ownership),
         (agent::Request::SetLogLevel(text("debug")), Need::Ownership),
     ]
     .into_iter()

@@ -122,6 +122,8 @@ impl<'a> Names<'a> {
             "name.full" => Ok(self.full),
             "name.prefix" => Ok(self.prefix),
             "name.suffix" => Ok(self.suffix),
+            // All agents are in the default segment, which has no name.
+            "agent.segment" => Ok(""),
             other => Err(format!("unknown variable accessed: {other}")),
         }
     }

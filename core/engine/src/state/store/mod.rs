@@ -36,6 +36,7 @@
 //! expect.
 
 pub mod acl;
+mod answer;
 mod backlog;
 pub mod catalog;
 pub mod command;
@@ -67,6 +68,8 @@ use crate::coordinate::Coordinate;
 use crate::id::{Index, SessionId};
 use crate::protocol::Protocol;
 
+#[allow(deprecated)]
+pub use answer::{Answer, Body};
 pub use command::Command;
 pub use contents::{Contents, Inconsistent};
 pub use lock::Delay;

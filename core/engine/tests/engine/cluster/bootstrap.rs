@@ -26,6 +26,7 @@ fn copy_of_a_server_does_not_take_its_place() {
             world.join(9, 1);
             world.wait_for("the copy goes", SECOND * 60, |world| !world.is_running(9));
             world.run(SECOND * 5);
+            assert_eq!(world.agent(leader).store().node("n9"), None, "seed {seed}");
             assert!((1..=3).all(|n| world.is_running(n)), "seed {seed}: an original went");
             let members = world.agent(world.leader().unwrap()).raft().members().clone();
             assert_eq!(members.address(peer_id(original)), Some(address(original)), "seed {seed}");
@@ -35,6 +36,25 @@ fn copy_of_a_server_does_not_take_its_place() {
         world.crash(third);
         world.run(SECOND * 5);
         assert_eq!(world.put(follower, "a", "1"), DONE, "seed {seed}");
+    }
+}
+
+#[test]
+fn copy_of_a_client_agent_leaves_no_node_in_the_catalog() {
+    for seed in 0..8 {
+        let mut world = World::three_servers(seed);
+        world.start(crate::world::client(4));
+        world.join(4, 1);
+        world.run(SECOND * 10);
+        world.start_copy(4, 9);
+        world.join(9, 1 + seed % 4);
+        world.wait_for("the copy stops", SECOND * 60, |world| {
+            assert_eq!(world.agent(1).store().node("n9"), None, "seed {seed}");
+            !world.is_running(9)
+        });
+        world.run(SECOND * 5);
+        let names: Vec<_> = world.agent(1).store().nodes().map(|node| node.name.clone()).collect();
+        assert_eq!(names, ["n1", "n2", "n3", "n4"], "seed {seed}");
     }
 }
 

@@ -2,9 +2,10 @@
 
 use lictor_core::api::Consistency;
 use lictor_core::config::DownPolicy;
+use lictor_core::io::Input;
 
 use super::guarded::{CLIENT, ROOT, guarded};
-use crate::world::{DONE, SECOND, get, put};
+use crate::world::{DONE, SECOND, World, address, get, put};
 
 #[test]
 fn first_write_after_a_restart_of_the_leader_succeeds() {
@@ -30,4 +31,16 @@ fn write_waits_for_the_successor_of_a_leader_that_died_unnoticed() {
     world.run(SECOND);
     world.crash(world.leader().unwrap());
     assert_eq!(world.ask_as(CLIENT, ROOT, put("k", "2")), DONE);
+}
+
+#[test]
+fn follower_holds_writes_once_its_connection_to_the_leader_has_ended() {
+    for seed in 0..4 {
+        let mut world = World::three_servers(seed);
+        let (leader, follower) = (world.leader().unwrap(), world.follower());
+        assert_eq!(world.put(follower, "k", "1"), DONE);
+        world.crash(leader);
+        world.input(follower, Input::Disconnected { to: address(leader), unsent: Vec::new() });
+        assert_eq!(world.put(follower, "k", "2"), DONE, "seed {seed}");
+    }
 }

@@ -33,6 +33,20 @@ fn calls_reach_the_datacenter_that_they_name() {
 }
 
 #[test]
+fn first_write_after_restarts_in_the_other_datacenter_succeeds() {
+    for seed in 0..3 {
+        let mut world = neighbours(seed, |_| {});
+        for restarted in 11..=13 {
+            (1..=4).for_each(|at| assert_eq!(world.ask_in(at, "dc2", put("k", "1")), DONE, "seed {seed}, at {at}"));
+            world.crash(restarted);
+            world.restart(restarted);
+            world.run(SECOND * 5);
+        }
+        (1..=4).for_each(|at| assert_eq!(world.ask_in(at, "dc2", put("k", "2")), DONE, "seed {seed}, at {at}"));
+    }
+}
+
+#[test]
 fn blocked_query_wakes_across_datacenters() {
     let mut world = neighbours(2, |_| {});
     for at in [4, 2] {

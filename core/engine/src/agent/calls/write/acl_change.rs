@@ -1,6 +1,6 @@
 //! Changes of tokens, policies and roles, before they enter the log. Errors have Consul's words.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use uuid::Uuid;
 
@@ -85,30 +85,31 @@ fn is_name(name: &str, longest: usize, signs: &str) -> bool {
     name.len() <= longest && name.chars().all(|c| c.is_ascii_alphanumeric() || signs.contains(c))
 }
 
-/// Checks the identities of a token or role, and leaves one for each service and node.
+/// Checks the identities of a token or role, and leaves one for each service and node. Their order is kept.
 fn normalize(grants: &mut Grants, owner: &str, is_local: bool) -> Result<(), String> {
     let check = |kind: &str, name: &str, signs| match name {
         "" => Err(format!("{kind} identity is missing the {} name field on this {owner}", kind.to_lowercase())),
         name if is_name(name, 256, signs) => Ok(()),
         name => Err(format!("{kind} identity {name:?} has an invalid name. {ALLOWED}")),
     };
-    let mut services: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut positions: BTreeMap<String, usize> = BTreeMap::new();
     for ServiceIdentity { name, datacenters } in std::mem::take(&mut grants.services) {
         check("Service", &name, "-_")?;
         if is_local && !datacenters.is_empty() {
             return Err(format!("Service identity {name:?} cannot specify a list of datacenters on a local token"));
         }
-        let all = services.entry(name).or_insert_with(|| datacenters.clone());
-        // An empty list stands for all datacenters.
-        if all.is_empty() || datacenters.is_empty() {
-            all.clear();
-        } else {
-            all.extend(datacenters);
+        let position = *positions.entry(name.clone()).or_insert(grants.services.len());
+        match grants.services.get_mut(position).map(|first| &mut first.datacenters) {
+            None => grants.services.push(ServiceIdentity { name, datacenters }),
+            // An empty list stands for all datacenters.
+            Some(all) if all.is_empty() || datacenters.is_empty() => all.clear(),
+            Some(all) => all.extend(datacenters),
         }
-        all.sort_unstable();
-        all.dedup();
     }
-    grants.services = services.into_iter().map(|(name, datacenters)| ServiceIdentity { name, datacenters }).collect();
+    for service in &mut grants.services {
+        let mut seen = BTreeSet::new();
+        service.datacenters.retain(|datacenter| seen.insert(datacenter.clone()));
+    }
     for node in &grants.nodes {
         // A node is often named as its host is.
         check("Node", &node.name, "-_.")?;
@@ -116,7 +117,7 @@ fn normalize(grants: &mut Grants, owner: &str, is_local: bool) -> Result<(), Str
             return Err(format!("Node identity is missing the datacenter field on this {owner}"));
         }
     }
-    grants.nodes.sort_by(|a, b| (&a.name, &a.datacenter).cmp(&(&b.name, &b.datacenter)));
-    grants.nodes.dedup();
+    let mut seen = BTreeSet::new();
+    grants.nodes.retain(|node| seen.insert((node.name.clone(), node.datacenter.clone())));
     Ok(())
 }

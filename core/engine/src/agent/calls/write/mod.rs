@@ -80,6 +80,12 @@ impl WriteValidator<'_> {
             Request::Session(request) => self.session(request)?,
             Request::Prepared(request) => self.prepared(request)?,
             Request::Acl(request) => self.acl(request)?,
+            // Clients never see the index 0. In the log it means "not set yet", for a leader's initial settings.
+            Request::Operator(operator::Request::SetAutopilotConfiguration { cas: Some(Index(0)), .. })
+                if self.store.shown_autopilot().modify_index > Index(0) =>
+            {
+                return Ok(Validated::Answer(Response::Done(false)));
+            }
             Request::Operator(operator::Request::SetAutopilotConfiguration { settings, cas }) => {
                 Command::SetAutopilot { settings: settings.clone(), cas: *cas }
             }

@@ -75,6 +75,12 @@ impl WriteValidator<'_> {
 
     fn stamp(&self, change: &acl::Change) -> Result<Stamp, Error> {
         let reset_index = if let acl::Change::Bootstrap { .. } = change { self.store.reset_index() } else { Index(0) };
+        if reset_index != self.reset_index && self.reset_index > Index(0) {
+            let given = self.reset_index;
+            return Err(Error::Invalid(format!(
+                "Invalid bootstrap reset index in the file acl-bootstrap-reset (specified {given}, reset index: {reset_index})"
+            )));
+        }
         if reset_index != self.reset_index {
             // Anybody may ask, so the refusal takes no room in the log.
             return Err(Error::Bootstrapped { reset_index });

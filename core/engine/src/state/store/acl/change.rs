@@ -5,7 +5,7 @@ use uuid::Uuid;
 
 use super::{TokenTopic, Tokens};
 use crate::api::acl::{
-    ANONYMOUS, Change, GLOBAL_MANAGEMENT, Grants, Page, Policy, RecordKey, Records, Role, Token, TokenDetails,
+    ANONYMOUS, Change, GLOBAL_MANAGEMENT, Grants, Page, Policy, RecordKey, Records, Role, Syntax, Token, TokenDetails,
     TokenSpec,
 };
 use crate::api::{Error, Read, ReadMeta, Reply, Response};
@@ -144,7 +144,14 @@ impl Writer<'_> {
                 }
                 return self.destroy(id);
             }
-            Change::SetPolicy(policy) => {
+            Change::SetPolicy(mut policy) => {
+                // Rules that are written back unchanged keep their meaning.
+                if let Some(stored) = self.tables.policies.get(policy.id).map(|row| &row.record.rules)
+                    && (stored.syntax, policy.rules.syntax) == (Syntax::POLICY, Syntax::POLICY_LAST_WINS)
+                    && stored.text == policy.rules.text
+                {
+                    policy.rules.syntax = Syntax::POLICY;
+                }
                 self.check_built_in(&policy)?;
                 let policy = self.tables.policies.set(self.index, stamp.id, policy)?;
                 self.note_policies(true);
@@ -187,7 +194,7 @@ impl Writer<'_> {
     }
 
     fn create_token(&mut self, spec: TokenSpec, stamp: Stamp) -> Result<Token, Error> {
-        let TokenSpec { accessor, secret, description: name, grants, local_to, expires, ttl } = spec;
+        let TokenSpec { accessor, secret, description: name, grants, local_to, expires, ttl, spelling } = spec;
         let accessor = if accessor.is_nil() { stamp.id } else { accessor };
         let id = if secret.is_empty() { stamp.secret.to_string() } else { secret };
         // Accessors are shown to those who may see no secrets, so none may be one.
@@ -202,7 +209,8 @@ impl Writer<'_> {
         }
         let (grants, expires) =
             (self.stored_grants(grants)?, expires.or(ttl.map(|ttl| stamp.time.saturating_add(ttl))));
-        let details = TokenDetails { accessor, grants, local_to, created: stamp.time, expires, resolved: None };
+        let details =
+            TokenDetails { accessor, grants, local_to, created: stamp.time, expires, resolved: None, spelling };
         Ok(self.set(Token { id, name, details: Some(Box::new(details)), ..Token::default() }))
     }
 

@@ -1,0 +1,50 @@
+//! The part of `DebugConfig` in `/v1/agent/self` that only this process knows.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use lictor_core::duration;
+use serde_json::{Map, Value, json};
+
+use super::settings::PartialConfig;
+
+/// The limit that clients can rely on without a setting. It is Consul's default.
+const CONNECTIONS_PER_CLIENT: usize = 200;
+
+/// Keys of `DebugConfig`. Clones share them.
+#[derive(Clone, Default)]
+pub(super) struct DebugConfig(Arc<Mutex<Map<String, Value>>>);
+
+impl DebugConfig {
+    /// Returns the keys for an agent that starts with these settings, and serves DNS at these addresses.
+    pub(super) fn new(config: &PartialConfig, dns: &[SocketAddr]) -> Result<Self, String> {
+        let dns = ["tcp", "udp"].iter().flat_map(|protocol| dns.iter().map(move |at| format!("{protocol}://{at}")));
+        let retention = duration::format(config.prometheus_retention_time()?);
+        let telemetry = json!({
+            "DisableHostname": config.disable_hostname()?,
+            "MetricsPrefix": config.metrics_prefix()?,
+            "PrometheusOpts": { "Expiration": retention },
+            // The key before Consul 1.9.
+            "PrometheusRetentionTime": retention,
+            "StatsdAddr": config.statsd_address.clone().unwrap_or_default(),
+        });
+        let keys = Self::default();
+        keys.lock().extend([("DNSAddrs".to_owned(), dns.collect()), ("Telemetry".to_owned(), telemetry)]);
+        keys.reload(config);
+        Ok(keys)
+    }
+
+    /// Updates the keys that a reload may change.
+    pub(super) fn reload(&self, config: &PartialConfig) {
+        let limit = config.http_max_conns_per_client.filter(|most| *most > 0).unwrap_or(CONNECTIONS_PER_CLIENT);
+        self.lock().insert("HTTPMaxConnsPerClient".to_owned(), limit.into());
+    }
+
+    pub(super) fn keys(&self) -> Map<String, Value> {
+        self.lock().clone()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Map<String, Value>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,91 @@
+//! Reloads the configuration of a running agent. The rows marked `on reload` in `settings/mod.rs` are applied here.
+
+use std::time::Duration;
+
+use lictor_core::api::agent::{Reloadable, Request};
+use lictor_core::api::{Call, Response};
+use lictor_runtime::descriptors::http_connections;
+use tracing::{info, warn};
+
+use super::notify::{self, State};
+use super::plan::Plan;
+use super::sources::ChangeDetector;
+use super::{Agent, beside};
+
+/// The interval at which `auto_reload_config` checks the files.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Agent {
+    /// Reads the configuration files again and applies them. Returns the changed settings that need a restart.
+    pub(super) async fn reload(&mut self) -> Result<Vec<String>, String> {
+        notify::tell(State::Reloading);
+        let reloaded = self.try_reload().await;
+        notify::tell(State::Ready);
+        reloaded
+    }
+
+    /// Reloads when there is no client to receive an error.
+    pub(super) async fn reload_or_warn(&mut self) {
+        if let Err(why) = self.reload().await {
+            warn!("agent: reload failed, the configuration stays as it was: {why}");
+        }
+    }
+
+    /// Reloads if a configuration file or a certificate has changed.
+    pub(super) async fn reload_if_changed(&mut self) {
+        let sources = self.changes.sources().clone();
+        if self.changes.poll(beside(move || sources.current()).await) {
+            info!("agent: reloading, because a configuration file or a certificate has changed");
+            self.reload_or_warn().await;
+        }
+    }
+
+    async fn try_reload(&mut self) -> Result<Vec<String>, String> {
+        let (args, certificates) = (self.args.clone(), self.running.certificates.clone());
+        let read = move || {
+            let plan = args.plan()?;
+            certificates.reload(&plan)?;
+            Ok::<_, String>(plan)
+        };
+        let plan = beside(read).await?;
+        self.call(Request::Redefine(Box::new(plan.core.local.definitions.clone()))).await?;
+        if self.call(Request::Reconfigure(Box::new(Reloadable::of(&plan.core)))).await? == Response::Done(false) {
+            warn!(
+                "agent: a changed token in the configuration has no effect, because a token that was set through the \
+                 API is stored (acl.enable_token_persistence): replace it with lictor acl set-agent-token"
+            );
+        }
+        self.call(Request::SetLogLevel(plan.core.settings.log_level.clone())).await?;
+        self.log.set_level(plan.log_level);
+        self.apply_to_listeners(&plan);
+        self.running.debug_config.reload(&plan.given.0);
+        self.watches.set(plan.given.0.watches.as_deref().unwrap_or_default());
+        self.running.metrics.reload(plan.telemetry);
+        self.changes = ChangeDetector::new(plan.sources);
+        let need_restart = self.plan.given.0.changed(&plan.given.0);
+        if !need_restart.is_empty() {
+            warn!("agent: these settings change only with a restart: {}", need_restart.join(", "));
+        }
+        info!("agent: configuration reloaded, the log level is {}", plan.core.settings.log_level);
+        Ok(need_restart.into_iter().map(str::to_owned).collect())
+    }
+
+    /// Applies the DNS settings and the connection limits.
+    fn apply_to_listeners(&self, plan: &Plan) {
+        let (started, mut options) = (&self.plan.dns.options.names, plan.dns.options.clone());
+        // These settings need a restart.
+        options.names.domain.clone_from(&started.domain);
+        options.names.alt_domain.clone_from(&started.alt_domain);
+        options.names.datacenter.clone_from(&started.datacenter);
+        options.names.translates_addresses = started.translates_addresses;
+        let total = http_connections(!options.recursors.is_empty());
+        self.running.dns.set_options(options);
+        let limit = |given: Option<usize>| given.filter(|most| *most > 0);
+        self.running.http.connections().set_limits(total, limit(plan.given.0.http_max_conns_per_client));
+        self.running.runtime.set_connections_per_address(limit(plan.given.0.rpc_max_conns_per_client));
+    }
+
+    async fn call(&self, request: Request) -> Result<Response, String> {
+        self.running.handle().call(Call::new(request)).await.map_err(|error| error.to_string())
+    }
+}

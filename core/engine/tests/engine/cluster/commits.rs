@@ -1,0 +1,94 @@
+//! A leader that cannot commit fails writes with the cause, serves reads, and is not reported as healthy.
+
+use lictor_core::api::operator::{Health, Problem, Request, Writes};
+use lictor_core::api::{Consistency, Error, Reply, Response};
+use lictor_core::error::CommitFailure;
+
+use crate::world::{DONE, SECOND, World, client, get, peer_id, put, value};
+
+const CLIENT: u64 = 4;
+
+/// Starts three servers and a client agent, and writes the key `k`. Returns the leader and the followers too.
+fn cluster(seed: u64) -> (World, u64, [u64; 2]) {
+    let mut world = World::three_servers(seed);
+    world.start(client(CLIENT));
+    world.join(CLIENT, 1);
+    world.run(SECOND * 15);
+    assert_eq!(world.put(CLIENT, "k", "1"), DONE);
+    let leader = world.leader().unwrap();
+    (world, leader, [leader % 3 + 1, (leader + 1) % 3 + 1])
+}
+
+fn health(world: &mut World) -> Health {
+    match world.ask(CLIENT, Request::AutopilotHealth) {
+        Ok(Response::Health(health)) => health,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Writes large values until one fails, which uses up the space that the servers have reserved. Each write must end soon.
+fn write_until_failure(world: &mut World) -> Reply {
+    let large: &'static str = "x".repeat(400_000).leak();
+    for _ in 0..500 {
+        let start = world.now;
+        let reply = world.ask(CLIENT, put("large", large));
+        assert!(world.now.since(start) < SECOND * 10, "a write hangs: {reply:?}");
+        reply?;
+    }
+    panic!("all writes succeed");
+}
+
+fn wait_for_writes(world: &mut World) {
+    world.wait_for("writes work again", SECOND * 60, |world| world.put(CLIENT, "k", "2") == DONE);
+    world.wait_for("the cluster is healthy", SECOND * 60, |world| health(world).healthy);
+}
+
+#[test]
+fn writes_fail_with_the_cause_when_most_disks_are_full() {
+    for seed in 0..4 {
+        let (mut world, leader, followers) = cluster(seed);
+        let full = if seed % 2 == 0 { followers } else { [leader, followers[0]] };
+        full.into_iter().for_each(|n| world.fill_disk(n, true));
+        write_until_failure(&mut world).unwrap_err();
+        world.run(SECOND * 10);
+        let error = write_until_failure(&mut world).unwrap_err();
+        assert!(error.to_string().contains("no space left"), "seed {seed}: {error}");
+        let verdict = health(&mut world);
+        assert_eq!((verdict.healthy, verdict.writes()), (false, Writes::Failing), "seed {seed}");
+
+        // Reads continue, also after a restart of the leader.
+        let leader = world.leader().unwrap();
+        world.crash(leader);
+        world.restart(leader);
+        world.wait_for("reads work", SECOND * 30, |world| {
+            value(&world.ask(CLIENT, get("k", Consistency::Default))).as_deref() == Some("1")
+        });
+
+        full.into_iter().for_each(|n| world.fill_disk(n, false));
+        wait_for_writes(&mut world);
+    }
+}
+
+#[test]
+fn writes_fail_when_the_disks_of_all_followers_hang() {
+    let (mut world, _, followers) = cluster(1);
+    followers.into_iter().for_each(|n| world.delay_disk(n, SECOND * 40));
+    let error = write_until_failure(&mut world).unwrap_err();
+    assert!(matches!(error, Error::CannotCommit { cause: CommitFailure::Stalled(_), is_in_log: true }), "{error:?}");
+    assert_eq!(health(&mut world).writes(), Writes::Failing);
+    assert!(!world.put(CLIENT, "k", "3").unwrap_err().is_outcome_unknown(), "further writes are refused at once");
+    world.end_faults();
+    wait_for_writes(&mut world);
+}
+
+#[test]
+fn follower_that_does_not_replicate_is_unhealthy() {
+    let (mut world, _, [stuck, _]) = cluster(2);
+    world.delay_disk(stuck, SECOND * 40);
+    assert_eq!(world.put(CLIENT, "k", "3"), DONE);
+    world.run(SECOND * 15);
+    let verdict = health(&mut world);
+    assert_eq!((verdict.healthy, verdict.failure_tolerance, verdict.writes()), (false, 0, Writes::Working));
+    let problem = verdict.servers.iter().find(|server| server.id == peer_id(stuck)).unwrap().problem;
+    assert!(matches!(problem, Some(Problem::DiskSlow | Problem::NotReplicating)), "{problem:?}");
+}

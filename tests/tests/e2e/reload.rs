@@ -1,0 +1,123 @@
+//! Settings that change while an agent runs.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use lictor_tests::{Agent, binary, until};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::acl::{ROOT, ask, wait_for_tokens};
+use super::dns::{dig, has_dig, port, register};
+
+/// An agent in development mode with one configuration file.
+struct Configured {
+    agent: Agent,
+    file: PathBuf,
+    _directory: TempDir,
+}
+
+impl Configured {
+    fn start(config: &Value) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("agent.json");
+        fs::write(&file, config.to_string()).unwrap();
+        let agent = Agent::start(&["-dev", "-node=n", &format!("-config-dir={}", directory.path().display())]);
+        Self { agent, file, _directory: directory }
+    }
+
+    /// Replaces the configuration and runs `lictor reload`. Returns what the command prints on standard error.
+    fn reload(&self, config: &Value) -> String {
+        fs::write(&self.file, config.to_string()).unwrap();
+        let options = [format!("-http-addr={}", self.agent.address()), format!("-token={ROOT}")];
+        let output = Command::new(binary::lictor()).arg("reload").args(options).output().unwrap();
+        assert_eq!(output.stdout, b"Configuration reload triggered\n", "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    }
+}
+
+#[test]
+fn reload_changes_tokens_and_names_what_needs_a_restart() {
+    let config = |policy: &str, default: &str| {
+        let tokens = json!({ "initial_management": ROOT, "default": default });
+        json!({ "acl": { "enabled": true, "default_policy": policy, "tokens": tokens } })
+    };
+    let running = Configured::start(&config("deny", ""));
+    wait_for_tokens(&running.agent);
+    let write = || running.agent.ask("PUT", "/v1/kv/a", b"1").status;
+    assert_eq!(write(), 403);
+    assert_eq!((running.reload(&config("deny", ROOT)), write()), (String::new(), 200));
+    let said = running.reload(&config("allow", ""));
+    assert_eq!(said, "These settings have changed, and take effect only after a restart: acl_default_policy\n");
+    assert_eq!(write(), 403);
+    let answer = ask(&running.agent, ROOT, "PUT", "/v1/agent/reload", "");
+    assert_eq!(answer.json(), json!({ "RestartRequired": ["acl_default_policy"] }));
+}
+
+#[test]
+fn reload_changes_dns_settings_but_not_the_domain() {
+    if !has_dig() {
+        return;
+    }
+    let (running, other) = (Configured::start(&json!({})), Agent::start(&["-dev", "-node=far", "-domain=example"]));
+    register(&running.agent, "web", 0, "passing");
+    register(&running.agent, "web", 1, "warning");
+    let answers = |question: &str| {
+        let printed = dig(&running.agent, &format!("+noall +answer {question}"));
+        printed.lines().map(|line| line.split_whitespace().nth(1).unwrap().to_owned()).collect::<Vec<_>>()
+    };
+    assert_eq!((answers("web.service.consul"), answers("far.node.example").len()), (vec!["0".to_owned(); 2], 0));
+    let said = running.reload(&json!({
+        "domain": "other",
+        "recursors": [format!("127.0.0.1:{}", port(&other))],
+        "dns_config": { "only_passing": true, "service_ttl": { "*": "30s" } },
+    }));
+    assert!(said.ends_with("restart: domain\n"), "{said}");
+    assert_eq!(answers("web.service.consul"), ["30"]);
+    until("the recursor is asked", || (answers("far.node.example").len() == 1).then_some(()));
+}
+
+#[test]
+fn reload_changes_the_connection_limit() {
+    let running = Configured::start(&json!({}));
+    let mut open: Vec<_> = (0..3).map(|_| running.agent.http()).collect();
+    for http in &mut open {
+        assert_eq!(http.request("GET", "/v1/status/leader", b"").unwrap().status, 200);
+    }
+    running.reload(&json!({ "limits": { "http_max_conns_per_client": 3 } }));
+    assert_eq!(running.agent.http().request("GET", "/v1/status/leader", b"").unwrap().status, 429);
+    let shown = open[0].request("GET", "/v1/agent/self", b"").unwrap().json();
+    assert_eq!(shown["DebugConfig"]["HTTPMaxConnsPerClient"], 3);
+    fs::write(&running.file, "{}").unwrap();
+    assert_eq!(open[0].request("PUT", "/v1/agent/reload", b"").unwrap().status, 200);
+    assert_eq!(running.agent.http().request("GET", "/v1/status/leader", b"").unwrap().status, 200);
+}
+
+#[test]
+fn changed_files_are_reloaded_automatically_and_a_broken_one_changes_nothing() {
+    let config = |rack: &str| json!({ "auto_reload_config": true, "node_meta": { "rack": rack } });
+    let running = Configured::start(&config("1"));
+    let wait_for_rack = |rack: &str| {
+        until(&format!("the catalog has rack {rack}"), || {
+            (running.agent.get("/v1/catalog/node/n").json()["Node"]["Meta"]["rack"] == rack).then_some(())
+        });
+    };
+    wait_for_rack("1");
+    fs::write(&running.file, "{").unwrap();
+    until("the error is logged", || running.agent.output().contains("reload failed").then_some(()));
+    wait_for_rack("1");
+    fs::write(&running.file, config("2").to_string()).unwrap();
+    wait_for_rack("2");
+}
+
+#[test]
+fn output_of_a_watch_handler_goes_through_the_log() {
+    let watch = json!({ "type": "nodes", "handler": "echo plain words; echo more words >&2" });
+    let running = Configured::start(&json!({}));
+    running.reload(&json!({ "watches": [watch] }));
+    for words in ["plain words", "more words"] {
+        let line = format!("[INFO] watch: handler output: {words}");
+        until("the output is logged", || running.agent.output().contains(&line).then_some(()));
+    }
+}
