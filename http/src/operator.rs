@@ -396,7 +396,7 @@ mod tests {
         let read = |body: &str| settings(body.as_bytes());
         assert_eq!(read("{}").unwrap(), Autopilot::default());
         let all = r#"{"CleanupDeadServers": false, "LastContactThreshold": "1.5s", "maxtrailinglogs": 7,
-            "ServerStabilizationTime": 20000000000, "RedundancyZoneTag": "x", "CreateIndex": 4, "Other": [1]}"#;
+            "ServerStabilizationTime": 20000000000, "RedundancyZoneTag": "", "CreateIndex": 4, "Other": [1]}"#;
         let expected = Autopilot {
             cleanup_dead_servers: false,
             last_contact_threshold: Duration::from_millis(1500),
@@ -408,6 +408,8 @@ mod tests {
         assert_eq!(read(r#"{"MaxTrailingLogs": null}"#).unwrap(), Autopilot::default());
         for (wrong, why) in [
             ("", "EOF"),
+            (r#"{"RedundancyZoneTag": "zone"}"#, "RedundancyZoneTag must be empty"),
+            (r#"{"DisableUpgradeMigration": true}"#, "DisableUpgradeMigration must be false"),
             ("{", "EOF"),
             ("[]", "invalid type"),
             ("{} x", "trailing characters"),
@@ -481,7 +483,7 @@ mod tests {
             "{\"Healthy\":false,\"FailureTolerance\":0,\"Servers\":[{\
              \"ID\":\"00000000-0000-0000-0000-000000000007\",\"Name\":\"a\",\"Address\":\"10.0.0.1:8300\",\
              \"SerfStatus\":\"failed\",\"Version\":\"\",\"Leader\":false,\"LastContact\":\"1.5s\",\"LastTerm\":3,\
-             \"LastIndex\":9,\"Healthy\":false,\"Voter\":true,\"StableSince\":\"2016-11-24T15:06:40Z\"}]}"
+             \"LastIndex\":9,\"Healthy\":false,\"Voter\":true,\"StableSince\":\"2016-11-24T15:06:40Z\"}],\"Writes\":\"at-risk\"}"
         );
     }
 }

@@ -155,7 +155,7 @@ pub(crate) static SUBJECTS: &[(&str, &[Route])] = &[
         row("PUT", "agent/leave", agent::leave, "", "`agent` write (v8)", "guide/operating.md#stopping-an-agent",
             "Leaves the cluster and stops the agent."),
         row("PUT", "agent/reload", process::reload, "", "`agent` write (v8)", "guide/operating.md#configuration",
-            "Reads the agent's configuration files again."),
+            "Reads the agent's configuration files again. Returns `RestartRequired` if changed settings need a restart."),
         row("PUT", "agent/maintenance", agent::maintain, "enable reason", "`node` write (v8)", "guide/services.md#checks",
             "`?enable=true` takes all services of the node out of use by a critical check. `?enable=false` removes that check."),
         row("GET", "agent/monitor", process::monitor, "loglevel logjson", "`agent` read (v8)", "guide/monitoring.md",

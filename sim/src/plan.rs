@@ -397,7 +397,7 @@ mod tests {
         let faults = |plan: Plan| plan.faults.into_iter().map(|fault| fault.fault.name()).collect::<Vec<_>>();
         let sizes: BTreeSet<usize> = drawn("kv").map(|plan| plan.hosts.len()).collect();
         assert!(sizes.into_iter().eq(1..=7));
-        let of_machines: BTreeSet<&str> = drawn("kv").flat_map(faults).collect();
+        let of_machines: BTreeSet<&str> = drawn("kv").chain(drawn("operations")).flat_map(faults).collect();
         let needs_no_others = |kind: &&&Kind| matches!(kind.needs, Needs::Nothing | Needs::Encryption);
         let expected = KINDS.iter().filter(needs_no_others).map(|kind| kind.name);
         assert_eq!(of_machines, expected.collect());

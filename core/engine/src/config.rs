@@ -678,3 +678,15 @@ impl Default for Limits {
         }
     }
 }
+
+impl crate::api::agent::Reloadable {
+    /// Returns the reloadable settings of a configuration.
+    #[must_use]
+    pub fn of(config: &Config) -> Self {
+        Self {
+            tokens: config.acl.agent_tokens().collect(),
+            node_meta: config.local.node_meta.clone(),
+            dns_recursors: config.settings.dns_recursors.clone(),
+        }
+    }
+}

@@ -92,6 +92,8 @@ impl Raft {
         if round > progress.round && round <= leader.rounds.current {
             progress.round = round;
             self.confirm_rounds();
+            // What was sent before that heartbeat and is still unanswered has been lost.
+            self.retry_stalled();
         }
     }
 

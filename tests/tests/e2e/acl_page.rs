@@ -93,7 +93,9 @@ fn only_the_reset_opens_the_bootstrap_again() {
     let file = path.join(NAMES[0]).join("acl-bootstrap-reset");
     for (written, status) in [(index + 1, 403), (index, 200), (index, 403)] {
         fs::write(&file, format!("{written}\r\n")).unwrap();
-        assert_eq!(bootstrap(&agent).status, status, "{written}");
+        let answer = bootstrap(&agent);
+        assert_eq!(answer.status, status, "{written}");
+        assert!(status == 200 || answer.text().contains(&format!("the file has {written} ")), "{}", answer.text());
         until("a file that has counted is gone", || (status == 403 || !file.exists()).then_some(()));
     }
 }

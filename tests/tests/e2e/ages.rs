@@ -77,6 +77,26 @@ const TABLE: &[Row] = &[
         request: "GET /v1/catalog/service/web?tag=blue&tag=green&token=root", answer: (200, "[]"),
     },
     Row {
+        subject: "`agent/services` on a server", lictor: "lists the service `consul`, which cannot be deregistered",
+        other: "1.10: not listed", source: Source::OldClients,
+        request: "GET /v1/agent/services?token=root", answer: (200, "consul"),
+    },
+    Row {
+        subject: "`acl/list`", lictor: "lists the anonymous token",
+        other: "1.10: not listed with the `acl` object", source: Source::OldClients,
+        request: "GET /v1/acl/list?token=root", answer: (200, "anonymous"),
+    },
+    Row {
+        subject: "`event/list` with `node`, `service` or `tag`", lictor: "lists only events whose filters match",
+        other: "1.7.3 and 1.10: the parameters are ignored", source: Source::Documents,
+        request: "GET /v1/event/list?service=nobody&token=root", answer: (200, "[]"),
+    },
+    Row {
+        subject: "a session in a response", lictor: "has `Checks` beside `NodeChecks`, and `[]` for no checks",
+        other: "1.10: no `Checks`, and `null`", source: Source::Documents,
+        request: "GET /v1/session/list?token=root", answer: (200, "\"Checks\""),
+    },
+    Row {
         subject: "a key that may not be read", lictor: "403 with the `acl` object; 404 with `acl_datacenter`",
         other: "0.7.2: 404", source: Source::Today,
         request: "GET /v1/kv/secret", answer: (403, "Permission denied"),
@@ -95,6 +115,7 @@ fn each_contradiction_is_decided_as_the_table_says() {
     agent.put("/v1/catalog/register?token=root", far.to_string().as_bytes());
     let check = br#"{"Name": "ttl", "TTL": "1h"}"#;
     assert_eq!(agent.ask("PUT", "/v1/agent/check/register?token=root", check).status, 200);
+    assert_eq!(agent.ask("PUT", "/v1/event/fire/deploy?token=root", b"").status, 200);
     for Row { subject, request, answer: (status, text), .. } in TABLE {
         let mut words = request.splitn(3, ' ');
         let [method, target, body] = [(); 3].map(|()| words.next().unwrap_or_default());

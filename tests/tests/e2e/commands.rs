@@ -135,7 +135,7 @@ fn slashes_too_many_do_no_harm_to_who_reads() {
     assert_eq!(stdout(&run(&agent, &["kv", "get", "-recurse", "a//"])), "a/b:1\n");
     assert_eq!(stdout(&run(&agent, &["kv", "get", "-keys", "-separator=", "a//"])), "a/b\n");
     let missing = run(&agent, &["kv", "get", "a//c"]);
-    assert_eq!((missing.status.code(), &*missing.stderr), (Some(1), &b"Error! No key exists at: a//c\n"[..]));
+    assert_eq!((missing.status.code(), &*missing.stderr), (Some(1), &b"Error! No key exists at: a/c\n"[..]));
 }
 
 #[test]

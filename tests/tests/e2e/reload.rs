@@ -23,7 +23,8 @@ impl Configured {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("agent.json");
         fs::write(&file, config.to_string()).unwrap();
-        let agent = Agent::start(&["-dev", "-node=n", &format!("-config-dir={}", directory.path().display())]);
+        let agent =
+            Agent::start(&["-dev", "-node=n", "-dns-port=0", &format!("-config-dir={}", directory.path().display())]);
         Self { agent, file, _directory: directory }
     }
 
@@ -60,7 +61,8 @@ fn reload_changes_dns_settings_but_not_the_domain() {
     if !has_dig() {
         return;
     }
-    let (running, other) = (Configured::start(&json!({})), Agent::start(&["-dev", "-node=far", "-domain=example"]));
+    let (running, other) =
+        (Configured::start(&json!({})), Agent::start(&["-dev", "-node=far", "-dns-port=0", "-domain=example"]));
     register(&running.agent, "web", 0, "passing");
     register(&running.agent, "web", 1, "warning");
     let answers = |question: &str| {

@@ -126,18 +126,6 @@ pub struct Reloadable {
     pub dns_recursors: Vec<String>,
 }
 
-impl Reloadable {
-    /// Returns the reloadable settings of a configuration.
-    #[must_use]
-    pub fn of(config: &crate::config::Config) -> Self {
-        Self {
-            tokens: config.acl.agent_tokens().collect(),
-            node_meta: config.local.node_meta.clone(),
-            dns_recursors: config.settings.dns_recursors.clone(),
-        }
-    }
-}
-
 impl Request {
     /// Returns whether the request changes nothing.
     #[must_use]

@@ -36,7 +36,13 @@ fn content(token: &Token) -> impl PartialEq {
 /// Returns a token as this version of the protocol stores it, unless it could allow more then.
 fn fit(token: &Arc<Token>, version: Protocol) -> Option<Arc<Token>> {
     if version >= Protocol::V9 {
-        return Some(Arc::clone(token));
+        let mut token = Arc::clone(token);
+        if version < Protocol::V10
+            && let Some(details) = &mut Arc::make_mut(&mut token).details
+        {
+            details.spelling = crate::api::acl::Spelling::default();
+        }
+        return Some(token);
     }
     let is_plain = token.syntax == Syntax::TOKEN && token.expires().is_none();
     is_plain.then(|| Arc::new(Token { details: None, ..Token::clone(token) }))

@@ -331,16 +331,26 @@ fn transfer_to_a_silent_follower_is_dropped() {
         let prev = server.agent.raft().log().last().index;
         server.hear_from(3, 2, MessageKind::Rejected { prev, hint: Position::START });
     };
-    rejected(&mut server);
-    server.lead(1);
-    rejected(&mut server);
+    let answer_heartbeat = |server: &mut Server| {
+        let round = server.sent.iter().rev().find_map(|sent| match sent {
+            MessageKind::Heartbeat { round, .. } => Some(*round),
+            _ => None,
+        });
+        server.hear_from(3, 2, MessageKind::HeartbeatReply { round: round.unwrap(), hampered: false });
+    };
+    // The leader sends nothing again until a later heartbeat is answered.
+    for _ in 0..2 {
+        answer_heartbeat(&mut server);
+        rejected(&mut server);
+        server.lead(1);
+    }
     assert_eq!(server.agent.storage.snapshots.sending(), 1);
-    server.lead(8);
+    server.lead(7);
     assert_eq!(server.agent.storage.snapshots.sending(), 1);
     server.lead(3);
     assert_eq!(server.agent.storage.snapshots.sending(), 0);
     // It is back.
-    server.hear_from(3, 2, MessageKind::HeartbeatReply { round: crate::id::Round(1), hampered: false });
+    answer_heartbeat(&mut server);
     assert_eq!(server.agent.storage.snapshots.sending(), 1);
 }
 

@@ -163,7 +163,7 @@ pub(crate) fn needed<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> Protoc
     entries.into_iter().map(version).max().unwrap_or_default()
 }
 
-/// Returns the protocol that an entry puts in force, if it is an upgrade. The command itself needs only protocol 8.
+/// Returns the protocol that an entry puts in force, if it is an upgrade to protocol 8 or 9. Later upgrades are encoded in their own version.
 fn upgrade_in(entry: &Entry) -> Option<Protocol> {
     let Payload::Command(bytes) = &entry.payload else { return None };
     match (Command::version_of(bytes) == Protocol::V8).then(|| Command::decode(bytes, Protocol::NEWEST))? {

@@ -92,7 +92,8 @@ impl Writer {
         if self.version >= since {
             value.write(self);
         } else if *value != T::default() {
-            self.miss(since);
+            // The value may have fields of an even later version.
+            self.miss(since.max(needed(value)));
         }
     }
 

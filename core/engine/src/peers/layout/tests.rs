@@ -1,5 +1,7 @@
 //! Messages and commands are what released agents read and write.
 
+use std::collections::BTreeSet;
+
 use lictor_samples::{assert_same, each_variant};
 
 use super::*;
@@ -26,9 +28,17 @@ fn in_version<T: Layout>(value: &T, version: Protocol) -> Option<(Vec<u8>, bool)
 
 /// Returns a value of each variant that a version has, without what later ones have added.
 fn known_in<T: Layout + serde::de::DeserializeOwned>(version: Protocol) -> impl Iterator<Item = (String, T)> {
-    each_variant::<T>().into_iter().filter_map(move |(name, value)| {
+    let mut seen = BTreeSet::new();
+    each_variant::<T>().into_iter().filter_map(move |(mut name, value)| {
         let known =
             read(&in_version(&value, version)?.0, version).unwrap_or_else(|_| panic!("{name} does not come back"));
+        // The variants within a health report are those of fields that protocol 10 has added.
+        if let Some(at) = name.find("/Ok/Health/").filter(|_| version < Protocol::V10) {
+            name.truncate(at + "/Ok/Health".len());
+        }
+        if !seen.insert(name.clone()) {
+            return None;
+        }
         Some((name, if version == Protocol::NEWEST { value } else { known }))
     })
 }

@@ -14,7 +14,14 @@ const LATER: u8 = 14;
 pub(crate) fn encode(command: &Command) -> (Vec<u8>, Protocol) {
     let mut out = Writer::new(Vec::with_capacity(128), Protocol::default());
     command.write(&mut out);
-    match out.finish() {
+    let mut written = out.finish();
+    // This marks the log, so that release 0.2.0 refuses it. That release would put a version in force that it does not know.
+    if let Command::Upgrade { to } = command
+        && (Protocol::V10..=Protocol::NEWEST).contains(to)
+    {
+        written.lacks = Some(*to);
+    }
+    match written {
         Written { bytes, lacks: None, .. } => (bytes, Protocol::default()),
         Written { mut bytes, lacks: Some(needed), .. } => {
             bytes.clear();

@@ -118,6 +118,12 @@ fn service_token_does_not_mark_a_node_with_an_agents_id_as_a_member() {
     set_token(&mut world, "web", r#"service "web" { policy = "write" }"#);
     let catalog::Request::Register(mut registration) = instance("external", "web", "up") else { unreachable!() };
     registration.node.id = world.agent(1).store().node("n9").unwrap().id.clone();
+    let refused = world.ask_as(1, ROOT, catalog::Request::Register(registration.clone()));
+    assert!(matches!(refused, Err(Error::BadDefinition(_))), "the ID is that of a live agent: {refused:?}");
+    // An earlier release may have stored such a node.
+    let set = CatalogOp { verb: CatalogVerb::Set, record: Record::Node(registration.node.clone().into()) };
+    let stored = txn::Request { ops: vec![txn::Op::Catalog(set)], read: Default::default() };
+    world.ask_as(1, ROOT, stored).unwrap();
     assert_eq!(world.ask_as(1, ROOT, catalog::Request::Register(registration.clone())), DONE);
     // An agent marks its own node when it forwards a registration that has its ID.
     let serf = Deregistration { node: "external".to_owned(), check_id: "serfHealth".to_owned(), ..Default::default() };

@@ -3,6 +3,7 @@
 use lictor_core::api::operator::{Health, Problem, Request, Writes};
 use lictor_core::api::{Consistency, Error, Reply, Response};
 use lictor_core::error::CommitFailure;
+use lictor_core::time::Duration;
 
 use crate::world::{DONE, SECOND, World, client, get, peer_id, put, value};
 
@@ -77,7 +78,7 @@ fn writes_fail_when_the_disks_of_all_followers_hang() {
     assert!(matches!(error, Error::CannotCommit { cause: CommitFailure::Stalled(_), is_in_log: true }), "{error:?}");
     assert_eq!(health(&mut world).writes(), Writes::Failing);
     assert!(!world.put(CLIENT, "k", "3").unwrap_err().is_outcome_unknown(), "further writes are refused at once");
-    world.end_faults();
+    followers.into_iter().for_each(|n| world.delay_disk(n, Duration::ZERO));
     wait_for_writes(&mut world);
 }
 

@@ -40,6 +40,8 @@ fn follower_holds_writes_once_its_connection_to_the_leader_has_ended() {
         let (leader, follower) = (world.leader().unwrap(), world.follower());
         assert_eq!(world.put(follower, "k", "1"), DONE);
         world.crash(leader);
+        // The leader's last messages arrive before the end of its connection.
+        world.run(SECOND / 100);
         world.input(follower, Input::Disconnected { to: address(leader), unsent: Vec::new() });
         assert_eq!(world.put(follower, "k", "2"), DONE, "seed {seed}");
     }

@@ -178,7 +178,7 @@ impl Targets<'_> {
     }
 
     fn agent(&mut self) -> agent::Request {
-        match self.rng.below(18) {
+        match self.rng.below(19) {
             0 => agent::Request::AgentInfo,
             1 | 2 => agent::Request::Members { wan: self.rng.one_in(3) },
             3 | 4 => agent::Request::Services,
@@ -195,6 +195,7 @@ impl Targets<'_> {
             12 => agent::Request::StepDown,
             13 => agent::Request::Redefine(Box::default()),
             14 => agent::Request::SetLogLevel("trace".to_owned()),
+            18 => agent::Request::Reconfigure(Box::default()),
             _ => agent::Request::Service { id: self.local_service_id(), known: String::new(), wait: None },
         }
     }
