@@ -202,7 +202,7 @@ impl Agent {
                      docs/guide/security.md shows"
                 );
             }
-            self.watches.set(self.plan.given.0.watches.as_deref().unwrap_or_default());
+            self.watches.set(self.plan.given.0.watches.as_deref().unwrap_or_default(), false);
             notify::tell(State::Ready);
             end = Some(self.wait_for_end(&mut ending).await);
         }
@@ -290,7 +290,8 @@ impl Agent {
                 Signal::HUP => {
                     say(&format!("==> Caught signal: {}", signal_name(signal)));
                     say("==> Reloading configuration...");
-                    self.reload_or_warn().await;
+                    // An error is logged.
+                    let _ = self.reload().await;
                 }
                 _ => {}
             }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use lictor_core::api::agent::{Reloadable, Request};
 use lictor_core::api::{Call, Response};
+use lictor_core::registrations::check_definitions;
 use lictor_runtime::descriptors::http_connections;
 use tracing::{info, warn};
 
@@ -20,15 +21,11 @@ impl Agent {
     pub(super) async fn reload(&mut self) -> Result<Vec<String>, String> {
         notify::tell(State::Reloading);
         let reloaded = self.try_reload().await;
-        notify::tell(State::Ready);
-        reloaded
-    }
-
-    /// Reloads when there is no client to receive an error.
-    pub(super) async fn reload_or_warn(&mut self) {
-        if let Err(why) = self.reload().await {
+        if let Err(why) = &reloaded {
             warn!("agent: reload failed, the configuration stays as it was: {why}");
         }
+        notify::tell(State::Ready);
+        reloaded
     }
 
     /// Reloads if a configuration file or a certificate has changed.
@@ -36,30 +33,38 @@ impl Agent {
         let sources = self.changes.sources().clone();
         if self.changes.poll(beside(move || sources.current()).await) {
             info!("agent: reloading, because a configuration file or a certificate has changed");
-            self.reload_or_warn().await;
+            // An error is logged.
+            let _ = self.reload().await;
         }
     }
 
     async fn try_reload(&mut self) -> Result<Vec<String>, String> {
         let (args, certificates) = (self.args.clone(), self.running.certificates.clone());
+        let started = self.plan.clone();
         let read = move || {
             let plan = args.plan()?;
+            // Nothing may change before all that can fail has been checked.
+            check_definitions(&plan.core.local.definitions, &started.core.local).map_err(|error| error.to_string())?;
             certificates.reload(&plan)?;
             Ok::<_, String>(plan)
         };
         let plan = beside(read).await?;
-        self.call(Request::Redefine(Box::new(plan.core.local.definitions.clone()))).await?;
+        let default_token = || self.running.handle().view().config().acl.token.clone();
+        let token_before = default_token();
+        // The tokens come first, as new services may need them.
         if self.call(Request::Reconfigure(Box::new(Reloadable::of(&plan.core)))).await? == Response::Done(false) {
             warn!(
                 "agent: a changed token in the configuration has no effect, because a token that was set through the \
                  API is stored (acl.enable_token_persistence): replace it with lictor acl set-agent-token"
             );
         }
+        self.call(Request::Redefine(Box::new(plan.core.local.definitions.clone()))).await?;
+        let has_new_token = default_token() != token_before;
         self.call(Request::SetLogLevel(plan.core.settings.log_level.clone())).await?;
         self.log.set_level(plan.log_level);
         self.apply_to_listeners(&plan);
         self.running.debug_config.reload(&plan.given.0);
-        self.watches.set(plan.given.0.watches.as_deref().unwrap_or_default());
+        self.watches.set(plan.given.0.watches.as_deref().unwrap_or_default(), has_new_token);
         self.running.metrics.reload(plan.telemetry);
         self.changes = ChangeDetector::new(plan.sources);
         let need_restart = self.plan.given.0.changed(&plan.given.0);
@@ -67,7 +72,7 @@ impl Agent {
             warn!("agent: these settings change only with a restart: {}", need_restart.join(", "));
         }
         info!("agent: configuration reloaded, the log level is {}", plan.core.settings.log_level);
-        Ok(need_restart.into_iter().map(str::to_owned).collect())
+        Ok(need_restart)
     }
 
     /// Applies the DNS settings and the connection limits.

@@ -41,11 +41,13 @@ impl Watches {
     }
 
     /// Replaces the running watches by these. Unchanged watches go on, and the handler of a removed one may finish.
-    pub(super) fn set(&mut self, definitions: &[Definition]) {
+    /// If the agent `has_new_token` as its default, the watches that use that token start again.
+    pub(super) fn set(&mut self, definitions: &[Definition], has_new_token: bool) {
         while self.tasks.try_join_next().is_some() {}
         let (mut removed, mut added) = (std::mem::take(&mut self.running), Vec::new());
         for definition in definitions {
-            match removed.iter().position(|watch| watch.definition == *definition) {
+            let is_outdated = has_new_token && definition.token.is_none();
+            match removed.iter().position(|watch| watch.definition == *definition).filter(|_| !is_outdated) {
                 Some(at) => self.running.push(removed.remove(at)),
                 None => added.push(definition.clone()),
             }

@@ -332,7 +332,10 @@ pub enum PoolEvent {
     },
     /// Most members know another agent by this agent's name, and that agent answers to it. This agent is out of the
     /// pool and silent, and ends ([`Notice::is_fatal`]).
-    #[error("the node name {name} belongs to the agent at {holder}: give this one another name")]
+    #[error(
+        "the node name {name} belongs to the agent at {holder}: give this one another name, and an empty data directory if it is a \
+         clone of that agent"
+    )]
     NameLost {
         /// This agent's name.
         name: String,

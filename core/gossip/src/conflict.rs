@@ -81,6 +81,18 @@ impl Gossip {
         }
     }
 
+    /// Returns whether this member has joined lately and may be a copy of another one, or is out of the pool. Until that
+    /// is settled, its owner must not act for the node.
+    #[must_use]
+    pub fn is_contested(&self) -> bool {
+        self.phase == Phase::Gone || self.vote.is_some() && self.is_new()
+    }
+
+    /// Returns whether others may still take a previous run of this agent for alive.
+    fn is_new(&self) -> bool {
+        self.first_contact.is_none_or(|met| self.now.since(met) < PREVIOUS_RUN_TIMEOUT)
+    }
+
     /// Returns whether a claim about us in this incarnation must not be refuted now: it may be about another run of
     /// this agent, and we do not know yet whether that goes on.
     pub(super) fn defers_refutation(&mut self, incarnation: Incarnation) -> bool {
@@ -127,8 +139,7 @@ impl Gossip {
 
     fn end_vote(&mut self) {
         let Some(vote) = self.vote.take().filter(|_| self.phase == Phase::Active) else { return };
-        let is_new = self.first_contact.is_none_or(|met| self.now.since(met) < PREVIOUS_RUN_TIMEOUT);
-        if let Some(previous_run) = vote.previous_run.filter(|_| is_new && !vote.rival_answers) {
+        if let Some(previous_run) = vote.previous_run.filter(|_| self.is_new() && !vote.rival_answers) {
             return self.raise_incarnation(previous_run);
         }
         let votes_for_rival = vote.asked.values().filter(|known| **known == Some(vote.rival)).count();

@@ -162,6 +162,15 @@ impl Progress {
         self.has_unanswered() && self.trailing_round.is_none_or(|trailing| self.round < trailing)
     }
 
+    /// Gives the follower another `retry_timeout` to acknowledge what is unanswered.
+    pub(super) fn restart_timeout(&mut self, now: Instant, retry_timeout: Duration) {
+        match &mut self.mode {
+            Mode::Probe { paused_until } => *paused_until = now + retry_timeout,
+            Mode::Replicate { .. } => self.stalled_since = now,
+            Mode::Snapshot(transfer) => transfer.iter_mut().for_each(|transfer| transfer.stalled_since = now),
+        }
+    }
+
     /// Returns whether a probe must wait, as the last one may still be on its way.
     pub(super) fn awaits_probe(&self) -> bool {
         matches!(self.mode, Mode::Probe { .. }) && self.may_be_in_transit()

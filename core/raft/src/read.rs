@@ -86,11 +86,18 @@ impl Raft {
     }
 
     pub(super) fn handle_heartbeat_reply(&mut self, from: PeerId, round: Round, hampered: bool) {
+        let retry_timeout = self.retry_timeout();
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.progress.get_mut(&from) else { return };
         progress.able = !hampered;
         if round > progress.round && round <= leader.rounds.current {
+            let was_in_transit = progress.may_be_in_transit();
             progress.round = round;
+            // A late reply shows a queue on the link. What was ahead of the heartbeat has only just arrived, and its
+            // acknowledgement waits for the follower's disk.
+            if was_in_transit && !progress.may_be_in_transit() && round < leader.rounds.current {
+                progress.restart_timeout(self.now, retry_timeout);
+            }
             self.confirm_rounds();
             // What was sent before that heartbeat and is still unanswered has been lost.
             self.retry_stalled();

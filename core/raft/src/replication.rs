@@ -26,7 +26,7 @@ impl Raft {
     }
 
     /// Returns how long to wait for an answer before a message is repeated.
-    fn retry_timeout(&self) -> Duration {
+    pub(super) fn retry_timeout(&self) -> Duration {
         self.config.election_timeout / 2
     }
 

@@ -115,7 +115,7 @@ fn seal(json: &mut Value, rules: &str, created: Index, modified: Index) {
     json["ModifyIndex"] = modified.0.into();
 }
 
-pub(super) fn time(time: Duration) -> String {
+pub(crate) fn time(time: Duration) -> String {
     if time.is_zero() {
         super::NEVER.to_owned()
     } else {

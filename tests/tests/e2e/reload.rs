@@ -50,10 +50,13 @@ fn reload_changes_tokens_and_names_what_needs_a_restart() {
     assert_eq!(write(), 403);
     assert_eq!((running.reload(&config("deny", ROOT)), write()), (String::new(), 200));
     let said = running.reload(&config("allow", ""));
-    assert_eq!(said, "These settings have changed, and take effect only after a restart: acl_default_policy\n");
+    assert_eq!(
+        said,
+        "These settings have changed, and take effect only after a restart: acl_default_policy (acl.default_policy)\n"
+    );
     assert_eq!(write(), 403);
     let answer = ask(&running.agent, ROOT, "PUT", "/v1/agent/reload", "");
-    assert_eq!(answer.json(), json!({ "RestartRequired": ["acl_default_policy"] }));
+    assert_eq!(answer.json(), json!({ "RestartRequired": ["acl_default_policy (acl.default_policy)"] }));
 }
 
 #[test]
@@ -122,4 +125,17 @@ fn output_of_a_watch_handler_goes_through_the_log() {
         let line = format!("[INFO] watch: handler output: {words}");
         until("the output is logged", || running.agent.output().contains(&line).then_some(()));
     }
+}
+
+#[test]
+fn watch_without_a_token_follows_the_default_token() {
+    let config = |default: &str| {
+        let acl = json!({ "enabled": true, "default_policy": "deny", "tokens": { "initial_management": ROOT, "default": default } });
+        json!({ "acl": acl, "watches": [{ "type": "services", "handler": "tr -d ' \\n'" }] })
+    };
+    let running = Configured::start(&config(""));
+    let wait_for = |text: &str| until(text, || running.agent.output().contains(text).then_some(()));
+    wait_for("handler output: {}");
+    running.reload(&config(ROOT));
+    wait_for("handler output: {\"consul\"");
 }

@@ -64,10 +64,14 @@ impl PartialConfig {
         Ok(())
     }
 
-    /// Returns the keys of settings that differ from `other` and need a restart.
-    pub(crate) fn changed(&self, other: &Self) -> Vec<&'static str> {
+    /// Returns the keys of settings that differ from `other` and need a restart. A key's newer name follows in parentheses.
+    pub(crate) fn changed(&self, other: &Self) -> Vec<String> {
         let changed = SETTINGS.iter().filter(|setting| !setting.is_reloaded && !(setting.is_same)(self, other));
-        changed.map(Setting::key).collect()
+        let name = |setting: &Setting| match setting.keys[1..].iter().rfind(|key| key.contains('.')) {
+            Some(newer) if !setting.key().contains('.') => format!("{} ({newer})", setting.key()),
+            _ => setting.key().to_owned(),
+        };
+        changed.map(name).collect()
     }
 }
 

@@ -84,8 +84,9 @@ impl Agent {
     pub(super) fn poll_services(&mut self) {
         let (now, is_leaving) = (self.cx.now, self.membership.is_leaving());
         self.services.registrations.note_cluster(self.membership.gossip.live());
-        // The leader removes the node of an agent that has left from the catalog: it must not come back.
-        self.services.registrations.set_silent(is_leaving);
+        // The leader removes the node of an agent that has left from the catalog: it must not come back. A clone of another
+        // agent would overwrite that agent's node.
+        self.services.registrations.set_silent(is_leaving || self.membership.gossip.is_contested());
         self.services.registrations.close_batch(now);
         self.services.poll_registrations(&mut self.cx);
         self.poll_tokens();

@@ -67,6 +67,7 @@ impl Tokens {
             if token.accessor_id.contains(|c: char| c.is_ascii_uppercase()) {
                 spelling.accessor.clone_from(&token.accessor_id);
             }
+            spelling.expires = token.expiration_time.with_zone().unwrap_or_default();
             let details = TokenDetails {
                 spelling,
                 accessor: if token.accessor_id.is_empty() { bare.accessor() } else { uuid(&token.accessor_id)? },
@@ -205,18 +206,21 @@ fn later_fields(token: &Token) -> Fields<'_> {
         details.grants.policies.push(GLOBAL_MANAGEMENT.into());
     }
     let is_older = token.kind == Kind::Management || !token.rules.is_empty();
-    let time = |time| Value::Binary(Time(time).encode());
+    let Spelling { accessor: written, expires: written_time, .. } = &details.spelling;
+    let accessor = if written.parse() == Ok(token.accessor()) { written.clone() } else { token.accessor().to_string() };
+    let created = Time(Some(details.created).filter(|time| !time.is_zero()), 0);
+    let expires = details.expires.map(|at| Time::in_zone_of(at, written_time));
     let mut fields = grant_fields(&details.grants);
     fields.extend([
-        ("AccessorID", Value::Owned(token.accessor().to_string())),
+        ("AccessorID", Value::Owned(accessor)),
         ("SecretID", (&token.id).into()),
         ("Description", (&token.name).into()),
         ("Type", Value::Owned(if is_older { token.kind.to_string() } else { String::new() })),
         ("Rules", (&token.rules).into()),
         ("Roles", link_values(&details.grants.roles)),
         ("Local", details.local_to.is_some().into()),
-        ("CreateTime", time(Some(details.created).filter(|time| !time.is_zero()))),
-        ("ExpirationTime", details.expires.map_or(Value::Nil, |at| time(Some(at)))),
+        ("CreateTime", Value::Binary(created.encode())),
+        ("ExpirationTime", expires.map_or(Value::Nil, |at| Value::Binary(at.encode()))),
     ]);
     fields
 }

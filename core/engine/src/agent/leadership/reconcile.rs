@@ -233,6 +233,10 @@ impl Reconcile {
         }
         match member.status() {
             Status::Alive | Status::Leaving => live(member, config, store),
+            // The agent was renamed.
+            Status::Failed if member.tags.get("id").is_some_and(|id| gossip.member_with_id(id).is_some()) => {
+                deregister(store, name, member.tags.get("id")).filter(|_| !has_namesake(name, gossip))
+            }
             Status::Failed => failed(member, store).filter(|_| !has_namesake(name, gossip)),
             // A leader does not deregister itself.
             Status::Left if name == config.name => None,

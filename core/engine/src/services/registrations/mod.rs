@@ -242,7 +242,7 @@ impl Registrations {
         }
     }
 
-    /// Pauses or resumes anti-entropy. It pauses when the agent is about to leave.
+    /// Pauses or resumes anti-entropy. It pauses when the agent is about to leave, or may be a clone.
     pub const fn set_silent(&mut self, silent: bool) {
         self.is_sync_paused = silent || self.options.sync_interval.is_zero();
     }

@@ -59,6 +59,36 @@ fn copy_of_a_client_agent_leaves_no_node_in_the_catalog() {
 }
 
 #[test]
+fn copy_with_the_same_name_leaves_the_original_node_alone() {
+    for seed in 0..8 {
+        let mut world = World::three_servers(seed);
+        world.start(crate::world::client(4));
+        world.join(4, 1);
+        world.run(SECOND * 70);
+        let original = world.agent(1).store().node("n4").unwrap().clone();
+        world.start_copy_as(4, 9, "n4");
+        world.join(9, 1 + seed % 4);
+        world.wait_for("the copy stops", SECOND * 60, |world| !world.is_running(9));
+        world.run(SECOND * 5);
+        assert_eq!(world.agent(1).store().node("n4"), Some(&original), "seed {seed}");
+    }
+}
+
+#[test]
+fn renamed_agent_leaves_no_node_with_its_former_name() {
+    let mut world = World::three_servers(1);
+    world.start(crate::world::client(4));
+    world.join(4, 1);
+    world.run(SECOND * 10);
+    world.crash(4);
+    world.start(lictor_core::config::Config { name: "renamed".to_owned(), ..crate::world::client(4) });
+    world.join(4, 1);
+    world.wait_for("only the new name is in the catalog", SECOND * 90, |world| {
+        ["n4", "renamed"].map(|name| world.agent(1).store().node(name).is_some()) == [false, true]
+    });
+}
+
+#[test]
 fn candidate_gets_the_vote_of_a_server_that_does_not_know_it() {
     let mut world = World::three_servers(1);
     let (leader, behind) = (world.leader().unwrap(), world.follower());

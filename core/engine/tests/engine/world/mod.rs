@@ -98,10 +98,15 @@ impl World {
 
     /// Copies what the disk of a host holds to a new host, and starts an agent there under a name of its own.
     pub(crate) fn start_copy(&mut self, of: u64, n: u64) {
+        self.start_copy_as(of, n, &format!("n{n}"));
+    }
+
+    /// The same under any name.
+    pub(crate) fn start_copy_as(&mut self, of: u64, n: u64, name: &str) {
         let Host { config, disk, .. } = &self.hosts[&of];
         let (files, gossip) = (disk.files.clone(), config.gossip.clone());
         let gossip = lictor_core::config::Gossip { address: gossip_address(n), ..gossip };
-        let config = Config { name: format!("n{n}"), address: address(n), gossip, ..config.clone() };
+        let config = Config { name: name.to_owned(), address: address(n), gossip, ..config.clone() };
         self.hosts.entry(n).or_insert_with(|| Host::new(config.clone())).disk.files = files;
         self.start(config);
     }
