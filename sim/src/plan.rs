@@ -401,8 +401,11 @@ mod tests {
         let needs_no_others = |kind: &&&Kind| matches!(kind.needs, Needs::Nothing | Needs::Encryption);
         let expected = KINDS.iter().filter(needs_no_others).map(|kind| kind.name);
         assert_eq!(of_machines, expected.collect());
-        let all: BTreeSet<&str> =
-            ["kv", "members", "cluster", "outages", "wan"].into_iter().flat_map(drawn).flat_map(faults).collect();
+        let all: BTreeSet<&str> = ["kv", "members", "cluster", "outages", "wan", "operations"]
+            .into_iter()
+            .flat_map(drawn)
+            .flat_map(faults)
+            .collect();
         assert_eq!(all, KINDS.iter().map(|kind| kind.name).collect());
     }
 

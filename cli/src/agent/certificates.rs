@@ -15,33 +15,28 @@ pub(super) struct Certificates {
     pub(super) peers: Option<PeerTls>,
     /// For the HTTPS API; `None` if it is disabled.
     https: Option<Acceptor>,
-    /// Whether clients of the HTTPS API need a certificate.
-    verify_clients: bool,
 }
 
 impl Certificates {
     /// Loads the certificates of a plan, and checks that they suffice for its settings.
     pub(super) fn load(plan: &Plan) -> Result<Self, String> {
-        let Tls { files, policy, verify_clients, .. } = &plan.tls;
-        let no_settings = Policy { server_name: policy.server_name.clone(), ..Policy::default() };
-        let uses_tls = *files != Default::default() || *policy != no_settings;
+        let Tls { policy, verify_clients, .. } = &plan.tls;
         let (material, https_material) = load(plan)?;
-        let peers = uses_tls.then(|| PeerTls::new(policy.clone(), &material)).transpose();
+        let peers = uses_tls(&plan.tls).then(|| PeerTls::new(policy.clone(), &material)).transpose();
         let https = (!plan.https.is_empty()).then(|| https_material.server(*verify_clients)).transpose();
         Ok(Self {
             peers: peers.map_err(|error| error.to_string())?,
             https: https.map_err(|error| format!("HTTPS: {error}"))?.map(Acceptor::new),
-            verify_clients: *verify_clients,
         })
     }
 
-    /// Replaces the certificates by those of a new plan. Open connections stay. After an error nothing has changed.
+    /// Replaces the certificates and the `verify_*` settings by those of a new plan. Open connections stay. After an error nothing has changed.
     pub(super) fn reload(&self, plan: &Plan) -> Result<(), String> {
         let (material, https_material) = load(plan)?;
-        let https = self.https.as_ref().map(|acceptor| Ok((acceptor, https_material.server(self.verify_clients)?)));
+        let https = self.https.as_ref().map(|acceptor| Ok((acceptor, https_material.server(plan.tls.verify_clients)?)));
         let https = https.transpose().map_err(|error: lictor_runtime::tls::Error| format!("HTTPS: {error}"))?;
         if let Some(peers) = &self.peers {
-            peers.replace(&material).map_err(|error| error.to_string())?;
+            peers.replace_with(&plan.tls.policy, &material).map_err(|error| error.to_string())?;
         }
         if let Some((acceptor, config)) = https {
             acceptor.replace(config);
@@ -49,10 +44,20 @@ impl Certificates {
         Ok(())
     }
 
+    /// Returns whether a plan enables TLS between agents, although this agent has started without it. That needs a restart.
+    pub(super) fn needs_restart_for(&self, plan: &Plan) -> bool {
+        self.peers.is_none() && uses_tls(&plan.tls)
+    }
+
     /// Returns the handshake for HTTPS, if it is enabled.
     pub(super) fn handshake(&self) -> Option<Handshake> {
         self.https.clone().map(https::handshake)
     }
+}
+
+/// Returns whether there is any setting for TLS between agents.
+fn uses_tls(Tls { files, policy, .. }: &Tls) -> bool {
+    *files != Files::default() || *policy != Policy { server_name: policy.server_name.clone(), ..Policy::default() }
 }
 
 /// Loads the certificates for other agents, and those for HTTPS.

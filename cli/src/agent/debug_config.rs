@@ -7,6 +7,7 @@ use lictor_core::duration;
 use serde_json::{Map, Value, json};
 
 use super::settings::PartialConfig;
+use super::tls::Tls;
 
 /// The limit that clients can rely on without a setting. It is Consul's default.
 const CONNECTIONS_PER_CLIENT: usize = 200;
@@ -17,7 +18,7 @@ pub(super) struct DebugConfig(Arc<Mutex<Map<String, Value>>>);
 
 impl DebugConfig {
     /// Returns the keys for an agent that starts with these settings, and serves DNS at these addresses.
-    pub(super) fn new(config: &PartialConfig, dns: &[SocketAddr]) -> Result<Self, String> {
+    pub(super) fn new(config: &PartialConfig, tls: &Tls, dns: &[SocketAddr]) -> Result<Self, String> {
         let dns = ["tcp", "udp"].iter().flat_map(|protocol| dns.iter().map(move |at| format!("{protocol}://{at}")));
         let retention = duration::format(config.prometheus_retention_time()?);
         let telemetry = json!({
@@ -30,14 +31,19 @@ impl DebugConfig {
         });
         let keys = Self::default();
         keys.lock().extend([("DNSAddrs".to_owned(), dns.collect()), ("Telemetry".to_owned(), telemetry)]);
-        keys.reload(config);
+        keys.reload(config, tls);
         Ok(keys)
     }
 
     /// Updates the keys that a reload may change.
-    pub(super) fn reload(&self, config: &PartialConfig) {
+    pub(super) fn reload(&self, config: &PartialConfig, tls: &Tls) {
         let limit = config.http_max_conns_per_client.filter(|most| *most > 0).unwrap_or(CONNECTIONS_PER_CLIENT);
-        self.lock().insert("HTTPMaxConnsPerClient".to_owned(), limit.into());
+        let keys = [
+            ("HTTPMaxConnsPerClient", json!(limit)),
+            ("VerifyIncoming", json!(tls.policy.verify_incoming)),
+            ("VerifyOutgoing", json!(tls.policy.verify_outgoing)),
+        ];
+        self.lock().extend(keys.map(|(key, value)| (key.to_owned(), value)));
     }
 
     pub(super) fn keys(&self) -> Map<String, Value> {

@@ -63,11 +63,13 @@ impl Agent {
         self.call(Request::SetLogLevel(plan.core.settings.log_level.clone())).await?;
         self.log.set_level(plan.log_level);
         self.apply_to_listeners(&plan);
-        self.running.debug_config.reload(&plan.given.0);
+        let lacks_tls = self.running.certificates.needs_restart_for(&plan);
+        self.running.debug_config.reload(&plan.given.0, if lacks_tls { &self.plan.tls } else { &plan.tls });
         self.watches.set(plan.given.0.watches.as_deref().unwrap_or_default(), has_new_token);
         self.running.metrics.reload(plan.telemetry);
         self.changes = ChangeDetector::new(plan.sources);
-        let need_restart = self.plan.given.0.changed(&plan.given.0);
+        let mut need_restart = self.plan.given.0.changed(&plan.given.0);
+        need_restart.extend(lacks_tls.then(|| "tls (it was off when the agent started)".to_owned()));
         if !need_restart.is_empty() {
             warn!("agent: these settings change only with a restart: {}", need_restart.join(", "));
         }

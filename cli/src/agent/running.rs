@@ -86,7 +86,7 @@ impl Running {
         let has_keyring = config.gossip.encryption.key.is_some() || stored.is_some_and(|file| file.exists());
         let given = &plan.given.0;
         let served: Vec<SocketAddr> = names.iter().filter_map(|sockets| sockets.address().ok()).collect();
-        let debug_config = DebugConfig::new(given, &served)?;
+        let debug_config = DebugConfig::new(given, &plan.tls, &served)?;
         let denies = config.acl.is_on() && config.acl.by_default == DefaultPolicy::Deny;
         let default_policy =
             ("X-Consul-Default-ACL-Policy".to_owned(), if denies { "deny" } else { "allow" }.to_owned());

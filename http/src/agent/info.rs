@@ -22,8 +22,13 @@ pub(crate) fn agent_info(info: &AgentInfo, own: Option<&Own>) -> Value {
     member["Tags"]["segment"] = "".into();
     let mut debug = debug_config(&info.config, own);
     debug["SerfAdvertiseAddrLAN"] = format!("tcp://{}", SocketAddr::new(info.member.address, info.member.port)).into();
+    let mut config = config(&info.config, &own.tls);
+    // A reload may have changed these.
+    for key in ["VerifyIncoming", "VerifyOutgoing"] {
+        config[key] = debug[key].clone();
+    }
     json!({
-        "Config": config(&info.config, &own.tls),
+        "Config": config,
         "DebugConfig": debug,
         "Coord": CoordinateJson::from(&info.coordinate),
         "Member": member,

@@ -89,8 +89,8 @@ async fn unhealthy_cluster_has_status_429() {
         let server = Server::start(move |_| ready(reply.clone() as Reply));
         let answer = server.client().get("/v1/operator/autopilot/health").await;
         assert_eq!(answer.status, status);
-        let healthy =
-            format!("{{\"Healthy\":{},\"FailureTolerance\":0,\"Servers\":[],\"Writes\":\"at-risk\"}}", status == 200);
+        let writes = if status == 200 { "" } else { ",\"Writes\":\"at-risk\"" };
+        let healthy = format!("{{\"Healthy\":{},\"FailureTolerance\":0,\"Servers\":[]{writes}}}", status == 200);
         assert_eq!(answer.text(), if status == 500 { "No cluster leader" } else { &*healthy });
     }
 }

@@ -55,7 +55,7 @@ pub(crate) enum Proof {
     ServerOf(String),
 }
 
-/// Requirements for connections between agents. They do not change while an agent runs.
+/// Requirements for connections between agents.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
     /// Accept messages only over TLS, and only from peers with a certificate.
@@ -76,14 +76,16 @@ pub struct PeerTls(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    policy: Policy,
+    /// The name in the certificates of servers, as text and parsed. It does not change while an agent runs.
+    name: String,
     server_name: ServerName<'static>,
     configurations: ArcSwap<Configurations>,
 }
 
-/// Configurations made from the same certificates.
+/// Configurations made from the same policy and certificates.
 #[derive(Debug)]
 struct Configurations {
+    policy: Policy,
     /// For inbound connections; `None` without a certificate.
     inbound: Option<Arc<ServerConfig>>,
     /// For outbound connections; `None` if they are not encrypted.
@@ -108,7 +110,7 @@ impl PeerTls {
             Error::Incomplete(format!("\"{}\" cannot be a name in a certificate: check the domain", policy.server_name))
         })?;
         let configurations = ArcSwap::from_pointee(Configurations::new(&policy, material)?);
-        Ok(Self(Arc::new(Shared { policy, server_name, configurations })))
+        Ok(Self(Arc::new(Shared { name: policy.server_name, server_name, configurations })))
     }
 
     /// Replaces the certificates for new connections. Open connections are not affected.
@@ -116,14 +118,23 @@ impl PeerTls {
     /// # Errors
     /// If something is missing that the policy needs. The old certificates then stay.
     pub fn replace(&self, material: &Material) -> Result<(), Error> {
-        self.0.configurations.store(Arc::new(Configurations::new(&self.0.policy, material)?));
+        self.replace_with(&self.0.configurations.load().policy, material)
+    }
+
+    /// Replaces the certificates and the policy, except for its `server_name`. Messages on open connections must meet the new
+    /// policy too. Open outbound connections are not affected.
+    ///
+    /// # Errors
+    /// If something is missing that the policy needs. The old policy and certificates then stay.
+    pub fn replace_with(&self, policy: &Policy, material: &Material) -> Result<(), Error> {
+        self.0.configurations.store(Arc::new(Configurations::new(policy, material)?));
         Ok(())
     }
 
     /// Returns what a sender must have proven for its message to be accepted. Some messages only servers may send, of this datacenter
     /// or of any.
     pub(crate) fn required_sender(&self, is_from_servers: bool, is_from_elsewhere: bool) -> PeerIdentity {
-        let policy = &self.0.policy;
+        let policy = &self.0.configurations.load().policy;
         match (policy.verify_incoming, policy.verify_server_hostname && is_from_servers) {
             (false, _) => PeerIdentity::Unknown,
             (true, false) => PeerIdentity::Agent,
@@ -139,13 +150,13 @@ impl PeerTls {
 
     /// Returns the datacenter and the domain in the name of servers, which is `server.<datacenter>.<domain>`.
     fn name_parts(&self) -> (&str, &str) {
-        let rest = self.0.policy.server_name.split_once('.').map_or("", |(_, rest)| rest);
+        let rest = self.0.name.split_once('.').map_or("", |(_, rest)| rest);
         rest.split_once('.').unwrap_or((rest, ""))
     }
 
     /// Returns the name in the certificates of servers.
     pub(crate) fn server_name(&self) -> &str {
-        &self.0.policy.server_name
+        &self.0.name
     }
 
     /// Returns the acceptor for inbound connections; `None` if there is no certificate.
@@ -155,7 +166,7 @@ impl PeerTls {
 
     /// Returns whether the peer's certificate must name a server before it receives messages for servers.
     pub(crate) fn verifies_servers(&self) -> bool {
-        self.0.policy.verify_server_hostname
+        self.0.configurations.load().policy.verify_server_hostname
     }
 
     /// Returns the connector for a peer, and the name to verify; `None` if connections are not encrypted.
@@ -218,6 +229,6 @@ impl Configurations {
             let to_agents = material.client_builder().dangerous().with_custom_certificate_verifier(Arc::new(any_name));
             Outbound { to_agents: material.with_identity(to_agents), to_servers: material.client_trusting(roots) }
         });
-        Ok(Self { inbound, outbound })
+        Ok(Self { policy: policy.clone(), inbound, outbound })
     }
 }

@@ -156,6 +156,12 @@ fn clients_need_a_certificate_if_it_is_verified() {
     for why in ["the other side has shown no certificate", "the certificate is signed by an unknown authority"] {
         until(why, || agent.output().contains(why).then_some(()));
     }
+    for verifies in [false, true] {
+        let settings = json!({ "ports": { "https": 0 }, "verify_incoming_https": verifies });
+        authority.config("agent.json", "dc1-server-consul-0", &settings);
+        assert_eq!(agent.ask("PUT", "/v1/agent/reload", b"").text(), "");
+        assert_eq!(get(None) == "1\n", !verifies, "after a reload");
+    }
 }
 
 #[test]
@@ -309,4 +315,38 @@ fn agents_with_certificates_form_a_cluster_and_others_are_refused() {
     });
     let why = "it requires the gossip key (encrypt), or TLS (verify_outgoing)";
     until(why, || stranger.output().contains(why).then_some(()));
+}
+
+#[test]
+fn reloads_switch_a_cluster_over_to_tls() {
+    let authority = Authority::new();
+    authority.run(&["cert", "create", "-server"]);
+    let configure = |settings: &Value| authority.config("all.json", "dc1-server-consul-0", settings);
+    let (config, directory) = (configure(&json!({})), tempfile::tempdir().unwrap());
+    let first = Agent::start(&member("s1", directory.path(), &config, true));
+    let second = Agent::start(&cluster::joining(member("s2", directory.path(), &config, true), &first));
+    cluster::wait_for_voters(&first, &[&first, &second]);
+    let plain_file = directory.path().join("plain.json");
+    fs::write(&plain_file, "{}").unwrap();
+    let plain = member("plain", directory.path(), &format!("-config-file={}", plain_file.display()), false);
+    let plain = Agent::start(&cluster::joining(plain, &first));
+    let wait_for_write = |agent: &Agent| {
+        until("a write succeeds", || (agent.ask("PUT", "/v1/kv/a", b"1").status == 200).then_some(()));
+    };
+    wait_for_write(&plain);
+
+    for verify_incoming in [false, true] {
+        configure(&json!({ "verify_server_hostname": true, "verify_incoming": verify_incoming }));
+        for server in [&first, &second] {
+            assert_eq!(server.ask("PUT", "/v1/agent/reload", b"").text(), "");
+            assert_eq!(server.get("/v1/agent/self").json()["Config"]["VerifyIncoming"], verify_incoming);
+        }
+        [&first, &second].into_iter().for_each(wait_for_write);
+    }
+    assert_ne!(plain.ask("PUT", "/v1/kv/a", b"2").status, 200);
+    assert_eq!(first.get("/v1/kv/a?raw&stale").text(), "1");
+
+    fs::copy(authority.path("all.json"), &plain_file).unwrap();
+    let answer = plain.ask("PUT", "/v1/agent/reload", b"").json();
+    assert_eq!(answer, json!({ "RestartRequired": ["tls (it was off when the agent started)"] }));
 }

@@ -247,15 +247,15 @@ settings! {
         /// Oldest version of TLS that is accepted: `tls12` or `tls13`.
         tls_min_version | "tls.defaults.tls_min_version": String = "tls12".into(), on reload;
         /// Requires a certificate of all who connect: other agents, and clients of HTTPS.
-        verify_incoming | "tls.defaults.verify_incoming": bool = false;
+        verify_incoming | "tls.defaults.verify_incoming": bool = false, on reload;
         /// Requires a certificate of other agents that connect.
-        verify_incoming_rpc: bool = false;
+        verify_incoming_rpc: bool = false, on reload;
         /// Requires a certificate of clients of HTTPS.
-        verify_incoming_https: bool = false;
+        verify_incoming_https: bool = false, on reload;
         /// Encrypts connections to other agents, and requires their certificates.
-        verify_outgoing | "tls.defaults.verify_outgoing" | "tls.internal_rpc.verify_outgoing": bool = false;
+        verify_outgoing | "tls.defaults.verify_outgoing" | "tls.internal_rpc.verify_outgoing": bool = false, on reload;
         /// Accepts as servers only agents with a certificate for `server.<datacenter>.<domain>`. Includes `verify_outgoing`.
-        verify_server_hostname | "tls.defaults.verify_server_hostname" | "tls.internal_rpc.verify_server_hostname": bool = false;
+        verify_server_hostname | "tls.defaults.verify_server_hostname" | "tls.internal_rpc.verify_server_hostname": bool = false, on reload;
         /// Promises a certificate of the servers' making, which no server of Lictor makes. The agent needs `cert_file` and `key_file`.
         auto_encrypt_tls as "auto_encrypt.tls": bool = false;
     }
@@ -271,7 +271,7 @@ settings! {
         /// As `tls_min_version`, for clients of HTTPS.
         https_min_version as "tls.https.tls_min_version": String, default "`tls_min_version`", on reload;
         /// As `verify_incoming_https`. false exempts clients of HTTPS from `verify_incoming`.
-        https_verify_incoming as "tls.https.verify_incoming": bool, default "`verify_incoming_https`";
+        https_verify_incoming as "tls.https.verify_incoming": bool, default "`verify_incoming_https`", on reload;
     }
     "Certificates between agents alone" {
         /// As `ca_file`, for other agents.
@@ -285,7 +285,7 @@ settings! {
         /// As `tls_min_version`, for other agents.
         rpc_min_version as "tls.internal_rpc.tls_min_version": String, default "`tls_min_version`", on reload;
         /// As `verify_incoming_rpc`. false exempts agents from `verify_incoming`.
-        rpc_verify_incoming as "tls.internal_rpc.verify_incoming": bool, default "`verify_incoming_rpc`";
+        rpc_verify_incoming as "tls.internal_rpc.verify_incoming": bool, default "`verify_incoming_rpc`", on reload;
     }
     "Gossip" {
         /// Key that encrypts messages between agents, the same on all of them. `lictor keygen` makes one. Keys of `lictor keyring` override it.
