@@ -224,6 +224,21 @@ fn a_received_snapshot_gets_its_name_only_when_all_of_it_is_on_the_disk() {
 }
 
 #[test]
+fn early_pieces_are_kept_until_their_turn() {
+    let (at, mut server) = (position(20), follower());
+    let pieces = pieces(at);
+    let mut order: Vec<usize> = (0..pieces.len()).collect();
+    order[1..4].reverse();
+    for index in order {
+        let (number, last) = (u32::try_from(index).unwrap(), index + 1 == pieces.len());
+        let piece = Piece { transfer: at.index.0, snapshot: at, number, last, bytes: pieces[index].clone() };
+        server.hear(2, MessageKind::Piece(piece));
+    }
+    server.finish_all_jobs();
+    assert_eq!((server.snapshots(), server.agent.store().index()), (vec![at], Index(20)));
+}
+
+#[test]
 fn snapshot_other_than_announced_stays_a_draft() {
     let (at, mut server) = (position(20), follower());
     let stranger: Vec<Bytes> = store::image::Encoder::new("no meta".into(), Store::default(), 100).collect();
