@@ -43,7 +43,7 @@ impl Agent {
         let started = self.plan.clone();
         let read = move || {
             let plan = args.plan()?;
-            // Nothing may change before all that can fail has been checked.
+            // Validate the definitions first, so that a failed reload changes nothing.
             check_definitions(&plan.core.local.definitions, &started.core.local).map_err(|error| error.to_string())?;
             certificates.reload(&plan)?;
             Ok::<_, String>(plan)

@@ -93,13 +93,13 @@ impl Raft {
         if round > progress.round && round <= leader.rounds.current {
             let was_in_transit = progress.may_be_in_transit();
             progress.round = round;
-            // A late reply shows a queue on the link. What was ahead of the heartbeat has only just arrived, and its
-            // acknowledgement waits for the follower's disk.
+            // A late reply means that the link has a queue. The messages ahead of the heartbeat have only just arrived,
+            // and the follower acknowledges them after its disk write.
             if was_in_transit && !progress.may_be_in_transit() && round < leader.rounds.current {
                 progress.restart_timeout(self.now, retry_timeout);
             }
             self.confirm_rounds();
-            // What was sent before that heartbeat and is still unanswered has been lost.
+            // Messages that were sent before that heartbeat and are still unacknowledged were lost.
             self.retry_stalled();
         }
     }

@@ -377,7 +377,7 @@ async fn keep_connected(to: Destination, queue: Arc<Queue>, protection: Protecti
         }
         let begun = Instant::now();
         if let Err(failure) = connect_and_send(&to, &queue, &protection).await {
-            // What waits is old by now, and its senders repeat what still matters. A peer that closes may accept another connection.
+            // The queued messages are stale, and their senders retry them if needed. A peer that closed may accept a new connection.
             let unsent = if matches!(failure, Failure::Closed) { Vec::new() } else { queue.clear() };
             match failure {
                 Failure::Closed => tracing::debug!("peer {address} has closed the connection"),
