@@ -36,7 +36,7 @@ fn files_in_hcl_define_services_watches_and_settings() {
     agent.wait_for_leader();
     assert_eq!(json_of(&agent, "/v1/agent/self")["Meta"], json!({ "rack": "4" }));
     assert_eq!(json_of(&agent, "/v1/agent/checks")["alive"]["Name"], "Alive");
-    let weights = || json_of(&agent, "/v1/catalog/service/shop")[0]["ServiceWeights"].take();
+    let weights = || json_of(&agent, "/v1/catalog/service/shop")[0]["ServiceWeights"].clone();
     until("the catalog has the weights", || (weights() == json!({ "Passing": 9, "Warning": 1 })).then_some(()));
     let path = "/v1/operator/autopilot/configuration";
     until("the cluster has the settings", || (json_of(&agent, path)["CleanupDeadServers"] == false).then_some(()));
