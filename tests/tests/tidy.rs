@@ -1,19 +1,36 @@
-//! The house inspects itself: what the compiler cannot check about its structure.
+//! Checks the rules about the structure of the workspace that the compiler cannot check.
+//!
+//! These tests use only the standard library, so they also run without building the workspace:
+//!
+//! ```text
+//! rustc --edition 2024 --test tests/tests/tidy.rs -o target/tidy && target/tidy
+//! ```
+
+#[path = "tidy/cycles.rs"]
+mod cycles;
+#[path = "tidy/imports.rs"]
+mod imports;
+#[path = "tidy/tokens.rs"]
+mod tokens;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+/// Returns the root of the workspace, which is the working directory if cargo did not build these tests.
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the package lies in the workspace").to_owned()
+    match option_env!("CARGO_MANIFEST_DIR") {
+        Some(package) => Path::new(package).parent().expect("the package is in the workspace").to_owned(),
+        None => std::env::current_dir().expect("a working directory"),
+    }
 }
 
 fn rust_files(folder: &Path) -> Vec<PathBuf> {
     files(folder, "rs")
 }
 
-/// The files of a kind in a folder and those below it, but for what is built or hidden.
+/// Returns the files with the extension `kind` below `folder`, except in `target` and in hidden folders.
 fn files(folder: &Path, kind: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display())) {
@@ -29,27 +46,56 @@ fn files(folder: &Path, kind: &str) -> Vec<PathBuf> {
     found
 }
 
-/// All packages that a package is built from, tests and benches apart.
-fn built_from(package: &str) -> BTreeSet<String> {
-    let output = Command::new(env!("CARGO"))
-        .args(["tree", "--package", package, "--edges", "normal", "--prefix", "none", "--format", "{p}", "--locked"])
-        .current_dir(root())
-        .output()
-        .expect("cargo runs");
+/// Runs cargo in the workspace and returns its output.
+fn cargo(args: &[&str]) -> String {
+    let mut cargo = Command::new(option_env!("CARGO").unwrap_or("cargo"));
+    let output = cargo.args(args).current_dir(root()).output().expect("cargo runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let tree = String::from_utf8(output.stdout).expect("cargo prints text");
+    String::from_utf8(output.stdout).expect("cargo prints text")
+}
+
+/// Returns the direct and indirect dependencies of a package, without those of its tests and benchmarks.
+fn built_from(package: &str) -> BTreeSet<String> {
+    let tree = cargo(&["tree", "-p", package, "--edges", "normal", "--prefix", "none", "--format", "{p}", "--locked"]);
     let names = tree.lines().filter_map(|line| line.split_whitespace().next());
     names.filter(|name| *name != package).map(str::to_owned).collect()
 }
 
+/// Packages that perform I/O or read the machine's clock or random source.
+const IMPURE: [&str; 9] = ["tokio", "madsim", "mio", "rustix", "nix", "getrandom", "fastrand", "socket2", "ahash"];
+
 #[test]
 fn the_core_is_built_from_nothing_that_touches_the_machine() {
     let core = built_from("lictor-core");
-    for banned in ["tokio", "madsim", "mio", "rustix", "nix", "getrandom", "fastrand", "socket2", "ahash"] {
+    for banned in IMPURE {
         assert!(!core.contains(banned), "lictor-core is built from {banned}: {core:?}");
     }
     let ours: Vec<&String> = core.iter().filter(|name| name.starts_with("lictor")).collect();
     assert_eq!(ours, ["lictor-base", "lictor-gossip", "lictor-raft"], "the engine stands on its own machines alone");
+}
+
+#[test]
+fn the_http_translation_is_built_from_nothing_that_touches_the_machine() {
+    let api = built_from("lictor-api");
+    for banned in IMPURE {
+        assert!(!api.contains(banned), "lictor-api is built from {banned}: {api:?}");
+    }
+}
+
+#[test]
+fn the_client_is_built_without_the_server_and_the_runtime() {
+    let client = built_from("lictor-client");
+    for banned in ["lictor-http", "lictor-runtime"] {
+        assert!(!client.contains(banned), "lictor-client is built from {banned}: {client:?}");
+    }
+}
+
+#[test]
+fn the_simulator_links_the_http_translation_and_the_client() {
+    let simulator = built_from("lictor-sim");
+    for package in ["lictor-api", "lictor-client"] {
+        assert!(simulator.contains(package), "lictor-sim does not link {package}: {simulator:?}");
+    }
 }
 
 #[test]
