@@ -28,6 +28,7 @@ pub mod scenario;
 pub mod shrink;
 pub mod stats;
 pub mod swarm;
+pub mod violation;
 pub mod wan;
 pub mod workload;
 
@@ -37,4 +38,5 @@ pub use kernel::trace::Trace;
 pub use kernel::{Answer, Ask, OpenCall, Phase, World};
 pub use plan::Plan;
 pub use run::{Report, Simulation};
+pub use violation::{Subject, Violation};
 pub use workload::Workload;

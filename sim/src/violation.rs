@@ -1,0 +1,253 @@
+//! Typed violations: the rule that was broken, the objects involved, and a description.
+//!
+//! Shrinking compares [rules](Violation::rule), and the story of a failure selects events by [subjects](Subject). Neither
+//! reads the description, so rewording a message changes nothing else.
+//!
+//! Checkers and workloads return `Result<(), String>`. A [`Violation`] converts to a `String` and back without loss: the
+//! string is the description followed by a line of JSON with the other fields. Callers may add text around that string. A
+//! string without that line becomes a violation whose rule is the name of the checker.
+//!
+//! ```
+//! use lictor_sim::violation::{Subject, Violation};
+//! use lictor_sim::{CheckOutcome, require};
+//!
+//! fn check_counter(before: u64, after: u64) -> CheckOutcome {
+//!     require!(after >= before, "counter/monotonic", [Subject::key("counter")], "{before} became {after}");
+//!     Ok(())
+//! }
+//!
+//! let violation = Violation::decode(&check_counter(7, 5).unwrap_err(), "MyChecker");
+//! assert_eq!((violation.rule.as_str(), violation.text.as_str()), ("counter/monotonic", "7 became 5"));
+//! assert_eq!(Violation::decode("it broke", "MyChecker").rule, "MyChecker");
+//! ```
+
+use std::fmt;
+
+use lictor_core::id::{CallId, Index, Term};
+use lictor_core::time::Instant;
+use serde::{Deserialize, Serialize};
+
+/// Start of the line that holds the typed fields in the string form of a violation.
+const MARKER: &str = "\n#violation ";
+
+/// A broken guarantee.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Violation {
+    /// Stable name of the rule, such as `raft/one-vote-per-term`.
+    pub rule: String,
+    /// Objects involved, the most important first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub subjects: Vec<Subject>,
+    /// Lines that the story shows among its events, each at its time.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lines: Vec<(Instant, String)>,
+    /// Description for people. The first line is the headline.
+    #[serde(skip)]
+    pub text: String,
+}
+
+/// An object involved in a violation. Each variant says what the story shows for it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Subject {
+    /// A datacenter, numbered from 0. Events of other datacenters are left out.
+    Datacenter(usize),
+    /// A host, numbered from 0. The first two hosts are the suspects, whose part in the other subjects is shown.
+    Host(usize),
+    /// A raft server. It differs from its host once a host has been replaced. Reports contain the host instead.
+    Server(usize),
+    /// A term: its candidates, votes and leader.
+    Term(Term),
+    /// A log entry: who committed it, who stored it and who truncated it.
+    Entry(Index),
+    /// A log entry that the first suspect has applied: the moment at which that host committed it.
+    Applied(Index),
+    /// A log entry that must not exist: the moments at which it was first appended and committed.
+    Duplicate(Index),
+    /// The last disk writes of the first suspect.
+    Disk,
+    /// The last snapshots that the suspects took, sent or installed.
+    Snapshot,
+    /// A session ID: its creation, last renewal and end.
+    Session(String),
+    /// A token's secret or accessor ID: the first and last calls that mention it.
+    Token(String),
+    /// A key: the first and last calls that mention it.
+    Key(String),
+    /// The name or ID of another object, such as a node or a service: the first and last calls that mention it.
+    Name(String),
+    /// A call: its answer, or its start if it has none.
+    Call(CallId),
+    /// A numbered value of the key-value clients: the call and the messages that carry it.
+    Write(u64),
+    /// A source location. Panics at different locations are different failures.
+    Code(String),
+}
+
+impl Subject {
+    /// Returns the subject for a key. Invalid UTF-8 is replaced.
+    pub fn key(key: impl AsRef<[u8]>) -> Self {
+        Self::Key(String::from_utf8_lossy(key.as_ref()).into_owned())
+    }
+
+    /// Returns the subject for a session.
+    pub fn session(id: impl fmt::Display) -> Self {
+        Self::Session(id.to_string())
+    }
+
+    /// Returns the subject for a token.
+    pub fn token(id: impl fmt::Display) -> Self {
+        Self::Token(id.to_string())
+    }
+
+    /// Returns the subject for any other named object.
+    pub fn name(name: impl fmt::Display) -> Self {
+        Self::Name(name.to_string())
+    }
+}
+
+impl Violation {
+    /// Creates a violation of `rule` without subjects.
+    pub fn new(rule: impl Into<String>, text: impl Into<String>) -> Self {
+        Self { rule: rule.into(), subjects: Vec::new(), lines: Vec::new(), text: text.into() }
+    }
+
+    /// Adds subjects, skipping duplicates.
+    #[must_use]
+    pub fn about(mut self, subjects: impl IntoIterator<Item = Subject>) -> Self {
+        for subject in subjects {
+            if !self.subjects.contains(&subject) {
+                self.subjects.push(subject);
+            }
+        }
+        self
+    }
+
+    /// Adds a line to the story at time `at`. The line is shown as written, so it can contain real keys and values.
+    #[must_use]
+    pub fn with_line(mut self, at: Instant, line: impl Into<String>) -> Self {
+        self.lines.push((at, line.into()));
+        self
+    }
+
+    /// Recovers a violation from the error of a check. A plain string gets `default_rule` and no subjects.
+    ///
+    /// If `error` contains several violations, the innermost one provides the rule, and all provide subjects and lines. A
+    /// caller that only adds subjects to another error uses the empty rule.
+    #[must_use]
+    pub fn decode(error: &str, default_rule: &str) -> Self {
+        let (mut text, mut rest, mut found) = (String::new(), error, None::<Self>);
+        while let Some((before, after)) = rest.split_once(MARKER) {
+            text += before;
+            let mut values = serde_json::Deserializer::from_str(after).into_iter::<Self>();
+            let Some(Ok(next)) = values.next() else {
+                text += MARKER;
+                rest = after;
+                continue;
+            };
+            rest = &after[values.byte_offset()..];
+            found = Some(match found {
+                None => next,
+                Some(mut first) => {
+                    first.lines.extend(next.lines);
+                    first.about(next.subjects)
+                }
+            });
+        }
+        let mut violation = found.unwrap_or_else(|| Self::new("", ""));
+        if violation.rule.is_empty() {
+            default_rule.clone_into(&mut violation.rule);
+        }
+        Self { text: text + rest, ..violation }
+    }
+
+    /// Returns the hosts among the subjects, in order.
+    pub fn hosts(&self) -> impl Iterator<Item = usize> {
+        self.subjects.iter().filter_map(|subject| if let Subject::Host(host) = subject { Some(*host) } else { None })
+    }
+
+    /// Returns the first datacenter among the subjects.
+    #[must_use]
+    pub fn datacenter(&self) -> Option<usize> {
+        self.subjects.iter().find_map(|subject| if let Subject::Datacenter(n) = subject { Some(*n) } else { None })
+    }
+
+    /// Returns whether both violations break the same rule. Panics must also have the same source location.
+    #[must_use]
+    pub fn is_alike(&self, other: &Self) -> bool {
+        let is_code = |subject: &&Subject| matches!(subject, Subject::Code(_));
+        self.rule == other.rule && self.subjects.iter().find(is_code) == other.subjects.iter().find(is_code)
+    }
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl std::error::Error for Violation {}
+
+/// Encodes a violation as the error of a check. [`Violation::decode`] is the inverse.
+impl From<Violation> for String {
+    fn from(violation: Violation) -> Self {
+        let fields = serde_json::to_string(&violation).expect("a violation is plain data");
+        format!("{}{MARKER}{fields}", violation.text)
+    }
+}
+
+/// Builds the error of a check from a rule name, a list of [subjects](crate::violation::Subject) and a format string.
+///
+/// The variants of `Subject` are in scope inside the list.
+#[macro_export]
+macro_rules! violation {
+    ($rule:expr, [$($subject:expr),* $(,)?], $($text:tt)+) => {
+        ::std::string::String::from($crate::violation::Violation::new($rule, ::std::format!($($text)+)).about({
+            #[allow(unused_imports)]
+            use $crate::violation::Subject::{self, *};
+            [$($subject),*]
+        }))
+    };
+}
+
+/// Returns a [`violation!`](macro@crate::violation) from the enclosing function unless the condition holds.
+#[macro_export]
+macro_rules! require {
+    ($holds:expr, $($violation:tt)+) => {
+        if !$holds {
+            return Err($crate::violation!($($violation)+));
+        }
+    };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn string_form_keeps_every_field() {
+        let violation = Violation::new("lock/fenced", "two holders\n  of one lock")
+            .about([Subject::Host(2), Subject::key(format!("a{MARKER}\"b")), Subject::Term(Term(4)), Subject::Disk])
+            .with_line(Instant::from_millis(7), "worker 1 writes \"5\"");
+        assert_eq!(Violation::decode(&String::from(violation.clone()), "other"), violation);
+    }
+
+    #[test]
+    fn callers_may_add_text_and_subjects() {
+        let inner = violation!("inner", [Host(1)], "n2 is behind");
+        let outer = violation!("outer", [Host(1), Datacenter(2)], "dc3: {inner}, after 5 s");
+        let expected = Violation::new("inner", "dc3: n2 is behind, after 5 s");
+        assert_eq!(Violation::decode(&outer, ""), expected.about([Subject::Host(1), Subject::Datacenter(2)]));
+    }
+
+    #[test]
+    fn plain_string_gets_the_default_rule() {
+        for text in ["lost".to_owned(), format!("lost{MARKER}not JSON")] {
+            assert_eq!(Violation::decode(&text, "Mine"), Violation::new("Mine", text));
+        }
+        let wrapped = violation!("", [Host(0)], "lost");
+        assert_eq!(Violation::decode(&wrapped, "Mine"), Violation::new("Mine", "lost").about([Subject::Host(0)]));
+    }
+}
