@@ -8,7 +8,7 @@ use std::thread;
 
 use lictor_core::time::{Duration, Instant};
 
-use crate::check::{CheckOutcome, Checker};
+use crate::check::{self, CheckOutcome, Checker};
 use crate::event_log::{Level, Recording};
 use crate::kernel::World;
 use crate::kernel::abroad::datacenter_name;
@@ -16,7 +16,7 @@ use crate::kernel::trace::{Mark, Trace};
 use crate::plan::Plan;
 use crate::stats::Stats;
 use crate::wan::Datacenters;
-use crate::workload::Workload;
+use crate::workload::{self, Workload};
 
 /// Most events of a run. A run that has more goes in circles.
 const MOST_EVENTS: u64 = 60_000_000;
@@ -184,7 +184,7 @@ impl Simulation {
             return self.run_datacenters(advance);
         }
         let seed = self.plan.seed;
-        let mut world = match World::new(&self.plan, self.level, self.workloads, self.checkers) {
+        let mut world = match build_world(&self.plan, self.level, self.workloads, self.checkers) {
             Ok(world) => world,
             Err(why) => return failed(seed, &why),
         };
@@ -207,8 +207,8 @@ impl Simulation {
     fn run_datacenters(self, mut advance: impl FnMut(Duration)) -> Report {
         let Self { plan, level, workloads, checkers, .. } = self;
         let wan = plan.wan.clone().expect("there are several datacenters");
-        let mut worlds = vec![World::new(&plan, level, workloads, checkers)];
-        worlds.extend(wan.others.iter().map(|plan| World::new(plan, level, Vec::new(), Vec::new())));
+        let mut worlds = vec![build_world(&plan, level, workloads, checkers)];
+        worlds.extend(wan.others.iter().map(|plan| build_world(plan, level, Vec::new(), Vec::new())));
         let worlds = match worlds.into_iter().collect::<Result<Vec<_>, _>>() {
             Ok(worlds) => worlds,
             Err(why) => return failed(plan.seed, &why),
@@ -255,6 +255,21 @@ impl Simulation {
         }
         report
     }
+}
+
+/// Builds the world of a plan with the plan's workloads and checkers, followed by those that a program has added.
+fn build_world(
+    plan: &Plan,
+    level: Option<Level>,
+    more_workloads: Vec<Box<dyn Workload>>,
+    more_checkers: Vec<Box<dyn Checker>>,
+) -> Result<World, String> {
+    let mut workloads = workload::of(plan)?;
+    workloads.extend(more_workloads);
+    let mut checkers = check::standard(plan);
+    checkers.extend(workloads.iter().flat_map(|workload| workload.checkers()));
+    checkers.extend(more_checkers);
+    Ok(World::new(plan, level, workloads, checkers))
 }
 
 /// Carries out a plan as it is.

@@ -1,18 +1,18 @@
 //! Scenarios: combinations of a cluster, workloads and faults that a seed draws a plan from. To add one, add a row to
 //! [`SCENARIOS`].
 
-use std::fmt;
 use std::str::FromStr;
 
 use lictor_core::rng::Rng;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Deserializer};
 
 use crate::fault::{self, Frame, Needs, Severity};
 use crate::kernel::rng::{RngExt as _, Stream, stream};
+pub use crate::plan::ScenarioName;
 use crate::plan::{
     ClientPlan, DatacenterPlan, HostPlan, KEYS, LimitsPlan, Mix, NetworkPlan, Plan, PoolPlan, SnapshotPlan,
+    WITH_ACCESS_CONTROL, WanPlan,
 };
-use crate::wan::WanPlan;
 use crate::workload::{Cluster, KINDS, access, resolvers};
 
 /// What the plans of a scenario have in common.
@@ -57,9 +57,6 @@ impl Scenario {
         self.client_agents != ClientAgents::None
     }
 }
-
-/// Ending of a scenario's name that gives all of its plans access control.
-const WITH_ACCESS_CONTROL: &str = "+acl";
 
 /// One in this many seeds of a swarm has access control without that ending.
 const ACCESS_CONTROL_IN: u64 = 4;
@@ -312,18 +309,11 @@ pub const SCENARIOS: [Scenario; 15] = [
     },
 ];
 
-/// Name of a scenario. With the ending `+acl`, as in `cluster+acl`, all of its plans have access control.
-#[derive(Clone, Copy, Debug)]
-pub struct ScenarioName {
-    scenario: &'static Scenario,
-    forces_access_control: bool,
-}
-
 impl ScenarioName {
     /// Returns the scenario.
     #[must_use]
     pub fn scenario(self) -> &'static Scenario {
-        self.scenario
+        SCENARIOS.iter().find(|scenario| scenario.name == self.name).expect("names are parsed from this table")
     }
 
     /// Returns the same scenario with access control in all of its plans.
@@ -331,7 +321,7 @@ impl ScenarioName {
     /// # Errors
     /// Fails if the scenario cannot have the option.
     pub fn with_access_control(self) -> Result<Self, String> {
-        if !self.scenario.can_have_access_control() {
+        if !self.scenario().can_have_access_control() {
             let able = SCENARIOS.iter().filter(|scenario| scenario.can_have_access_control());
             let names: Vec<&str> = able.map(|scenario| scenario.name).collect();
             return Err(format!("scenario `{self}` has no option of access control: use one of {}", names.join(", ")));
@@ -351,18 +341,6 @@ impl ScenarioName {
     }
 }
 
-impl PartialEq for ScenarioName {
-    fn eq(&self, other: &Self) -> bool {
-        (self.scenario.name, self.forces_access_control) == (other.scenario.name, other.forces_access_control)
-    }
-}
-
-impl fmt::Display for ScenarioName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", self.scenario.name, if self.forces_access_control { WITH_ACCESS_CONTROL } else { "" })
-    }
-}
-
 impl FromStr for ScenarioName {
     type Err = String;
 
@@ -371,16 +349,10 @@ impl FromStr for ScenarioName {
             return name.parse::<Self>()?.with_access_control();
         }
         let found = SCENARIOS.iter().find(|scenario| scenario.name == text);
-        found.map(|scenario| Self { scenario, forces_access_control: false }).ok_or_else(|| {
+        found.map(|scenario| Self { name: scenario.name, forces_access_control: false }).ok_or_else(|| {
             let names: Vec<&str> = SCENARIOS.iter().map(|scenario| scenario.name).collect();
             format!("there is no scenario `{text}`: use one of {}", names.join(", "))
         })
-    }
-}
-
-impl Serialize for ScenarioName {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
     }
 }
 

@@ -4,13 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::AddAssign;
 
-use lictor_core::api::Consistency;
-use lictor_core::api::kv::{PutMode, Request};
 use lictor_core::raft::MessageKind;
-use lictor_core::time::{Duration, Instant};
+use lictor_core::time::Duration;
 
 use crate::event_log::text::span;
-use crate::kernel::history::{Op, Outcome, read_options};
 
 /// Counts with their names.
 pub type Counts = Vec<(&'static str, u64)>;
@@ -226,20 +223,6 @@ counts! {
 }
 
 impl Stats {
-    /// Counts an operation that is complete at this time.
-    pub(crate) fn count(&mut self, op: &Op, now: Instant, outcome: &Outcome) {
-        if let Outcome::Answer(lictor_core::api::Response::Done(true)) = outcome {
-            self.longest_write = self.longest_write.max(now.since(op.invoked));
-        }
-        let end = match outcome {
-            Outcome::Answer(lictor_core::api::Response::Done(false)) => 1,
-            Outcome::Answer(_) => 0,
-            Outcome::Refused(_) => 2,
-            Outcome::Unknown(_) => 3,
-        };
-        self.operations[kind(op)][end] += 1;
-    }
-
     /// Counts a message between servers.
     pub(crate) fn count_message(&mut self, kind: &MessageKind) {
         match kind {
@@ -263,25 +246,6 @@ impl Stats {
     #[must_use]
     pub fn operations(&self) -> u64 {
         self.operations.iter().flatten().sum()
-    }
-}
-
-fn kind(op: &Op) -> usize {
-    match &op.request {
-        Request::Put { mode: PutMode::Cas(_), .. } => 1,
-        Request::Put { mode: PutMode::Acquire(_), .. } => 10,
-        Request::Put { mode: PutMode::Release(_), .. } => 11,
-        Request::Put { .. } => 0,
-        Request::Delete { cas: None, .. } => 2,
-        Request::Delete { cas: Some(_), .. } => 3,
-        Request::DeleteTree { .. } => 4,
-        read => match (op.blocks().is_some(), read_options(read).map(|read| read.consistency)) {
-            (true, Some(Consistency::Stale)) => 9,
-            (true, _) => 8,
-            (false, Some(Consistency::Stale)) => 7,
-            (false, Some(Consistency::Consistent)) => 6,
-            (false, _) => 5,
-        },
     }
 }
 

@@ -15,49 +15,23 @@ use lictor_core::id::PeerId;
 use lictor_core::io::Input;
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
-use serde::{Deserialize, Serialize};
 
 use crate::check::{CheckOutcome, ensure};
 use crate::event_log::name;
 use crate::event_log::text::span;
 use crate::event_log::{Event, Kind, Part, Recording};
 use crate::kernel::World;
-use crate::kernel::abroad::{Destination, Parcel, REFUSED_AFTER, datacenter_at, datacenter_name, outer_ip};
+use crate::kernel::abroad::{
+    Destination, Parcel, REFUSED_AFTER, TIME_TO_MEET, datacenter_at, datacenter_name, outer_ip,
+};
 use crate::kernel::rng::{RngExt as _, Stream, stream};
 use crate::newcomer::Newcomer;
 use crate::plan::Plan;
+pub use crate::plan::{Cut, WanPlan};
+use crate::workload::access::Board;
 
-/// Time after which the servers of all datacenters must see each other, once all faults have ended.
-pub(crate) const TIME_TO_MEET: Duration = Duration::from_secs(400);
-
-/// Interval at which that is checked.
+/// Interval of the checks across datacenters.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The other datacenters of a plan, and the network to them.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct WanPlan {
-    /// The other datacenters.
-    pub others: Vec<Plan>,
-    /// Range of the time that anything takes from one datacenter to another.
-    pub latency_ms: (u64, u64),
-    /// Lost packets and messages per million.
-    pub loss_ppm: u32,
-    /// Times during which nothing gets from one datacenter to another.
-    pub cuts: Vec<Cut>,
-}
-
-/// A time during which nothing gets from one datacenter to another. The way back may be open.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cut {
-    /// When it begins.
-    pub at_ms: u64,
-    /// How long it lasts.
-    pub ms: u64,
-    /// The datacenter that is not heard.
-    pub from: usize,
-    /// The datacenter that does not hear it.
-    pub to: usize,
-}
 
 impl WanPlan {
     /// Draws the network between datacenters with these plans, the first of which is not among the others.
@@ -111,9 +85,9 @@ pub(crate) struct Datacenters {
 
 impl Datacenters {
     pub(crate) fn new(plan: &Plan, wan: &WanPlan, mut worlds: Vec<World>) -> Self {
-        let (ledger, board) = (worlds[0].record.ledger.clone(), worlds[0].record.board.clone());
+        let shared = worlds[0].record.shared.clone();
         for world in &mut worlds {
-            (world.record.ledger, world.record.board) = (ledger.clone(), board.clone());
+            world.record.shared = shared.clone();
         }
         let ends = wan.others.iter().chain([plan]).map(|plan| plan.fault_ms);
         let healed = Instant::from_millis(ends.max().unwrap_or_default());
@@ -280,7 +254,8 @@ impl Datacenters {
             let begin = Instant::from_millis(cut.at_ms);
             (begin..begin + Duration::from_millis(cut.ms)).contains(&self.now)
         };
-        let is_drilled = from.min(to) == 0 && self.worlds[0].record.board.lock().isolated.contains(&from.max(to));
+        let is_drilled =
+            from.min(to) == 0 && self.worlds[0].record.shared.lock::<Board>().isolated.contains(&from.max(to));
         is_drilled
             || self.now < self.healed
                 && self.plan.cuts.iter().any(|cut| (cut.from, cut.to) == (from, to) && is_now(cut))
@@ -288,7 +263,7 @@ impl Datacenters {
 
     /// Lets the drills of access control begin once all datacenters have converged, and all servers see each other.
     fn maybe_begin_drills(&self) {
-        let mut board = self.worlds[0].record.board.lock();
+        let mut board = self.worlds[0].record.shared.lock::<Board>();
         if !board.is_calm && board.converged.len() == self.worlds.len() {
             board.is_calm = self.check_pool().is_ok();
         }

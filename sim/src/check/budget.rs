@@ -5,21 +5,9 @@ use lictor_core::time::{Duration, Instant};
 
 use super::{CheckOutcome, Checker, ensure};
 use crate::event_log::name;
+use crate::kernel::host::Work;
 use crate::kernel::{Phase, World};
 use crate::plan::Plan;
-
-/// What one host has done so far.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Work {
-    /// Steps of its agents.
-    pub(crate) steps: u64,
-    /// Messages and gossip packets that it sent.
-    pub(crate) messages: u64,
-    /// Groups of writes of its log that were synced.
-    pub(crate) syncs: u64,
-    /// File tasks, without the pieces of snapshots.
-    pub(crate) file_tasks: u64,
-}
 
 /// What all hosts had done at a time, and what clients had asked for.
 #[derive(Debug)]

@@ -14,9 +14,9 @@ use lictor_core::registrations::Registrations;
 use lictor_core::store::{QueryResult, Store, StoreQuery};
 use lictor_core::time::Duration;
 
+use super::access::EXTERNAL;
 use super::{CheckOutcome, Checker, ensure};
 use crate::kernel::World;
-use crate::workload::access::EXTERNAL;
 
 /// Checks in the end that the catalog agrees with gossip and the agents, and that raft's members are the servers.
 #[derive(Debug)]

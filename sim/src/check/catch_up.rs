@@ -10,7 +10,6 @@ use super::{CheckOutcome, Checker, ensure};
 use crate::event_log::name;
 use crate::fault::routine::Bandwidth;
 use crate::kernel::World;
-use crate::workload::access;
 
 /// Most snapshots that one leader sends such a follower.
 const MOST_SNAPSHOTS: u32 = 2;
@@ -40,7 +39,7 @@ impl CatchUp {
         // The clients of access control write at a rate that the plan does not give.
         world.net.bandwidth(host).is_some_and(|rate| rate >= self.write_rate * 2)
             && world.sole_fault(Bandwidth::KIND.name).is_some()
-            && !world.plan.has(access::KEY)
+            && !world.plan.has(crate::plan::ACCESS_KEY)
     }
 }
 

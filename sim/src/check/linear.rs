@@ -26,7 +26,7 @@ use lictor_core::id::Index;
 use lictor_core::time::Instant;
 
 use crate::kernel::history::{Op, OpId, Outcome, entries_of, read_options, writer_of};
-use crate::workload::locks::LOCKS;
+use crate::kernel::oracle::lock::LOCKS;
 
 /// Limit on the number of configurations. Beyond it, the search gives up.
 const MAX_CONFIGURATIONS: usize = 50_000;

@@ -12,8 +12,12 @@ use lictor_core::id::{CallId, Index, Term};
 use lictor_core::raft::Status;
 use lictor_core::time::{Duration, Instant};
 
-use crate::kernel::abroad::datacenter_name;
 pub use text::{Name, name};
+
+/// Returns the name of a datacenter, given its number from 0.
+pub(crate) fn datacenter_name(number: usize) -> String {
+    format!("dc{}", number + 1)
+}
 
 /// Amount of detail in an event log. Each level includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,8 +3,6 @@
 
 use std::sync::Arc;
 
-use lictor_core::io::{Notice, Output, SnapshotEvent};
-use lictor_core::raft::Event;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
@@ -12,30 +10,11 @@ use serde::{Deserialize, Serialize};
 use super::machines::{Crash, Pause, PowerCut};
 use super::network::{Cut, Partition};
 use super::{Common, Fault, Frame, Target, fault, of_kind};
-use crate::check::CheckOutcome;
-use crate::event_log::name;
+use crate::kernel::CheckOutcome;
 use crate::kernel::World;
+use crate::kernel::aims::Aim;
+pub use crate::kernel::aims::Moment;
 use crate::kernel::rng::RngExt as _;
-
-/// Something that an agent does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Moment {
-    /// It asks for votes.
-    Campaigns,
-    /// It has become the leader.
-    Leads,
-    /// It hands a write to its disk.
-    Writes,
-    /// It has answered a client that something was done.
-    Confirms,
-    /// It hands something to its disk beside the log, such as a snapshot or a keyring.
-    WritesFile,
-    /// It begins to send a snapshot.
-    SendsSnapshot,
-    /// It has installed a snapshot.
-    InstalledSnapshot,
-}
 
 /// All moments.
 const MOMENTS: [Moment; 7] = [
@@ -47,35 +26,6 @@ const MOMENTS: [Moment; 7] = [
     Moment::SendsSnapshot,
     Moment::InstalledSnapshot,
 ];
-
-impl Moment {
-    /// Says what the agent does.
-    const fn describe(self) -> &'static str {
-        match self {
-            Self::Campaigns => "asks for votes",
-            Self::Leads => "has become the leader",
-            Self::Writes => "hands a write to its disk",
-            Self::Confirms => "has confirmed a write",
-            Self::WritesFile => "writes a file",
-            Self::SendsSnapshot => "begins to send a snapshot",
-            Self::InstalledSnapshot => "has installed a snapshot",
-        }
-    }
-
-    /// Returns the moment that an output shows, if it is one.
-    pub(crate) fn of(output: &Output) -> Option<Self> {
-        Some(match output {
-            Output::Persist(_) => Self::Writes,
-            Output::Job(_) => Self::WritesFile,
-            Output::Reply { reply: Ok(lictor_core::api::Response::Done(true)), .. } => Self::Confirms,
-            Output::Notice(Notice::Raft(Event::Campaigning { .. })) => Self::Campaigns,
-            Output::Notice(Notice::Raft(Event::BecameLeader { .. })) => Self::Leads,
-            Output::Notice(Notice::Snapshot(SnapshotEvent::Sending { .. })) => Self::SendsSnapshot,
-            Output::Notice(Notice::Snapshot(SnapshotEvent::Installed { .. })) => Self::InstalledSnapshot,
-            _ => return None,
-        })
-    }
-}
 
 /// What happens then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -134,23 +84,8 @@ impl Fault for Aimed {
     of_kind!();
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        world.aims.push(self.clone());
+        let (aimed, after) = (self.clone(), Duration::from_micros(self.after_us));
+        world.aims.push(Aim { moment: self.moment, after, blow_on: Box::new(move |host| aimed.blow_on(host)) });
         Ok(())
-    }
-}
-
-impl World {
-    /// Has the strikes fall that waited for what an agent does.
-    pub(crate) fn strike_at(&mut self, host: usize, moment: Moment) {
-        while let Some(place) = self.aims.iter().position(|aimed| aimed.moment == moment) {
-            let aimed = self.aims.swap_remove(place);
-            *self.stats.faults.entry("blow that fell").or_default() += 1;
-            let blow = aimed.blow_on(host);
-            self.schedule(
-                Duration::from_micros(aimed.after_us),
-                format!("a strike falls, as {} {}", name(host), moment.describe()),
-                move |world| blow.begin(world),
-            );
-        }
     }
 }

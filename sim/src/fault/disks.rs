@@ -6,9 +6,10 @@ use lictor_core::{snapshot, wal};
 use serde::{Deserialize, Serialize};
 
 use super::{Common, Fault, Frame, Target, fault, of_kind};
-use crate::check::CheckOutcome;
 use crate::event_log::name;
+use crate::kernel::CheckOutcome;
 use crate::kernel::disk::{BitFlip, LostFile, ZeroedEnd};
+pub use crate::kernel::fault::LogPart;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_fault};
 
@@ -306,24 +307,6 @@ impl Fault for LostFiles {
         let host = world.resolve(self.target);
         let damage = LostFile { concerns: self.file.selects() };
         world.damage_disk(host, &damage, Duration::from_millis(self.wipe_ms), self.moves)
-    }
-}
-
-/// The part of a log that reads as zeros.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum LogPart {
-    /// The last half of what is used.
-    Half,
-    /// The last tenth of what is used.
-    Tenth,
-    /// The last segment, and a part of the one before.
-    TwoSegments,
-}
-
-impl LogPart {
-    pub(crate) fn draw(rng: &mut Rng) -> Self {
-        *rng.pick(&[Self::Half, Self::Tenth, Self::TwoSegments])
     }
 }
 

@@ -14,12 +14,10 @@ use lictor_core::wire::cluster_tag;
 use serde::{Deserialize, Serialize};
 
 use super::{Common, Fault, Frame, Target, fault, of_kind};
-use crate::check::CheckOutcome;
+use crate::kernel::CheckOutcome;
+use crate::kernel::fault::IMPOSTOR;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_fault};
-
-/// Gossip address of all impostors.
-pub(crate) const IMPOSTOR: ([u8; 4], u16) = ([192, 0, 2, 7], 8301);
 
 /// What an impostor has in common with a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

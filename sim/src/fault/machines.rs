@@ -4,7 +4,7 @@ use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
 use super::{Common, Fault, Frame, Target, fault, of_kind};
-use crate::check::CheckOutcome;
+use crate::kernel::CheckOutcome;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_fault};
 

@@ -2,11 +2,11 @@
 
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
-use serde::{Deserialize, Serialize};
 
 use super::{Common, Fault, Frame, Target, fault, of_kind};
-use crate::check::CheckOutcome;
 use crate::event_log::name;
+use crate::kernel::CheckOutcome;
+pub use crate::kernel::fault::Return;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_fault};
 
@@ -87,20 +87,6 @@ impl Fault for Renumber {
     fn begin(&self, world: &mut World) -> CheckOutcome {
         world.renumber(Duration::from_millis(self.down_ms))
     }
-}
-
-/// How an agent returns after it has left.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Return {
-    /// With all its data.
-    Same,
-    /// With an empty disk, as another agent.
-    Wiped,
-    /// Never.
-    Never,
-    /// Never: it dies while it leaves, and somebody removes it by force.
-    Dies,
 }
 
 fault! {

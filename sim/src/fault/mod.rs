@@ -22,42 +22,14 @@ use std::sync::Arc;
 
 use lictor_core::rng::Rng;
 use serde::de::{DeserializeOwned, Error as _};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-use crate::check::CheckOutcome;
-use crate::kernel::World;
+pub use crate::kernel::fault::{Fault, ScheduledFault, Target};
 use machines::Crash;
 use members::Leave;
 
 pub(crate) use draw::{Frame, add_early_crashes, add_recovery, add_replacement, add_strangers, add_taken_name, draw};
-
-/// A fault.
-pub trait Fault: fmt::Debug + Send + Sync {
-    /// Returns the fault's name in summaries.
-    fn name(&self) -> &'static str;
-
-    /// Begins the fault, and schedules its end.
-    ///
-    /// # Errors
-    /// If that shows a violation.
-    fn begin(&self, world: &mut World) -> CheckOutcome;
-
-    /// Returns whether the cluster goes on as if nothing had happened: nobody is taken for failed.
-    fn is_mild(&self) -> bool {
-        false
-    }
-
-    /// Returns the numbers of the hosts that the fault names.
-    fn hosts(&self) -> Vec<usize> {
-        Vec::new()
-    }
-
-    /// Returns the fault as it stands in a plan's JSON. Only those of [`KINDS`] can be read again.
-    fn to_json(&self) -> Value {
-        Value::String(self.name().to_owned())
-    }
-}
 
 /// What a schedule of faults asks of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -202,6 +174,10 @@ macro_rules! of_kind {
             Self::KIND.name
         }
 
+        fn logs_itself(&self) -> bool {
+            true
+        }
+
         fn to_json(&self) -> serde_json::Value {
             self.json()
         }
@@ -255,22 +231,21 @@ fn read<F: Fault + DeserializeOwned + 'static>(settings: Value) -> Result<Arc<dy
     Ok(Arc::new(serde_json::from_value::<F>(settings)?))
 }
 
-/// A fault, and when it begins.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ScheduledFault {
-    /// Start time, in milliseconds after the world began.
-    pub at_ms: u64,
-    /// The fault.
-    #[serde(serialize_with = "to_json", deserialize_with = "from_json")]
-    pub fault: Arc<dyn Fault>,
+/// Reads a fault of [`KINDS`] with its start time.
+impl<'de> Deserialize<'de> for ScheduledFault {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        #[derive(Deserialize)]
+        struct ScheduledFault {
+            at_ms: u64,
+            #[serde(deserialize_with = "from_json")]
+            fault: Arc<dyn Fault>,
+        }
+
+        ScheduledFault::deserialize(deserializer).map(|read| Self { at_ms: read.at_ms, fault: read.fault })
+    }
 }
 
 impl ScheduledFault {
-    /// Schedules a fault.
-    pub fn new(at_ms: u64, fault: impl Fault + 'static) -> Self {
-        Self { at_ms, fault: Arc::new(fault) }
-    }
-
     /// Returns what a cluster needs to recover from the fault.
     pub(crate) fn needs(&self) -> Needs {
         KINDS.iter().find(|kind| kind.name == self.fault.name()).map_or(Needs::Nothing, |kind| kind.needs)
@@ -286,12 +261,6 @@ impl ScheduledFault {
             Some(host) => Err(format!("the fault at {at_ms} ms names host {host}, but there are {hosts} hosts")),
             None => Ok(()),
         }
-    }
-}
-
-impl PartialEq for ScheduledFault {
-    fn eq(&self, other: &Self) -> bool {
-        self.at_ms == other.at_ms && self.fault.to_json() == other.fault.to_json()
     }
 }
 
@@ -348,10 +317,6 @@ impl fmt::Display for Needs {
     }
 }
 
-fn to_json<S: Serializer>(fault: &Arc<dyn Fault>, serializer: S) -> Result<S::Ok, S::Error> {
-    fault.to_json().serialize(serializer)
-}
-
 /// Reads a fault as an object with one entry: the key of its kind, and its settings.
 fn from_json<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<dyn Fault>, D::Error> {
     let object = serde_json::Map::deserialize(deserializer)?;
@@ -365,25 +330,4 @@ fn from_json<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<dyn Fault
     };
     let fault = kind.complete(settings).and_then(|settings| (kind.read)(settings).map_err(|why| why.to_string()));
     fault.map_err(|why| D::Error::custom(format!("{key}: {why}")))
-}
-
-/// Host that a fault hits. Roles are resolved when the fault begins.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Target {
-    /// Host with this number.
-    Host(usize),
-    /// The leader of the highest term, or a random host if there is none.
-    Leader,
-    /// A random host that does not lead.
-    Follower,
-}
-
-impl Target {
-    pub(crate) fn host(self) -> Option<usize> {
-        match self {
-            Self::Host(host) => Some(host),
-            Self::Leader | Self::Follower => None,
-        }
-    }
 }

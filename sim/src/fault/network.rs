@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::draw::draw_target;
 use super::{Common, Fault, Frame, Target, fault, of_kind};
-use crate::check::CheckOutcome;
 use crate::event_log::name;
 use crate::event_log::text::{list, percent};
+use crate::kernel::CheckOutcome;
 use crate::kernel::net::{LossyNetwork, Narrow};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_fault};

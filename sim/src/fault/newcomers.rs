@@ -3,7 +3,7 @@
 use lictor_core::rng::Rng;
 
 use super::{Common, Fault, Frame, fault, of_kind};
-use crate::check::CheckOutcome;
+use crate::kernel::CheckOutcome;
 use crate::kernel::abroad::datacenter_name;
 use crate::kernel::{World, log_fault};
 

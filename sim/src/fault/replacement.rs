@@ -6,7 +6,7 @@ use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 
 use super::{Common, Fault, Frame, fault, of_kind};
-use crate::check::CheckOutcome;
+use crate::kernel::CheckOutcome;
 use crate::kernel::{Ask, Phase, World, log_fault};
 
 /// Time between two looks of the operator at the cluster.

@@ -6,8 +6,8 @@ use lictor_core::time::Duration;
 
 use super::machines::Crash;
 use super::{Common, Fault, Frame, ScheduledFault, Target, fault, of_kind};
-use crate::check::CheckOutcome;
 use crate::event_log::name;
+use crate::kernel::CheckOutcome;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_fault};
 

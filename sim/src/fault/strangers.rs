@@ -16,7 +16,7 @@ use lictor_core::rpc::{Body, Envelope, Forward};
 use lictor_core::wire::cluster_tag;
 
 use super::{Common, Fault, Frame, Target, fault, of_kind};
-use crate::check::CheckOutcome;
+use crate::kernel::CheckOutcome;
 use crate::kernel::{World, log_fault};
 
 /// Address of a stranger.

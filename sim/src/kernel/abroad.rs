@@ -17,12 +17,16 @@ use lictor_core::time::{Duration, Instant};
 use lictor_core::wire;
 
 use super::agents::decode_message;
+use super::plan::{DatacenterPlan, Plan};
 use super::rng::{RngExt as _, Stream, stream};
 use super::trace::Mark;
 use super::{Answer, Event, OpenCall, World, log_event};
 use crate::event_log::Kind;
+pub(crate) use crate::event_log::datacenter_name;
 use crate::event_log::name;
-use crate::plan::{DatacenterPlan, Plan};
+
+/// Time after which the servers of all datacenters must see each other, once all faults have ended.
+pub(crate) const TIME_TO_MEET: Duration = Duration::from_secs(400);
 
 /// Numbers of the calls that clients of other datacenters make here begin after this.
 const GUESTS: u64 = 1 << 48;
@@ -73,11 +77,6 @@ pub(crate) struct Abroad {
     pub(super) is_done: bool,
     /// Whether the others have, too.
     pub(crate) is_released: bool,
-}
-
-/// Returns the name of a datacenter.
-pub(crate) fn datacenter_name(number: usize) -> String {
-    format!("dc{}", number + 1)
 }
 
 /// Returns where other datacenters reach a host after this many moves.

@@ -12,14 +12,13 @@ use lictor_core::time::Instant;
 use lictor_core::wire::{self, Frame, HEADER_BYTES, Malformed};
 
 use super::abroad::datacenter_at;
+use super::aims::Moment;
+use super::fault::IMPOSTOR;
 use super::host::{Host, host_at, host_named};
 use super::trace::Mark;
-use super::{Answer, Event, Packet, World};
-use crate::check::{CheckOutcome, ensure};
+use super::{Answer, CheckOutcome, Event, Packet, World, ensure};
 use crate::event_log;
 use crate::event_log::name;
-use crate::fault::aimed::Moment;
-use crate::fault::impostors::IMPOSTOR;
 
 /// Duration of the faults from which on agents may be cut off for minutes, in milliseconds.
 const LONG_MS: u64 = 300_000;

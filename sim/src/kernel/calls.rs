@@ -14,8 +14,7 @@ use lictor_core::wire;
 use super::abroad::{Destination, Parcel, datacenter_name};
 use super::history::{self, Op, OpId, Outcome};
 use super::trace::Mark;
-use super::{Event, World, log_event};
-use crate::check::CheckOutcome;
+use super::{CheckOutcome, Event, World, log_event};
 use crate::event_log::{Ending, Kind, Level, Part, name, text};
 
 /// A call to be sent.

@@ -23,15 +23,14 @@ use lictor_core::{snapshot, state_file, wal};
 use serde_json::json;
 
 use super::disk::{Damage, Disk};
+use super::fault::Return;
 use super::host::{Host, Refusal, recover, server_of};
+use super::oracle::raft::members::voters;
 use super::trace::Mark;
-use super::{Phase, World, log_event, log_fault};
-use crate::check::raft::members::voters;
-use crate::check::{CheckOutcome, ensure};
+use super::workload::HostChange;
+use super::{CheckOutcome, Phase, World, ensure, log_event, log_fault};
 use crate::event_log::Kind;
 use crate::event_log::name;
-use crate::fault::members::Return;
-use crate::workload::HostChange;
 
 /// Most attempts to damage a disk until there is an effect.
 const ATTEMPTS: usize = 12;

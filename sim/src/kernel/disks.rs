@@ -6,8 +6,7 @@ use lictor_core::time::Duration;
 use super::disk::WriteError;
 use super::rng::RngExt as _;
 use super::trace::Mark;
-use super::{Event, Phase, World, log_event, log_fault};
-use crate::check::CheckOutcome;
+use super::{CheckOutcome, Event, Phase, World, log_event, log_fault};
 use crate::event_log::Kind;
 use crate::event_log::name;
 

@@ -2,10 +2,12 @@
 //! use nothing else.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use lictor_core::api::kv::{self, Request};
-use lictor_core::api::{Error, Response};
+use lictor_core::api::kv::{self, PutMode, Request};
+use lictor_core::api::{Consistency, Error, Response};
 use lictor_core::id::Index;
 use lictor_core::time::{Duration, Instant};
+
+use crate::stats::Stats;
 
 /// Index of an operation in the history. It is also the beginning of the value that it writes. So values are unique, and
 /// identify their writer.
@@ -184,5 +186,41 @@ pub(crate) fn describe_outcome(outcome: &Outcome) -> String {
         Outcome::Answer(other) => format!("{other:?}"),
         Outcome::Refused(error) => format!("refused: {error}"),
         Outcome::Unknown(why) => format!("unknown: {why}"),
+    }
+}
+
+impl Stats {
+    /// Counts an operation that is complete at this time.
+    pub(crate) fn count(&mut self, op: &Op, now: Instant, outcome: &Outcome) {
+        if let Outcome::Answer(Response::Done(true)) = outcome {
+            self.longest_write = self.longest_write.max(now.since(op.invoked));
+        }
+        let end = match outcome {
+            Outcome::Answer(Response::Done(false)) => 1,
+            Outcome::Answer(_) => 0,
+            Outcome::Refused(_) => 2,
+            Outcome::Unknown(_) => 3,
+        };
+        self.operations[kind(op)][end] += 1;
+    }
+}
+
+/// Returns the row of an operation in [`Stats::operations`](field@Stats::operations).
+fn kind(op: &Op) -> usize {
+    match &op.request {
+        Request::Put { mode: PutMode::Cas(_), .. } => 1,
+        Request::Put { mode: PutMode::Acquire(_), .. } => 10,
+        Request::Put { mode: PutMode::Release(_), .. } => 11,
+        Request::Put { .. } => 0,
+        Request::Delete { cas: None, .. } => 2,
+        Request::Delete { cas: Some(_), .. } => 3,
+        Request::DeleteTree { .. } => 4,
+        read => match (op.blocks().is_some(), read_options(read).map(|read| read.consistency)) {
+            (true, Some(Consistency::Stale)) => 9,
+            (true, _) => 8,
+            (false, Some(Consistency::Stale)) => 7,
+            (false, Some(Consistency::Consistent)) => 6,
+            (false, _) => 5,
+        },
     }
 }

@@ -20,12 +20,11 @@ use lictor_core::wal;
 use super::abroad;
 use super::clock::Clock;
 use super::disk::Disk;
+use super::fault::Return;
 use super::log_marks::LogMarks;
+use super::oracle::raft::mirror::Persisted;
+use super::plan::{HostPlan, Plan, SnapshotPlan};
 use super::rng::{RngExt as _, Stream, stream};
-use crate::check::budget::Work;
-use crate::check::raft::mirror::Persisted;
-use crate::fault::members::Return;
-use crate::plan::{HostPlan, Plan, SnapshotPlan};
 
 /// Prefix of the IDs of services that are defined in files.
 pub(crate) const FROM_FILE: &str = "file-";
@@ -99,6 +98,19 @@ pub(crate) struct Host {
     pub(super) log_marks: LogMarks,
     /// Whether the log must be set aside before the next start, because its end is lost.
     pub(crate) is_setting_log_aside: bool,
+}
+
+/// What one host has done so far.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Work {
+    /// Steps of its agents.
+    pub(crate) steps: u64,
+    /// Messages and gossip packets that it sent.
+    pub(crate) messages: u64,
+    /// Groups of writes of its log that were synced.
+    pub(crate) syncs: u64,
+    /// File tasks, without the pieces of snapshots.
+    pub(crate) file_tasks: u64,
 }
 
 /// Write of the log.

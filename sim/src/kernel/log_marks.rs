@@ -10,9 +10,8 @@ use lictor_core::recovery::LogMark;
 use lictor_core::state_file;
 use lictor_core::time::{Duration, Instant};
 
-use super::World;
 use super::damage::mark_file;
-use crate::check::{CheckOutcome, ensure};
+use super::{CheckOutcome, World, ensure};
 use crate::event_log::name;
 
 /// Longest time after which a durable write is covered by a mark that is at least on its way to the disk.

@@ -15,8 +15,7 @@ use super::damage::mark_file;
 use super::disk::Damage;
 use super::host::{recover, server_of};
 use super::trace::Mark;
-use super::{World, log_event, log_fault};
-use crate::check::{CheckOutcome, ensure};
+use super::{CheckOutcome, World, ensure, log_event, log_fault};
 use crate::event_log::Kind;
 use crate::event_log::name;
 

@@ -6,24 +6,31 @@
 
 pub(crate) mod abroad;
 mod agents;
+pub(crate) mod aims;
 mod calls;
 mod calm;
+pub(crate) mod checker;
 pub(crate) mod clock;
 mod damage;
 pub(crate) mod disk;
 mod disks;
+pub(crate) mod fault;
 pub(crate) mod history;
 pub(crate) mod host;
 mod log_marks;
 mod lost_ends;
 pub(crate) mod net;
+pub(crate) mod oracle;
 mod packets;
 mod phases;
+pub mod plan;
 mod power;
 pub(crate) mod record;
 mod recorder;
 pub(crate) mod rng;
+mod shared;
 pub(crate) mod trace;
+pub(crate) mod workload;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -39,23 +46,23 @@ use lictor_core::rng::Rng;
 use lictor_core::rpc::SentCall;
 use lictor_core::time::{Duration, Instant};
 
-use crate::check::{self, CheckOutcome, Checker};
 use crate::event_log::{Kind, Level};
-use crate::fault::aimed::Aimed;
-use crate::plan::Plan;
 use crate::stats::Stats;
-use crate::workload::{self, Workload};
 use abroad::{Abroad, Parcel};
+use aims::Aim;
 use calls::Calls;
 pub use calls::{Answer, Ask, OpenCall};
+pub(crate) use checker::{CheckOutcome, Checker, ensure};
 use host::Host;
 use net::Net;
 use packets::Packet;
+use plan::Plan;
 use record::Record;
 use recorder::Recorder;
 pub(crate) use recorder::{FOR_GOOD, log_event, log_fault};
 use rng::{Stream, stream};
 use trace::{Mark, Trace};
+use workload::Workload;
 
 /// Scheduled event.
 #[derive(Debug)]
@@ -168,7 +175,7 @@ pub struct World {
     /// Time after the last write at which each checker was last content.
     content_after: Vec<Duration>,
     /// Strikes that wait for their moment.
-    pub(crate) aims: Vec<Aimed>,
+    pub(crate) aims: Vec<Aim>,
     /// Whether an operator manages the members, in place of the agents.
     pub(crate) is_operated: bool,
     /// Live voters that an operator may yet remove, and until when.
@@ -186,22 +193,17 @@ pub struct World {
 }
 
 impl World {
-    /// Returns the world of a plan before its first event, with further workloads and checkers.
+    /// Returns the world of a plan before its first event.
     pub(crate) fn new(
         plan: &Plan,
         level: Option<Level>,
-        more_workloads: Vec<Box<dyn Workload>>,
-        more_checkers: Vec<Box<dyn Checker>>,
-    ) -> Result<Self, String> {
+        workloads: Vec<Box<dyn Workload>>,
+        checkers: Vec<Box<dyn Checker>>,
+    ) -> Self {
         let seed = plan.seed;
-        let mut workloads = workload::of(plan)?;
-        workloads.extend(more_workloads);
-        let mut checkers = check::standard(plan);
-        checkers.extend(workloads.iter().flat_map(|workload| workload.checkers()));
-        checkers.extend(more_checkers);
         let configure = |host: usize, config: &mut Config| workloads.iter().for_each(|w| w.configure(host, config));
         let hosts = plan.hosts.len();
-        Ok(Self {
+        Self {
             now: Instant::ZERO,
             scheduled: 0,
             heap: BinaryHeap::new(),
@@ -230,7 +232,7 @@ impl World {
             leaderless_since: Some(Instant::ZERO),
             disturbances: calm::Disturbances::default(),
             plan: plan.clone(),
-        })
+        }
     }
 
     /// Starts all hosts and workloads.

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 
-use crate::kernel::rng::RngExt as _;
-use crate::plan::NetworkPlan;
+use super::plan::NetworkPlan;
+use super::rng::RngExt as _;
 
 /// Greatest delay of a large message on a narrow link.
 const LONGEST: Duration = Duration::from_secs(2);

@@ -7,8 +7,7 @@ use lictor_core::api::kv::{PutMode, Request};
 use lictor_core::time::Duration;
 
 use super::trace::Mark;
-use super::{Answer, Event, Phase, World, log_event};
-use crate::check::{CheckOutcome, ensure};
+use super::{Answer, CheckOutcome, Event, Phase, World, ensure, log_event};
 use crate::event_log::Kind;
 use crate::event_log::name;
 

@@ -3,15 +3,14 @@
 use lictor_core::recovery;
 use lictor_core::time::{Duration, Instant};
 
+use super::fault::Target;
 use super::host::Host;
 use super::trace::Mark;
-use super::{FOR_GOOD, Phase, World, log_event, log_fault};
-use crate::check::{CheckOutcome, ensure};
+use super::workload::HostChange;
+use super::{CheckOutcome, FOR_GOOD, Phase, World, ensure, log_event, log_fault};
 use crate::event_log::Kind;
 use crate::event_log::name;
 use crate::event_log::text::{percent, span};
-use crate::fault::{KINDS, Target};
-use crate::workload::HostChange;
 
 /// Time after which a process that stopped by itself is restarted.
 const RESTART: Duration = Duration::from_millis(500);
@@ -115,7 +114,7 @@ impl World {
         self.note(Mark::Fault, number as u64);
         self.disturb_by_fault(Some(fault.name()));
         // Those of the simulator tell what they do once they know whom they hit.
-        if KINDS.iter().any(|kind| kind.name == fault.name()) {
+        if fault.logs_itself() {
             log_event!(self, Kind::Detail, "the plan's fault {}", fault.to_json());
         } else {
             log_fault!(self, fault.hosts(), 0, "{fault:?}");

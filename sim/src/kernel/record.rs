@@ -8,16 +8,15 @@ use lictor_core::id::Index;
 use lictor_core::raft::Payload;
 use lictor_core::time::Instant;
 
+use super::CheckOutcome;
 use super::history::{Op, OpId};
-use crate::check::CheckOutcome;
-use crate::check::access::SharedLedger;
-use crate::check::model::Model;
-use crate::check::raft::Watcher;
-use crate::check::session::Promises;
-use crate::check::stale::Reads;
-use crate::plan::Plan;
+use super::oracle::model::Model;
+use super::oracle::raft::Watcher;
+use super::oracle::session::Promises;
+use super::oracle::stale::Reads;
+use super::plan::Plan;
+use super::shared::Shared;
 use crate::stats::Stats;
-use crate::workload::access::SharedBoard;
 
 /// First number of writers that are no operations of the history.
 const FIRST_WRITER: usize = 1 << 48;
@@ -40,9 +39,8 @@ pub(crate) struct Record {
     next_writer: usize,
     /// Committed commands that the checker of access control has not seen yet; `None` without access control.
     commands: Option<Vec<(Index, Bytes)>>,
-    /// What that checker and the workloads of access control share with those of the other datacenters.
-    pub(crate) ledger: SharedLedger,
-    pub(crate) board: SharedBoard,
+    /// State that workloads and checkers share with those of the other datacenters.
+    pub(crate) shared: Shared,
 }
 
 impl Record {
@@ -57,8 +55,7 @@ impl Record {
             history: Vec::new(),
             next_writer: FIRST_WRITER,
             commands: plan.has_access_control().then(Vec::new),
-            ledger: SharedLedger::default(),
-            board: SharedBoard::default(),
+            shared: Shared::default(),
         }
     }
 

@@ -15,9 +15,9 @@ use lictor_core::time::{Duration, Instant};
 use super::abroad::datacenter_at;
 use super::calls::{describe, describe_answer};
 use super::history::{Op, OpId, Outcome, entries_of, read_options, writer_of};
+use super::plan::KEYS;
 use super::{Answer, World};
 use crate::event_log::{Event, HostState, Kind, Level, LogChange, Part, Recording, Role, name, text};
-use crate::plan::KEYS;
 
 /// Duration of a fault that stays, in milliseconds.
 pub(crate) const FOR_GOOD: u64 = u64::MAX;
@@ -413,12 +413,12 @@ impl World {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::Plan;
+    use crate::kernel::plan::Plan;
 
     #[test]
     fn stale_read_is_held_against_the_write_that_it_misses() {
         let plan: Plan = serde_json::from_str(include_str!("../../../docs/plans/slow-clock.json")).unwrap();
-        let mut world = World::new(&plan, Some(Level::Cluster), Vec::new(), Vec::new()).unwrap();
+        let mut world = World::new(&plan, Some(Level::Cluster), Vec::new(), Vec::new());
         // That checker would end the run before any client is harmed.
         world.checkers.iter_mut().for_each(|checker| drop(checker.take_if(|checker| checker.name() == "Leases")));
         world.begin().unwrap();

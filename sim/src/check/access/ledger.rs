@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::sync::{Arc, Mutex, MutexGuard};
 
 use lictor_core::api::acl::{Grants, Kind, Token};
 use lictor_core::id::Index;
@@ -20,16 +19,6 @@ const MARK_DIGITS: usize = 7;
 
 /// Margin for the drift of a clock between two observations.
 const CLOCK_MARGIN: Duration = Duration::from_secs(1);
-
-/// A handle to the ledger of a run.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct SharedLedger(Arc<Mutex<Ledger>>);
-
-impl SharedLedger {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Ledger> {
-        self.0.lock().expect("a run ends with its first panic")
-    }
-}
 
 /// A call of a hostile client.
 #[derive(Clone, Debug)]

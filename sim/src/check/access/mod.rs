@@ -15,6 +15,7 @@ mod effects;
 mod ledger;
 mod replies;
 mod rights;
+mod settings;
 
 use std::collections::BTreeMap;
 
@@ -29,14 +30,15 @@ use lictor_core::time::{Duration, Instant};
 
 pub(crate) use effects::LOCAL_MARK;
 use effects::LocalRow;
-pub(crate) use ledger::SharedLedger;
+pub(crate) use ledger::Ledger;
 use ledger::{Attempt, marked_attempt};
 use replies::{Context, Shown};
 use rights::{Need, Rights};
 
 use super::{CheckOutcome, Checker, ensure};
 use crate::kernel::{Answer, OpenCall, World};
-use crate::workload::access::{AccessPlan, DownPolicy, EXTERNAL, TENANT};
+pub use settings::{AccessPlan, DownPolicy};
+pub(crate) use settings::{EXTERNAL, TENANT};
 
 /// Time between the commit of an entry and its effect on the leader.
 const APPLY_SLACK: Duration = Duration::from_millis(50);
@@ -103,7 +105,7 @@ impl AccessControl {
 
     /// Returns the rights that may have counted for a token from a time on.
     fn candidates(&self, world: &World, token: &str, source: Source, since: Instant) -> Vec<Rights> {
-        let ledger = world.record.ledger.lock();
+        let ledger = world.record.shared.lock::<Ledger>();
         let oldest = match source {
             Source::Leader => ledger.committed_before(earlier(since, APPLY_SLACK)),
             Source::AnyServer | Source::Forwarded => ledger.oldest_applied_since(earlier(since, APPLY_SLACK)),
@@ -131,7 +133,7 @@ impl AccessControl {
             store.apply(index, command.clone());
             let is_restored = matches!(command, Command::Restore { step: Step::Finish { .. }, .. });
             if world.is_primary() && (is_restored || matches!(command, Command::Acl(_))) {
-                world.record.ledger.lock().record_tokens(world.now(), index, &store.contents());
+                world.record.shared.lock::<Ledger>().record_tokens(world.now(), index, &store.contents());
             }
             if let Command::Prepared(store::prepared::Command::Create(query)) = &command
                 && !query.token.is_empty()
@@ -142,7 +144,7 @@ impl AccessControl {
             self.states.push(State { committed: world.now(), deletion, store });
             if let Some(number) = attempt_of(&command, &bytes) {
                 let attempt = {
-                    let attempt = &mut world.record.ledger.lock().attempts[number];
+                    let attempt = &mut world.record.shared.lock::<Ledger>().attempts[number];
                     attempt.entered = Some(index);
                     attempt.clone()
                 };
@@ -244,7 +246,7 @@ impl AccessControl {
             && call.is_hostile
             && self.abandoned.get(&host) != Some(&target.generation)
         {
-            let attempt = world.record.ledger.lock().attempts[call.client].clone();
+            let attempt = world.record.shared.lock::<Ledger>().attempts[call.client].clone();
             let source = source_of(&call.call.request, world.is_primary(), target.config.server);
             let rights = self.candidates(world, &attempt.token, source, attempt.invoked);
             any_allows(&rights, &effects::of_local_change(&target.config.name, &before, &after))
@@ -258,7 +260,7 @@ impl AccessControl {
 
     /// Records what bounds the age of an agent's knowledge about tokens: its clock, its pauses and the lag of servers.
     fn observe(world: &World, host: usize) {
-        let (now, mut ledger) = (world.now(), world.record.ledger.lock());
+        let (now, mut ledger) = (world.now(), world.record.shared.lock::<Ledger>());
         let target = &world.hosts[host];
         if let Some(time) = target.agent.as_ref().and_then(|agent| agent.time_of_day(target.clock.local(now))) {
             ledger.record_clock(now, time);
@@ -316,7 +318,7 @@ impl Checker for AccessControl {
             return Ok(());
         }
         let attempt = {
-            let attempt = &mut world.record.ledger.lock().attempts[call.client];
+            let attempt = &mut world.record.shared.lock::<Ledger>().attempts[call.client];
             attempt.was_refused = is_refusal(reply);
             attempt.clone()
         };

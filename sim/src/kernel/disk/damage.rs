@@ -8,7 +8,7 @@ use lictor_core::wal;
 
 use super::Disk;
 use super::file::{Change, SECTOR};
-use crate::fault::disks::LogPart;
+use crate::kernel::fault::LogPart;
 
 /// A kind of damage to the files of an idle disk.
 pub(crate) trait Damage: Debug {

@@ -13,8 +13,10 @@ use lictor_core::api::{Consistency, ReadOptions, Request, Response, acl, agent, 
 use lictor_core::id::{CallId, Index};
 use lictor_core::time::{Duration, Instant};
 
+use super::Board;
 use super::tokens::{DRILL, Holder, secret};
 use super::{AccessPlan, DownPolicy};
+use crate::check::access::Ledger;
 use crate::check::{CheckOutcome, ensure};
 use crate::event_log::name;
 use crate::kernel::{Answer, Ask, OpenCall, World};
@@ -225,14 +227,14 @@ impl Drill {
 
     /// Advances the first step. Returns whether it is complete.
     fn advance(&mut self, world: &mut World, step: &mut Step) -> bool {
-        let exists = |world: &World, name: &str| world.record.ledger.lock().has_token(&secret(name));
+        let exists = |world: &World, name: &str| world.record.shared.lock::<Ledger>().has_token(&secret(name));
         match step {
             Step::Issue(name) => {
-                world.record.board.lock().wanted.insert(name.clone(), Holder::Policy(&DRILL));
+                world.record.shared.lock::<Board>().wanted.insert(name.clone(), Holder::Policy(&DRILL));
                 exists(world, name)
             }
             Step::Revoke(name) => {
-                let mut board = world.record.board.lock();
+                let mut board = world.record.shared.lock::<Board>();
                 board.wanted.remove(name);
                 board.revoked.insert(name.clone());
                 !exists(world, name)
@@ -257,7 +259,7 @@ impl Drill {
             Step::AwaitEnd => self.blocked.is_empty(),
             Step::Sleep(time) => world.now().since(self.since) >= *time,
             Step::Isolate(is_cut) => {
-                let (number, mut board) = (world.datacenter_number(), world.record.board.lock());
+                let (number, mut board) = (world.datacenter_number(), world.record.shared.lock::<Board>());
                 board.isolated.retain(|isolated| *isolated != number);
                 board.isolated.extend(is_cut.then_some(number));
                 true
@@ -326,8 +328,8 @@ impl Workload for Drill {
 
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
         if self.script.is_none() {
-            world.record.board.lock().converged.insert(world.datacenter_number());
-            let is_calm = world.plan.datacenter.is_none() || world.record.board.lock().is_calm;
+            world.record.shared.lock::<Board>().converged.insert(world.datacenter_number());
+            let is_calm = world.plan.datacenter.is_none() || world.record.shared.lock::<Board>().is_calm;
             ensure!(is_calm, "the datacenters have not all converged and met");
             (self.script, self.since) = (Some(self.write_script(world)), world.now());
             world.set_timer(Duration::ZERO, 0);

@@ -8,9 +8,11 @@ use lictor_core::id::CallId;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
+use super::Board;
 use super::tokens::{self, FILES, Holder, NARROW, OUTSIDER, PROFILES, ROLE, accessor, change, secret, service_token};
 use super::{AccessPlan, DownPolicy, TENANT, any_host};
 use crate::check::access::AccessControl;
+use crate::check::access::Ledger;
 use crate::check::{CheckOutcome, Checker};
 use crate::kernel::abroad::datacenter_name;
 use crate::kernel::rng::RngExt as _;
@@ -48,7 +50,7 @@ fn agent_name(config: &Config) -> String {
 fn want_agent_token(world: &World, host: usize) {
     let config = &world.hosts[host].config;
     let holder = Holder::Agent { node: config.name.clone(), datacenter: config.datacenter.clone() };
-    world.record.board.lock().wanted.insert(agent_name(config), holder);
+    world.record.shared.lock::<Board>().wanted.insert(agent_name(config), holder);
 }
 
 impl Issuer {
@@ -69,7 +71,7 @@ impl Issuer {
 
     /// Returns the requests that are due: policies first, then the role, then tokens.
     fn missing(&self, world: &World) -> Vec<Request> {
-        let (ledger, board) = (world.record.ledger.lock(), world.record.board.lock());
+        let (ledger, board) = (world.record.shared.lock::<Ledger>(), world.record.shared.lock::<Board>());
         if !self.plan.legacy_tokens {
             let policies = PROFILES.iter().filter(|profile| !ledger.has_named(profile.name));
             let policies: Vec<Request> = policies.map(|profile| profile.create()).collect();
@@ -88,7 +90,7 @@ impl Issuer {
     /// Returns a request that creates a short-lived token, or changes or revokes a recent one.
     fn churn(&mut self, world: &World) -> Request {
         let holder = self.rng.pick(&NARROW);
-        let mut board = world.record.board.lock();
+        let mut board = world.record.shared.lock::<Board>();
         let recent = tokens::short_lived_name(board.short_lived.saturating_sub(1 + self.rng.below(2)));
         match self.rng.below(8) {
             0..3 => self.delete(&recent),
@@ -153,7 +155,7 @@ impl Workload for Issuer {
         let policies = [&FILES, &OUTSIDER].map(|profile| (profile.name.to_owned(), Holder::Policy(profile)));
         let narrow = NARROW.into_iter().enumerate().map(|(number, holder)| (tokens::narrow_name(number), holder));
         let replication = (REPLICATION.to_owned(), Holder::Replication);
-        world.record.board.lock().wanted.extend(services.chain(policies).chain(narrow).chain([replication]));
+        world.record.shared.lock::<Board>().wanted.extend(services.chain(policies).chain(narrow).chain([replication]));
         world.set_timer(PROVIDE_EVERY, PROVIDE);
         world.set_timer(PROVIDE_EVERY, CHURN);
         Ok(())

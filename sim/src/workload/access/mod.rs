@@ -16,70 +16,28 @@ mod tenant;
 mod tokens;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
 
 use lictor_core::rng::Rng;
-use lictor_core::time::Duration;
-use serde::{Deserialize, Serialize};
 
-pub(crate) use tenant::{EXTERNAL, TENANT, is_tenants};
+pub(crate) use tenant::is_tenants;
 use tokens::Holder;
 pub(crate) use tokens::service_token;
 
-use super::{Workload, json, read, resolvers};
+use super::{Workload, json, resolvers};
+pub use crate::check::access::{AccessPlan, DownPolicy};
+use crate::check::access::{EXTERNAL, TENANT};
 use crate::kernel::World;
 use crate::kernel::rng::RngExt as _;
 use crate::plan::Plan;
 
 /// Key of the option's settings among the workloads of a plan.
-pub const KEY: &str = "access";
+pub const KEY: &str = crate::plan::ACCESS_KEY;
 
 /// Least size of a piece of a snapshot and of an append message. Tokens make the store too large for smaller ones.
 const LEAST_PIECE_BYTES: usize = 2_000;
 
 /// Interval of anti-entropy in plans with several datacenters.
 const SYNC_MS: u64 = 5_000;
-
-/// The settings of access control. All datacenters of a plan have the same.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct AccessPlan {
-    /// `acl.token_ttl`.
-    pub token_ttl_ms: u64,
-    /// `acl.down_policy`.
-    pub down_policy: DownPolicy,
-    /// Whether secondary datacenters replicate the tokens.
-    pub replicates: bool,
-    /// Whether tokens have rules of their own, as in Consul 0.7, instead of policies and identities.
-    pub legacy_tokens: bool,
-    /// Range of the pause between two calls of the hostile client.
-    pub pause_ms: (u64, u64),
-}
-
-/// What an agent does with a token that no server can resolve.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
-pub enum DownPolicy {
-    /// Allows everything but the management of tokens.
-    Allow,
-    /// Allows nothing.
-    Deny,
-    /// Uses the replica, or else the last answer.
-    ExtendCache,
-}
-
-impl AccessPlan {
-    /// Returns the settings in a plan, if it has access control.
-    pub(crate) fn of(plan: &Plan) -> Result<Option<Self>, String> {
-        let settings = plan.workloads.get(KEY).filter(|settings| !settings.is_null());
-        settings.map(|settings| read(settings.clone()).map_err(|why| format!("`{KEY}`: {why}"))).transpose()
-    }
-
-    pub(crate) const fn token_ttl(&self) -> Duration {
-        Duration::from_millis(self.token_ttl_ms)
-    }
-}
 
 /// Switches access control on in all datacenters of a plan.
 pub(crate) fn add(rng: &mut Rng, plan: &mut Plan) {
@@ -143,16 +101,6 @@ pub(crate) struct Board {
     pub(crate) is_calm: bool,
     /// The datacenters that a drill has cut off from the primary one.
     pub(crate) isolated: BTreeSet<usize>,
-}
-
-/// A handle to the board of a run.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct SharedBoard(Arc<Mutex<Board>>);
-
-impl SharedBoard {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Board> {
-        self.0.lock().expect("a run ends with its first panic")
-    }
 }
 
 /// Returns the leader's store, from which the workloads learn which objects exist.

@@ -17,16 +17,10 @@ use uuid::Uuid;
 
 use super::{any_host, leader_store, service_token};
 use crate::check::CheckOutcome;
-use crate::check::access::LOCAL_MARK;
+use crate::check::access::{EXTERNAL, LOCAL_MARK, TENANT};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Ask, World};
 use crate::workload::Workload;
-
-/// The name of the tenant's service, and part of the names of its other objects.
-pub(crate) const TENANT: &str = "payroll";
-
-/// The prefix of the nodes that belong to no agent.
-pub(crate) const EXTERNAL: &str = "ext-";
 
 /// The name of the hostile client's service. One of the tenant's instances has it as its ID.
 pub(super) const SHOP: &str = "shop";

@@ -4,10 +4,8 @@ use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 
+pub use crate::kernel::oracle::lock::LOCKS;
 use crate::kernel::rng::RngExt as _;
-
-/// Keys of the locks. A plan uses the first few.
-pub const LOCKS: [&str; 3] = ["lock/a", "lock/b", "lock/c"];
 
 /// Prefix of the accounts' keys.
 pub const ACCOUNTS: &str = "money/";

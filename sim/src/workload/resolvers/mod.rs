@@ -283,7 +283,7 @@ impl Workload for Resolvers {
 
     /// The faults of other datacenters may last longer, and their servers have to be found again.
     fn time_to_converge(&self, _: &World) -> Duration {
-        crate::wan::TIME_TO_MEET
+        crate::kernel::abroad::TIME_TO_MEET
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {

@@ -14,9 +14,11 @@ use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
+use super::Board;
 use super::tokens::{NARROW, OUTSIDER, narrow_name, secret, short_lived_name};
 use super::{AccessPlan, DownPolicy, any_host, leader_store};
 use crate::check::CheckOutcome;
+use crate::check::access::Ledger;
 use crate::check::access::{is_about_agent, is_refusal};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
@@ -73,7 +75,7 @@ impl Hostile {
             _ => {
                 // Mostly a recent one, which may still be valid or cached.
                 let age = if self.rng.one_in(4) { self.rng.below(12) } else { self.rng.below(3) };
-                secret(&short_lived_name(world.record.board.lock().short_lived.saturating_sub(1 + age)))
+                secret(&short_lived_name(world.record.shared.lock::<Board>().short_lived.saturating_sub(1 + age)))
             }
         }
     }
@@ -85,7 +87,7 @@ impl Hostile {
             return None;
         }
         let number = {
-            let mut ledger = world.record.ledger.lock();
+            let mut ledger = world.record.shared.lock::<Ledger>();
             self.counts.invalid += u64::from(!token.is_empty() && !ledger.has_token(token));
             ledger.add_attempt(token, world.now())
         };
@@ -107,7 +109,7 @@ impl Hostile {
         let may_allow = self.plan.down_policy == DownPolicy::Allow;
         let spares_cluster = may_allow && !world.is_primary();
         let spares_agent = spares_cluster || may_allow && !config.server;
-        let mark = world.record.ledger.lock().next_mark();
+        let mark = world.record.shared.lock::<Ledger>().next_mark();
         let store = leader_store(world).cloned().unwrap_or_default();
         let agents = world.hosts.iter().map(|host| host.config.name.clone()).collect();
         let mut targets =

@@ -7,7 +7,7 @@ use lictor_core::id::Index;
 use lictor_core::store::{kv, txn::Op};
 
 use super::{Model, Row};
-use crate::check::nodes::Nodes;
+use crate::kernel::oracle::nodes::Nodes;
 
 /// Changed rows by key, and whether the command has locked them.
 pub(crate) type Changed = BTreeMap<Bytes, (Option<Row>, bool)>;

@@ -9,9 +9,9 @@ use lictor_core::id::Index;
 use lictor_core::raft::{Configuration, Entry, Payload, Status};
 
 use super::{ReadLog, Watcher};
-use crate::check::{CheckOutcome, ensure};
 use crate::event_log::name;
 use crate::kernel::host::server_of;
+use crate::kernel::{CheckOutcome, ensure};
 
 /// Returns the size of a majority.
 pub(super) fn majority(of: usize) -> usize {

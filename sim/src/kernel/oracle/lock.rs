@@ -11,6 +11,9 @@ use lictor_core::time::{Duration, Instant};
 use super::session::DRIFT_PERCENT;
 use super::{CheckOutcome, ensure};
 
+/// Keys of the locks. A plan uses the first few.
+pub const LOCKS: [&str; 3] = ["lock/a", "lock/b", "lock/c"];
+
 /// Fencing token: the create index of the key, and how often it was locked since. The tokens of a key grow from one
 /// holder to the next.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -37,10 +37,10 @@ pub(crate) struct Version {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Row {
     pub(crate) value: Bytes,
-    pub(super) flags: u64,
-    pub(super) created: Index,
-    pub(super) locked: u64,
-    pub(super) holder: Option<SessionId>,
+    pub(crate) flags: u64,
+    pub(crate) created: Index,
+    pub(crate) locked: u64,
+    pub(crate) holder: Option<SessionId>,
 }
 
 impl Row {
@@ -326,7 +326,7 @@ impl Model {
     }
 
     /// Returns all keys that exist.
-    pub(super) fn keys(&self) -> impl Iterator<Item = &Bytes> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &Bytes> {
         self.keys.keys().filter(|key| self.row(key).is_some())
     }
 

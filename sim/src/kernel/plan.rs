@@ -5,15 +5,13 @@
 //! drawn from streams of random numbers that follow from the seed, one for each purpose.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use lictor_core::config::Snapshots;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
 
-use crate::fault::{Needs, ScheduledFault};
-use crate::scenario::ScenarioName;
-use crate::wan::WanPlan;
-use crate::workload;
+use super::fault::ScheduledFault;
 
 /// Plan of a run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -59,9 +57,60 @@ pub struct Plan {
     /// The other datacenters, in the plan of the first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wan: Option<Box<WanPlan>>,
-    /// Settings of all other workloads, by their keys in [`workload::KINDS`].
+    /// Settings of all other workloads, by their keys in [`workload::KINDS`](crate::workload::KINDS).
     #[serde(flatten)]
     pub workloads: BTreeMap<String, Value>,
+}
+
+/// Ending of a scenario's name that gives all of its plans access control.
+pub(crate) const WITH_ACCESS_CONTROL: &str = "+acl";
+
+/// Key of the settings of access control in [`Plan::workloads`].
+pub(crate) const ACCESS_KEY: &str = "access";
+
+/// Name of a scenario. With the ending `+acl`, as in `cluster+acl`, all of its plans have access control.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct ScenarioName {
+    pub(crate) name: &'static str,
+    pub(crate) forces_access_control: bool,
+}
+
+impl fmt::Display for ScenarioName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.name, if self.forces_access_control { WITH_ACCESS_CONTROL } else { "" })
+    }
+}
+
+impl Serialize for ScenarioName {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+/// The other datacenters of a plan, and the network to them.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct WanPlan {
+    /// The other datacenters.
+    pub others: Vec<Plan>,
+    /// Range of the time that anything takes from one datacenter to another.
+    pub latency_ms: (u64, u64),
+    /// Lost packets and messages per million.
+    pub loss_ppm: u32,
+    /// Times during which nothing gets from one datacenter to another.
+    pub cuts: Vec<Cut>,
+}
+
+/// A time during which nothing gets from one datacenter to another. The way back may be open.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cut {
+    /// When it begins.
+    pub at_ms: u64,
+    /// How long it lasts.
+    pub ms: u64,
+    /// The datacenter that is not heard.
+    pub from: usize,
+    /// The datacenter that does not hear it.
+    pub to: usize,
 }
 
 /// A datacenter among others.
@@ -289,68 +338,10 @@ impl Plan {
         self.faults.is_empty() && self.network.loss_ppm + self.network.damage_ppm == 0
     }
 
-    /// Checks a plan that was written by hand.
-    ///
-    /// # Errors
-    /// If the plan is invalid. The sentence names the first mistake.
-    pub fn check(&self) -> Result<(), String> {
-        let servers = self.servers();
-        if servers == 0 || servers > 7 {
-            return Err(format!("a plan has 1 to 7 servers, this one has {servers}"));
-        }
-        if self.hosts.len() > MAX_HOSTS {
-            return Err(format!("a plan has at most {MAX_HOSTS} hosts, this one has {}", self.hosts.len()));
-        }
-        if self.hosts[..servers].iter().any(|host| host.client) {
-            return Err("a client agent is listed before a server: servers come first".to_owned());
-        }
-        if self.pool.is_none() && servers < self.hosts.len() {
-            return Err("there are client agents, which need a pool to find servers in".to_owned());
-        }
-        if self.keys == 0 || self.keys > KEYS.len() {
-            return Err(format!("`keys` must be from 1 to {}, it is {}", KEYS.len(), self.keys));
-        }
-        if let Some(client) = self.clients.iter().find(|client| client.host >= self.hosts.len()) {
-            return Err(format!("a client begins at host {}, but there are {} hosts", client.host, self.hosts.len()));
-        }
-        if let Some(client) = self.clients.iter().find(|client| client.mix.total() == 0) {
-            return Err(format!("the mix of a client at host {} has no weight above 0", client.host));
-        }
-        if self.hosts.iter().all(|host| host.joins) {
-            return Err("every host joins, and there is no cluster to join: let one host bootstrap it".to_owned());
-        }
-        if self.hosts.iter().all(|host| host.retires) {
-            return Err("every host retires: keep one".to_owned());
-        }
-        if !self.has("operator") && self.hosts.iter().any(|host| host.joins || host.retires) {
-            return Err("a host joins or retires, which needs an operator".to_owned());
-        }
-        workload::of(self)?;
-        let access = workload::access::AccessPlan::of(self)?;
-        if access.is_some() && (self.has("tokens") || self.has("operator")) {
-            return Err("`access` cannot be combined with the workloads `tokens` and `operator`".to_owned());
-        }
-        for other in self.wan.iter().flat_map(|wan| &wan.others) {
-            if workload::access::AccessPlan::of(other)? != access {
-                return Err("the datacenters differ in `access`: give all of them the same settings".to_owned());
-            }
-        }
-        let fast = |ppm: i32| !(-900_000..=900_000).contains(&ppm);
-        if let Some(host) = self.hosts.iter().find(|host| fast(host.drift_ppm)) {
-            return Err(format!("a drift of {} ppm is beyond ±900000", host.drift_ppm));
-        }
-        let mut available = Vec::new();
-        available.extend(self.has("operator").then_some(Needs::Operator));
-        available.extend(self.has("registrar").then_some(Needs::Pool));
-        available.extend(self.pool.as_ref().is_some_and(|pool| pool.encrypted).then_some(Needs::Encryption));
-        available.extend(self.datacenter.as_ref().map(|_| Needs::Datacenters));
-        self.faults.iter().try_for_each(|fault| fault.check(self.hosts.len(), &available))
-    }
-
-    /// Returns whether the option of [access control](workload::access) is on.
+    /// Returns whether the option of [access control](crate::workload::access) is on.
     #[must_use]
     pub fn has_access_control(&self) -> bool {
-        self.has(workload::access::KEY)
+        self.has(ACCESS_KEY)
     }
 
     /// Returns whether this datacenter depends on another one for its tokens.
@@ -362,68 +353,5 @@ impl Plan {
     #[must_use]
     pub fn has(&self, workload: &str) -> bool {
         self.workloads.get(workload).is_some_and(|settings| !settings.is_null())
-    }
-}
-
-impl Mix {
-    fn total(&self) -> u32 {
-        [self.put, self.cas, self.delete, self.delete_tree, self.get, self.list, self.watch].iter().sum()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-    use crate::fault::{KINDS, Kind, Needs, Target, members};
-    use crate::scenario::SCENARIOS;
-
-    #[test]
-    fn plan_is_deterministic_and_round_trips() {
-        for seed in 0..50 {
-            let scenario = SCENARIOS[seed as usize % SCENARIOS.len()].name;
-            let plan = Plan::draw(seed, scenario);
-            assert_eq!(plan, Plan::draw(seed, scenario));
-            assert_eq!(plan.check(), Ok(()));
-            let text = serde_json::to_string_pretty(&plan).unwrap();
-            assert_eq!(plan, serde_json::from_str(&text).unwrap());
-        }
-    }
-
-    #[test]
-    fn every_fault_and_cluster_size_is_drawn() {
-        let drawn = |scenario| (0..300).map(move |seed| Plan::draw(seed, scenario));
-        let faults = |plan: Plan| plan.faults.into_iter().map(|fault| fault.fault.name()).collect::<Vec<_>>();
-        let sizes: BTreeSet<usize> = drawn("kv").map(|plan| plan.hosts.len()).collect();
-        assert!(sizes.into_iter().eq(1..=7));
-        let of_machines: BTreeSet<&str> = drawn("kv").chain(drawn("operations")).flat_map(faults).collect();
-        let needs_no_others = |kind: &&&Kind| matches!(kind.needs, Needs::Nothing | Needs::Encryption);
-        let expected = KINDS.iter().filter(needs_no_others).map(|kind| kind.name);
-        assert_eq!(of_machines, expected.collect());
-        let all: BTreeSet<&str> = ["kv", "members", "cluster", "outages", "wan", "operations"]
-            .into_iter()
-            .flat_map(drawn)
-            .flat_map(faults)
-            .collect();
-        assert_eq!(all, KINDS.iter().map(|kind| kind.name).collect());
-    }
-
-    #[test]
-    fn invalid_plan_is_refused_with_reason() {
-        let mut plan = Plan::draw(1, "bench");
-        plan.clients[0].host = 9;
-        assert!(plan.check().unwrap_err().contains("host 9"));
-        plan.hosts.clear();
-        assert!(plan.check().unwrap_err().contains("1 to 7 servers"));
-        let mut plan = Plan::draw(1, "members");
-        plan.hosts.iter_mut().for_each(|host| host.joins = true);
-        assert!(plan.check().unwrap_err().contains("let one host bootstrap it"));
-        let mut plan = Plan::draw(1, "bench");
-        plan.faults = vec![ScheduledFault::new(5, members::Move { target: Target::Leader, down_ms: 1 })];
-        assert!(plan.check().unwrap_err().contains("needs an operator"));
-        plan.faults.clear();
-        plan.workloads.insert("juggling".to_owned(), serde_json::json!({}));
-        assert!(plan.check().unwrap_err().contains("there is no workload `juggling`"));
     }
 }

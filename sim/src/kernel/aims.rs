@@ -1,0 +1,93 @@
+//! Faults that wait until an agent does a particular thing, such as winning an election.
+
+use std::fmt;
+use std::sync::Arc;
+
+use lictor_core::io::{Notice, Output, SnapshotEvent};
+use lictor_core::raft::Event;
+use lictor_core::time::Duration;
+use serde::{Deserialize, Serialize};
+
+use super::World;
+use super::fault::Fault;
+use crate::event_log::name;
+
+/// Something that an agent does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Moment {
+    /// It asks for votes.
+    Campaigns,
+    /// It has become the leader.
+    Leads,
+    /// It hands a write to its disk.
+    Writes,
+    /// It has answered a client that something was done.
+    Confirms,
+    /// It hands something to its disk beside the log, such as a snapshot or a keyring.
+    WritesFile,
+    /// It begins to send a snapshot.
+    SendsSnapshot,
+    /// It has installed a snapshot.
+    InstalledSnapshot,
+}
+
+impl Moment {
+    /// Says what the agent does.
+    const fn describe(self) -> &'static str {
+        match self {
+            Self::Campaigns => "asks for votes",
+            Self::Leads => "has become the leader",
+            Self::Writes => "hands a write to its disk",
+            Self::Confirms => "has confirmed a write",
+            Self::WritesFile => "writes a file",
+            Self::SendsSnapshot => "begins to send a snapshot",
+            Self::InstalledSnapshot => "has installed a snapshot",
+        }
+    }
+
+    /// Returns the moment that an output shows, if it is one.
+    pub(crate) fn of(output: &Output) -> Option<Self> {
+        Some(match output {
+            Output::Persist(_) => Self::Writes,
+            Output::Job(_) => Self::WritesFile,
+            Output::Reply { reply: Ok(lictor_core::api::Response::Done(true)), .. } => Self::Confirms,
+            Output::Notice(Notice::Raft(Event::Campaigning { .. })) => Self::Campaigns,
+            Output::Notice(Notice::Raft(Event::BecameLeader { .. })) => Self::Leads,
+            Output::Notice(Notice::Snapshot(SnapshotEvent::Sending { .. })) => Self::SendsSnapshot,
+            Output::Notice(Notice::Snapshot(SnapshotEvent::Installed { .. })) => Self::InstalledSnapshot,
+            _ => return None,
+        })
+    }
+}
+
+/// A fault that waits for a moment.
+pub(crate) struct Aim {
+    pub(crate) moment: Moment,
+    /// Delay between the moment and the fault.
+    pub(crate) after: Duration,
+    /// Builds the fault for the host whose agent has reached the moment.
+    pub(crate) blow_on: Box<dyn FnOnce(usize) -> Arc<dyn Fault> + Send>,
+}
+
+impl fmt::Debug for Aim {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Aim").field("moment", &self.moment).field("after", &self.after).finish_non_exhaustive()
+    }
+}
+
+impl World {
+    /// Schedules the faults that wait for this moment.
+    pub(super) fn strike_at(&mut self, host: usize, moment: Moment) {
+        while let Some(place) = self.aims.iter().position(|aimed| aimed.moment == moment) {
+            let aimed = self.aims.swap_remove(place);
+            *self.stats.faults.entry("blow that fell").or_default() += 1;
+            let blow = (aimed.blow_on)(host);
+            self.schedule(
+                aimed.after,
+                format!("a strike falls, as {} {}", name(host), moment.describe()),
+                move |world| blow.begin(world),
+            );
+        }
+    }
+}
