@@ -11,10 +11,11 @@ use lictor_core::time::{Duration, Instant};
 use crate::check::{self, CheckOutcome, Checker};
 use crate::event_log::{Level, Recording};
 use crate::kernel::World;
-use crate::kernel::abroad::datacenter_name;
 use crate::kernel::trace::{Mark, Trace};
 use crate::plan::Plan;
 use crate::stats::Stats;
+use crate::violation;
+use crate::violation::{Subject, Violation};
 use crate::wan::Datacenters;
 use crate::workload::{self, Workload};
 
@@ -74,13 +75,41 @@ pub struct Failure {
     pub at: Instant,
     /// Who found it: a checker, a workload, or the kernel.
     pub found_by: &'static str,
-    /// Description, as a sentence.
+    /// Description of the violation. A last line of JSON may follow it: use [`Failure::violation`] to get the parts.
     pub what: String,
+}
+
+impl Failure {
+    /// Creates a failure from a typed violation.
+    #[must_use]
+    pub fn new(at: Instant, found_by: &'static str, violation: Violation) -> Self {
+        let is_plain = violation.rule == found_by && violation.subjects.is_empty() && violation.lines.is_empty();
+        Self { at, found_by, what: if is_plain { violation.text } else { violation.into() } }
+    }
+
+    /// Returns the rule, the subjects and the description. A plain string has the name of its checker as the rule.
+    #[must_use]
+    pub fn violation(&self) -> Violation {
+        Violation::decode(&self.what, self.found_by)
+    }
+
+    /// Shortens long values in the description, and replaces servers with their hosts.
+    fn readable(self, world: &World) -> Self {
+        let mut violation = self.violation();
+        violation.text = world.readable(&violation.text);
+        let subjects = std::mem::take(&mut violation.subjects).into_iter().map(|subject| match subject {
+            Subject::Server(server) => Subject::Host(world.host_of.get(server).copied().unwrap_or(server)),
+            other => other,
+        });
+        Self::new(self.at, self.found_by, violation.about(subjects))
+    }
 }
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "at {}, found by {}: {}", self.at, self.found_by, self.what)
+        let Violation { rule, text, .. } = self.violation();
+        write!(f, "at {}, found by {}: {text}", self.at, self.found_by)?;
+        if rule == self.found_by { Ok(()) } else { write!(f, "\n    rule: {rule}") }
     }
 }
 
@@ -172,7 +201,8 @@ impl Simulation {
             Kernel::Plain => self.run_here(|_| {}),
         };
         let handle = thread.spawn(body).expect("the system gives out a thread");
-        let mut report = handle.join().unwrap_or_else(|_| failed(seed, "the simulator itself panicked"));
+        let mut report =
+            handle.join().unwrap_or_else(|_| failed(seed, "run/simulator-panic", "the simulator itself panicked"));
         if with_event_log {
             report.event_log = report.recording.events.iter().map(ToString::to_string).collect();
         }
@@ -186,7 +216,7 @@ impl Simulation {
         let seed = self.plan.seed;
         let mut world = match build_world(&self.plan, self.level, self.workloads, self.checkers) {
             Ok(world) => world,
-            Err(why) => return failed(seed, &why),
+            Err(why) => return failed(seed, "run/valid-plan", &why),
         };
         let failure = run_guarded(&mut world, advance);
         world.finish_stats();
@@ -211,7 +241,7 @@ impl Simulation {
         worlds.extend(wan.others.iter().map(|plan| build_world(plan, level, Vec::new(), Vec::new())));
         let worlds = match worlds.into_iter().collect::<Result<Vec<_>, _>>() {
             Ok(worlds) => worlds,
-            Err(why) => return failed(plan.seed, &why),
+            Err(why) => return failed(plan.seed, "run/valid-plan", &why),
         };
         let mut all = Datacenters::new(&plan, &wan, worlds);
         let outcome = catch_unwind(AssertUnwindSafe(|| {
@@ -226,13 +256,10 @@ impl Simulation {
         }));
         let finder = all.worlds.iter().map(World::finder).find(|finder| *finder != World::UNKNOWN_FINDER);
         let failure = failure_of(outcome, finder.unwrap_or("Datacenters"), all.now).map(|failure| {
-            let is_named =
-                |(number, _): &(usize, &World)| failure.what.starts_with(&format!("{}:", datacenter_name(*number)));
-            let what = match all.worlds.iter().enumerate().find(is_named) {
-                Some((_, world)) => world.readable(&failure.what),
-                None => failure.what.clone(),
-            };
-            Failure { what, ..failure }
+            match failure.violation().datacenter().and_then(|number| all.worlds.get(number)) {
+                Some(world) => failure.readable(world),
+                None => failure,
+            }
         });
         let mut report = Report {
             seed: plan.seed,
@@ -278,12 +305,12 @@ pub fn run(plan: &Plan, kernel: Kernel, with_event_log: bool) -> Report {
     Simulation::new(plan.clone()).kernel(kernel).with_event_log(with_event_log).run()
 }
 
-fn failed(seed: u64, why: &str) -> Report {
+fn failed(seed: u64, rule: &str, why: &str) -> Report {
     Report {
         seed,
         trace: Trace::default(),
         stats: Stats { runs: 1, ..Stats::default() },
-        failure: Some(Failure { at: Instant::ZERO, found_by: "simulator", what: why.to_owned() }),
+        failure: Some(Failure::new(Instant::ZERO, "simulator", Violation::new(rule, why))),
         event_log: Vec::new(),
         recording: Recording::default(),
     }
@@ -300,29 +327,39 @@ fn run_guarded(world: &mut World, mut advance: impl FnMut(Duration)) -> Option<F
         }
         world.check_end()
     }));
-    failure_of(outcome, world.finder(), world.now())
-        .map(|failure| Failure { what: world.readable(&failure.what), ..failure })
+    failure_of(outcome, world.finder(), world.now()).map(|failure| failure.readable(world))
 }
 
 /// Returns what a run has failed of, if it has.
 fn failure_of(outcome: thread::Result<CheckOutcome>, finder: &'static str, at: Instant) -> Option<Failure> {
-    let (found_by, what) = match outcome {
+    let (found_by, violation) = match outcome {
         Ok(Ok(())) => return None,
-        Ok(Err(what)) => (finder, what),
-        Err(_) => ("panic", LAST_PANIC.take().unwrap_or_else(|| "without a message".to_owned())),
+        Ok(Err(what)) => (finder, Violation::decode(&what, finder)),
+        Err(_) => ("panic", LAST_PANIC.take().unwrap_or_else(|| Violation::new("panic", "without a message"))),
     };
-    Some(Failure { at, found_by, what })
+    Some(Failure::new(at, found_by, violation))
 }
 
 /// Checks that a run comes to its end.
 fn check_progress(world: &World) -> CheckOutcome {
     let events = world.trace.events();
     if events >= MOST_EVENTS {
-        return Err(format!("endless: the run has {events} events and is still in its phase {:?}", world.phase()));
+        return Err(violation!(
+            "run/event-limit",
+            [],
+            "endless: the run has {events} events and is still in its phase {:?}",
+            world.phase()
+        ));
     }
     let planned = Duration::from_millis(world.plan.fault_ms + world.plan.liveness_ms);
     if world.now() > Instant::ZERO + planned + LONGEST {
-        return Err(format!("endless: after {} the run is still in its phase {:?}", world.now(), world.phase()));
+        return Err(violation!(
+            "run/time-limit",
+            [],
+            "endless: after {} the run is still in its phase {:?}",
+            world.now(),
+            world.phase()
+        ));
     }
     Ok(())
 }
@@ -330,7 +367,7 @@ fn check_progress(world: &World) -> CheckOutcome {
 const THREAD: &str = "seed";
 
 thread_local! {
-    static LAST_PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
+    static LAST_PANIC: RefCell<Option<Violation>> = const { RefCell::new(None) };
 }
 
 /// Keeps panics in runs off the standard error. They are reported with their seed.
@@ -340,7 +377,8 @@ fn capture_panics() {
         let usual = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
             if thread::current().name() == Some(THREAD) {
-                LAST_PANIC.set(Some(info.to_string().replace('\n', " ")));
+                let location = info.location().map(|location| Subject::Code(location.to_string()));
+                LAST_PANIC.set(Some(Violation::new("panic", info.to_string().replace('\n', " ")).about(location)));
             } else {
                 usual(info);
             }

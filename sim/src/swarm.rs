@@ -87,7 +87,8 @@ pub fn with_determinism(plan: &Plan, mut report: Report) -> Report {
                 again.trace.events()
             );
             let at = report.failure.as_ref().map_or(lictor_core::time::Instant::ZERO, |failure| failure.at);
-            report.failure = Some(Failure { at, found_by: "swarm", what });
+            report.failure =
+                Some(Failure::new(at, "swarm", crate::violation::Violation::new("run/deterministic", what)));
             break;
         }
     }

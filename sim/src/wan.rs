@@ -16,7 +16,7 @@ use lictor_core::io::Input;
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 
-use crate::check::{CheckOutcome, ensure};
+use crate::check::CheckOutcome;
 use crate::event_log::name;
 use crate::event_log::text::span;
 use crate::event_log::{Event, Kind, Part, Recording};
@@ -29,6 +29,7 @@ use crate::newcomer::Newcomer;
 use crate::plan::Plan;
 pub use crate::plan::{Cut, WanPlan};
 use crate::workload::access::Board;
+use crate::{require, violation};
 
 /// Interval of the checks across datacenters.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -276,8 +277,10 @@ impl Datacenters {
         }
         let since = *self.done_since.get_or_insert(self.now);
         if let Err(why) = self.check_pool().and_then(|()| self.check_calls()) {
-            ensure!(
+            require!(
                 self.now.since(since) <= TIME_TO_MEET,
+                "wan/converges",
+                [],
                 "liveness: {:?} after all were done, {why}",
                 self.now.since(since)
             );
@@ -291,13 +294,20 @@ impl Datacenters {
 
     /// Checks that all servers see each other at their addresses, and no others, and call those of each other datacenter.
     fn check_pool(&self) -> CheckOutcome {
-        ensure!(self.taken_name.is_none(), "not all servers know all datacenters by their IDs");
+        require!(
+            self.taken_name.is_none(),
+            "wan/datacenter-ids",
+            [],
+            "not all servers know all datacenters by their IDs"
+        );
         let newcomer = self.newcomer.as_ref().map(Newcomer::identity);
         let mut expected: BTreeMap<Name, SocketAddr> =
             newcomer.into_iter().map(|(name, address)| (Name::from(name.as_str()), address)).collect();
         for world in &self.worlds {
             for (_, host) in world.servers().filter(|(_, host)| host.agent.is_some()) {
-                let wan = host.config.wan.as_ref().ok_or("a server is not in the pool of all datacenters")?;
+                let wan = host.config.wan.as_ref().ok_or_else(|| {
+                    violation!("wan/pool-agrees", [], "a server is not in the pool of all datacenters")
+                })?;
                 expected.insert(Name::from(host.config.wan_name(&host.config.name).as_str()), wan.address);
             }
         }
@@ -308,7 +318,13 @@ impl Datacenters {
                 .filter(|member| member.status() == Status::Alive)
                 .map(|member| (member.name.clone(), member.address))
                 .collect();
-            ensure!(seen == expected, "{} sees {seen:?}, and there are {expected:?}", pool.name());
+            require!(
+                seen == expected,
+                "wan/pool-agrees",
+                [],
+                "{} sees {seen:?}, and there are {expected:?}",
+                pool.name()
+            );
         }
         for (there, world) in self.worlds.iter().enumerate() {
             let name = datacenter_name(there);
@@ -317,9 +333,16 @@ impl Datacenters {
                 for (_, agent) in self.worlds[here].agents().filter(|(_, agent)| agent.wan().is_some()) {
                     let called: BTreeSet<PeerId> = agent.servers_of(&name).into_iter().collect();
                     let us = agent.wan().map_or_else(String::new, |pool| pool.name().to_string());
-                    ensure!(called == servers, "{us} calls {called:?} for {name}, whose servers are {servers:?}");
-                    ensure!(
+                    require!(
+                        called == servers,
+                        "wan/routes-agree",
+                        [],
+                        "{us} calls {called:?} for {name}, whose servers are {servers:?}"
+                    );
+                    require!(
                         agent.datacenter_ids().any(|(known, _)| known == name),
+                        "wan/datacenter-ids",
+                        [],
                         "{us} does not know {name} by its ID"
                     );
                 }
@@ -334,8 +357,10 @@ impl Datacenters {
         for (number, world) in self.worlds.iter().enumerate().filter(|(_, world)| !world.plan.has_access_control()) {
             for (host, agent) in world.agents() {
                 let (blocked, _) = agent.open_calls();
-                ensure!(
+                require!(
                     blocked == 0,
+                    "wan/queries-released",
+                    [Host(host), Datacenter(number)],
                     "{} of {} still has {blocked} blocked queries",
                     name(host),
                     datacenter_name(number)
@@ -348,5 +373,5 @@ impl Datacenters {
 
 /// Names the datacenter in which something was found.
 fn named(number: usize, why: &str) -> String {
-    format!("{}: {why}", datacenter_name(number))
+    violation!("", [Datacenter(number)], "{}: {why}", datacenter_name(number))
 }

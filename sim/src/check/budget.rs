@@ -3,11 +3,12 @@
 
 use lictor_core::time::{Duration, Instant};
 
-use super::{CheckOutcome, Checker, ensure};
+use super::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::kernel::host::Work;
 use crate::kernel::{Phase, World};
 use crate::plan::Plan;
+use crate::require;
 
 /// What all hosts had done at a time, and what clients had asked for.
 #[derive(Debug)]
@@ -54,8 +55,10 @@ impl Budget {
                 ("file tasks", now.file_tasks - before.file_tasks, limit(5, 20, 0)),
             ];
             for (what, count, most) in counts {
-                ensure!(
+                require!(
                     count <= most,
+                    "budget/calm-cluster",
+                    [Host(host)],
                     "in a calm cluster, {} did {count} {what} in {seconds} s with {changes} changes and {calls} \
                      calls; its budget is {most}",
                     name(host)

@@ -15,8 +15,9 @@ use lictor_core::store::{QueryResult, Store, StoreQuery};
 use lictor_core::time::Duration;
 
 use super::access::EXTERNAL;
-use super::{CheckOutcome, Checker, ensure};
+use super::{CheckOutcome, Checker};
 use crate::kernel::World;
+use crate::{require, violation};
 
 /// Checks in the end that the catalog agrees with gossip and the agents, and that raft's members are the servers.
 #[derive(Debug)]
@@ -39,17 +40,26 @@ impl Checker for Catalog {
 
 /// Checks that raft's members are the existing servers, each at its address and with a vote.
 fn members_are_the_servers(world: &World) -> CheckOutcome {
-    let Some(members) = world.record.raft.members() else { return Err("there are no members".to_owned()) };
+    let Some(members) = world.record.raft.members() else {
+        return Err(violation!("raft/members-known", [], "there are no members"));
+    };
     for (_, target) in world.servers() {
         let id = world.plan.peer(target.server);
-        ensure!(
+        require!(
             members.is_voter(id) && members.address(id) == Some(target.address()),
+            "catalog/servers-vote",
+            [],
             "{id}, at {}, is no voter there among {members}",
             target.address()
         );
     }
     let count = world.servers().count();
-    ensure!(members.servers.len() == count, "there are {count} servers, and the members are {members}");
+    require!(
+        members.servers.len() == count,
+        "catalog/only-servers-vote",
+        [],
+        "there are {count} servers, and the members are {members}"
+    );
     Ok(())
 }
 
@@ -98,7 +108,7 @@ impl Indexes {
     fn goes_on(&mut self, store: &Store, question: &Request) -> CheckOutcome {
         let answer = StoreQuery::of(question).and_then(|question| store.read(question));
         let Some(QueryResult { index, changed, .. }) = answer else {
-            return Err(format!("the store does not answer {question:?}"));
+            return Err(violation!("catalog/answers", [], "the store does not answer {question:?}"));
         };
         let now = Seen { applied: store.index(), index, changed };
         let Some((_, seen)) = self.seen.iter_mut().find(|(known, _)| known == question) else {
@@ -108,8 +118,10 @@ impl Indexes {
         if now.applied < seen.applied {
             return Ok(());
         }
-        ensure!(
+        require!(
             now.index >= seen.index && now.changed >= seen.changed,
+            "catalog/monotonic-index",
+            [],
             "an index went back: {seen:?}, then {now:?}, of {question:?}"
         );
         *seen = now;
@@ -126,7 +138,12 @@ fn agrees(store: &Store, agents: &[(&Config, &Agent)]) -> CheckOutcome {
         is_server_service_right(store, config)?;
         services_agree(store, name, agent.local())?;
         checks_agree(store, name, agent.local())?;
-        ensure!(agent.local().is_in_sync(), "{name} does not know that the catalog agrees with it");
+        require!(
+            agent.local().is_in_sync(),
+            "catalog/in-sync",
+            [Subject::name(name)],
+            "{name} does not know that the catalog agrees with it"
+        );
         passing.extend(passing_of(agent.local()).map(|id| (name.to_owned(), id)));
     }
     no_other_nodes(store, agents)?;
@@ -135,21 +152,42 @@ fn agrees(store: &Store, agents: &[(&Config, &Agent)]) -> CheckOutcome {
 
 fn is_known(store: &Store, config: &Config) -> CheckOutcome {
     let name = config.name.as_str();
-    let Some(node) = store.node(name) else { return Err(format!("the catalog does not know {name}")) };
+    let Some(node) = store.node(name) else {
+        return Err(violation!("catalog/node-known", [Subject::name(name)], "the catalog does not know {name}"));
+    };
     let (address, id) = (config.gossip.address.ip().to_string(), config.id.0.to_string());
-    ensure!(node.address == address, "the catalog has {name} at {}, and it is at {address}", node.address);
-    ensure!(node.id == id, "the catalog gives {name} the ID {}, and it has {id}", node.id);
+    require!(
+        node.address == address,
+        "catalog/node-address",
+        [Subject::name(name)],
+        "the catalog has {name} at {}, and it is at {address}",
+        node.address
+    );
+    require!(
+        node.id == id,
+        "catalog/node-id",
+        [Subject::name(name)],
+        "the catalog gives {name} the ID {}, and it has {id}",
+        node.id
+    );
     let serf = store.checks_of(name).find(|check| check.id == SERF_CHECK_ID);
     let status = serf.map_or("unknown", |check| check.status.as_str());
-    ensure!(status == PASSING, "the catalog says that {name}, which is there, is {status}");
+    require!(
+        status == PASSING,
+        "catalog/node-alive",
+        [Subject::name(name)],
+        "the catalog says that {name}, which is there, is {status}"
+    );
     Ok(())
 }
 
 fn is_server_service_right(store: &Store, config: &Config) -> CheckOutcome {
     let name = config.name.as_str();
     let is_server = store.services_of(name).any(|service| service.id == SERVER_SERVICE);
-    ensure!(
+    require!(
         is_server == config.server,
+        "catalog/server-service",
+        [Subject::name(name)],
         "by the catalog, {name} {} the service {SERVER_SERVICE}",
         if is_server { "has" } else { "lacks" }
     );
@@ -162,7 +200,12 @@ fn services_agree(store: &Store, name: &str, local: &Registrations) -> CheckOutc
     let mut theirs: BTreeMap<String, _> =
         store.services_of(name).map(|service| (service.id.clone(), shape(service))).collect();
     theirs.remove(SERVER_SERVICE);
-    ensure!(mine == theirs, "{name} has the services {mine:?}, by the catalog {theirs:?}");
+    require!(
+        mine == theirs,
+        "catalog/services-agree",
+        [Subject::name(name)],
+        "{name} has the services {mine:?}, by the catalog {theirs:?}"
+    );
     Ok(())
 }
 
@@ -171,7 +214,12 @@ pub(super) fn checks_agree(store: &Store, name: &str, local: &Registrations) -> 
     let mine: BTreeMap<String, _> = local.checks().map(|check| (check.id.clone(), shape(check))).collect();
     let theirs = store.checks_of(name).filter(|check| check.id != SERF_CHECK_ID);
     let theirs: BTreeMap<String, _> = theirs.map(|check| (check.id.clone(), shape(check))).collect();
-    ensure!(mine == theirs, "{name} has the checks {mine:?}, by the catalog {theirs:?}");
+    require!(
+        mine == theirs,
+        "catalog/checks-agree",
+        [Subject::name(name)],
+        "{name} has the checks {mine:?}, by the catalog {theirs:?}"
+    );
     Ok(())
 }
 
@@ -187,14 +235,21 @@ fn no_other_nodes(store: &Store, agents: &[(&Config, &Agent)]) -> CheckOutcome {
         let name = &node.name;
         for (config, agent) in agents {
             let status = agent.gossip().member(name).map(lictor_core::gossip::Member::status);
-            ensure!(
+            require!(
                 status == Some(Status::Failed),
+                "catalog/no-stale-node",
+                [Subject::name(name)],
                 "the catalog has the node {name}, which is down, and which {} sees as {status:?}",
                 config.name
             );
         }
         let serf = store.checks_of(name).find(|check| check.id == SERF_CHECK_ID);
-        ensure!(serf.is_some_and(|check| check.status == CRITICAL), "the catalog does not say that {name} has failed");
+        require!(
+            serf.is_some_and(|check| check.status == CRITICAL),
+            "catalog/node-failed",
+            [Subject::name(name)],
+            "the catalog does not say that {name} has failed"
+        );
     }
     Ok(())
 }
@@ -226,11 +281,16 @@ fn passing_services_match(store: &Store, expected: &BTreeSet<(String, String)>) 
         let Some(Ok(Response::HealthOf(Read { value: instances, .. }))) =
             store.read(&request).map(|answer| answer.reply)
         else {
-            return Err("the store does not say which services are healthy".to_owned());
+            return Err(violation!("catalog/answers", [], "the store does not say which services are healthy"));
         };
         let of_agents = instances.iter().filter(|instance| !is_external(&instance.node.name));
         found.extend(of_agents.map(|instance| (instance.node.name.clone(), instance.service.id.clone())));
     }
-    ensure!(found == *expected, "a query for healthy services returns {found:?}, and by the agents it is {expected:?}");
+    require!(
+        found == *expected,
+        "catalog/passing-services",
+        [],
+        "a query for healthy services returns {found:?}, and by the agents it is {expected:?}"
+    );
     Ok(())
 }

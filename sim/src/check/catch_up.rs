@@ -6,10 +6,11 @@ use lictor_core::io::{Notice, SnapshotEvent};
 use lictor_core::raft::Event;
 use lictor_core::time::{Duration, Instant};
 
-use super::{CheckOutcome, Checker, ensure};
+use super::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::fault::routine::Bandwidth;
 use crate::kernel::World;
+use crate::require;
 
 /// Most snapshots that one leader sends such a follower.
 const MOST_SNAPSHOTS: u32 = 2;
@@ -59,8 +60,10 @@ impl Checker for CatchUp {
                 let Some(host) = host.filter(|host| self.is_fast_enough(world, *host)) else { return Ok(()) };
                 let (_, sent) = self.progress.entry(host).or_default();
                 *sent += 1;
-                ensure!(
+                require!(
                     *sent <= MOST_SNAPSHOTS,
+                    "catch-up/one-snapshot",
+                    [Host(host), Snapshot],
                     "{} is sent snapshot {sent}, and its link is faster than the writers",
                     name(host)
                 );
@@ -79,8 +82,10 @@ impl Checker for CatchUp {
             return Ok(());
         };
         let lag = leader.store().index().0.saturating_sub(follower.store().index().0);
-        ensure!(
+        require!(
             lag <= IN_TRANSIT || world.hosts[host].plan.client || world.now().since(*since) < CAUGHT_UP_WITHIN,
+            "catch-up/bounded-lag",
+            [Host(host), Snapshot],
             "{} is {lag} entries behind after {CAUGHT_UP_WITHIN:?}, and its link is faster than the writers",
             name(host)
         );

@@ -14,9 +14,10 @@ use lictor_core::rng::Rng;
 use lictor_core::store::Store;
 use lictor_core::time::{Duration, Instant};
 
-use super::{CheckOutcome, Checker, ensure};
+use super::{CheckOutcome, Checker};
 use crate::event_log;
 use crate::kernel::World;
+use crate::{require, violation};
 
 /// Steps between two questions.
 const INTERVAL: u64 = 120;
@@ -74,14 +75,21 @@ impl Checker for Dns {
         let question = question(&format!("{name}.service.consul"));
         let Some(answer) = ask(&question)? else { return Ok(()) };
         let (addresses, expected) = (addresses(&answer), healthy(store, name, options.only_passing));
-        ensure!(
+        require!(
             addresses == expected,
+            "dns/healthy-addresses",
+            [Host(host)],
             "{} answers {addresses:?} for {name}, and {expected:?} are healthy",
             event_log::name(host)
         );
         let ttl = answer.answers.first().map(|record| record.ttl);
         let known = TTL_OF.iter().find(|(known, _)| *known == name).map_or(OTHER_TTL, |(_, ttl)| *ttl);
-        ensure!(ttl.is_none_or(|ttl| ttl == known), "answers for {name} count for {ttl:?} s, and not for {known} s");
+        require!(
+            ttl.is_none_or(|ttl| ttl == known),
+            "dns/ttl",
+            [Host(host)],
+            "answers for {name} count for {ttl:?} s, and not for {known} s"
+        );
         // Where an alias in the catalog leads, those know who have registered it.
         if !is_rare || answer.answers.iter().any(|record| record.target().is_some()) {
             return Ok(());
@@ -94,8 +102,10 @@ impl Checker for Dns {
         let of_node = node.address.parse().into_iter().collect();
         for (target, expected) in [(question.name, expected), (format!("{}.node.consul", node.name), of_node)] {
             let Some(addresses) = behind_aliases(&options, &target, ask)? else { continue };
-            ensure!(
+            require!(
                 addresses == expected,
+                "dns/alias-addresses",
+                [Host(host)],
                 "{} finds {addresses:?} behind {target}, and not {expected:?}",
                 event_log::name(host)
             );
@@ -145,23 +155,28 @@ fn ask(
     };
     let token = agent.view().config().acl.master_token.clone();
     let reply = agent.view().answer(now, &Call { token, ..query.call(options) });
-    let reply = reply.ok_or("a server cannot answer DNS by itself")?;
+    let reply = reply.ok_or_else(|| violation!("dns/answers", [], "a server cannot answer DNS by itself"))?;
     let age = match &reply {
         Ok(Response::HealthOf(read)) => read.meta.last_contact,
         Ok(Response::NodeServices(read)) => read.meta.last_contact,
-        other => return Err(format!("{name} is answered by {other:?}")),
+        other => return Err(violation!("dns/response-type", [], "{name} is answered by {other:?}")),
     };
     match query.answer(options, reply, &mut Rng::seeded(seed)) {
         Lookup::Answer(answer) => {
-            ensure!(age <= MAX_STALE, "DNS answers for {name} with what is {age:?} old");
+            require!(age <= MAX_STALE, "dns/max-stale", [], "DNS answers for {name} with what is {age:?} old");
             Ok(Some(answer))
         }
         Lookup::Ask(again) => {
             let read = again.call(options).request.read_options().map(|read| read.consistency);
-            ensure!(age > MAX_STALE && read == Some(Consistency::Default), "DNS asks for {name} again: {again:?}");
+            require!(
+                age > MAX_STALE && read == Some(Consistency::Default),
+                "dns/single-lookup",
+                [],
+                "DNS asks for {name} again: {again:?}"
+            );
             Ok(None)
         }
-        other => Err(format!("DNS has no answer for {name}: {other:?}")),
+        other => Err(violation!("dns/answers", [], "DNS has no answer for {name}: {other:?}")),
     }
 }
 
@@ -183,11 +198,11 @@ fn behind_aliases(
         let instance = Healthy { node: Arc::default(), service, checks: Vec::new() };
         let reply = Response::HealthOf(Read { value: vec![instance], meta: ReadMeta::default() });
         let Lookup::Ask(query) = look_up(options, question.clone()) else {
-            return Err(format!("{} is no service to DNS", question.name));
+            return Err(violation!("dns/alias-is-service", [], "{} is no service to DNS", question.name));
         };
         match query.answer(options, Ok(reply), &mut Rng::seeded(0)) {
             Lookup::Answer(answer) => Ok(Some(answer)),
-            other => Err(format!("DNS has no answer for {}: {other:?}", question.name)),
+            other => Err(violation!("dns/answers", [], "DNS has no answer for {}: {other:?}", question.name)),
         }
     };
     let first = question(ALIASES[0]);

@@ -4,9 +4,10 @@ use lictor_core::raft::MessageKind;
 use lictor_core::rpc::{Body, Envelope};
 use lictor_core::time::Instant;
 
-use super::{CheckOutcome, Checker, ensure};
+use super::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::kernel::{Phase, World};
+use crate::require;
 
 /// Watches who asks for votes.
 #[derive(Debug)]
@@ -25,8 +26,10 @@ impl Checker for Elections {
             Phase::Liveness { since } => since,
             Phase::Probing { .. } | Phase::Converging { .. } => Instant::ZERO,
         };
-        ensure!(
+        require!(
             world.now() < since + world.settling_time(),
+            "raft/only-voters-campaign",
+            [Server(server), Term(message.term)],
             "{}, which has no vote, starts an election in term {} in the liveness phase",
             name(server),
             message.term

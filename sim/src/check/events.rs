@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use lictor_core::api::event::EventList;
 
-use super::ensure;
+use crate::require;
 
 /// Events that an agent received.
 #[derive(Clone, Debug, Default)]
@@ -28,10 +28,19 @@ impl ReceivedEvents {
                 *self.names.entry(event.name.clone()).or_default() += 1;
                 (generation, 0)
             });
-            ensure!(*list < self.lists, "has received event {} ({}) twice", event.id, event.name);
+            require!(
+                *list < self.lists,
+                "events/delivered-once",
+                [Subject::name(&event.name)],
+                "has received event {} ({}) twice",
+                event.id,
+                event.name
+            );
             *list = self.lists;
-            ensure!(
+            require!(
                 *came == generation,
+                "events/not-replayed",
+                [Subject::name(&event.name)],
                 "receives event {} ({}) in run {generation}, and had already received it in run {came}",
                 event.id,
                 event.name

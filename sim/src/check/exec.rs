@@ -9,8 +9,9 @@ use lictor_core::exec::coordinator::{CoordinatorEvent, Summary};
 use lictor_core::exec::layout::{CommandSpec, DEFAULT_PREFIX, JobPath, KILLED, NOT_RUN};
 use lictor_core::id::SessionId;
 
+use super::CheckOutcome;
 use super::model::Model;
-use super::{CheckOutcome, ensure};
+use crate::{require, violation};
 
 /// Most bytes that a command may be ahead of its reader on the direct path, …
 const AHEAD: u64 = 256 << 10;
@@ -107,11 +108,16 @@ impl Jobs {
     /// Checks the start of a command.
     pub(crate) fn started(&mut self, run: &Run, model: &Model) -> CheckOutcome {
         let Some(place) = self.paths.get(&run.job) else {
-            return Err(format!("{run:?} is started, and its session is unknown"));
+            return Err(violation!("exec/session-known", [], "{run:?} is started, and its session is unknown"));
         };
-        ensure!(model.was_ever(&place.ack(&run.node)), "{run:?} is started, and was not acknowledged");
+        require!(
+            model.was_ever(&place.ack(&run.node)),
+            "exec/acknowledged-before-start",
+            [],
+            "{run:?} is started, and was not acknowledged"
+        );
         let before = self.runs.insert(run.clone(), Fate::Unknown);
-        ensure!(before.is_none(), "{run:?} is started for the second time");
+        require!(before.is_none(), "exec/started-once", [], "{run:?} is started for the second time");
         Ok(())
     }
 
@@ -126,7 +132,7 @@ impl Jobs {
         match event {
             CoordinatorEvent::Acknowledged(node) => {
                 let before = self.received.insert(Run { job, node: node.clone() }, Received::default());
-                ensure!(before.is_none(), "{node} has acknowledged it twice");
+                require!(before.is_none(), "exec/acknowledged-once", [], "{node} has acknowledged it twice");
             }
             CoordinatorEvent::Wrote { node, output } => self.wrote(&Run { job, node }, &output)?,
             CoordinatorEvent::Ended { node, code } => self.exited(&Run { job, node }, code)?,
@@ -139,7 +145,14 @@ impl Jobs {
 
     fn received(&mut self, run: &Run) -> Result<&mut Received, String> {
         let received = self.received.get_mut(run);
-        received.ok_or_else(|| format!("{} reports output or an end, and has not acknowledged the job", run.node))
+        received.ok_or_else(|| {
+            violation!(
+                "exec/acknowledged-before-output",
+                [],
+                "{} reports output or an end, and has not acknowledged the job",
+                run.node
+            )
+        })
     }
 
     /// Checks that a command does not write far ahead of what is passed on.
@@ -151,8 +164,10 @@ impl Jobs {
         let Some(place) = self.paths.get(&run.job) else { return Ok(()) };
         let keys = (0..PIECES).map(|number| place.output(&run.node, number));
         let stored: u64 = keys.filter_map(|key| model.longest_ever(&key)).sum();
-        ensure!(
+        require!(
             written <= received + stored + AHEAD,
+            "exec/output-accounted",
+            [],
             "{run:?} has written {written} bytes: {received} are received, {stored} in the store"
         );
         Ok(())
@@ -161,38 +176,63 @@ impl Jobs {
     fn wrote(&mut self, run: &Run, output: &Bytes) -> CheckOutcome {
         let limit = self.limit;
         let received = self.received(run)?;
-        ensure!(received.code.is_none(), "{} writes after its end", run.node);
+        require!(received.code.is_none(), "exec/no-output-after-exit", [], "{} writes after its end", run.node);
         let known = (received.output.len() as u64).min(limit);
         received.output.extend_from_slice(output);
         let length = received.output.len() as u64;
         let expected = text(run, known, length.min(limit) - known);
         let (own, rest) = received.output[known as usize..].split_at(expected.len());
-        ensure!(own == expected, "what {} writes is not what its command wrote, within {length} bytes", run.node);
+        require!(
+            own == expected,
+            "exec/output-intact",
+            [],
+            "what {} writes is not what its command wrote, within {length} bytes",
+            run.node
+        );
         // Beyond the limit there is only the sentence that says so, which may be split like any other output.
         let notice_length = rest.len().min(CUT.len());
-        ensure!(rest[..notice_length] == CUT[..notice_length], "{} passes on more output than the limit", run.node);
+        require!(
+            rest[..notice_length] == CUT[..notice_length],
+            "exec/output-limit",
+            [],
+            "{} passes on more output than the limit",
+            run.node
+        );
         Ok(())
     }
 
     fn exited(&mut self, run: &Run, code: i32) -> CheckOutcome {
         let (limit, fate) = (self.limit, self.runs.get(run).copied());
         let received = self.received(run)?;
-        ensure!(received.code.replace(code).is_none(), "{} ends twice", run.node);
+        require!(received.code.replace(code).is_none(), "exec/exits-once", [], "{} ends twice", run.node);
         let length = received.output.len() as u64;
         match fate {
             Some(Fate::Exited(own, bytes)) => {
-                ensure!(code == own, "{} reports exit code {code}, and it was {own}", run.node);
-                ensure!(length >= bytes.min(limit), "of {bytes} bytes that {} wrote, {length} were received", run.node);
+                require!(code == own, "exec/exit-code", [], "{} reports exit code {code}, and it was {own}", run.node);
+                require!(
+                    length >= bytes.min(limit),
+                    "exec/output-complete",
+                    [],
+                    "of {bytes} bytes that {} wrote, {length} were received",
+                    run.node
+                );
             }
             Some(Fate::Ended) => {
-                ensure!(
+                require!(
                     code == KILLED || code == NOT_RUN,
+                    "exec/killed-exit-code",
+                    [],
                     "the command on {} was killed, and is reported with {code}",
                     run.node
                 );
             }
             Some(Fate::Unknown) | None => {
-                return Err(format!("{} reports an end, and the command has not ended", run.node));
+                return Err(violation!(
+                    "exec/exit-is-real",
+                    [],
+                    "{} reports an end, and the command has not ended",
+                    run.node
+                ));
             }
         }
         Ok(())
@@ -205,18 +245,22 @@ impl Jobs {
         let ended: BTreeSet<&str> =
             of_job().filter(|(_, received)| received.code.is_some()).map(|(run, _)| run.node.as_str()).collect();
         let unfinished: BTreeSet<&str> = summary.unfinished.iter().map(String::as_str).collect();
-        ensure!(
+        require!(
             acknowledged == &ended | &unfinished && (&ended & &unfinished).is_empty(),
+            "exec/summary-unfinished",
+            [],
             "acknowledged by {acknowledged:?}, ended on {ended:?}, and reported as unfinished on {unfinished:?}"
         );
-        ensure!(
+        require!(
             (summary.completed, summary.acknowledged) == (ended.len(), acknowledged.len()),
+            "exec/summary-counts",
+            [],
             "it counts {} and {} of {acknowledged:?}",
             summary.completed,
             summary.acknowledged
         );
         let silent = summary.silent.iter().find(|node| acknowledged.contains(node.as_str()));
-        ensure!(silent.is_none(), "{silent:?} acknowledged it, and is reported as silent");
+        require!(silent.is_none(), "exec/summary-silent", [], "{silent:?} acknowledged it, and is reported as silent");
         Ok(())
     }
 
@@ -225,7 +269,12 @@ impl Jobs {
     pub(crate) fn succeeded(&self, job: u64, takes_part: impl Fn(&str) -> bool) -> CheckOutcome {
         for node in self.expected.get(&job).into_iter().flatten().filter(|node| takes_part(node)) {
             let code = self.received.get(&Run { job, node: node.clone() }).and_then(|received| received.code);
-            ensure!(code == Some(0), "it is reported as a success, and {node} reports {code:?}");
+            require!(
+                code == Some(0),
+                "exec/success-is-real",
+                [],
+                "it is reported as a success, and {node} reports {code:?}"
+            );
         }
         Ok(())
     }
@@ -233,7 +282,7 @@ impl Jobs {
     /// Checks that no key of any job is left.
     pub(crate) fn left_no_keys(&self, model: &Model) -> CheckOutcome {
         let left = model.key_under(DEFAULT_PREFIX.as_bytes());
-        ensure!(left.is_none(), "the key {left:?} of a job is left");
+        require!(left.is_none(), "exec/keys-removed", [], "the key {left:?} of a job is left");
         Ok(())
     }
 }

@@ -11,13 +11,14 @@ use lictor_core::raft::{MessageKind, Options};
 use lictor_core::rpc::{Body, Envelope};
 use lictor_core::time::{Duration, Instant};
 
-use super::{CheckOutcome, Checker, ensure};
+use super::{CheckOutcome, Checker};
 use crate::event_log;
 use crate::event_log::name;
 use crate::fault::Severity;
 use crate::fault::network::{LONGEST_MILD_MS, Partition};
 use crate::kernel::{Answer, OpenCall, World};
 use crate::plan::Plan;
+use crate::require;
 
 /// Most entries by which a leader may step back one by one to where a follower's log agrees with its own. With the
 /// follower's hints, it takes as many steps as there are terms in which the logs differ.
@@ -75,7 +76,12 @@ impl FastPaths {
             None if self.has_had_leader && !has_leader => self.leaderless = Some(world.now()),
             Some(since) if has_leader => {
                 let without = world.now().since(since);
-                ensure!(without < most, "nothing goes wrong, and the cluster had no leader for {without:?}");
+                require!(
+                    without < most,
+                    "fast-path/succession",
+                    [],
+                    "nothing goes wrong, and the cluster had no leader for {without:?}"
+                );
                 self.leaderless = None;
             }
             _ => {}
@@ -106,8 +112,10 @@ impl FastPaths {
         }
         let since = *self.useless.get_or_insert(world.now());
         let most = self.election_timeout * MOST_USELESS_TIMEOUTS;
-        ensure!(
+        require!(
             world.now().since(since) < most,
+            "fast-path/leader-can-write",
+            [],
             "the leader has not been able to write for {most:?}, and leads on, although another server can"
         );
         Ok(())
@@ -134,8 +142,10 @@ impl Checker for FastPaths {
             Some(1) => steps + 1,
             _ => 0,
         };
-        ensure!(
+        require!(
             steps <= MOST_SINGLE_STEPS,
+            "fast-path/append-hints",
+            [Server(server)],
             "{} refuses one position after the other, {steps} so far, down to {prev}: its leader ignores the hints",
             name(server)
         );
@@ -150,8 +160,10 @@ impl Checker for FastPaths {
         let is_lost = *error == Error::NoLeader || *error == Error::LeaderUnreachable && may_repeat;
         // Another datacenter has a leader and faults of its own.
         let has_led = self.led.filter(|(_, since)| *since <= call.invoked && call.call.datacenter.is_none());
-        ensure!(
+        require!(
             self.severity > Severity::Mild || !is_lost || has_led.is_none() || world.hosts[call.host].config.server,
+            "fast-path/no-error-with-leader",
+            [Host(call.host)],
             "{} answers {error:?} to a call of {:?}, and {} has led all the time",
             name(call.host),
             call.invoked,
@@ -172,8 +184,10 @@ impl Checker for FastPaths {
             (Instant::from_millis(cut.at_ms)..Instant::from_millis(cut.at_ms + LONGEST_MILD_MS) + suspicion)
                 .contains(&world.now())
         });
-        ensure!(
+        require!(
             self.severity > Severity::Mild || was_cut || !runs,
+            "fast-path/no-false-failure",
+            [Host(host)],
             "{} takes {name} for failed, which never paused for long",
             event_log::name(host)
         );

@@ -8,9 +8,10 @@ use lictor_core::gossip::{Gossip, ID_TAG, Status};
 use lictor_core::io::{Notice, PoolEvent};
 use lictor_core::time::Duration;
 
-use super::{CheckOutcome, Checker, ensure};
+use super::{CheckOutcome, Checker};
 use crate::event_log;
 use crate::kernel::World;
+use crate::{require, violation};
 
 /// Checks in the end that all agents see each other.
 #[derive(Debug)]
@@ -35,8 +36,10 @@ impl Checker for Pool {
         // At the same address it is the same agent, under a new name.
         let mut others = pool.members().filter(|member| member.address != joined.address && member.status().is_live());
         let twin = others.find(|member| member.tags.get(ID_TAG) == Some(id));
-        ensure!(
+        require!(
             twin.is_none(),
+            "gossip/unique-id",
+            [Host(host)],
             "{} takes in {name}, which has the ID of {}",
             event_log::name(host),
             twin.map_or("", |twin| twin.name.as_str())
@@ -56,29 +59,52 @@ fn agree<'a>(views: impl Iterator<Item = &'a Gossip>, world: &BTreeMap<String, S
         let me = view.name();
         for (name, address) in world {
             let Some(member) = view.member(name) else {
-                return Err(format!("{me} does not know {name}"));
+                return Err(violation!("gossip/member-known", [Subject::name(name)], "{me} does not know {name}"));
             };
             let status = member.status();
-            ensure!(status == Status::Alive, "{me} sees {name} as {status}, and it is running");
-            ensure!(member.address == *address, "{me} has {name} at {}, and it is at {address}", member.address);
-            ensure!(
+            require!(
+                status == Status::Alive,
+                "gossip/member-alive",
+                [Subject::name(name)],
+                "{me} sees {name} as {status}, and it is running"
+            );
+            require!(
+                member.address == *address,
+                "gossip/member-address",
+                [Subject::name(name)],
+                "{me} has {name} at {}, and it is at {address}",
+                member.address
+            );
+            require!(
                 view.suspicion(name).is_none(),
+                "gossip/suspicion-ends",
+                [Subject::name(name)],
                 "{me} still suspects {name}, which is running, until {}",
                 view.suspicion(name).map(lictor_core::gossip::Suspicion::deadline).unwrap_or_default()
             );
         }
         // The last user event is fired only once all agents see each other.
         let (members, intents) = (view.broadcasts().members.len(), view.broadcasts().intents.len());
-        ensure!(
+        require!(
             members + intents == 0,
+            "gossip/broadcasts-end",
+            [],
             "{me} still broadcasts {members} members and {intents} intents, although nothing has changed for long"
         );
         for member in view.members() {
             let is_there = world.contains_key(member.name.as_str());
-            ensure!(is_there || !member.status().is_live(), "{me} sees {} as alive, and it is gone", member.name);
+            require!(
+                is_there || !member.status().is_live(),
+                "gossip/gone-detected",
+                [Subject::name(&member.name)],
+                "{me} sees {} as alive, and it is gone",
+                member.name
+            );
             let intent = member.intent().filter(|intent| intent.incarnation >= member.incarnation);
-            ensure!(
+            require!(
                 member.status() != Status::Failed || intent.is_none_or(|intent| !intent.kind.is_leave()),
+                "gossip/leave-recorded",
+                [Subject::name(&member.name)],
                 "{me} sees {} as failed, and has heard that it leaves",
                 member.name
             );

@@ -10,10 +10,11 @@ use lictor_core::id::CallId;
 use lictor_core::keyring::{format_key, parse_key};
 use lictor_core::time::{Duration, Instant};
 
-use super::{CheckOutcome, Checker, ensure};
+use super::{CheckOutcome, Checker};
 use crate::event_log;
 use crate::event_log::name;
 use crate::kernel::{Answer, OpenCall, World};
+use crate::require;
 
 /// Time after which a command whose outcome is unknown has no effect any more.
 const LATE_EFFECT: Duration = Duration::from_secs(60);
@@ -70,8 +71,10 @@ impl Keyrings {
         for (other, _) in world.agents().filter(|(other, _)| *other != changed) {
             let Some(theirs) = self.hosts.get(&other).map(|history| history.at(world.now())) else { continue };
             for (one, [sender, receiver]) in [(changed, [ours, theirs]), (other, [theirs, ours])] {
-                ensure!(
+                require!(
                     sender.first().is_none_or(|primary| receiver.contains(primary)),
+                    "keyring/primary-key-installed",
+                    [Host(one)],
                     "{} encrypts with {}, which {} has not: {}",
                     name(one),
                     format_key(&sender[0]),
@@ -92,20 +95,26 @@ impl Keyrings {
 
     /// Checks that all agents have confirmed what a command calls done.
     fn check_done(&self, world: &World, begin: Instant, request: &Request, ring: &Ring) -> CheckOutcome {
-        ensure!(
+        require!(
             ring.nodes == world.host_count(),
+            "keyring/done-on-all",
+            [],
             "{request:?} is done on {} of {} hosts",
             ring.nodes,
             world.host_count()
         );
         for (host, history) in &self.hosts {
-            ensure!(
+            require!(
                 history.active >= begin,
+                "keyring/done-is-real",
+                [Host(*host)],
                 "{request:?} is done, and {} has not done anything meanwhile",
                 name(*host)
             );
-            ensure!(
+            require!(
                 history.was(begin, |keys| is_done(request, keys)),
+                "keyring/done-everywhere",
+                [Host(*host)],
                 "{request:?} is done, and not on {}",
                 name(*host)
             );
@@ -121,8 +130,10 @@ impl Keyrings {
                 |command: &Command| command.end + LATE_EFFECT >= begin && command.unconfirmed.contains(name);
             let is_named = ring.errors.contains_key(name) || self.commands.values().any(may_be_late);
             let [before, after] = [begin, world.now()].map(|time| is_done(request, history.at(time)));
-            ensure!(
+            require!(
                 is_named || before || !after,
+                "keyring/failure-rolled-back",
+                [Host(*host)],
                 "{request:?} has failed, and was not taken back on {}, which is not named",
                 event_log::name(*host)
             );

@@ -6,12 +6,14 @@ use lictor_core::api::kv::Request;
 use lictor_core::id::{CallId, Index};
 use lictor_core::time::{Duration, Instant};
 
-use super::linear::{self, Finding, Violation};
+use super::linear::{self, Finding, Witness};
 use super::{CheckOutcome, Checker, watch};
 use crate::event_log::Part;
 use crate::kernel::history::{OpId, Outcome, describe};
 use crate::kernel::{Answer, OpenCall, Phase, World};
 use crate::plan::Plan;
+use crate::violation;
+use crate::violation::{Subject, Violation};
 
 /// Longest duration of an operation that needs no election, without faults.
 const LIVENESS_BOUND: Duration = Duration::from_secs(3);
@@ -127,7 +129,9 @@ impl Checker for Keys {
                 && op.is_write()
                 && record.model.has_written(id)
             {
-                let why = format!(
+                let why = violation!(
+                    "kv/refused-has-no-effect",
+                    [Host(op.host), Write(id as u64)],
                     "#{id} {} was refused ({error}), which says that nothing was done, and took place all the same",
                     describe(&op.request)
                 );
@@ -138,10 +142,11 @@ impl Checker for Keys {
         match linear::check(&record.history) {
             Finding::Linearizable => {}
             Finding::Undecided => world.stats.undecided += 1,
-            Finding::Violated(Violation { what, operations }) => {
+            Finding::Violated(Witness { what, operations }) => {
                 let parts = std::iter::once(Part::Violation).chain(std::iter::repeat(Part::Evidence));
-                operations.into_iter().rev().zip(parts).for_each(|(op, part)| world.mark_operation(op, part));
-                return Err(what);
+                operations.iter().rev().zip(parts).for_each(|(op, part)| world.mark_operation(*op, part));
+                let writes = operations.iter().map(|op| Subject::Write(*op as u64));
+                return Err(Violation::new("kv/linearizable", what).about(writes).into());
             }
         }
         Ok(())

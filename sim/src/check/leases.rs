@@ -7,11 +7,12 @@ use lictor_core::api::{Request, Response, operator};
 use lictor_core::id::{CallId, Term};
 use lictor_core::time::Instant;
 
-use super::{CheckOutcome, Checker, ensure};
+use super::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::event_log::text::span;
 use crate::kernel::host::server_of;
 use crate::kernel::{Answer, OpenCall, World};
+use crate::require;
 
 /// Watches who leads, and who believes to.
 #[derive(Debug, Default)]
@@ -35,8 +36,10 @@ impl Checker for Leases {
         {
             let (until, now) = (former.raft().lease_until(), world.hosts[other].clock.local(world.now()));
             // Whoever is alone by the operator's word knows nothing of the others.
-            ensure!(
+            require!(
                 until <= now || until == Instant::NEVER,
+                "lease/no-overlap",
+                [Host(host), Host(other), Term(term)],
                 "{} leads term {term}, and the lease of {} for term {} lasts for another {}",
                 name(host),
                 name(other),
@@ -61,8 +64,10 @@ impl Checker for Leases {
             return Ok(());
         };
         if let Answer::Reply(Ok(Response::Done(true))) = answer {
-            ensure!(
+            require!(
                 world.record.raft.has_led_since(server_of(*to), begun),
+                "lease/transfer-is-real",
+                [],
                 "leadership was transferred to {to}, which has led no term since {begun}"
             );
         }

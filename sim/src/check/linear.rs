@@ -37,14 +37,14 @@ pub(crate) enum Finding {
     /// There is such an order.
     Linearizable,
     /// There is none, with an explanation.
-    Violated(Violation),
+    Violated(Witness),
     /// Too many concurrent operations to decide.
     Undecided,
 }
 
 /// Reason why a history is not linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Violation {
+pub(crate) struct Witness {
     /// Description.
     pub(crate) what: String,
     /// Operations that contradict each other, by the times of their ends.
@@ -134,13 +134,13 @@ fn check_key(history: &[Op], key: &Bytes) -> Finding {
 }
 
 /// Returns each value's create and modify index, from reads of any kind.
-fn indexes(history: &[Op], key: &Bytes) -> Result<BTreeMap<OpId, (Index, Index)>, Violation> {
+fn indexes(history: &[Op], key: &Bytes) -> Result<BTreeMap<OpId, (Index, Index)>, Witness> {
     let mut observed: BTreeMap<OpId, (Index, Index)> = BTreeMap::new();
     for (id, op) in history.iter().enumerate() {
         let Some((_, Outcome::Answer(response))) = &op.end else { continue };
         for entry in entries_of(response).into_iter().flatten().filter(|entry| entry.key == *key) {
             let key = String::from_utf8_lossy(key);
-            let wrong = |what| Err(Violation { what, operations: vec![id] });
+            let wrong = |what| Err(Witness { what, operations: vec![id] });
             let writer = writer_of(&entry.value).filter(|writer| *writer < history.len());
             let Some(writer) = writer else {
                 return wrong(format!("#{id} read a value of key {key:?} that nobody wrote: {:?}", entry.value));

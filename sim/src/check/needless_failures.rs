@@ -10,6 +10,7 @@ use super::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::fault::routine::FullDisks;
 use crate::kernel::{Answer, OpenCall, World};
+use crate::violation;
 
 /// Most entries by which a server may lag in a calm cluster.
 const IN_TRANSIT: u64 = 20;
@@ -40,9 +41,13 @@ impl Checker for NeedlessFailures {
             return Ok(());
         };
         match world.leader().filter(|leader| belongs_to_cluster(world, call.host, *leader)) {
-            Some(leader) => {
-                Err(format!("{} answers \"{error}\", although {situation} and {} leads", name(call.host), name(leader)))
-            }
+            Some(leader) => Err(violation!(
+                "calls/no-needless-error",
+                [Host(call.host), Host(leader)],
+                "{} answers \"{error}\", although {situation} and {} leads",
+                name(call.host),
+                name(leader)
+            )),
             None => Ok(()),
         }
     }

@@ -15,11 +15,12 @@ use lictor_core::store::Store;
 use lictor_core::time::{Duration, Instant};
 
 use super::catalog::checks_agree;
-use super::{CheckOutcome, Checker, ensure};
+use super::{CheckOutcome, Checker};
 use crate::event_log;
 use crate::fault::Severity;
 use crate::kernel::{OpenCall, World};
 use crate::plan::Plan;
+use crate::{require, violation};
 
 /// Number of gossip intervals after which all members know what one knows.
 const GOSSIP_ROUNDS: u32 = 20;
@@ -91,8 +92,10 @@ impl News {
             };
             self.judged += 1;
             self.late += usize::from(!knows);
-            ensure!(
+            require!(
                 self.late < MOST_LATE || self.late * 4 <= self.judged,
+                "gossip/spreads-in-time",
+                [Host(host)],
                 "{GOSSIP_ROUNDS} gossip intervals after others had heard of it, {} of {} agents did not know who had joined or was gone, \
                  {host} the last: it sees {name} as {status:?}",
                 self.late,
@@ -156,7 +159,11 @@ impl Checker for News {
             let unchanged = self.unchanged_for(host, agent, world.now());
             if unchanged >= REGISTRATION {
                 in_catalog(store, &world.hosts[host].config.name, agent).map_err(|why| {
-                    format!("nothing goes wrong, and the catalog lacks a change of {unchanged:?} ago: {why}")
+                    violation!(
+                        "gossip/catalog-in-time",
+                        [Host(host)],
+                        "nothing goes wrong, and the catalog lacks a change of {unchanged:?} ago: {why}"
+                    )
                 })?;
             }
         }
@@ -181,6 +188,6 @@ fn in_catalog(store: &Store, node: &str, agent: &Agent) -> CheckOutcome {
     let known =
         services(store.services_of(node).filter(|service| service.id != SERVER_SERVICE).map(|service| &**service));
     let is = services(agent.local().services());
-    ensure!(known == is, "{node} has the services {is:?}, by the catalog {known:?}");
+    require!(known == is, "gossip/catalog-in-time", [], "{node} has the services {is:?}, by the catalog {known:?}");
     checks_agree(store, node, agent.local())
 }

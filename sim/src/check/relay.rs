@@ -6,10 +6,11 @@ use lictor_core::gossip::Name;
 use lictor_core::io::{Notice, PoolEvent};
 use lictor_core::time::{Duration, Instant};
 
-use super::{CheckOutcome, Checker, ensure};
+use super::{CheckOutcome, Checker};
 use crate::event_log;
 use crate::kernel::World;
 use crate::plan::Plan;
+use crate::require;
 
 /// Least number of packets that carry a broadcast. A step that sends so many may be done with it.
 const TRANSMISSIONS: u64 = 4;
@@ -71,8 +72,10 @@ impl Checker for Relay {
             && !is_done
             && teller.live != pool.live()
         {
-            ensure!(
+            require!(
                 pool.broadcasts().members.is_about(name),
+                "gossip/member-relayed",
+                [Host(host)],
                 "{} tells nobody that {name} has come or gone",
                 event_log::name(host)
             );
@@ -81,8 +84,10 @@ impl Checker for Relay {
             teller.told_event = world.now();
         }
         if teller.has_event && world.plan.faults.is_empty() {
-            ensure!(
+            require!(
                 world.now().since(teller.told_event) <= REPORTED_WITHIN,
+                "gossip/event-relayed",
+                [Host(host)],
                 "{} tells nobody of a user event",
                 event_log::name(host)
             );

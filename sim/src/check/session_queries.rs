@@ -9,9 +9,10 @@ use lictor_core::id::{CallId, Index, SessionId};
 use lictor_core::time::Duration;
 
 use super::session::DRIFT_PERCENT;
-use super::{CheckOutcome, Checker, ensure};
+use super::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::kernel::{Answer, OpenCall, World};
+use crate::require;
 
 /// Longest time without an answer after a change, without faults.
 const BOUND: Duration = Duration::from_secs(23);
@@ -68,8 +69,10 @@ impl Checker for SessionQueries {
             let Some(change) = model.sessions.must_wake(of, index, up_to) else { continue };
             let since = |liveness| world.record.committed_at(change).max(call.invoked).max(liveness);
             let may_block = !is_stale(call) && liveness.is_none_or(|at| world.now().since(since(at)) <= BOUND);
-            ensure!(
+            require!(
                 may_block,
+                "session/no-missed-wake-up",
+                [Host(host), Applied(change)],
                 "missed wake-up: a query for sessions with index {index} is blocked on {} despite the \
                  change of index {change}",
                 name(host)
@@ -86,13 +89,15 @@ impl Checker for SessionQueries {
             None => sessions.find(&read.value, low, high).is_some(),
             Some(id) => sessions.could_be(id, &read.value, low, high),
         };
-        ensure!(is_found, "the list of sessions is right at no index from {low} on");
+        require!(is_found, "session/list-is-current", [], "the list of sessions is right at no index from {low} on");
         let Some((index, wait)) = blocks(call) else { return Ok(()) };
         let took = world.now().since(call.invoked);
         if took < wait * (100 - DRIFT_PERCENT) / 100 {
             let (change, result) = (sessions.may_wake(of, index, high), read.meta.index);
-            ensure!(
+            require!(
                 change.is_some() && result > index,
+                "session/no-spurious-wake-up",
+                [],
                 "a query for sessions with index {index} was woken after {took:?} with {result}, and the change was \
                  {change:?}"
             );

@@ -9,9 +9,10 @@ use lictor_core::api::{Consistency, Read, ReadOptions, Response};
 use lictor_core::id::Index;
 use lictor_core::store::Store;
 
+use super::CheckOutcome;
 use super::model::Model;
-use super::{CheckOutcome, ensure};
 use crate::plan::{KEYS, PREFIXES};
+use crate::{require, violation};
 
 /// Compares a store with the model's state at the store's index.
 pub(crate) fn equals_model(store: &Store, model: &Model) -> CheckOutcome {
@@ -19,7 +20,13 @@ pub(crate) fn equals_model(store: &Store, model: &Model) -> CheckOutcome {
         return Ok(());
     }
     let at = store.index();
-    ensure!(at <= model.applied(), "it goes beyond what is committed, {}", model.applied());
+    require!(
+        at <= model.applied(),
+        "store/only-committed",
+        [],
+        "it goes beyond what is committed, {}",
+        model.applied()
+    );
     let read = || ReadOptions { consistency: Consistency::Stale, index: Index(0), wait: None };
     let prefixes = PREFIXES.iter().map(|prefix| (false, *prefix));
     for (is_key, about) in prefixes.chain(KEYS.iter().map(|key| (true, *key))) {
@@ -28,13 +35,17 @@ pub(crate) fn equals_model(store: &Store, model: &Model) -> CheckOutcome {
             true => Request::Get { key: name, read: read() },
             false => Request::List { prefix: name, read: read() },
         };
-        let Some(answer) = store.read(&request) else { return Err(format!("it does not answer {request:?}")) };
+        let Some(answer) = store.read(&request) else {
+            return Err(violation!("store/answers", [], "it does not answer {request:?}"));
+        };
         let Ok(Response::KvEntries(Read { value: entries, .. })) = &answer.reply else {
-            return Err(format!("it answers {request:?} with keys"));
+            return Err(violation!("store/response-type", [], "it answers {request:?} with keys"));
         };
         let concerns = |key: &[u8]| if is_key { key == about.as_bytes() } else { key.starts_with(about.as_bytes()) };
-        ensure!(
+        require!(
             model.find(concerns, entries, at, at).is_some(),
+            "store/keys-match-log",
+            [],
             "under {about:?} it has what the log did not put there: {}",
             named(entries)
         );
@@ -42,21 +53,27 @@ pub(crate) fn equals_model(store: &Store, model: &Model) -> CheckOutcome {
         let is_there = is_key && !entries.is_empty();
         let forgotten = if is_there { Index(0) } else { model.forgotten_at(at) };
         let changed = model.last_change(concerns, at).max(forgotten);
-        ensure!(
+        require!(
             answer.changed == changed,
+            "store/change-index-matches-log",
+            [],
             "what is under {about:?} changed at {}, by the log at {changed}",
             answer.changed
         );
     }
     sessions_are(store, model)?;
-    ensure!(
+    require!(
         model.has_replicas || store.tokens().map(|token| &**token).eq(model.tokens.all(at)),
+        "store/tokens-match-log",
+        [],
         "its tokens are {:?}, by the log {:?}",
         store.tokens().collect::<Vec<_>>(),
         model.tokens.all(at).collect::<Vec<_>>()
     );
-    ensure!(
+    require!(
         *store.autopilot() == model.autopilot(at),
+        "store/autopilot-matches-log",
+        [],
         "its autopilot settings are {:?}, by the log {:?}",
         store.autopilot(),
         model.autopilot(at)
@@ -78,15 +95,19 @@ fn named(entries: &[Arc<Entry>]) -> String {
 /// Compares sessions and lock delays.
 fn sessions_are(store: &Store, model: &Model) -> CheckOutcome {
     let at = store.index();
-    ensure!(
+    require!(
         store.sessions().map(|session| &**session).eq(model.sessions.alive_at(at)),
+        "store/sessions-match-log",
+        [],
         "its sessions are {:?}, by the log {:?}",
         store.sessions().collect::<Vec<_>>(),
         model.sessions.alive_at(at).collect::<Vec<_>>()
     );
     let delays = store.lock_delays().map(|(key, delay)| (key, delay.since, delay.length));
-    ensure!(
+    require!(
         delays.eq(model.delays_at(at).map(|(key, delay)| (key, delay.since, delay.length))),
+        "store/lock-delays-match-log",
+        [],
         "its lock delays are {:?}, by the log {:?}",
         store.lock_delays().collect::<Vec<_>>(),
         model.delays_at(at).collect::<Vec<_>>()

@@ -10,11 +10,12 @@ use lictor_core::raft::{Message, MessageKind};
 use lictor_core::rpc::{Body, Envelope};
 use lictor_core::time::{Duration, Instant};
 
-use super::{CheckOutcome, Checker, ensure, snapshot};
+use super::{CheckOutcome, Checker, snapshot};
 use crate::event_log::name;
 use crate::kernel::World;
 use crate::kernel::history::{Outcome, describe_outcome, entries_of};
 use crate::kernel::host::{persisted, recover};
+use crate::{require, violation};
 
 /// Number of compactions per check of a disk, because reading a whole disk takes time.
 const DISK_CHECKED_EVERY: u64 = 4;
@@ -74,8 +75,10 @@ impl Checker for Stores {
             check_store(world, *host)?;
         }
         for (host, target) in wanted {
-            ensure!(
+            require!(
                 target.agent.as_ref().map(Agent::store) == first,
+                "store/converges",
+                [Host(host), Snapshot],
                 "the store of {} is not that of the others",
                 name(host)
             );
@@ -89,12 +92,19 @@ impl Checker for Stores {
                 false => view.answer(local, &call),
             });
             let Some(Ok(response)) = reply else {
-                return Err(format!("{} does not answer a stale read at once", name(host)));
+                return Err(violation!(
+                    "store/stale-read-is-local",
+                    [Host(host)],
+                    "{} does not answer a stale read at once",
+                    name(host)
+                ));
             };
             let model = &world.record.model;
             let (entries, applied) = (entries_of(&response).map_or(&[][..], Vec::as_slice), model.applied());
-            ensure!(
+            require!(
                 model.is_replaced() || model.find(|_| true, entries, applied, applied).is_some(),
+                "store/keys-match-log",
+                [Host(host), Snapshot],
                 "the store of {} is not what the log says: {}",
                 name(host),
                 describe_outcome(&Outcome::Answer(response.clone()))
@@ -115,8 +125,15 @@ impl Checker for Stores {
 fn check_store(world: &World, host: usize) -> CheckOutcome {
     let Some(agent) = world.agent(host) else { return Ok(()) };
     let server = world.hosts[host].server;
-    snapshot::equals_model(agent.store(), &world.record.model)
-        .map_err(|why| format!("the store of {} at {}: {why}", name(server), agent.store().index()))
+    snapshot::equals_model(agent.store(), &world.record.model).map_err(|why| {
+        violation!(
+            "store/matches-log",
+            [Server(server), Snapshot],
+            "the store of {} at {}: {why}",
+            name(server),
+            agent.store().index()
+        )
+    })
 }
 
 /// Checks that a power loss now would lose nothing.
@@ -126,6 +143,13 @@ fn check_disk(world: &World, host: usize) -> CheckOutcome {
         return Ok(());
     }
     let left = recover(&mut target.disk.durable());
-    let left = left.map_err(|why| format!("after a power loss now, {} would refuse: {why}", name(target.server)))?;
+    let left = left.map_err(|why| {
+        violation!(
+            "store/recoverable",
+            [Server(target.server), Disk],
+            "after a power loss now, {} would refuse: {why}",
+            name(target.server)
+        )
+    })?;
     world.record.raft.check_power_loss(target.server, &persisted(&left))
 }

@@ -8,9 +8,10 @@ use lictor_core::api::kv::Entry;
 use lictor_core::api::txn::{OpResult, Outcome};
 use lictor_core::id::Index;
 
+use super::CheckOutcome;
 use super::model::{Model, Row};
-use super::{CheckOutcome, ensure};
 use crate::kernel::history::writer_of;
+use crate::require;
 
 /// Returns an account's value: the writer, which makes values unique, and the balance.
 pub(crate) fn balance_of(writer: usize, balance: u64) -> Bytes {
@@ -32,8 +33,10 @@ pub(crate) fn nothing_is_lost(entries: &[&Entry], accounts: usize, sum: u64) -> 
         return Ok(());
     }
     let found: u64 = entries.iter().map(|entry| balance(entry)).sum();
-    ensure!(
+    require!(
         entries.len() == accounts && found == sum,
+        "txn/sum-preserved",
+        [],
         "{} of {accounts} accounts are seen, with {found} of {sum}",
         entries.len()
     );
@@ -44,12 +47,23 @@ pub(crate) fn nothing_is_lost(entries: &[&Entry], accounts: usize, sum: u64) -> 
 pub(crate) fn answered(model: &Model, writes: &[(Bytes, Bytes)], outcome: &Outcome) -> Result<Option<Index>, String> {
     let mut places = writes.iter().map(|(key, value)| model.index_of(key, value));
     let first = places.next().flatten();
-    ensure!(places.all(|place| place == first), "a transaction was taken apart: {writes:?}");
+    require!(places.all(|place| place == first), "txn/atomic", [], "a transaction was taken apart: {writes:?}");
     let Some(index) = first else {
-        ensure!(!outcome.faults.is_empty(), "a transaction was acknowledged and is not in the committed log");
+        require!(
+            !outcome.faults.is_empty(),
+            "txn/acknowledged-is-committed",
+            [],
+            "a transaction was acknowledged and is not in the committed log"
+        );
         return Ok(None);
     };
-    ensure!(outcome.faults.is_empty(), "a transaction failed and took place at {index}: {:?}", outcome.faults);
+    require!(
+        outcome.faults.is_empty(),
+        "txn/failed-has-no-effect",
+        [Entry(index)],
+        "a transaction failed and took place at {index}: {:?}",
+        outcome.faults
+    );
     for result in &outcome.results {
         let OpResult::Kv { entry, with_value } = result else { continue };
         // For a key that a later operation writes, the result shows the previous row.
@@ -57,8 +71,10 @@ pub(crate) fn answered(model: &Model, writes: &[(Bytes, Bytes)], outcome: &Outco
         let is_right = |(since, row): &(Index, &Row)| {
             row.matches_entry(entry, *since) && (!with_value || row.value == entry.value)
         };
-        ensure!(
+        require!(
             rows.iter().flatten().any(is_right),
+            "txn/results-match-log",
+            [Entry(index)],
             "a transaction at index {index} returned {entry:?}, and there was {rows:?}"
         );
     }
@@ -69,7 +85,12 @@ pub(crate) fn answered(model: &Model, writes: &[(Bytes, Bytes)], outcome: &Outco
 pub(crate) fn left_nothing(model: &Model, writes: &[(Bytes, Bytes)]) -> CheckOutcome {
     for (key, value) in writes {
         let writer = writer_of(value).unwrap_or_default();
-        ensure!(!model.has_written(writer), "a transaction failed, and its write of {key:?} took place all the same");
+        require!(
+            !model.has_written(writer),
+            "txn/failed-has-no-effect",
+            [Subject::key(key)],
+            "a transaction failed, and its write of {key:?} took place all the same"
+        );
     }
     Ok(())
 }

@@ -8,9 +8,10 @@ use lictor_core::api::{Consistency, Read, Reply, Request, Response};
 use lictor_core::id::{CallId, Index};
 use lictor_core::store::{Store, StoreQuery};
 
-use super::{CheckOutcome, Checker, ensure};
+use super::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::kernel::{OpenCall, World};
+use crate::require;
 
 /// Watches stale queries that are blocked on servers.
 #[derive(Debug, Default)]
@@ -80,8 +81,10 @@ impl Checker for Wakes {
                 continue;
             }
             let Some((changed, body)) = shown(store, &blocked.request) else { continue };
-            ensure!(
+            require!(
                 body == blocked.shown,
+                "watch/no-missed-wake-up",
+                [Host(host), Applied(changed)],
                 "missed wake-up: {:?} is blocked on {host}, where its result has changed at {changed}",
                 blocked.request,
                 host = name(host)

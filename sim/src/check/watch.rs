@@ -9,10 +9,11 @@ use lictor_core::api::{Consistency, Response};
 use lictor_core::id::Index;
 use lictor_core::time::{Duration, Instant};
 
+use super::CheckOutcome;
 use super::model::Model;
-use super::{CheckOutcome, ensure};
 use crate::event_log::name;
 use crate::kernel::history::{Op, index_of, read_options};
+use crate::{require, violation};
 
 /// Greatest difference between a clock and the world's, in percent: two for each clock, and one for rounding.
 const DRIFT_PERCENT: u32 = 5;
@@ -26,13 +27,17 @@ pub(crate) fn answered(op: &Op, at: Instant, response: &Response, model: &Model)
     let change = model.changed(|key| op.concerns(key), read.index, model.applied());
     // An index so old that the store has forgotten deletions since is answered at once.
     let is_old = read.index < model.forgotten_at(model.applied());
-    ensure!(
+    require!(
         !early || change.is_some() || is_old,
+        "watch/no-spurious-wake-up",
+        [],
         "a query with index {} and {wait:?} to wait was woken after {took:?} and nothing had changed",
         read.index
     );
-    ensure!(
+    require!(
         !early || index > read.index,
+        "watch/index-advances",
+        [],
         "a query was woken after {took:?} with index {index}, which is not beyond its own, {}",
         read.index
     );
@@ -47,7 +52,9 @@ pub(crate) fn still_open(op: &Op, applied: Index, model: &Model) -> CheckOutcome
     }
     let change = model.changed(|key| op.concerns(key), read.index, applied);
     match change {
-        Some(change) => Err(format!(
+        Some(change) => Err(violation!(
+            "watch/no-missed-wake-up",
+            [Host(op.host), Applied(change)],
             "missed wake-up: a stale query with index {} is blocked on {}, which has applied the change of \
              index {change}",
             read.index,
@@ -72,8 +79,10 @@ pub(crate) fn still_open_without_faults(
     if op.blocks().is_some()
         && let Some(change) = model.changed(|key| op.concerns(key), read.index, model.applied())
     {
-        ensure!(
+        require!(
             now.since(since.max(committed(change))) <= bound,
+            "watch/wakes-without-faults",
+            [Host(op.host)],
             "missed wake-up: a query with index {} is blocked on {} without faults, although index {change} \
              changed what it reads",
             read.index,
@@ -81,8 +90,10 @@ pub(crate) fn still_open_without_faults(
         );
     }
     let limit = op.blocks().unwrap_or_default() * 9 / 8 + bound;
-    ensure!(
+    require!(
         now.since(since) <= limit,
+        "watch/read-answered",
+        [Host(op.host)],
         "a read has had no answer from {} for {:?}, most of it without faults",
         name(op.host),
         now.since(op.invoked)

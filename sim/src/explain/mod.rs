@@ -43,7 +43,10 @@ impl Explanation {
     #[must_use]
     pub fn of(simulation: Simulation) -> Self {
         let plan = simulation.plan().summary();
-        let report = simulation.recording(Level::All).run();
+        let mut report = simulation.recording(Level::All).run();
+        if let Some(failure) = &report.failure {
+            story::insert_lines(&mut report.recording, &failure.violation());
+        }
         let story = Story::new(&report.recording, report.failure.as_ref());
         Self { plan, report, story }
     }

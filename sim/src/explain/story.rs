@@ -1,16 +1,18 @@
 //! The story of a failure: the few events that matter.
 //!
-//! These are what the checker has marked, what the violation's sentence speaks of (a term, an entry, a session, a token), and the
-//! setting: the last leaders and members, and the faults that are in force or were until shortly before.
+//! The story consists of the events that the checker has marked, the events that concern the violation's subjects, and the
+//! setting: the last leaders and members, and the faults that are in force or have just ended.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
+use lictor_core::id::{Index, Term};
 use lictor_core::time::Instant;
 
-use crate::event_log::text::{hosts_in, seconds};
+use crate::event_log::text::seconds;
 use crate::event_log::{Event, Kind, LogChange, Part, Recording, Role};
 use crate::run::Failure;
+use crate::violation::{Subject, Violation};
 
 /// Most characters of an event's description in a story.
 pub(super) const WIDTH: usize = 200;
@@ -18,8 +20,11 @@ pub(super) const WIDTH: usize = 200;
 /// Most events that a checker has marked. They come before the violation.
 const MOST_MARKED: usize = 20;
 
-/// The words before the index of an entry that repeats a write.
-const AGAIN: &str = "again as entry ";
+/// Most sessions, tokens, keys and other named objects whose calls a story shows.
+const MOST_NAMED: usize = 3;
+
+/// Most lines of a violation that a story shows. The latest are kept.
+const MOST_LINES: usize = 40;
 
 #[derive(Debug)]
 pub(super) struct Story {
@@ -86,14 +91,14 @@ impl Past<'_> {
     }
 
     /// Returns who asked for votes in a term, and who gave them.
-    fn election(self, number: u64) -> Vec<usize> {
+    fn election(self, wanted: Term) -> Vec<usize> {
         self.last(8, |event| {
-            matches!(event.kind, Kind::Vote { term } | Kind::Role { role: Role::Candidate | Role::Leader, term } if term.0 == number)
+            matches!(event.kind, Kind::Vote { term } | Kind::Role { role: Role::Candidate | Role::Leader, term } if term == wanted)
         })
     }
 
     /// Returns what has become of an entry: who committed it first, who has it on disk, and who lost it.
-    fn entry(self, index: u64, suspects: &[usize]) -> Vec<usize> {
+    fn entry(self, index: Index, suspects: &[usize]) -> Vec<usize> {
         let is = |event: &Event, change| concerns(event, change, index);
         let mut places = self.last(2, |event| is(event, LogChange::Truncated));
         places.extend(self.all(|event| is(event, LogChange::Committed)).next());
@@ -125,46 +130,66 @@ impl Past<'_> {
 
     /// Returns the call that writes the value with this number, the messages that carry it, and its answer.
     fn way_of_write(self, number: u64) -> Vec<usize> {
-        self.last(6, |event| event.text.contains("put ") && numbers_after(&event.text, "= #").first() == Some(&number))
+        let value = format!("= #{number}");
+        let carries =
+            |text: &str| text.split(&value).skip(1).any(|rest| !rest.starts_with(|c: char| c.is_ascii_digit()));
+        self.last(6, |event| carries(&event.text))
     }
 
-    /// Returns what happened to the term, the entry or the snapshot that the sentence of a violation speaks of.
-    fn in_raft(self, sentence: &str, suspects: &[usize]) -> Vec<usize> {
-        let mut places = Vec::new();
-        // In "entry 7 of term 3", the term says which entry is meant, and its election is beside the point.
-        if let Some(term) = numbers_after(&sentence.replace("of term", ""), "term ").first() {
-            places.extend(self.election(*term));
+    /// Returns the events that concern a term, an entry, a disk or a snapshot.
+    fn in_raft(self, subject: &Subject, suspects: &[usize]) -> Vec<usize> {
+        let at_suspect = |event: &Event| event.hosts.first() == suspects.first();
+        match *subject {
+            Subject::Term(term) => self.election(term),
+            Subject::Entry(index) => self.entry(index, suspects),
+            Subject::Applied(index) => {
+                self.last(1, |event| concerns(event, LogChange::Committed, index) && at_suspect(event))
+            }
+            Subject::Duplicate(index) => {
+                let first = |change| self.all(move |event| concerns(event, change, index)).next();
+                [LogChange::Appended, LogChange::Committed].into_iter().filter_map(first).collect()
+            }
+            Subject::Disk => self.last(3, |event| event.kind == Kind::Disk && at_suspect(event)),
+            Subject::Snapshot => self.last(2, |event| {
+                event.kind == Kind::Snapshot && event.hosts.iter().any(|host| suspects.contains(host))
+            }),
+            _ => Vec::new(),
         }
-        if let Some(index) = ["entry ", "entries up to "].iter().flat_map(|word| numbers_after(sentence, word)).next() {
-            places.extend(self.entry(index, suspects));
-        }
-        if let Some(index) = numbers_after(sentence, "change of index ").first() {
-            let commits = |event: &Event| concerns(event, LogChange::Committed, *index);
-            places.extend(self.last(1, |event| commits(event) && event.hosts.first() == suspects.first()));
-        }
-        if let Some(index) = numbers_after(sentence, AGAIN).first() {
-            let first = |change| self.all(move |event| concerns(event, change, *index)).next();
-            places.extend([LogChange::Appended, LogChange::Committed].into_iter().filter_map(first));
-        }
-        if sentence.contains("disk") || sentence.contains("durab") {
-            places.extend(self.last(3, |event| event.kind == Kind::Disk && event.hosts.first() == suspects.first()));
-        }
-        if sentence.contains("snapshot") || sentence.contains("store") {
-            let is_suspect = |event: &Event| event.hosts.iter().any(|host| suspects.contains(host));
-            places.extend(self.last(2, |event| event.kind == Kind::Snapshot && is_suspect(event)));
-        }
-        places
     }
 
-    /// Returns what happened to the sessions, tokens, keys and writes that a violation names.
-    fn named(self, what: &str) -> Vec<usize> {
-        let sentence = what.lines().next().unwrap_or_default();
-        let writes = numbers_after(sentence, "#").into_iter().flat_map(|write| self.way_of_write(write));
-        let ids = what.split(|c: char| !c.is_ascii_hexdigit() && c != '-').filter(|word| word.len() == 36);
-        let quoted = sentence.split('"').skip(1).step_by(2).map(|word| format!("\"{word}\""));
-        let mut seen = BTreeSet::new();
-        let words = ids.map(str::to_owned).chain(quoted).filter(|word| seen.insert(word.clone()));
-        words.take(3).flat_map(|word| self.mentions(&word)).chain(writes).collect()
+    /// Returns the events that mention the sessions, tokens, keys and writes among `subjects`.
+    fn named(self, subjects: &[Subject]) -> Vec<usize> {
+        let identifiers = subjects.iter().filter_map(|subject| match subject {
+            Subject::Session(id) | Subject::Token(id) if !id.is_empty() => Some(id.clone()),
+            Subject::Key(name) | Subject::Name(name) => Some(format!("{name:?}")),
+            _ => None,
+        });
+        let writes = subjects.iter().flat_map(|subject| match subject {
+            Subject::Write(number) => self.way_of_write(*number),
+            _ => Vec::new(),
+        });
+        identifiers.take(MOST_NAMED).flat_map(|identifier| self.mentions(&identifier)).chain(writes).collect()
+    }
+
+    /// Returns the answer to each call among `subjects`, or its start if it has no answer.
+    fn calls(self, subjects: &[Subject]) -> Vec<usize> {
+        let of_call = |subject: &Subject| {
+            let Subject::Call(call) = subject else { return None };
+            self.last(1, |event| matches!(event.kind, Kind::Call { id } | Kind::Answer { id, .. } if id == *call)).pop()
+        };
+        subjects.iter().filter_map(of_call).collect()
+    }
+}
+
+/// Inserts the lines that a violation supplies into the recording, as evidence.
+pub(super) fn insert_lines(recording: &mut Recording, violation: &Violation) {
+    let mut lines: Vec<_> = violation.lines.iter().collect();
+    lines.sort_by_key(|(at, _)| *at);
+    for (at, text) in &lines[lines.len().saturating_sub(MOST_LINES)..] {
+        let (at, datacenter, text) = (*at, violation.datacenter(), text.clone());
+        let place = recording.events.partition_point(|event| event.at <= at);
+        let event = Event { at, datacenter, hosts: Vec::new(), kind: Kind::Client, part: Part::Evidence, text };
+        recording.events.insert(place, event);
     }
 }
 
@@ -184,27 +209,28 @@ impl Story {
                 suspects: Vec::new(),
             };
         };
+        let found = failure.violation();
         let violation = all.last(1, |event| event.part == Part::Violation).pop();
         let marked = violation.map(|place| &all.events[place]);
         // A call without an end is wrong for as long as it stays so.
         let moment =
             marked.filter(|event| !matches!(event.kind, Kind::Call { .. })).map_or(failure.at, |event| event.at);
-        let named = failure
-            .what
-            .split_once(": ")
-            .and_then(|(first, _)| first.strip_prefix("dc")?.parse::<usize>().ok()?.checked_sub(1));
-        let past =
-            Past { events: &all.events[..all.events.partition_point(|event| event.at <= moment)], datacenter: named };
-        let mut lines = failure.what.lines();
+        let Violation { rule, subjects, text, lines: supplied, .. } = &found;
+        let events = &all.events[..all.events.partition_point(|event| event.at <= moment)];
+        let past = Past { events, datacenter: found.datacenter() };
+        let mut lines = text.lines();
         let sentence = lines.next().unwrap_or_default();
-        let mut suspects = hosts_in(sentence);
-        suspects.splice(..0, marked.and_then(|event| event.hosts.first().copied()));
+        let mut suspects: Vec<usize> =
+            marked.and_then(|event| event.hosts.first().copied()).into_iter().chain(found.hosts()).collect();
+        suspects.dedup();
         suspects.truncate(2);
-        let mut evidence = all.last(MOST_MARKED, |event| event.part == Part::Evidence);
-        if evidence.is_empty() {
-            evidence = past.named(&failure.what);
+        let supplied = supplied.len().min(MOST_LINES);
+        let mut evidence = all.last(MOST_MARKED + supplied, |event| event.part == Part::Evidence);
+        if evidence.len() <= supplied {
+            evidence.extend(past.named(subjects));
         }
-        evidence.extend(past.in_raft(sentence, &suspects));
+        evidence.extend(past.calls(subjects));
+        evidence.extend(subjects.iter().flat_map(|subject| past.in_raft(subject, &suspects)));
         evidence.extend(violation);
         // A vote or a victory is not marked, as the record knows nothing of events. It is the last thing that a suspect did.
         let is_last_deed = |place: &usize| {
@@ -212,12 +238,22 @@ impl Story {
         };
         let weight = |place: &usize| (!matches!(past.events[*place].kind, Kind::Log { .. }), *place);
         let violation = violation.or_else(|| evidence.iter().copied().filter(is_last_deed).max_by_key(weight));
-        let repeated = |index: &u64| past.all(|event| concerns(event, LogChange::Committed, *index)).next();
-        let violation = violation.or_else(|| numbers_after(sentence, AGAIN).first().and_then(repeated));
-        let is_told = |line: &str| marked.is_some() && (line.starts_with("call ") || line.starts_with('#'));
+        let repeated = |subject: &Subject| {
+            let Subject::Duplicate(index) = subject else { return None };
+            past.all(|event| concerns(event, LogChange::Committed, *index)).next()
+        };
+        let violation = violation.or_else(|| subjects.iter().find_map(repeated));
+        // A line about a call or a write among the subjects would repeat a marked event.
+        let is_about = |line: &str, subject: &Subject| match subject {
+            Subject::Call(id) => line.starts_with(&format!("call {id} ")),
+            Subject::Write(number) => line.starts_with(&format!("#{number} ")),
+            _ => false,
+        };
+        let is_told = |line: &str| marked.is_some() && subjects.iter().any(|subject| is_about(line, subject));
+        let rule = (rule != failure.found_by).then(|| format!("rule: {rule}"));
         Self {
             headline: format!("FAILED at {} s, found by {}: {sentence}", seconds(moment), failure.found_by),
-            details: lines.map(str::trim).filter(|line| !is_told(line)).map(str::to_owned).collect(),
+            details: lines.map(str::trim).filter(|line| !is_told(line)).map(str::to_owned).chain(rule).collect(),
             moment: Some(moment),
             ends_at_moment: moment == failure.at,
             events: past.setting(moment).into_iter().chain(evidence.iter().copied()).collect(),
@@ -250,23 +286,16 @@ impl Story {
 }
 
 /// Returns whether an event is this change of an entry.
-fn concerns(event: &Event, wanted: LogChange, index: u64) -> bool {
-    matches!(event.kind, Kind::Log { change, first, last } if change == wanted && (first.0..=last.0).contains(&index))
-}
-
-/// Returns the numbers that follow a word in a sentence.
-fn numbers_after(sentence: &str, word: &str) -> Vec<u64> {
-    let number = |rest: &str| rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok();
-    sentence.split(word).skip(1).filter_map(number).collect()
+fn concerns(event: &Event, wanted: LogChange, index: Index) -> bool {
+    matches!(event.kind, Kind::Log { change, first, last } if change == wanted && (first..=last).contains(&index))
 }
 
 #[cfg(test)]
 mod tests {
-    use lictor_core::id::Term;
-
     use super::*;
+    use crate::event_log::text::hosts_in;
 
-    fn tell(events: &[(u64, Kind, &str)], what: &str) -> Vec<String> {
+    fn tell(events: &[(u64, Kind, &str)], violation: Violation) -> Vec<String> {
         let event = |(ms, kind, text): &(u64, Kind, &str)| Event {
             at: Instant::from_millis(*ms),
             datacenter: None,
@@ -275,10 +304,11 @@ mod tests {
             part: Part::None,
             text: (*text).to_owned(),
         };
-        let recording = Recording { events: events.iter().map(event).collect(), hosts: Vec::new() };
+        let mut recording = Recording { events: events.iter().map(event).collect(), hosts: Vec::new() };
         let at = recording.events.last().unwrap().at;
-        let story = Story::new(&recording, Some(&Failure { at, found_by: "Record", what: what.to_owned() }));
-        story.text(&recording).lines().skip(1).map(|line| line[20..].to_owned()).collect()
+        insert_lines(&mut recording, &violation);
+        let story = Story::new(&recording, Some(&Failure::new(at, "Record", violation)));
+        story.text(&recording).lines().skip(2).map(|line| line[20..].to_owned()).collect()
     }
 
     #[test]
@@ -286,8 +316,17 @@ mod tests {
         let vote = |term| Kind::Vote { term: Term(term) };
         let events =
             [(1, vote(4), "n2 votes for n3"), (2, vote(5), "n2 votes for n1"), (3, vote(5), "n2 votes for n3")];
-        let told = tell(&events, "n2 voted for both n1 and n3 in term 5");
+        let told =
+            tell(&events, Violation::new("vote", "not term 4").about([Subject::Host(1), Subject::Term(Term(5))]));
         assert_eq!(told, ["n2 votes for n1", "n2 votes for n3  <- violation"]);
+    }
+
+    #[test]
+    fn supplied_lines_appear_among_the_events_of_a_key() {
+        let events = [(1, Kind::Client, "put \"a\""), (2, Kind::Client, "put \"b\""), (5, Kind::Client, "get \"a\"")];
+        let violation = Violation::new("counter", "it decreased").about([Subject::key("a")]);
+        let told = tell(&events, violation.with_line(Instant::from_millis(3), "worker 1 writes 41"));
+        assert_eq!(told, ["put \"a\"", "worker 1 writes 41", "get \"a\""]);
     }
 
     #[test]
@@ -297,7 +336,7 @@ mod tests {
         let mut events = vec![(1, until(99), "n1 is cut off"), (2, stays, "n2 is slow"), (3, stays, "n2 is quick")];
         events.extend((10..20).map(|ms| (ms, until(ms), "n3 crashes")));
         events.push((50, Kind::Disk, "n3 writes"));
-        let told = tell(&events, "something is wrong");
+        let told = tell(&events, Violation::new("any", "something is wrong"));
         assert_eq!(told, [["n1 is cut off", "n2 is quick"].as_slice(), &["n3 crashes"; 4]].concat());
     }
 }

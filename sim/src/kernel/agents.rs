@@ -16,9 +16,10 @@ use super::aims::Moment;
 use super::fault::IMPOSTOR;
 use super::host::{Host, host_at, host_named};
 use super::trace::Mark;
-use super::{Answer, CheckOutcome, Event, Packet, World, ensure};
+use super::{Answer, CheckOutcome, Event, Packet, World};
 use crate::event_log;
 use crate::event_log::name;
+use crate::{require, violation};
 
 /// Duration of the faults from which on agents may be cut off for minutes, in milliseconds.
 const LONG_MS: u64 = 300_000;
@@ -121,7 +122,13 @@ impl World {
         if inputs.is_empty() {
             let (at, count) = target.idle_steps;
             target.idle_steps = (self.now, if at == self.now { count + 1 } else { 1 });
-            ensure!(count < MOST_IDLE_STEPS, "{} asks to be woken at once, again and again", name(host));
+            require!(
+                count < MOST_IDLE_STEPS,
+                "agent/no-busy-loop",
+                [Host(host)],
+                "{} asks to be woken at once, again and again",
+                name(host)
+            );
             agent.handle_input(local, Input::Timeout);
         }
         // With any input, an agent also does what is due.
@@ -243,8 +250,10 @@ impl World {
             && self.hosts[to].config.id == envelope.to
         {
             let (needed, has_known) = (self.record.model.needed_at(piece.snapshot.index), self.hosts[to].has_known);
-            ensure!(
+            require!(
                 needed <= has_known,
+                "agent/snapshot-protocol",
+                [Host(from), Host(to), Snapshot],
                 "{} sends {} a snapshot that needs protocol version {needed}, and no build of it has known more than \
                  {has_known}",
                 name(from),
@@ -327,7 +336,12 @@ impl World {
             Notice::Snapshot(SnapshotEvent::NoRoom) => self.stats.snapshots.no_room += 1,
             // Damaged messages do not get this far, and all servers have the same version.
             Notice::Snapshot(SnapshotEvent::Refused { from, reason }) => {
-                return Err(format!("{} refuses the snapshot of {from}: {reason}", name(host)));
+                return Err(violation!(
+                    "agent/snapshot-accepted",
+                    [Host(host), Snapshot],
+                    "{} refuses the snapshot of {from}: {reason}",
+                    name(host)
+                ));
             }
             // An agent that moves keeps its name, and a new one has another name. So only an impostor shares one; and whoever was cut off for
             // minutes may bring news of where an agent was before.
@@ -336,13 +350,22 @@ impl World {
             ) if ![at, claimed].contains(&&SocketAddr::from(IMPOSTOR))
                 && (host_at(*at) != host_at(*claimed) || self.plan.fault_ms < LONG_MS) =>
             {
-                return Err(format!("{}: {conflict}", event_log::name(host)));
+                return Err(violation!("agent/no-conflict", [Host(host)], "{}: {conflict}", event_log::name(host)));
             }
             Notice::Left if self.hosts[host].leaving.is_some() => self.hosts[host].has_left = true,
-            ending if ending.is_fatal() => return Err(format!("{} ends: {ending:?}", event_log::name(host))),
+            ending if ending.is_fatal() => {
+                return Err(violation!(
+                    "agent/keeps-running",
+                    [Host(host)],
+                    "{} ends: {ending:?}",
+                    event_log::name(host)
+                ));
+            }
             // All servers have the same version, and none lets such rules into the log.
             Notice::UselessToken { name: token, reason, .. } => {
-                return Err(format!(
+                return Err(violation!(
+                    "agent/rules-readable",
+                    [Host(host)],
                     "{} cannot read the rules of the token {token:?}: {reason}",
                     event_log::name(host)
                 ));
@@ -353,7 +376,12 @@ impl World {
                     && self.stats.messages_damaged == 0
                     && self.hosts.iter().all(|host| host.config.protocol == Protocol::NEWEST) =>
             {
-                return Err(format!("{} calls {other} too old, and all have the same build", event_log::name(host)));
+                return Err(violation!(
+                    "agent/same-build-accepted",
+                    [Host(host)],
+                    "{} calls {other} too old, and all have the same build",
+                    event_log::name(host)
+                ));
             }
             Notice::DiskFull => self.stats.disks_full += 1,
             Notice::Dropped { .. } => self.stats.messages_dropped += 1,

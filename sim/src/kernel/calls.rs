@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use lictor_core::api::kv::Request as Kv;
+use lictor_core::api::kv::{PutMode, Request as Kv};
+use lictor_core::api::session::Request as Sessions;
 use lictor_core::api::{Call, Consistency, Reply, Request, Response};
 use lictor_core::id::{CallId, Index};
 use lictor_core::io::Input;
@@ -16,6 +17,7 @@ use super::history::{self, Op, OpId, Outcome};
 use super::trace::Mark;
 use super::{CheckOutcome, Event, World, log_event};
 use crate::event_log::{Ending, Kind, Level, Part, name, text};
+use crate::violation::{Subject, Violation};
 
 /// A call to be sent.
 #[derive(Clone, Debug)]
@@ -422,12 +424,31 @@ impl World {
 fn with_call(why: &str, id: CallId, open: &OpenCall, answer: &Answer) -> String {
     let OpenCall { client, host, invoked, call, floor, .. } = open;
     let token = call.token.as_ref().map(|token| format!(" with the token {token}")).unwrap_or_default();
-    format!(
+    let text = format!(
         "{why}\n    call {id} of client {client} at {}{token}, since {invoked}, after index {floor}: {} -> {}",
         name(*host),
         describe(&call.request),
         describe_answer(answer)
-    )
+    );
+    let subjects = [Subject::Host(*host), Subject::Call(id)].into_iter().chain(subjects_of(&call.request));
+    Violation::new("", text)
+        .about(subjects)
+        .about(call.token.iter().filter(|_| open.is_hostile).map(Subject::token))
+        .into()
+}
+
+/// Returns the key and the session that a request names.
+fn subjects_of(request: &Request) -> Vec<Subject> {
+    match request {
+        Request::Kv(Kv::Put { key, mode: PutMode::Acquire(id) | PutMode::Release(id), .. }) => {
+            vec![Subject::session(id), Subject::key(key)]
+        }
+        Request::Kv(Kv::Get { key, .. } | Kv::Put { key, .. } | Kv::Delete { key, .. }) => vec![Subject::key(key)],
+        Request::Session(Sessions::Renew { id } | Sessions::Destroy { id } | Sessions::Info { id, .. }) => {
+            vec![Subject::session(id)]
+        }
+        _ => Vec::new(),
+    }
 }
 
 pub(super) fn describe(request: &Request) -> String {

@@ -28,9 +28,10 @@ use super::host::{Host, Refusal, recover, server_of};
 use super::oracle::raft::members::voters;
 use super::trace::Mark;
 use super::workload::HostChange;
-use super::{CheckOutcome, Phase, World, ensure, log_event, log_fault};
+use super::{CheckOutcome, Phase, World, log_event, log_fault};
 use crate::event_log::Kind;
 use crate::event_log::name;
+use crate::{require, violation};
 
 /// Most attempts to damage a disk until there is an effect.
 const ATTEMPTS: usize = 12;
@@ -164,13 +165,21 @@ impl World {
         self.stop_host(host, true)?;
         let server = self.hosts[host].server;
         let mut intact = self.hosts[host].disk.clone();
-        let before = recover(&mut intact).map_err(|why| format!("{} will refuse to start: {why}", name(server)))?;
+        let before = recover(&mut intact).map_err(|why| {
+            violation!("disk/recoverable", [Server(server), Disk], "{} will refuse to start: {why}", name(server))
+        })?;
         for _ in 0..ATTEMPTS {
             let target = &mut self.hosts[host];
             let Some((file, offset)) = damage.inflict(&mut target.disk, &mut target.disk_rng) else { break };
             let place = format!("{} at byte {offset} of {file}", damage.name());
-            let verdict = judge(target, &intact, &before, &file, offset)
-                .map_err(|why| format!("the disk of {} has {place}, {why}", name(server)))?;
+            let verdict = judge(target, &intact, &before, &file, offset).map_err(|why| {
+                violation!(
+                    "disk/damage-handled",
+                    [Server(server), Disk],
+                    "the disk of {} has {place}, {why}",
+                    name(server)
+                )
+            })?;
             match verdict {
                 Verdict::Refused(why) => {
                     log_fault!(self, [host], 0, "{} has {place}, which prevents a start: {why}", name(host));
@@ -181,9 +190,14 @@ impl World {
                     self.stats.damage.harmless += 1;
                     self.hosts[host].is_scarred = true;
                     self.hosts[host].discard_persisted();
-                    let persisted = self.hosts[host]
-                        .read_persisted()
-                        .map_err(|why| format!("{} refuses in the end: {why}", name(server)))?;
+                    let persisted = self.hosts[host].read_persisted().map_err(|why| {
+                        violation!(
+                            "disk/recoverable",
+                            [Server(server), Disk],
+                            "{} refuses in the end: {why}",
+                            name(server)
+                        )
+                    })?;
                     self.record.raft.stopped(server, &persisted)?;
                     break;
                 }
@@ -217,8 +231,10 @@ impl World {
         let show =
             |state: Option<State>| state.map_or_else(|| "nothing readable".to_owned(), |state| state.to_string());
         if let (Some(before), Some(after)) = (before, after) {
-            ensure!(
+            require!(
                 after.end <= before.end && after.term <= before.term,
+                "disk/lie-adds-nothing",
+                [Server(target.server), Disk],
                 "a disk that lied leaves {} with {after}, more than the {before} that it had",
                 name(target.server)
             );
@@ -464,18 +480,32 @@ fn judge(host: &mut Host, intact: &Disk, before: &Recovered, file: &str, offset:
     match recover(&mut host.disk) {
         Ok(after) if State::of(&after) == before => Ok(Verdict::Harmless),
         Err(why) => {
-            ensure!(is_needed, "which concerns nothing that it needs, and it refuses to start: {why}");
-            ensure!(!has_spare, "and it refuses to start, though another snapshot is sound: {why}");
+            require!(
+                is_needed,
+                "disk/unused-damage-ignored",
+                [],
+                "which concerns nothing that it needs, and it refuses to start: {why}"
+            );
+            require!(
+                !has_spare,
+                "disk/snapshot-fallback",
+                [],
+                "and it refuses to start, though another snapshot is sound: {why}"
+            );
             Ok(Verdict::Refused(why))
         }
         Ok(after) => {
             let after = State::of(&after);
-            ensure!(
+            require!(
                 is_log && without == Some(after),
+                "disk/state-preserved",
+                [],
                 "and it starts with another state than before: {after}, not {before}"
             );
-            ensure!(
+            require!(
                 !host.is_known_durable(&mut damaged, file, offset, mark),
+                "disk/loss-detected",
+                [],
                 "and it starts without what it had acknowledged, although it could know: {after}, not {before}"
             );
             Ok(Verdict::LostUnnoticed)

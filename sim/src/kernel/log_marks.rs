@@ -11,8 +11,9 @@ use lictor_core::state_file;
 use lictor_core::time::{Duration, Instant};
 
 use super::damage::mark_file;
-use super::{CheckOutcome, World, ensure};
+use super::{CheckOutcome, World};
 use crate::event_log::name;
+use crate::{require, violation};
 
 /// Longest time after which a durable write is covered by a mark that is at least on its way to the disk.
 const LATEST: Duration = Duration::from_millis(100);
@@ -54,11 +55,22 @@ impl LogMarks {
             if !file.starts_with(&mark_file()) {
                 continue;
             }
-            let mark: LogMark =
-                state_file::open(bytes).map_err(|why| format!("the mark of a log is unreadable: {why}"))?;
+            let mark: LogMark = state_file::open(bytes)
+                .map_err(|why| violation!("disk/mark-readable", [], "the mark of a log is unreadable: {why}"))?;
             let seq = mark.extent.seq;
-            ensure!(seq <= self.durable, "the mark of a log names write {seq}, and only {} is durable", self.durable);
-            ensure!(self.on_disk != Some(mark), "the mark of a log is written again although it has not changed");
+            require!(
+                seq <= self.durable,
+                "disk/mark-is-durable",
+                [],
+                "the mark of a log names write {seq}, and only {} is durable",
+                self.durable
+            );
+            require!(
+                self.on_disk != Some(mark),
+                "disk/mark-written-once",
+                [],
+                "the mark of a log is written again although it has not changed"
+            );
             self.pending.push_back((job.id, mark));
         }
         Ok(())
@@ -92,7 +104,9 @@ impl World {
         let latest = target.clock.lasts(LATEST).max(LATEST);
         let overdue = target.log_marks.overdue(self.now, target.paused_until.max(target.stalled_until), latest);
         match overdue.filter(|_| target.agent.is_some()) {
-            Some(seq) => Err(format!(
+            Some(seq) => Err(violation!(
+                "disk/mark-renewed",
+                [Server(target.server), Disk],
                 "{} has known for more than {LATEST:?} that its write {seq} is durable, and has not renewed the mark of its log: \
                  the write could be lost without a trace",
                 name(target.server)

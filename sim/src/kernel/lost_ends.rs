@@ -15,9 +15,10 @@ use super::damage::mark_file;
 use super::disk::Damage;
 use super::host::{recover, server_of};
 use super::trace::Mark;
-use super::{CheckOutcome, World, ensure, log_event, log_fault};
+use super::{CheckOutcome, World, log_event, log_fault};
 use crate::event_log::Kind;
 use crate::event_log::name;
+use crate::{require, violation};
 
 impl World {
     /// Takes power from all machines, and from all members the end of their logs. An operator recovers the cluster.
@@ -41,8 +42,10 @@ impl World {
                 }
             }
             let left = self.lose_last_write(host)?;
-            ensure!(
+            require!(
                 last.is_up_to_date_with(left),
+                "disk/longest-log-survives",
+                [Host(host), Disk],
                 "{} has a log up to {left} left, and the one that reached furthest ended at {last}",
                 name(host)
             );
@@ -66,14 +69,14 @@ impl World {
     fn longest_log(&mut self, hosts: &[usize]) -> Result<(usize, Position), String> {
         let mut longest = None;
         for host in hosts {
-            let recovered =
-                recover(&mut self.hosts[*host].disk).map_err(|why| format!("{} refuses: {why}", name(*host)))?;
+            let recovered = recover(&mut self.hosts[*host].disk)
+                .map_err(|why| violation!("disk/recoverable", [Host(*host), Disk], "{} refuses: {why}", name(*host)))?;
             let last = recovered.log.last();
             if longest.is_none_or(|(_, other): (usize, Position)| !other.is_up_to_date_with(last)) {
                 longest = Some((*host, last));
             }
         }
-        longest.ok_or_else(|| "a cluster has members".to_owned())
+        longest.ok_or_else(|| violation!("raft/members-known", [], "a cluster has members"))
     }
 
     /// Has the mark of a log say that there was one write more, unless the log has already lost its end. Returns where the log ends.
@@ -83,14 +86,21 @@ impl World {
             return Ok(last);
         }
         disk.delete(&mark_file());
-        let log = recover(disk).map_err(|why| format!("{} refuses: {why}", name(host)))?.log;
+        let log = recover(disk)
+            .map_err(|why| violation!("disk/recoverable", [Host(host), Disk], "{} refuses: {why}", name(host)))?
+            .log;
         let mut extent = log.end.extent();
         extent.seq = extent.seq.next();
         let bytes = state_file::seal(&LogMark { extent, has_peers: true }).into();
         self.hosts[host].place_file(&FileOp::Write { file: mark_file(), offset: 0, bytes });
         match recover(&mut self.hosts[host].disk) {
             Err(Failure::LogLost { last, .. }) if last == log.last() => Ok(last),
-            other => Err(format!("{} lacks the last write of its log, and makes of that: {other:?}", name(host))),
+            other => Err(violation!(
+                "disk/lost-end-detected",
+                [Host(host), Disk],
+                "{} lacks the last write of its log, and makes of that: {other:?}",
+                name(host)
+            )),
         }
     }
 
@@ -100,9 +110,17 @@ impl World {
         let (id, address, server) = (target.config.id, target.address(), target.server);
         let list = json!([{ "id": id.0, "address": address }]).to_string().into();
         target.place_file(&FileOp::Write { file: recovery::PEERS.to_owned(), offset: 0, bytes: list });
-        let persisted = target.read_persisted().map_err(|why| format!("{} does not go on: {why}", name(server)))?;
+        let persisted = target.read_persisted().map_err(|why| {
+            violation!("disk/lost-end-accepted", [Server(server), Disk], "{} does not go on: {why}", name(server))
+        })?;
         let end = persisted.entries.last().map_or(persisted.base, lictor_core::raft::Entry::position);
-        ensure!(end == last, "{} is to go on with a log up to {last}, and has one up to {end}", name(server));
+        require!(
+            end == last,
+            "disk/lost-end-position",
+            [Server(server), Disk],
+            "{} is to go on with a log up to {last}, and has one up to {end}",
+            name(server)
+        );
         let members = Configuration { servers: [(id, Server { address, voter: true })].into() };
         log_event!(
             self,

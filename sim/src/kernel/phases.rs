@@ -7,9 +7,10 @@ use lictor_core::api::kv::{PutMode, Request};
 use lictor_core::time::Duration;
 
 use super::trace::Mark;
-use super::{Answer, CheckOutcome, Event, Phase, World, ensure, log_event};
+use super::{Answer, CheckOutcome, Event, Phase, World, log_event};
 use crate::event_log::Kind;
 use crate::event_log::name;
+use crate::require;
 
 /// Interval of the convergence check.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -126,7 +127,13 @@ impl World {
             self.phase = Phase::Probing { since: self.now, left };
             self.each_workload(|workload, world| workload.stop(world))?;
         }
-        ensure!(self.hosts[host].agent.is_some(), "{} is down in the liveness phase", name(host));
+        require!(
+            self.hosts[host].agent.is_some(),
+            "liveness/servers-run",
+            [Host(host)],
+            "{} is down in the liveness phase",
+            name(host)
+        );
         let put =
             Request::Put { key: Bytes::from_static(b"probe"), value: self.next_value(8), flags: 0, mode: PutMode::Set };
         self.probe(host, put, PROBE_TIMEOUT);
@@ -162,8 +169,10 @@ impl World {
                 let meet = if self.has_client_agents() { self.time_to_see_all() } else { Duration::ZERO };
                 // An operator adds one after the other, at its own pace.
                 let add = if self.is_operated { self.time_to_finish() } else { Duration::ZERO };
-                ensure!(
+                require!(
                     self.now.since(since) <= self.settling_time() + meet + add,
+                    "liveness/accepts-writes",
+                    [],
                     "liveness: {:?} after all faults ended, not every server accepts a write (leader: {})",
                     self.now.since(since) + Duration::from_millis(self.plan.liveness_ms),
                     self.leader().map_or_else(|| "none".to_owned(), |leader| name(leader).to_string())
@@ -213,6 +222,6 @@ impl World {
 
 /// Forgives what is not right yet, until its time is over.
 fn within(after: Duration, bound: Duration, why: &str) -> CheckOutcome {
-    ensure!(after <= bound, "liveness: {after:?} after the last write, {why}");
+    require!(after <= bound, "", [], "liveness: {after:?} after the last write, {why}");
     Ok(())
 }

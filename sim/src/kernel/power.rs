@@ -7,10 +7,11 @@ use super::fault::Target;
 use super::host::Host;
 use super::trace::Mark;
 use super::workload::HostChange;
-use super::{CheckOutcome, FOR_GOOD, Phase, World, ensure, log_event, log_fault};
+use super::{CheckOutcome, FOR_GOOD, Phase, World, log_event, log_fault};
 use crate::event_log::Kind;
 use crate::event_log::name;
 use crate::event_log::text::{percent, span};
+use crate::{require, violation};
 
 /// Time after which a process that stopped by itself is restarted.
 const RESTART: Duration = Duration::from_millis(500);
@@ -32,15 +33,31 @@ impl World {
                 self.stats.damage.refused_starts += 1;
                 return Ok(());
             }
-            (Ok(()), true) => return Err(format!("{} starts on a disk that is damaged", name(server))),
-            (Err(why), false) => return Err(format!("{} refuses to start: {why}", name(server))),
+            (Ok(()), true) => {
+                return Err(violation!(
+                    "disk/damage-detected",
+                    [Server(server), Disk],
+                    "{} starts on a disk that is damaged",
+                    name(server)
+                ));
+            }
+            (Err(why), false) => {
+                return Err(violation!(
+                    "disk/recoverable",
+                    [Server(server), Disk],
+                    "{} refuses to start: {why}",
+                    name(server)
+                ));
+            }
         }
         self.log_start(host);
         let Host { is_scarred, warnings, .. } = &self.hosts[host];
         // What an operator puts there is answered.
         let is_expected = |warning: &String| warning.starts_with(recovery::PEERS);
-        ensure!(
+        require!(
             *is_scarred || warnings.iter().all(is_expected),
+            "disk/no-false-warning",
+            [Server(server), Disk],
             "{} warns of a disk that nobody has damaged: {}",
             name(server),
             warnings.join("; ")
@@ -76,9 +93,9 @@ impl World {
         }
         self.note(Mark::Stop, host as u64 | u64::from(power) << 8);
         if was_up || power {
-            let persisted = self.hosts[host]
-                .read_persisted()
-                .map_err(|why| format!("{} will refuse to start: {why}", name(server)))?;
+            let persisted = self.hosts[host].read_persisted().map_err(|why| {
+                violation!("disk/recoverable", [Server(server), Disk], "{} will refuse to start: {why}", name(server))
+            })?;
             self.record.raft.stopped(server, &persisted)?;
         }
         if was_up { self.went_down(host) } else { Ok(()) }
@@ -137,8 +154,14 @@ impl World {
             target.stop();
             if !target.refuses {
                 let server = target.server;
-                let persisted =
-                    target.read_persisted().map_err(|why| format!("{} will refuse to start: {why}", name(server)))?;
+                let persisted = target.read_persisted().map_err(|why| {
+                    violation!(
+                        "disk/recoverable",
+                        [Server(server), Disk],
+                        "{} will refuse to start: {why}",
+                        name(server)
+                    )
+                })?;
                 all_persisted.push((server, persisted));
             }
         }

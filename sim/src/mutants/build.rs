@@ -52,7 +52,8 @@ impl<'a> Builds<'a> {
                 return Err(why);
             }
             // A compiler that was killed has left half of its results behind.
-            let packages = ["base", "raft", "gossip", "core", "sim"].map(|name| format!("-plictor-{name}"));
+            let packages =
+                ["base", "raft", "gossip", "core", "api", "client", "sim"].map(|name| format!("-plictor-{name}"));
             let mut clean = self.command(&["clean", "--profile", "quick"]);
             clean.args(packages);
             succeed(clean)?;

@@ -8,7 +8,7 @@ use super::merge::Files;
 use super::patch::Mutant;
 
 /// Beginnings of the names of files on which the simulator and the tests of the core depend.
-const SOURCES: [&str; 4] = ["core/", "sim/", "Cargo.", ".cargo/"];
+const SOURCES: [&str; 6] = ["core/", "http/api/", "http/client/", "sim/", "Cargo.", ".cargo/"];
 
 /// Beginnings of the names of those among them that make no difference.
 const OTHERS: [&str; 2] = ["sim/mutants/", "sim/src/mutants/"];

@@ -85,22 +85,13 @@ pub fn shrink(
     Some(search.best)
 }
 
-/// Returns whether two failures are the same violation: the same checker says the same of them, but for names and numbers.
+/// Returns whether the same checker has found both failures, and both break the same [rule](crate::Violation::rule).
 ///
-/// The checker alone is not enough, as one has many rules. And a smaller plan that breaks another rule may well be one that no cluster
-/// could survive.
+/// The checker alone is not enough, because a checker has many rules. A smaller plan that breaks another rule may be one that no
+/// cluster could survive.
 #[must_use]
 pub fn is_alike(one: &Failure, other: &Failure) -> bool {
-    /// Number of words that are compared. What follows tends to list things.
-    const WORDS: usize = 10;
-
-    fn words(failure: &Failure) -> impl Iterator<Item = &str> {
-        let sentence = failure.what.split(['\n', '"', '{', '[', '(']).next().unwrap_or_default();
-        let words = sentence.split(' ').map(|word| word.trim_end_matches([',', ':', ';']));
-        words.filter(|word| !word.is_empty() && word.chars().all(|c| c.is_alphabetic() || c == '-')).take(WORDS)
-    }
-
-    one.found_by == other.found_by && words(one).eq(words(other))
+    one.found_by == other.found_by && one.violation().is_alike(&other.violation())
 }
 
 /// The time limit is reached.
@@ -223,14 +214,26 @@ impl Checker for Stop {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::violation::{Subject, Violation};
+
+    fn failure(found_by: &'static str, violation: Violation) -> Failure {
+        Failure::new(Instant::ZERO, found_by, violation)
+    }
 
     #[test]
-    fn failures_are_alike_but_for_names_and_numbers() {
-        let failure = |found_by, what: &str| Failure { at: Instant::ZERO, found_by, what: what.to_owned() };
-        let votes = failure("Record", "n2 voted for both n1 and n3 in term 5");
-        assert!(is_alike(&votes, &failure("Record", "n4' voted for both n5 and n2 in term 17\n    and more")));
-        assert!(!is_alike(&votes, &failure("Record", "n1 and n3 both lead term 5")));
-        assert!(!is_alike(&votes, &failure("Leases", &votes.what)));
-        assert!(is_alike(&failure("Dns", "n1 answers [a] for b"), &failure("Dns", "n2 answers [] for c")));
+    fn failures_are_alike_by_rule_whatever_their_text() {
+        let votes = failure("Record", Violation::new("votes", "n2 voted twice").about([Subject::Host(1)]));
+        assert!(is_alike(&votes, &failure("Record", Violation::new("votes", "two ballots of n4"))));
+        assert!(!is_alike(&votes, &failure("Record", Violation::new("leaders", "n2 voted twice"))));
+        assert!(!is_alike(&votes, &failure("Leases", votes.violation())));
+    }
+
+    #[test]
+    fn plain_strings_are_alike_by_checker_and_panics_by_location() {
+        let plain = |found_by, what: &str| Failure { at: Instant::ZERO, found_by, what: what.to_owned() };
+        assert!(is_alike(&plain("Mine", "one thing"), &plain("Mine", "another")));
+        assert!(!is_alike(&plain("Mine", "one thing"), &plain("Yours", "one thing")));
+        let panic = |at: &str| failure("panic", Violation::new("panic", "").about([Subject::Code(at.to_owned())]));
+        assert!(is_alike(&panic("a.rs:1"), &panic("a.rs:1")) && !is_alike(&panic("a.rs:1"), &panic("a.rs:2")));
     }
 }

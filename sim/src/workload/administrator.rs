@@ -13,14 +13,15 @@ use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{Kind, Workload, access, json, read};
+use crate::check::CheckOutcome;
 use crate::check::snapshot::equals_model;
-use crate::check::{CheckOutcome, ensure};
 use crate::event_log::name;
 use crate::fault::Severity;
 use crate::kernel::host::{FROM_FILE, host_at};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, Phase, World};
 use crate::stats::{Counts, counts};
+use crate::{require, violation};
 
 /// Kind of this workload.
 pub(super) const KIND: Kind = Kind {
@@ -144,15 +145,20 @@ impl Administrator {
             (Response::Snapshot(read), _) => {
                 let mut decoder = Decoder::new();
                 let fed = read.value.pieces().try_for_each(|piece| decoder.feed(&piece));
-                let saved = fed.and_then(|()| decoder.finish()).map_err(|why| format!("a saved state: {why}"))?;
-                equals_model(&saved.store, &world.record.model).map_err(|why| format!("a saved state: {why}"))?;
+                let saved = fed
+                    .and_then(|()| decoder.finish())
+                    .map_err(|why| violation!("admin/snapshot-readable", [], "a saved state: {why}"))?;
+                equals_model(&saved.store, &world.record.model)
+                    .map_err(|why| violation!("admin/snapshot-readable", [], "a saved state: {why}"))?;
                 self.counts.saved += 1;
                 read.value.index >= call.low()
             }
             _ => true,
         };
-        ensure!(
+        require!(
             is_right,
+            "admin/reads-own-writes",
+            [Host(call.host)],
             "{} answers {:?} with {response:?}, after {:?}",
             name(call.host),
             call.call.request,

@@ -17,12 +17,13 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{Kind, Workload, json, read};
-use crate::check::{CheckOutcome, ensure};
+use crate::check::CheckOutcome;
 use crate::event_log::name;
 use crate::kernel::history::Outcome;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::stats::{Counts, counts};
+use crate::{require, violation};
 
 /// Kind of this workload.
 pub(super) const KIND: Kind = Kind {
@@ -273,7 +274,11 @@ impl Archives {
                 Some(self.begin_restore(archive))
             }
             (Task::Restore { .. }, Outcome::Refused(error @ Error::MalformedImage(_))) => {
-                return Err(format!("an archive that was saved a moment ago cannot be restored: {error}"));
+                return Err(violation!(
+                    "archive/restorable",
+                    [],
+                    "an archive that was saved a moment ago cannot be restored: {error}"
+                ));
             }
             // Each step may be sent again, whatever became of it.
             (task @ Task::Restore { .. }, _) => {
@@ -287,13 +292,21 @@ impl Archives {
     /// Checks what the operator sees, and that an index never goes back, not even by a restoration.
     fn judge(&mut self, kind: usize, index: Index, found: &State) -> CheckOutcome {
         self.counts.looks += 1;
-        ensure!(
+        require!(
             found.without(&self.doubtful) == self.state.without(&self.doubtful),
+            "archive/state-matches",
+            [],
             "the operator finds {found:?}, and there should be {:?}, of which {:?} are doubtful",
             self.state,
             self.doubtful
         );
-        ensure!(index >= self.seen[kind], "an index went back from {} to {index}", self.seen[kind]);
+        require!(
+            index >= self.seen[kind],
+            "archive/monotonic-index",
+            [],
+            "an index went back from {} to {index}",
+            self.seen[kind]
+        );
         self.seen[kind] = index;
         Ok(())
     }
@@ -366,8 +379,10 @@ impl Workload for Archives {
 
     fn handle_answer(&mut self, world: &mut World, id: CallId, _: OpenCall, answer: Answer) -> CheckOutcome {
         if self.strays.remove(&id) {
-            ensure!(
+            require!(
                 !matches!(answer, Answer::Reply(Ok(_))),
+                "archive/step-in-order",
+                [],
                 "a step is accepted of a restore that was never begun, or was overtaken"
             );
         }
@@ -402,8 +417,10 @@ impl Workload for Archives {
         for (host, agent) in world.agents().filter(|(host, _)| world.hosts[*host].config.server) {
             let found = state_of(agent.store()).without(&self.doubtful);
             let mut possible = [Some(&self.state), left_open].into_iter().flatten();
-            ensure!(
+            require!(
                 possible.any(|state| state.without(&self.doubtful) == found),
+                "archive/converges",
+                [Host(host)],
                 "{} has {found:?}, and there should be {:?}",
                 name(host),
                 self.state

@@ -11,10 +11,11 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{Kind, Workload, json, read};
-use crate::check::{CheckOutcome, ensure, snapshot};
+use crate::check::{CheckOutcome, snapshot};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::stats::{Counts, counts};
+use crate::{require, violation};
 
 /// Kind of this workload.
 pub(super) const KIND: Kind = Kind {
@@ -94,16 +95,25 @@ impl Copies {
     fn take(&mut self, world: &mut World, mut copy: Copy, piece: &Piece) -> CheckOutcome {
         let name = format!("copy {} of the state at {}", copy.id, piece.index);
         let low = copy.low.unwrap_or_default();
-        ensure!(piece.index >= low, "{name} is older than {low}, which was known before");
-        copy.decoder.feed(&piece.bytes).map_err(|why| format!("piece {} of {name}: {why}", copy.number))?;
+        require!(piece.index >= low, "copy/is-current", [], "{name} is older than {low}, which was known before");
+        copy.decoder
+            .feed(&piece.bytes)
+            .map_err(|why| violation!("copy/chunk-valid", [], "piece {} of {name}: {why}", copy.number))?;
         if !piece.is_last {
             copy.number += 1;
             self.request(world, copy);
             return Ok(());
         }
-        let saved = copy.decoder.finish().map_err(|why| format!("{name}: {why}"))?;
-        ensure!(saved.meta.position.index == piece.index, "{name} is of {}", saved.meta.position.index);
-        snapshot::equals_model(&saved.store, &world.record.model).map_err(|why| format!("{name}: {why}"))?;
+        let saved = copy.decoder.finish().map_err(|why| violation!("copy/readable", [], "{name}: {why}"))?;
+        require!(
+            saved.meta.position.index == piece.index,
+            "copy/index-matches",
+            [],
+            "{name} is of {}",
+            saved.meta.position.index
+        );
+        snapshot::equals_model(&saved.store, &world.record.model)
+            .map_err(|why| violation!("copy/matches-log", [], "{name}: {why}"))?;
         self.counts.complete += 1;
         self.pause(world);
         Ok(())

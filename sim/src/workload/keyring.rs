@@ -14,13 +14,15 @@ use serde::{Deserialize, Serialize};
 
 use super::{Kind, Workload, json, read};
 use crate::check::keyring::{Keyrings, keys_of};
-use crate::check::{CheckOutcome, Checker, ensure};
+use crate::check::{CheckOutcome, Checker};
 use crate::event_log::name;
 use crate::fault::machines::Crash;
 use crate::fault::{Fault as _, Severity, Target};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, Phase, World};
+use crate::require;
 use crate::stats::{Counts, counts};
+use crate::violation;
 
 /// Most looks at the keyrings for the moment at which a command changes the first one.
 const LOOKS: u32 = 100;
@@ -215,7 +217,12 @@ impl Workload for Operators {
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
         self.rng = world.rng("keyring", 0);
         self.first = world.agents().next().and_then(|(_, agent)| keys_of(agent).first().cloned());
-        ensure!(self.first.is_some(), "operators replace gossip keys, and there are none: `encrypted` must be set");
+        require!(
+            self.first.is_some(),
+            "run/valid-plan",
+            [],
+            "operators replace gossip keys, and there are none: `encrypted` must be set"
+        );
         (0..self.plan.operators).for_each(|operator| self.pause(world, operator));
         Ok(())
     }
@@ -262,7 +269,11 @@ impl Workload for Operators {
     /// Checks that a key could be replaced once all faults had ended.
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
         match self.last_request(world).filter(|_| self.may_begin) {
-            Some(request) => Err(format!("the keys are not replaced yet: the next step is {request:?}")),
+            Some(request) => Err(violation!(
+                "keyring/rotation-completes",
+                [],
+                "the keys are not replaced yet: the next step is {request:?}"
+            )),
             None => Ok(()),
         }
     }

@@ -11,10 +11,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{Kind, Workload, json, read};
 use crate::check::catch_up::CatchUp;
-use crate::check::{CheckOutcome, Checker, ensure};
+use crate::check::{CheckOutcome, Checker};
 use crate::fault::routine::FullDisks;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
+use crate::require;
 use crate::stats::{Counts, counts};
 
 /// Kind of this workload.
@@ -150,7 +151,12 @@ impl Workload for Load {
     fn handle_answer(&mut self, world: &mut World, _: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
         let has_full_disks = world.sole_fault(FullDisks::KIND.name).is_some_and(|since| since <= call.invoked);
         match answer {
-            Answer::TimedOut => ensure!(!has_full_disks, "a call hangs for {TIMEOUT:?} while most disks are full"),
+            Answer::TimedOut => require!(
+                !has_full_disks,
+                "disk-full/calls-end",
+                [],
+                "a call hangs for {TIMEOUT:?} while most disks are full"
+            ),
             Answer::Reply(Ok(Response::Done(_))) => {
                 self.failing_since = None;
                 self.counts.written += 1;
@@ -165,8 +171,10 @@ impl Workload for Load {
             }
             Answer::Reply(Ok(Response::Health(health))) => {
                 let is_known = self.failing_since.is_some_and(|since| since + NOTICED_WITHIN <= call.invoked);
-                ensure!(
+                require!(
                     !(has_full_disks && is_known && world.is_steady_since(call.invoked) && health.healthy),
+                    "disk-full/reported-unhealthy",
+                    [],
                     "all servers are called healthy, and writes have failed for {NOTICED_WITHIN:?}"
                 );
             }

@@ -13,12 +13,13 @@ use lictor_core::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::{Cluster, Kind, Workload, json, read};
+use crate::check::CheckOutcome;
 use crate::check::raft::members::voters;
-use crate::check::{CheckOutcome, ensure};
 use crate::kernel::host::{peer, server_of};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::stats::{Counts, counts};
+use crate::{require, violation};
 
 /// Most open calls.
 const MAX_OPEN_CALLS: usize = 2;
@@ -229,8 +230,10 @@ impl Workload for Operator {
             Ok(_) => self.calls.done += 1,
             Err(_) => self.calls.refused += 1,
         }
-        ensure!(
+        require!(
             !open.is_invalid || reply.is_err(),
+            "operator/request-valid",
+            [],
             "the operator sent the invalid request {:?}, and received {reply:?}",
             open.request
         );
@@ -256,13 +259,17 @@ impl Workload for Operator {
 
     /// Checks that the members are those that the operator wants, each with a vote.
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
-        let Some(members) = world.record.raft.members() else { return Err("there are no members".to_owned()) };
+        let Some(members) = world.record.raft.members() else {
+            return Err(violation!("raft/members-known", [], "there are no members"));
+        };
         for (host, target) in world.hosts.iter().enumerate() {
             let id = peer(target.server);
             if world.is_wanted(host) {
-                ensure!(members.is_voter(id), "{id} has no vote among {members}");
-                ensure!(
+                require!(members.is_voter(id), "operator/servers-vote", [], "{id} has no vote among {members}");
+                require!(
                     members.address(id) == Some(target.address()),
+                    "operator/server-address",
+                    [],
                     "{id} is at {}, and the members say {:?}",
                     target.address(),
                     members.address(id)
@@ -274,7 +281,7 @@ impl Workload for Operator {
             !world.is_current(**id) || !world.is_wanted(host)
         });
         match unexpected {
-            Some(id) => Err(format!("{id} is still one of {members}")),
+            Some(id) => Err(violation!("operator/retired-removed", [], "{id} is still one of {members}")),
             None => Ok(()),
         }
     }

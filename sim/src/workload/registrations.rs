@@ -16,15 +16,16 @@ use lictor_core::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::{HostChange, Kind as WorkloadKind, Workload, access, json, read};
+use crate::check::CheckOutcome;
 use crate::check::access::is_refusal;
 use crate::check::catalog::Indexes;
 use crate::check::events::ReceivedEvents;
-use crate::check::{CheckOutcome, ensure};
 use crate::event_log::name;
 use crate::kernel::host::FROM_FILE;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::stats::{Counts, counts};
+use crate::{require, violation};
 
 /// Name of the events that must reach all agents at the end, and their number.
 const LAST: &str = "last";
@@ -340,15 +341,17 @@ impl RegistrationClients {
         };
         let Some(Retagged { host, id, done }) = &self.retagged else {
             self.retag(world);
-            ensure!(self.retagged.is_none(), "no service's tags were changed yet");
+            require!(self.retagged.is_none(), "registration/tags-changed", [], "no service's tags were changed yet");
             return Ok(());
         };
         let Some(local) = world.agent(*host).map(lictor_core::agent::Agent::local) else { return Ok(()) };
         // The agent learns of the change with its next comparison.
         let compared = done.is_some_and(|done| world.now().since(done) >= Duration::from_millis(sync_ms * 3));
         let known = local.services().find(|service| service.id == *id).and_then(|service| service.tags.clone());
-        ensure!(
+        require!(
             compared && known.is_some_and(|tags| tags == [OUTSIDE]),
+            "registration/tag-override-kept",
+            [Host(*host)],
             "{} does not have the tag of its service {id} that it was given in the catalog",
             world.hosts[*host].config.name
         );
@@ -395,14 +398,21 @@ impl RegistrationClients {
     fn receive_events(&mut self, world: &mut World, call: &OpenCall, listed: &EventList) -> CheckOutcome {
         let host = call.host;
         let before = self.received[host].count(LAST);
-        let fresh =
-            self.received[host].listed(call.generation, listed).map_err(|why| format!("{} {why}", name(host)))?;
+        let fresh = self.received[host]
+            .listed(call.generation, listed)
+            .map_err(|why| violation!("registration/events-valid", [Host(host)], "{} {why}", name(host)))?;
         if let Some(fired) = self.last_fired.filter(|_| self.received[host].count(LAST) > before) {
             if world.plan.is_flawless() && world.now().since(fired) > LONGEST_EVENT {
                 self.late += self.received[host].count(LAST) - before;
             }
             let all = LAST_EVENTS * world.host_count();
-            ensure!(self.late * 4 <= all, "nothing goes wrong, and {} of {all} events came late", self.late);
+            require!(
+                self.late * 4 <= all,
+                "registration/events-in-time",
+                [],
+                "nothing goes wrong, and {} of {all} events came late",
+                self.late
+            );
         }
         self.calls.events_received += fresh;
         self.list_events(world, host, listed.index);
@@ -412,10 +422,13 @@ impl RegistrationClients {
     /// Checks that each agent has the services and the maintenance that it has confirmed.
     fn registrations_persist(&self, world: &World) -> CheckOutcome {
         for (host, agent) in world.agents() {
-            is_as_confirmed(agent.local(), &self.known[host]).map_err(|why| format!("{} {why}", name(host)))?;
+            is_as_confirmed(agent.local(), &self.known[host])
+                .map_err(|why| violation!("registration/persists", [Host(host)], "{} {why}", name(host)))?;
             let is_maintained = agent.local().checks().any(|check| check.id == NODE_MAINTENANCE);
-            ensure!(
+            require!(
                 self.maintained[host].contains(&is_maintained),
+                "registration/maintenance-persists",
+                [Host(host)],
                 "{} was told otherwise of its maintenance: {is_maintained}",
                 name(host)
             );
@@ -439,7 +452,13 @@ impl RegistrationClients {
         }
         for (host, _) in world.agents() {
             let count = self.received[host].count(LAST);
-            ensure!(count == LAST_EVENTS, "{} has received {count} of the last {LAST_EVENTS} events", name(host));
+            require!(
+                count == LAST_EVENTS,
+                "registration/events-reach-all",
+                [Host(host)],
+                "{} has received {count} of the last {LAST_EVENTS} events",
+                name(host)
+            );
         }
         Ok(())
     }
@@ -454,12 +473,19 @@ fn is_as_confirmed(local: &Registrations, known: &BTreeMap<String, BTreeSet<Opti
         .collect();
     for (id, may_be) in known {
         let is = there.get(id.as_str()).copied();
-        ensure!(
+        require!(
             may_be.contains(&is),
+            "registration/confirmed-port",
+            [Subject::name(id)],
             "has the port {is:?} for its service {id}; by what it has confirmed, one of {may_be:?}"
         );
     }
     let unexpected = there.keys().find(|id| !known.contains_key(**id) && !id.starts_with(FROM_FILE));
-    ensure!(unexpected.is_none(), "has a service {unexpected:?} that was never registered");
+    require!(
+        unexpected.is_none(),
+        "registration/no-unknown-service",
+        [],
+        "has a service {unexpected:?} that was never registered"
+    );
     Ok(())
 }

@@ -19,12 +19,13 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{HostChange, Kind, Workload, json, read};
-use crate::check::{CheckOutcome, ensure};
+use crate::check::CheckOutcome;
 use crate::event_log::name;
 use crate::fault::Severity;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, Phase, World};
 use crate::stats::{Counts, counts};
+use crate::{require, violation};
 
 /// Kind of this workload.
 pub(super) const KIND: Kind = Kind {
@@ -152,8 +153,10 @@ impl Upgrade {
         let Some(members) = world.record.raft.members() else { return Ok(()) };
         for (host, server) in &self.outdated {
             let target = &world.hosts[*host];
-            ensure!(
+            require!(
                 target.server != *server || target.has_known > Protocol::V7 || !members.is_member(target.config.id),
+                "upgrade/outdated-not-added",
+                [Server(*server)],
                 "{} was added, and does not know the version in force",
                 name(*server)
             );
@@ -236,8 +239,10 @@ impl Workload for Upgrade {
             }
             Answer::Reply(Ok(Response::Queries(queries))) => {
                 let found = queries.value.first().map(|query| &query.service.node_meta);
-                ensure!(
+                require!(
                     found.is_none_or(|found| *found == node_meta),
+                    "upgrade/query-preserved",
+                    [],
                     "query {read:?} was created with {node_meta:?}, and has {found:?}"
                 );
             }
@@ -284,14 +289,16 @@ impl Workload for Upgrade {
     /// Checks that the newest version is in force that all servers know.
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
         let Some(leader) = world.agents().map(|(_, agent)| agent).find(|agent| agent.raft().is_leader()) else {
-            return Err("there is no leader".to_owned());
+            return Err(violation!("upgrade/has-leader", [], "there is no leader"));
         };
         let members = leader.raft().members();
         let servers = world.hosts.iter().filter(|host| members.is_member(host.config.id));
         let known_to_all = servers.map(|host| host.config.protocol).min().unwrap_or_default();
         let in_force = leader.store().protocol();
-        ensure!(
+        require!(
             in_force >= known_to_all,
+            "upgrade/protocol-advances",
+            [],
             "all servers know protocol version {known_to_all}, and {in_force} is still in force"
         );
         Ok(())

@@ -35,8 +35,9 @@ use ledger::{Attempt, marked_attempt};
 use replies::{Context, Shown};
 use rights::{Need, Rights};
 
-use super::{CheckOutcome, Checker, ensure};
+use super::{CheckOutcome, Checker};
 use crate::kernel::{Answer, OpenCall, World};
+use crate::{require, violation};
 pub use settings::{AccessPlan, DownPolicy};
 pub(crate) use settings::{EXTERNAL, TENANT};
 
@@ -128,7 +129,8 @@ impl AccessControl {
     /// Applies the entries that were committed since the last call, and judges those with a mark.
     fn follow_log(&mut self, world: &mut World) -> CheckOutcome {
         for (index, bytes) in world.record.take_commands() {
-            let command = Command::decode(&bytes, Protocol::NEWEST).map_err(|why| format!("entry {index}: {why}"))?;
+            let command = Command::decode(&bytes, Protocol::NEWEST)
+                .map_err(|why| violation!("access/decodable-entry", [Entry(index)], "entry {index}: {why}"))?;
             let mut store = self.states[self.states.len() - 1].store.clone();
             store.apply(index, command.clone());
             let is_restored = matches!(command, Command::Restore { step: Step::Finish { .. }, .. });
@@ -162,7 +164,12 @@ impl AccessControl {
         let [.., before, after] = &self.states[..] else { return Ok(()) };
         for node in world.hosts.iter().map(|host| &host.config.name).filter(|node| after.store.node(node).is_some()) {
             let has = |store: &Store| store.check(node, SERF_CHECK_ID).is_some_and(|check| check.service_id.is_empty());
-            ensure!(has(&after.store) || !has(&before.store), "{node} loses its {SERF_CHECK_ID} by `{command}`");
+            require!(
+                has(&after.store) || !has(&before.store),
+                "access/serf-health-kept",
+                [Subject::name(node)],
+                "{node} loses its {SERF_CHECK_ID} by `{command}`"
+            );
         }
         Ok(())
     }
@@ -171,13 +178,27 @@ impl AccessControl {
     fn judge_entry(&self, world: &World, attempt: &Attempt, position: usize, command: &Command) -> CheckOutcome {
         let index = self.states[position].store.index();
         let blame = |why: &str| format!("entry {index} `{command}` of {}: {why}", holder(&attempt.token));
-        ensure!(!attempt.was_refused, "{}", blame("the request was refused, and is in the log"));
+        require!(
+            !attempt.was_refused,
+            "access/refused-not-logged",
+            [Entry(index), Subject::token(&attempt.token)],
+            "{}",
+            blame("the request was refused, and is in the log")
+        );
         let source = if world.is_primary() { Source::Leader } else { Source::Remembered };
         let mut rights = self.candidates(world, &attempt.token, source, attempt.invoked);
         rights.retain(Rights::writes_anything);
-        ensure!(!rights.is_empty(), "{}", blame("the token may write nothing, and its request is in the log"));
+        require!(
+            !rights.is_empty(),
+            "access/read-only-not-logged",
+            [Entry(index), Subject::token(&attempt.token)],
+            "{}",
+            blame("the token may write nothing, and its request is in the log")
+        );
         let needs = effects::of_change(&self.states[position - 1].store, &self.states[position].store);
-        any_allows(&rights, &needs).map_err(|why| blame(&why))
+        any_allows(&rights, &needs).map_err(|why| {
+            violation!("access/authorized", [Entry(index), Subject::token(&attempt.token)], "{}", blame(&why))
+        })
     }
 
     /// Judges the entries of a hostile deletion that has been answered, unless they could be those of another call.
@@ -249,8 +270,15 @@ impl AccessControl {
             let attempt = world.record.shared.lock::<Ledger>().attempts[call.client].clone();
             let source = source_of(&call.call.request, world.is_primary(), target.config.server);
             let rights = self.candidates(world, &attempt.token, source, attempt.invoked);
-            any_allows(&rights, &effects::of_local_change(&target.config.name, &before, &after))
-                .map_err(|why| format!("{why}\n    by {}: {:?}", holder(&attempt.token), call.call.request))?;
+            any_allows(&rights, &effects::of_local_change(&target.config.name, &before, &after)).map_err(|why| {
+                violation!(
+                    "access/authorized",
+                    [Host(host), Subject::token(&attempt.token)],
+                    "{why}\n    by {}: {:?}",
+                    holder(&attempt.token),
+                    call.call.request
+                )
+            })?;
         }
         if writes.iter().any(|call| call.is_hostile) {
             self.watched.insert(host, after);
@@ -323,7 +351,12 @@ impl Checker for AccessControl {
             attempt.clone()
         };
         if let Some(index) = attempt.entered {
-            ensure!(!attempt.was_refused, "the request was refused, and is entry {index} of the log");
+            require!(
+                !attempt.was_refused,
+                "access/refused-not-logged",
+                [Entry(index), Subject::token(&attempt.token)],
+                "the request was refused, and is entry {index} of the log"
+            );
         }
         self.judge_deletion(world, id, &attempt)?;
         self.judge_reply(world, call, &attempt, reply)
@@ -346,8 +379,8 @@ fn any_allows(candidates: &[Rights], needs: &[Need]) -> CheckOutcome {
     let unmet: Option<Vec<&Need>> = candidates.iter().map(|rights| rights.first_unmet(needs)).collect();
     match unmet.as_deref() {
         None => Ok(()),
-        Some([]) => Err(format!("the token is revoked, expired or unknown, and {first}")),
-        Some([.., last]) => Err(format!("{last}; the token does not have it")),
+        Some([]) => Err(violation!("access/valid-token", [], "the token is revoked, expired or unknown, and {first}")),
+        Some([.., last]) => Err(violation!("access/authorized", [], "{last}; the token does not have it")),
     }
 }
 

@@ -193,7 +193,7 @@ fn violation_names_only_what_contradicts() {
     history.get(None, 1_000, 1_001);
     let lost = history.0.len() - 1;
     history.set(1_002, 1_003);
-    let Finding::Violated(Violation { what, operations }) = check(&history.0) else { panic!("a write is lost") };
+    let Finding::Violated(Witness { what, operations }) = check(&history.0) else { panic!("a write is lost") };
     assert_eq!(operations, [last, lost], "{what}");
     assert_eq!(what.lines().count(), 3, "{what}");
 }

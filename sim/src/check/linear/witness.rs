@@ -10,7 +10,7 @@ use bytes::Bytes;
 use lictor_core::id::Index;
 use lictor_core::time::Instant;
 
-use super::{Act, Search, Step, Stuck, Violation};
+use super::{Act, Search, Step, Stuck, Witness};
 use crate::event_log::name;
 use crate::kernel::history::{Op, OpId, describe, describe_outcome};
 
@@ -18,7 +18,7 @@ use crate::kernel::history::{Op, OpId, describe, describe_outcome};
 type Observed = BTreeMap<OpId, (Index, Index)>;
 
 /// Explains a history in which the operation `stuck` fits nowhere.
-pub(super) fn explain(history: &[Op], key: &Bytes, observed: &Observed, steps: &[Step], stuck: OpId) -> Violation {
+pub(super) fn explain(history: &[Op], key: &Bytes, observed: &Observed, steps: &[Step], stuck: OpId) -> Witness {
     // The search has never looked at what began later.
     let at = steps.iter().find(|step| step.op == stuck).map_or(Instant::NEVER, |step| step.end);
     let steps: Vec<Step> = steps.iter().filter(|step| step.start <= at).copied().collect();
@@ -41,7 +41,7 @@ pub(super) fn explain(history: &[Op], key: &Bytes, observed: &Observed, steps: &
         let (host, request, read) = (name(*host), describe(request), read.unwrap_or_default());
         what += &format!("\n    #{id} client {client} at {host}, {invoked} {request} -> {end}{read}");
     }
-    Violation { what, operations: operations.iter().map(|step| step.op).collect() }
+    Witness { what, operations: operations.iter().map(|step| step.op).collect() }
 }
 
 /// Returns operations that contradict each other, and no longer do without any one of them.

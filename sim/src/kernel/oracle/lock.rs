@@ -8,8 +8,9 @@ use lictor_core::api::kv::Entry;
 use lictor_core::id::{Index, SessionId};
 use lictor_core::time::{Duration, Instant};
 
+use super::CheckOutcome;
 use super::session::DRIFT_PERCENT;
-use super::{CheckOutcome, ensure};
+use crate::require;
 
 /// Keys of the locks. A plan uses the first few.
 pub const LOCKS: [&str; 3] = ["lock/a", "lock/b", "lock/c"];
@@ -62,9 +63,16 @@ impl Locks {
         let key = self.keys.entry(name.clone()).or_default();
         let holder = *key.holders.entry(token).or_insert(session);
         let text = String::from_utf8_lossy(name);
-        ensure!(holder == session, "sessions {holder} and {session} both held {text:?} with the token {token:?}");
-        ensure!(
+        require!(
+            holder == session,
+            "lock/unique-fencing-token",
+            [Subject::session(holder), Subject::session(session), Subject::key(name)],
+            "sessions {holder} and {session} both held {text:?} with the token {token:?}"
+        );
+        require!(
             token >= floor,
+            "lock/fencing-token-grows",
+            [Subject::session(session), Subject::key(name)],
             "session {session} holds {text:?} with {token:?}, and began to ask when {floor:?} was known"
         );
         key.known = key.known.max(token);
@@ -84,8 +92,10 @@ impl Locks {
 /// session had ended at `ended`.
 pub(crate) fn delay_is_over(name: &Bytes, at: Instant, ended: Instant, delay: Duration) -> CheckOutcome {
     let passed = at.since(ended);
-    ensure!(
+    require!(
         passed >= delay * (100 - DRIFT_PERCENT) / 100,
+        "lock/lock-delay",
+        [Subject::key(name)],
         "{:?} is free {passed:?} after its holder's session has ended with a lock delay of {delay:?}",
         String::from_utf8_lossy(name)
     );

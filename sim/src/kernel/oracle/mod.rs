@@ -10,4 +10,4 @@ pub(crate) mod raft;
 pub(crate) mod session;
 pub(crate) mod stale;
 
-use super::{CheckOutcome, ensure};
+use super::CheckOutcome;

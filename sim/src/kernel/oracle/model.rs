@@ -18,11 +18,12 @@ use lictor_core::raft::{self, Payload};
 use lictor_core::store::Command;
 use lictor_core::time::Duration;
 
+use super::CheckOutcome;
 use super::acl::Tokens;
 use super::lock::Token;
 use super::session::{End, Sessions};
-use super::{CheckOutcome, ensure};
 use crate::kernel::history::writer_of;
+use crate::{require, violation};
 use draft::{Changed, Draft};
 
 /// Version of a key, from one index on.
@@ -122,10 +123,14 @@ impl Model {
         }
         let Payload::Command(bytes) = &entry.payload else { return Ok(()) };
         let command = Command::decode(bytes, Protocol::NEWEST);
-        let command = command.map_err(|why| format!("committed entry {}: {why}", entry.index))?;
+        let command = command.map_err(|why| {
+            violation!("log/decodable-entry", [Entry(entry.index)], "committed entry {}: {why}", entry.index)
+        })?;
         let needed = Command::version_of(bytes);
-        ensure!(
+        require!(
             needed <= self.in_force || matches!(command, Command::Upgrade { .. }),
+            "log/protocol-in-force",
+            [Entry(entry.index)],
             "entry {} needs protocol version {needed}, and {} is in force: {command}",
             entry.index,
             self.in_force
@@ -213,7 +218,11 @@ impl Model {
             && let Some(first) = self.written.insert(writer, self.applied)
         {
             let again = self.applied;
-            return Err(format!("the write #{writer} took place twice: as entry {first}, and again as entry {again}"));
+            return Err(violation!(
+                "log/write-applied-once",
+                [Write(writer as u64), Entry(first), Duplicate(again)],
+                "the write #{writer} took place twice: as entry {first}, and again as entry {again}"
+            ));
         }
         let holder = self.row(key).and_then(|(_, before)| before.holder);
         if row.holder.is_some() && row.holder != holder {

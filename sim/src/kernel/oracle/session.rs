@@ -6,8 +6,9 @@ use lictor_core::api::session::Session;
 use lictor_core::id::{Index, SessionId};
 use lictor_core::time::{Duration, Instant};
 
+use super::CheckOutcome;
 use super::nodes::Nodes;
-use super::{CheckOutcome, ensure};
+use crate::{require, violation};
 
 /// Greatest difference, in percent, between the world's clock and those that measure sessions and lock delays: two for
 /// drift, and one for rounding.
@@ -185,12 +186,18 @@ impl Promises {
     /// Records a successful renewal that began at `asked`.
     pub(crate) fn renewed(&mut self, id: SessionId, asked: Instant) -> CheckOutcome {
         let Some(promise) = self.by_id.get_mut(&id) else {
-            return Err(format!("session {id} was renewed and never created"));
+            return Err(violation!(
+                "session/renewed-exists",
+                [Subject::session(id)],
+                "session {id} was renewed and never created"
+            ));
         };
         promise.until = promise.until.max(asked + promise.ttl.map_or(Duration::ZERO, shortest_lifetime));
         if let Some((ended, why)) = promise.ended {
-            ensure!(
+            require!(
                 asked <= ended,
+                "session/no-renewal-after-end",
+                [Subject::session(id)],
                 "session {id} was renewed by a client that asked at {asked}, and it had ended ({why:?}) at {ended}"
             );
             return promise.check(id);
@@ -229,8 +236,10 @@ impl Promises {
                 continue;
             }
             let latest = since.max(renewed) + ttl * 2 * (100 + DRIFT_PERCENT) / 100 + slack;
-            ensure!(
+            require!(
                 now <= latest,
+                "session/expires",
+                [Subject::session(id)],
                 "session {id} with a TTL of {ttl:?}, which was not renewed after {renewed}, still exists"
             );
         }
@@ -246,8 +255,10 @@ impl Promises {
 impl Promise {
     fn check(&self, id: SessionId) -> CheckOutcome {
         let Some((ended, End::Expired)) = self.ended else { return Ok(()) };
-        ensure!(
+        require!(
             ended >= self.until,
+            "session/no-early-expiry",
+            [Subject::session(id)],
             "session {id} expired at {ended}, and by its renewals and the leader's own time it had to live until {}",
             self.until
         );

@@ -10,6 +10,7 @@ use lictor_core::id::Index;
 use super::model::Model;
 use crate::event_log::name;
 use crate::kernel::history::{Op, entries_of, index_of, read_options};
+use crate::violation;
 
 /// Indexes that reads have shown so far.
 #[derive(Debug)]
@@ -39,7 +40,7 @@ impl Reads {
     pub(crate) fn answered(&mut self, op: &Op, response: &Response, model: &Model) -> Result<(), String> {
         let Some(read) = read_options(&op.request) else { return self.wrote(op, response, model) };
         let Some(entries) = entries_of(response) else {
-            return Err(format!("a read was answered by {response:?}"));
+            return Err(violation!("kv/response-type", [], "a read was answered by {response:?}"));
         };
         let stale = read.consistency == Consistency::Stale;
         let low = if stale { self.reached_by(op) } else { op.floor };
@@ -54,7 +55,11 @@ impl Reads {
         let (index_of_read, newest) =
             (index_of(response).unwrap_or_default(), entries.iter().map(|e| e.modify_index).max());
         if index_of_read < newest.unwrap_or(Index(1)) || index_of_read > model.applied().max(Index(1)) {
-            return Err(format!("a read says index {index_of_read}, its newest entry is of {newest:?}"));
+            return Err(violation!(
+                "kv/read-index",
+                [],
+                "a read says index {index_of_read}, its newest entry is of {newest:?}"
+            ));
         }
         if !stale {
             self.highest = self.highest.max(index);
@@ -71,7 +76,9 @@ impl Reads {
 
     fn wrote(&mut self, op: &Op, response: &Response, model: &Model) -> Result<(), String> {
         use lictor_core::api::kv::Request;
-        let Response::Done(done) = response else { return Err(format!("a write was answered by {response:?}")) };
+        let Response::Done(done) = response else {
+            return Err(violation!("kv/response-type", [], "a write was answered by {response:?}"));
+        };
         let Request::Put { key, value, .. } = &op.request else { return Ok(()) };
         match (done, model.index_of(key, value)) {
             (true, Some(index)) => {
@@ -79,8 +86,16 @@ impl Reads {
                 Ok(())
             }
             (false, None) => Ok(()),
-            (true, None) => Err("a put was acknowledged and is not in the committed log".to_owned()),
-            (false, Some(index)) => Err(format!("a put was answered with false and took place at {index}")),
+            (true, None) => Err(violation!(
+                "kv/acknowledged-is-committed",
+                [],
+                "a put was acknowledged and is not in the committed log"
+            )),
+            (false, Some(index)) => Err(violation!(
+                "kv/failed-put-has-no-effect",
+                [Entry(index)],
+                "a put was answered with false and took place at {index}"
+            )),
         }
     }
 }
@@ -88,14 +103,22 @@ impl Reads {
 fn explain(stale: bool, op: &Op, low: Index, found: Option<Index>) -> String {
     let mode = if stale { "stale" } else { "default or consistent" };
     match found {
-        Some(index) if stale => format!(
+        Some(index) if stale => violation!(
+            "kv/monotonic-stale-read",
+            [Host(op.host)],
             "{} went back in time: a stale read shows index {index}, an earlier one showed {low}",
             name(op.host)
         ),
-        Some(index) => format!(
+        Some(index) => violation!(
+            "kv/read-is-current",
+            [Host(op.host)],
             "a {mode} read shows the state of index {index}; when it began, clients had already seen index {low}"
         ),
-        None => format!("a {mode} read shows what was never in the store at any one index"),
+        None => violation!(
+            "kv/read-is-consistent",
+            [Host(op.host)],
+            "a {mode} read shows what was never in the store at any one index"
+        ),
     }
 }
 

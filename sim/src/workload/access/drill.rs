@@ -16,10 +16,11 @@ use lictor_core::time::{Duration, Instant};
 use super::Board;
 use super::tokens::{DRILL, Holder, secret};
 use super::{AccessPlan, DownPolicy};
+use crate::check::CheckOutcome;
 use crate::check::access::Ledger;
-use crate::check::{CheckOutcome, ensure};
 use crate::event_log::name;
 use crate::kernel::{Answer, Ask, OpenCall, World};
+use crate::require;
 use crate::stats::{Counts, counts};
 use crate::workload::Workload;
 use crate::workload::tokens::MASTER;
@@ -284,8 +285,10 @@ impl Workload for Drill {
             self.since = world.now();
         }
         if let Some(step) = script.front() {
-            ensure!(
+            require!(
                 !matches!(step, Step::AwaitEnd) || world.now().since(self.since) <= SLACK,
+                "access/revocation-ends-queries",
+                [],
                 "the token was deleted more than `token_ttl` ago, and {} of its calls still wait",
                 self.blocked.len()
             );
@@ -293,7 +296,13 @@ impl Workload for Drill {
                 Step::Grant(_, why) => format!("{why}, and {}", self.last_refusal),
                 other => format!("the drill is still at {other:?}"),
             };
-            ensure!(world.now().since(self.since) <= STEP_LIMIT, "liveness: after {STEP_LIMIT:?}, {}", what());
+            require!(
+                world.now().since(self.since) <= STEP_LIMIT,
+                "access/drill-progresses",
+                [],
+                "liveness: after {STEP_LIMIT:?}, {}",
+                what()
+            );
             world.set_timer(TICK, 0);
         }
         self.script = Some(script);
@@ -304,8 +313,10 @@ impl Workload for Drill {
         let is_granted = matches!(&answer, Answer::Reply(Ok(response)) if is_granted(response));
         let (host, request) = (name(call.host), &call.call.request);
         if self.blocked.remove(&id) {
-            ensure!(
+            require!(
                 !is_granted,
+                "access/revoked-query-denied",
+                [],
                 "the token was deleted while the call waited, and {host} answers {request:?} with {answer:?}"
             );
             self.counts.refused += 1;
@@ -318,7 +329,7 @@ impl Workload for Drill {
                 probes.push(probe);
             }
             Some(Step::Refuse(_, why)) => {
-                ensure!(!is_granted, "{why}, and {host} grants {request:?}");
+                require!(!is_granted, "access/revoked-token-denied", [], "{why}, and {host} grants {request:?}");
                 self.counts.refused += 1;
             }
             _ => {}
@@ -330,11 +341,16 @@ impl Workload for Drill {
         if self.script.is_none() {
             world.record.shared.lock::<Board>().converged.insert(world.datacenter_number());
             let is_calm = world.plan.datacenter.is_none() || world.record.shared.lock::<Board>().is_calm;
-            ensure!(is_calm, "the datacenters have not all converged and met");
+            require!(is_calm, "access/datacenters-meet", [], "the datacenters have not all converged and met");
             (self.script, self.since) = (Some(self.write_script(world)), world.now());
             world.set_timer(Duration::ZERO, 0);
         }
-        ensure!(self.script.as_ref().is_some_and(VecDeque::is_empty), "the drill is not over");
+        require!(
+            self.script.as_ref().is_some_and(VecDeque::is_empty),
+            "access/drill-completes",
+            [],
+            "the drill is not over"
+        );
         Ok(())
     }
 

@@ -10,11 +10,12 @@ use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 
 use super::{Executors, Step};
+use crate::check::CheckOutcome;
 use crate::check::exec::{Run, job_of, text};
-use crate::check::{CheckOutcome, ensure};
 use crate::event_log::{self, name};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_event};
+use crate::{require, violation};
 
 /// Running command.
 #[derive(Debug)]
@@ -91,12 +92,16 @@ impl Executors {
         order: &CommandSpec,
         credit: u64,
     ) -> CheckOutcome {
-        ensure!(
+        require!(
             !self.plan.disabled.contains(&host),
+            "exec/stays-disabled",
+            [Host(host)],
             "{} runs a command, and remote execution is disabled there",
             name(host)
         );
-        let job = job_of(order).ok_or_else(|| format!("{} runs {order:?}, which belongs to no job", name(host)))?;
+        let job = job_of(order).ok_or_else(|| {
+            violation!("exec/belongs-to-job", [Host(host)], "{} runs {order:?}, which belongs to no job", name(host))
+        })?;
         let (node, generation) = (world.hosts[host].config.name.clone(), world.hosts[host].generation);
         let run = Run { job, node };
         self.jobs.started(&run, &world.record.model)?;

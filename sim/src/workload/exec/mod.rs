@@ -23,11 +23,12 @@ use serde::{Deserialize, Serialize};
 use super::timers::Timers;
 use super::{Kind, Workload, json, read};
 use crate::check::exec::{Jobs, command_of};
-use crate::check::{CheckOutcome, Checker, ensure};
+use crate::check::{CheckOutcome, Checker};
 use crate::event_log::{self, name};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, Phase, World, log_event};
 use crate::stats::{Counts, counts};
+use crate::{require, violation};
 use children::Child;
 
 /// Time in the liveness phase after which a job is interrupted, because some commands never end.
@@ -236,7 +237,13 @@ impl Workload for Executors {
         match notice {
             Notice::Exec(JobEvent::Uncollected { .. }) => self.counts.turned_back += 1,
             Notice::Exec(JobEvent::Lost { place, why }) => {
-                ensure!(is_true(world, host, place, why), "{} gives up {place:?}, and {why:?} is not true", name(host));
+                require!(
+                    is_true(world, host, place, why),
+                    "exec/gives-up-with-reason",
+                    [Host(host)],
+                    "{} gives up {place:?}, and {why:?} is not true",
+                    name(host)
+                );
             }
             _ => {}
         }
@@ -259,14 +266,26 @@ impl Workload for Executors {
 
     /// Checks that nothing is left of jobs: no key, no session, and no running command.
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
-        ensure!(self.open.is_empty(), "the jobs {:?} go on", self.open.keys());
+        require!(self.open.is_empty(), "exec/jobs-end", [], "the jobs {:?} go on", self.open.keys());
         if let Some((host, run)) = self.running(world).next() {
-            return Err(format!("on {}, the command of job {} runs on", name(host), run.job));
+            return Err(violation!(
+                "exec/commands-end",
+                [Host(host)],
+                "on {}, the command of job {} runs on",
+                name(host),
+                run.job
+            ));
         }
         for (host, target) in world.servers() {
             let Some(agent) = &target.agent else { continue };
             let session = agent.store().sessions().find(|session| session.name.starts_with("Remote Exec"));
-            ensure!(session.is_none(), "{} still has the session {session:?} of a job", name(host));
+            require!(
+                session.is_none(),
+                "exec/sessions-end",
+                [Host(host)],
+                "{} still has the session {session:?} of a job",
+                name(host)
+            );
         }
         self.jobs.left_no_keys(&world.record.model)
     }
@@ -322,8 +341,8 @@ impl Executors {
         }
         let job = self.jobs.create();
         log_event!(world, event_log::Kind::Client, "user begins job {job} at {}: {options:?}", name(host));
-        let machine =
-            Coordinator::new(command_of(job), options).map_err(|why| format!("job {job} is refused: {why}"))?;
+        let machine = Coordinator::new(command_of(job), options)
+            .map_err(|why| violation!("exec/job-accepted", [], "job {job} is refused: {why}"))?;
         let is_slow = self.rng.one_in(4);
         let executor = Executor { host, machine, armed: Instant::NEVER, is_slow, undelivered: VecDeque::new() };
         self.open.insert(job, executor);
@@ -370,7 +389,10 @@ impl Executors {
             if over == Some(Outcome::Success) {
                 let takes_part =
                     |node: &str| world.hosts.iter().any(|host| host.config.name == node && host.config.exec.enabled);
-                return self.jobs.succeeded(job, takes_part).map_err(|why| format!("job {job}: {why}"));
+                return self
+                    .jobs
+                    .succeeded(job, takes_part)
+                    .map_err(|why| violation!("exec/job-correct", [], "job {job}: {why}"));
             }
             return Ok(());
         }
@@ -439,8 +461,10 @@ impl Executors {
             CoordinatorEvent::Ended { .. } => counts.ended += 1,
             CoordinatorEvent::Finished(summary) => {
                 counts.finished += 1;
-                ensure!(
+                require!(
                     summary.unfinished.is_empty() || !world.plan.is_flawless(),
+                    "exec/no-needless-give-up",
+                    [],
                     "nothing goes wrong, and job {job} gives up {:?}, where its command has not ended",
                     summary.unfinished
                 );
@@ -448,7 +472,7 @@ impl Executors {
             CoordinatorEvent::Failed(_) => counts.failed += 1,
             _ => {}
         }
-        self.jobs.handle_event(job, event).map_err(|why| format!("job {job}: {why}"))
+        self.jobs.handle_event(job, event).map_err(|why| violation!("exec/job-correct", [], "job {job}: {why}"))
     }
 }
 
@@ -462,7 +486,13 @@ impl Checker for Collected {
     fn handle_outputs(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         let Some(agent) = world.agent(host) else { return Ok(()) };
         let held = agent.collector().holds().max().unwrap_or(0);
-        ensure!(held <= self.most, "{} holds {held} bytes of a job's output", name(host));
+        require!(
+            held <= self.most,
+            "exec/bounded-buffer",
+            [Host(host)],
+            "{} holds {held} bytes of a job's output",
+            name(host)
+        );
         Ok(())
     }
 }

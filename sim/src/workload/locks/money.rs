@@ -12,6 +12,7 @@ use super::{ACCOUNTS, LockClients, Stage};
 use crate::check::{CheckOutcome, txn};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{OpenCall, World};
+use crate::violation;
 
 /// Initial balance of each account.
 const FIRST: u64 = 100;
@@ -115,7 +116,11 @@ impl LockClients {
                 }
                 Ok(())
             }
-            None => Err(format!("the accounts were read as they were at no index from {low} on")),
+            None => Err(violation!(
+                "txn/read-is-current",
+                [],
+                "the accounts were read as they were at no index from {low} on"
+            )),
         }
     }
 

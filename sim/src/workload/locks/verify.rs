@@ -7,11 +7,12 @@ use lictor_core::time::{Duration, Instant};
 
 use super::calls::{Kind, as_done};
 use super::{LockClient, LockClients, Stage};
+use crate::check::CheckOutcome;
 use crate::check::lock::Token;
 use crate::check::session::{DRIFT_PERCENT, End};
-use crate::check::{CheckOutcome, ensure};
 use crate::kernel::history::{self, Outcome};
 use crate::kernel::{OpenCall, World};
+use crate::require;
 
 /// Time until a session ends or a lock delay is over, in addition to clock drift and changes of the leader.
 const SLACK: Duration = Duration::from_secs(4);
@@ -29,22 +30,34 @@ impl LockClients {
         match (kind, reply) {
             (Kind::Create { name }, Ok(Response::SessionCreated(id))) => {
                 let record = sessions.record(*id).filter(|record| record.session.name == *name);
-                ensure!(record.is_some(), "a client received a session that the log does not contain");
+                require!(
+                    record.is_some(),
+                    "lock/session-is-committed",
+                    [],
+                    "a client received a session that the log does not contain"
+                );
             }
             (Kind::Create { name }, Err(error)) if is_final(error) => {
                 let record = sessions.alive().find(|session| session.name == *name);
-                ensure!(record.is_none(), "a session was refused, and is there");
+                require!(record.is_none(), "lock/refused-session-absent", [], "a session was refused, and is there");
             }
             (Kind::Renew { id }, Ok(Response::Renewed(session))) => {
                 let known = sessions.record(*id).map(|record| &record.session);
-                ensure!(known == Some(&**session), "a renewed session is {known:?} by the log");
+                require!(
+                    known == Some(&**session),
+                    "lock/renewal-matches-log",
+                    [],
+                    "a renewed session is {known:?} by the log"
+                );
                 world.record.promises.renewed(*id, call.invoked)?;
                 self.counts.renewed += 1;
             }
             (Kind::Renew { id }, Err(Error::NoSuchSession(_))) => {
                 let is_alive = sessions.is_alive(*id);
-                ensure!(
+                require!(
                     !is_alive || !world.record.promises.lasts(*id, world.now()),
+                    "lock/live-session-found",
+                    [],
                     "a session was reported as missing although it exists and was renewed in time"
                 );
             }
@@ -70,7 +83,12 @@ impl LockClients {
         let model = &world.record.model;
         match (kind, as_done(outcome.clone())) {
             (Kind::Take { session, .. }, Outcome::Refused(Error::InvalidSession(_))) => {
-                ensure!(!model.sessions.is_alive(*session), "session {session} is called invalid, and is alive");
+                require!(
+                    !model.sessions.is_alive(*session),
+                    "lock/live-session-valid",
+                    [Subject::session(session)],
+                    "session {session} is called invalid, and is alive"
+                );
             }
             // A transaction may fail for other reasons.
             (Kind::Take { key, session, writes, .. }, Outcome::Answer(Response::Done(false))) if writes.is_empty() => {
@@ -82,15 +100,19 @@ impl LockClients {
                     began + delay.length * (100 + DRIFT_PERCENT) / 100 + SLACK
                 });
                 let is_free = model.is_free_for(key, *session, call.floor);
-                ensure!(
+                require!(
                     call.invoked < liveness || call.invoked < over || !is_free || !model.sessions.is_alive(*session),
+                    "lock/free-lock-granted",
+                    [],
                     "a lock was refused although it was free, and its delay was over at {over}"
                 );
             }
             (Kind::Release { key, session, .. }, Outcome::Answer(Response::Done(false))) => {
                 let held = model.row(key).filter(|(since, _)| *since <= call.floor).and_then(|(_, row)| row.held());
-                ensure!(
+                require!(
                     held.is_none_or(|(holder, _)| holder != *session),
+                    "lock/holder-can-release",
+                    [],
                     "a lock was not released for the session that holds it"
                 );
             }
@@ -102,8 +124,10 @@ impl LockClients {
     /// Checks that a client which the resource refuses does not hold the lock.
     pub(super) fn check_fencing(&self, world: &World, key: &Bytes, token: Token, session: SessionId) -> CheckOutcome {
         let held = world.record.model.row(key).and_then(|(_, row)| row.held());
-        ensure!(
+        require!(
             held != Some((session, token)),
+            "lock/holder-not-fenced",
+            [Subject::session(session), Subject::key(key)],
             "session {session} is fenced off from {key:?} with {token:?}, by which it holds the lock"
         );
         Ok(())
@@ -125,8 +149,10 @@ impl LockClients {
         for (other, client) in self.all.iter().enumerate().filter(|(other, _)| *other != n) {
             let Some(mine) = client.counts_on(key, world.now()) else { continue };
             let ended = world.record.model.sessions.record(mine).and_then(|record| record.ended);
-            ensure!(
+            require!(
                 ended.is_some_and(|(_, why)| why != End::Expired),
+                "lock/mutual-exclusion",
+                [Subject::session(mine), Subject::session(session), Subject::key(key)],
                 "lock clients {other} (session {mine}) and {n} (session {session}) both rely on {key:?}"
             );
         }
@@ -143,9 +169,9 @@ impl LockClients {
     /// Checks that all sessions with a TTL have ended, and all lock delays are over.
     pub(super) fn locks_are_over(&self, world: &World) -> CheckOutcome {
         let left = world.record.promises.left();
-        ensure!(left == 0, "{left} sessions are left without renewals");
+        require!(left == 0, "lock/sessions-expire", [], "{left} sessions are left without renewals");
         let delayed = world.record.model.delays_at(world.record.model.applied()).next();
-        ensure!(delayed.is_none(), "there still is a lock delay: {delayed:?}");
+        require!(delayed.is_none(), "lock/delays-end", [], "there still is a lock delay: {delayed:?}");
         Ok(())
     }
 }

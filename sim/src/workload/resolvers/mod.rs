@@ -16,7 +16,7 @@ use lictor_core::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::{Kind, Workload, json, read};
-use crate::check::{CheckOutcome, ensure};
+use crate::check::CheckOutcome;
 use crate::event_log;
 use crate::fault::machines::Pause;
 use crate::fault::{ScheduledFault, Target};
@@ -25,6 +25,7 @@ use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::plan::Plan;
 use crate::stats::{Counts, counts};
+use crate::{require, violation};
 use zone::{Name, Zone, addresses_in};
 
 /// Kind of this workload.
@@ -159,9 +160,20 @@ impl Resolvers {
         let question = resolution.questions.pop_front().expect("an answer has a question");
         let name = &question.name;
         let is_aliased = answer.answers.iter().any(|record| matches!(record.data, Data::Cname(_)));
-        ensure!(!is_aliased || answer.answers.len() == 1, "{name} is an alias, and more: {:?}", answer.answers);
+        require!(
+            !is_aliased || answer.answers.len() == 1,
+            "dns/alias-stands-alone",
+            [],
+            "{name} is an alias, and more: {:?}",
+            answer.answers
+        );
         resolution.answered += 1;
-        ensure!(resolution.answered <= MOST_QUESTIONS, "{name} is asked for again and again");
+        require!(
+            resolution.answered <= MOST_QUESTIONS,
+            "dns/bounded-lookups",
+            [],
+            "{name} is asked for again and again"
+        );
         let mut following = match resolution.following.take() {
             None => Following::new(&question, answer),
             Some(mut following) => {
@@ -185,7 +197,13 @@ impl Resolvers {
         let code = answer.map_or(Code::Failed, |answer| answer.code);
         let found = answer.map(|answer| addresses_behind(name, answer)).unwrap_or_default();
         let home = homes.iter().copied().find(|home| found.is_subset(&addresses_in(*home)));
-        ensure!(found.is_empty() || home.is_some(), "{} finds {found:?} behind {name}", event_log::name(*host));
+        require!(
+            found.is_empty() || home.is_some(),
+            "dns/remote-addresses",
+            [Host(*host)],
+            "{} finds {found:?} behind {name}",
+            event_log::name(*host)
+        );
         let is_whole = code == Code::Found && found == home.map(addresses_in).unwrap_or_default();
         self.counts.failed += u64::from(code == Code::Failed);
         self.counts.whole += u64::from(is_whole);
@@ -202,8 +220,10 @@ impl Resolvers {
         };
         // After a pause, a server has waited in vain for its tokens, and the down policy may hide all instances.
         let may_hide = world.plan.has_access_control();
-        ensure!(
+        require!(
             is_whole || *homes == [paused] && (code != Code::NoSuchName || may_hide),
+            "dns/survives-paused-datacenter",
+            [Host(*host)],
             "only {} is ever paused, and after {:?} {host} has {code:?} and {found:?} for {name}",
             datacenter_name(paused),
             world.now().since(*begun),
@@ -278,7 +298,9 @@ impl Workload for Resolvers {
     }
 
     fn check_convergence(&mut self, _: &mut World) -> CheckOutcome {
-        self.unresolved.first().map_or(Ok(()), |Name { name, .. }| Err(format!("{name} has no whole answer")))
+        self.unresolved
+            .first()
+            .map_or(Ok(()), |Name { name, .. }| Err(violation!("dns/resolves", [], "{name} has no whole answer")))
     }
 
     /// The faults of other datacenters may last longer, and their servers have to be found again.

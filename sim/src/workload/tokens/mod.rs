@@ -17,11 +17,12 @@ use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{HostChange, Kind, Workload, json, read};
+use crate::check::CheckOutcome;
 use crate::check::acl::{Access, MOST_BYTES, MOST_LEVELS, Rule, Subject, written};
-use crate::check::{CheckOutcome, ensure};
 use crate::kernel::history::value_of;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
+use crate::require;
 use crate::stats::{Counts, counts};
 
 /// Management token that exists from the beginning.
@@ -387,11 +388,16 @@ impl Workload for TokenClients {
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
         let model = &world.record.model;
         for id in [ANONYMOUS, MASTER] {
-            ensure!(model.tokens.token(id, model.applied()).is_some(), "there is no token {id}");
+            require!(
+                model.tokens.token(id, model.applied()).is_some(),
+                "token/exists",
+                [Subject::token(id)],
+                "there is no token {id}"
+            );
         }
         self.clocks.observe(world);
         let expired = model.tokens.all(model.applied()).find(|token| self.clocks.has_expired(token, world.now()));
-        ensure!(expired.is_none(), "a token has expired and is still there: {expired:?}");
+        require!(expired.is_none(), "token/expired-removed", [], "a token has expired and is still there: {expired:?}");
         Ok(())
     }
 

@@ -14,10 +14,11 @@ use lictor_core::api::{Error, Reply, Request, Response};
 use lictor_core::id::Index;
 
 use super::TokenClients;
+use crate::check::CheckOutcome;
 use crate::check::acl::{Access, Extent, Rights, Subject};
-use crate::check::{CheckOutcome, ensure};
 use crate::kernel::history::{Outcome, concerns, outcome_of_error};
 use crate::kernel::{OpenCall, World};
+use crate::{require, violation};
 
 /// Returns the first index that may have counted.
 fn low(call: &OpenCall) -> Index {
@@ -94,7 +95,12 @@ impl TokenClients {
                     let rights = self.rights(world, open, at);
                     rights.are_known() && !permits(&rights, &open.call.request)
                 });
-                ensure!(denied, "what was denied is allowed by every version of the token that may have counted");
+                require!(
+                    denied,
+                    "token/allowed-not-denied",
+                    [],
+                    "what was denied is allowed by every version of the token that may have counted"
+                );
             }
             Error::UnknownToken => {
                 self.counts.unknown += 1;
@@ -104,21 +110,31 @@ impl TokenClients {
                 };
                 let expired = self.ever(world, open, applied, is_over);
                 self.counts.expired += u64::from(expired);
-                ensure!(unknown || expired, "a token was reported as missing that existed all the time");
+                require!(
+                    unknown || expired,
+                    "token/existing-found",
+                    [],
+                    "a token was reported as missing that existed all the time"
+                );
             }
             Error::NoTokenToClone => {
                 if let Request::Acl(Acl::Clone { id }) = &open.call.request {
                     let tokens = &world.record.model.tokens;
                     let was_gone = |at| tokens.token(id, at).is_none();
                     let gone = was_gone(open.floor) || tokens.changes(Some(id), open.floor, applied).any(was_gone);
-                    ensure!(gone, "there was a token to copy all the time");
+                    require!(gone, "token/clone-source-found", [], "there was a token to copy all the time");
                 }
             }
             Error::BadRules(_) | Error::TokenTooLarge { .. } => {
                 if let Request::Acl(Acl::Set(wanted)) = &open.call.request {
                     let extent = Extent::of(&wanted.rules);
                     self.counts.excessive += u64::from(extent == Extent::Beyond);
-                    ensure!(matches!(extent, Extent::Beyond | Extent::Unfinished), "right rules are refused: {error}");
+                    require!(
+                        matches!(extent, Extent::Beyond | Extent::Unfinished),
+                        "token/valid-rules-accepted",
+                        [],
+                        "right rules are refused: {error}"
+                    );
                 }
             }
             _ => {}
@@ -134,7 +150,11 @@ impl TokenClients {
         match (&open.call.request, response) {
             (Request::Kv(Kv::Put { key, value, .. }), Response::Done(true)) => {
                 let Some(index) = world.record.model.index_of(key, value) else {
-                    return Err("a put was acknowledged and is not in the log".to_owned());
+                    return Err(violation!(
+                        "kv/acknowledged-is-committed",
+                        [],
+                        "a put was acknowledged and is not in the log"
+                    ));
                 };
                 self.check_token_write(world, open, index)
             }
@@ -142,8 +162,10 @@ impl TokenClients {
             | (Request::Acl(Acl::Change(_)), Response::Done(true))
             | (Request::Event(_), Response::Fired(_)) => {
                 self.counts.allowed += 1;
-                ensure!(
+                require!(
                     self.was_permitted(world, open, applied.next()),
+                    "token/authorized",
+                    [],
                     "it was done, and no version of the token allows it"
                 );
                 Ok(())
@@ -157,15 +179,22 @@ impl TokenClients {
             }
             (Request::Txn(request), Response::Txn(outcome)) => self.check_token_txn(world, open, request, outcome),
             (Request::Acl(request), response) => self.check_token_change(world, open, request, response),
-            _ => Err("this is no answer to that".to_owned()),
+            _ => Err(violation!("token/response-type", [], "this is no answer to that")),
         }
     }
 
     /// Checks a write that is in the log at this index.
     fn check_token_write(&mut self, world: &mut World, open: &OpenCall, index: Index) -> CheckOutcome {
-        ensure!(index > open.floor, "it took place at {index}, before it was asked for");
-        ensure!(
+        require!(
+            index > open.floor,
+            "token/write-after-call",
+            [Entry(index)],
+            "it took place at {index}, before it was asked for"
+        );
+        require!(
             self.was_permitted(world, open, index),
+            "token/write-authorized",
+            [Entry(index)],
             "it took place at {index}, and no version of the token that may have counted allows it"
         );
         self.counts.allowed += 1;
@@ -210,7 +239,12 @@ impl TokenClients {
 
     fn check_read(&mut self, world: &mut World, open: &OpenCall, request: &Kv, found: Option<Index>) -> CheckOutcome {
         let Some(at) = found else {
-            return Err(format!("the result is right for no version of the token from index {} on", low(open)));
+            return Err(violation!(
+                "token/read-filtered",
+                [],
+                "the result is right for no version of the token from index {} on",
+                low(open)
+            ));
         };
         let rights = self.rights(world, open, at);
         let hidden = |key: &[u8]| concerns(request, key) && !rights.may_read(Subject::Key, key);
@@ -236,21 +270,36 @@ impl TokenClients {
             let indexes: BTreeSet<Option<Index>> =
                 written.map(|op| world.record.model.index_of(&op.key, &op.value)).filter(Option::is_some).collect();
             let Some(index) = indexes.first().copied().flatten().filter(|_| indexes.len() == 1) else {
-                return Err(format!("a transaction took place at {indexes:?}"));
+                return Err(violation!("token/txn-atomic", [], "a transaction took place at {indexes:?}"));
             };
             let shown = outcome.results.iter().filter_map(OpResult::entry).map(|entry| &entry.key);
             for key in shown {
                 let seen =
                     self.ever(world, open, applied, |at| self.rights(world, open, at).may_read(Subject::Key, key));
-                ensure!(seen, "it shows {key:?}, which no version of the token lets be seen");
+                require!(
+                    seen,
+                    "token/txn-filtered",
+                    [Subject::key(key)],
+                    "it shows {key:?}, which no version of the token lets be seen"
+                );
             }
             return self.check_token_write(world, open, index);
         }
         self.counts.denied += 1;
         let denial = Error::PermissionDenied.to_string();
-        ensure!(outcome.faults.iter().all(|fault| fault.what == denial), "a transaction failed for another reason");
+        require!(
+            outcome.faults.iter().all(|fault| fault.what == denial),
+            "token/txn-denial-reason",
+            [],
+            "a transaction failed for another reason"
+        );
         let denied = self.ever(world, open, applied, |at| !permits(&self.rights(world, open, at), &open.call.request));
-        ensure!(denied, "a transaction was denied that every version of the token allows");
+        require!(
+            denied,
+            "token/allowed-not-denied",
+            [],
+            "a transaction was denied that every version of the token allows"
+        );
         self.refused.push(open.call.request.clone());
         Ok(())
     }
@@ -265,10 +314,12 @@ impl TokenClients {
         let tokens = &world.record.model.tokens;
         let index = match (request, response) {
             (Acl::Set(wanted), Response::TokenSet { id, .. }) => {
-                ensure!(wanted.id.is_empty() || wanted.id == *id, "a token got another ID");
+                require!(wanted.id.is_empty() || wanted.id == *id, "token/id-kept", [], "a token got another ID");
                 let extent = Extent::of(&wanted.rules);
-                ensure!(
+                require!(
                     matches!(extent, Extent::Within | Extent::Limit),
+                    "token/invalid-rules-rejected",
+                    [],
                     "wrong rules are accepted: they go {extent:?}"
                 );
                 self.counts.set += 1;
@@ -284,7 +335,11 @@ impl TokenClients {
                 tokens.destroyed(id, open.floor)
             }
             (Acl::Change(change), _) if matches!(**change, Change::Bootstrap { .. }) => {
-                return Err("a cluster with a management token was bootstrapped".to_owned());
+                return Err(violation!(
+                    "token/bootstrap-once",
+                    [],
+                    "a cluster with a management token was bootstrapped"
+                ));
             }
             (Acl::Change(_), Response::AclRecords(read)) => {
                 self.counts.linked += 1;
@@ -293,11 +348,15 @@ impl TokenClients {
             (Acl::Info { .. } | Acl::List { .. }, Response::Tokens(read)) => {
                 return self.check_token_list(world, open, request, &read.value);
             }
-            _ => return Err("this is no answer to that".to_owned()),
+            _ => return Err(violation!("token/response-type", [], "this is no answer to that")),
         };
         match index {
             Some(index) => self.check_token_write(world, open, index),
-            None => Err("a change of a token was acknowledged and is not in the log".to_owned()),
+            None => Err(violation!(
+                "token/acknowledged-is-committed",
+                [],
+                "a change of a token was acknowledged and is not in the log"
+            )),
         }
     }
 
@@ -323,7 +382,13 @@ impl TokenClients {
         match find(&candidates, open, fits) {
             Some(at) if low == open.floor => world.record.reads.learn(at),
             Some(_) => {}
-            None => return Err(format!("the list of tokens is right at no index from {low} on")),
+            None => {
+                return Err(violation!(
+                    "token/list-is-current",
+                    [],
+                    "the list of tokens is right at no index from {low} on"
+                ));
+            }
         }
         Ok(())
     }
@@ -340,7 +405,12 @@ impl TokenClients {
                     .any(|op| op.verb == Verb::Set && world.record.model.index_of(&op.key, &op.value).is_some()),
                 _ => false,
             };
-            ensure!(!is_there, "{request:?} was refused, and took place all the same");
+            require!(
+                !is_there,
+                "token/refused-has-no-effect",
+                [],
+                "{request:?} was refused, and took place all the same"
+            );
         }
         Ok(())
     }

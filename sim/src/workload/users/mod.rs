@@ -16,13 +16,14 @@ use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{Kind, Workload, json, read};
+use crate::check::CheckOutcome;
 use crate::check::session::DRIFT_PERCENT;
-use crate::check::{CheckOutcome, ensure};
 use crate::event_log::name;
 use crate::kernel::history::Outcome;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::stats::{Counts, counts};
+use crate::{require, violation};
 use user::User;
 
 /// Most blocked queries of one user.
@@ -120,7 +121,13 @@ impl Users {
         let took = world.now().since(call.invoked);
         let is_early = read.wait.is_some_and(|wait| took < wait * (100 - DRIFT_PERCENT) / 100);
         if let Some(meta) = response.clone().meta_mut().filter(|_| is_early) {
-            ensure!(meta.index > read.index, "{request:?} was answered after {took:?} with the index {}", meta.index);
+            require!(
+                meta.index > read.index,
+                "api/no-spurious-wake-up",
+                [Host(call.host)],
+                "{request:?} was answered after {took:?} with the index {}",
+                meta.index
+            );
             self.requests.woken += 1;
         }
         *read = ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() };
@@ -204,11 +211,18 @@ impl Workload for Users {
                         target.view.as_ref().and_then(|view| view.answer(target.clock.local(world.now()), &call));
                     // Whoever executes a prepared query needs random numbers, which no view has.
                     let Some(reply) = reply else { continue };
-                    user.has(&request, &reply).map_err(|why| format!("{}: {why}", name(host)))?;
+                    user.has(&request, &reply)
+                        .map_err(|why| violation!("api/converges", [Host(host)], "{}: {why}", name(host)))?;
                 }
             }
         }
-        ensure!(self.open.is_empty(), "{} requests of users were never answered", self.open.len());
+        require!(
+            self.open.is_empty(),
+            "api/calls-end",
+            [],
+            "{} requests of users were never answered",
+            self.open.len()
+        );
         Ok(())
     }
 

@@ -12,7 +12,8 @@ use uuid::Uuid;
 use super::belongings::Belongings;
 use super::indexes::{Indexes, take};
 use super::requests::{Names, draw};
-use crate::check::{CheckOutcome, ensure};
+use crate::check::CheckOutcome;
+use crate::require;
 
 /// Most writes of which a user does not know whether they took place. With more, it begins anew under other names.
 const MOST_LATE: usize = 2;
@@ -175,8 +176,10 @@ impl User {
         if found.is_empty() && self.was_once(number, request, &told, &indexes) {
             return Ok(());
         }
-        ensure!(
+        require!(
             !found.is_empty(),
+            "api/matches-model",
+            [],
             "{} asked {request:?} and was told {told:?} with the indexes {indexes:?}. By what it was told before, that is \
              {expected:?}, where the last numbers are those of its requests",
             self.names.node
@@ -239,7 +242,13 @@ impl User {
             let numbers = take(&mut right);
             right == told && self.indexes.agree(&numbers, &indexes)
         });
-        ensure!(is_right, "{} is not told what it has: {request:?} is answered {told:?}", self.names.node);
+        require!(
+            is_right,
+            "api/converges",
+            [],
+            "{} is not told what it has: {request:?} is answered {told:?}",
+            self.names.node
+        );
         Ok(())
     }
 }

@@ -10,8 +10,9 @@ use lictor_core::raft::{Configuration, Entry, Payload, Status};
 
 use super::{ReadLog, Watcher};
 use crate::event_log::name;
+use crate::kernel::CheckOutcome;
 use crate::kernel::host::server_of;
-use crate::kernel::{CheckOutcome, ensure};
+use crate::{require, violation};
 
 /// Returns the size of a majority.
 pub(super) fn majority(of: usize) -> usize {
@@ -34,10 +35,19 @@ impl Watcher {
     pub(super) fn check_members(&self, number: usize, status: &Status, entry: &Entry) -> CheckOutcome {
         let Payload::Configuration(new) = &entry.payload else { return Ok(()) };
         let server = &self.servers[number];
-        ensure!(new.voter_count() > 0, "{} takes entry {}, by which nobody has a vote", name(number), entry.index);
+        require!(
+            new.voter_count() > 0,
+            "raft/has-voters",
+            [Server(number), Entry(entry.index)],
+            "{} takes entry {}, by which nobody has a vote",
+            name(number),
+            entry.index
+        );
         let Some((before, old)) = server.in_force() else {
-            ensure!(
+            require!(
                 entry.index == Index(1),
+                "raft/members-known",
+                [Server(number), Entry(entry.index)],
                 "{} takes entry {}, which names members, and knows of none before",
                 name(number),
                 entry.index
@@ -45,16 +55,20 @@ impl Watcher {
             return Ok(());
         };
         let apart = votes_apart(old, new);
-        ensure!(
+        require!(
             apart <= 1 || self.forced.as_ref() == Some(new),
+            "raft/single-member-change",
+            [Server(number), Entry(entry.index)],
             "entry {} in the log of {number} changes {apart} votes at once: {old} becomes {new}",
             entry.index,
             number = name(number)
         );
         for (id, member) in &new.servers {
             let before = old.servers.get(id).filter(|before| before.address != member.address);
-            ensure!(
+            require!(
                 before.is_none_or(|before| before.voter == member.voter) || self.forced.as_ref() == Some(new),
+                "raft/address-change-keeps-vote",
+                [Entry(entry.index)],
                 "entry {} gives {id} another address, and changes whether it has a vote: {old} becomes {new}",
                 entry.index
             );
@@ -62,8 +76,10 @@ impl Watcher {
         let made_it = status.role == "leader" && entry.term == status.term;
         // Those that an operator has named stand in the log as soon as there is a leader.
         if made_it && self.forced.as_ref() != Some(new) {
-            ensure!(
+            require!(
                 *before <= status.commit,
+                "raft/one-change-at-a-time",
+                [Server(number), Term(status.term), Entry(entry.index)],
                 "{} leads term {} and changes members by entry {} before the change of entry {before} is \
                  committed",
                 name(number),
@@ -71,8 +87,10 @@ impl Watcher {
                 entry.index
             );
             let committed = status.commit.0.checked_sub(1).and_then(|at| server.log.get(at as usize));
-            ensure!(
+            require!(
                 committed.is_some_and(|mark| mark.term == status.term),
+                "raft/change-after-own-commit",
+                [Server(number), Term(status.term), Entry(entry.index)],
                 "{} leads term {} and changes members by entry {} before anything of its term is \
                  committed",
                 name(number),
@@ -92,8 +110,10 @@ impl Watcher {
             Some((at, configuration)) => (*at, Some(&**configuration)),
             None => (Index(0), None),
         };
-        ensure!(
+        require!(
             at == expected_at && expected.is_none_or(|expected| expected == members),
+            "raft/members-in-force",
+            [Server(number), Entry(at), Snapshot],
             "{} acts on the members of entry {at}, {members}, while its log and its snapshot say those of \
              entry {expected_at}, {}",
             name(number),
@@ -111,8 +131,10 @@ impl Watcher {
         let at = self.committed.len() - 1;
         let lacks = |number: &usize| !self.servers[*number].lost && !self.servers[*number].has_on_disk(at, *last);
         let lacking = voters(members).filter(lacks).count();
-        ensure!(
+        require!(
             lacking < majority(members.voter_count()),
+            "raft/committed-stays-durable",
+            [Entry(Index(at as u64 + 1)), Disk],
             "durability: committed entry {} of term {} is lacking on the disks of {lacking} of {}",
             at + 1,
             last.term,
@@ -131,11 +153,19 @@ impl Watcher {
             |members: &Configuration| voters(members).filter(has_on_disk).count() >= majority(members.voter_count());
         let mut latest = self.servers[number].configurations.iter().rev();
         let Some((named_at, members)) = latest.next() else {
-            return Err(format!("{} committed entry {} and knows of no members", name(number), at + 1));
+            return Err(violation!(
+                "raft/members-known",
+                [Server(number), Entry(Index(at as u64 + 1))],
+                "{} committed entry {} and knows of no members",
+                name(number),
+                at + 1
+            ));
         };
         let came_just_now = named_at.0 as usize > length_before;
-        ensure!(
+        require!(
             enough(members) || came_just_now && latest.next().is_some_and(|(_, before)| enough(before)),
+            "raft/durable-before-commit",
+            [Server(number), Entry(Index(at as u64 + 1)), Disk],
             "durability: {} committed entry {} of term {}, which is on the disks of {} of {members}",
             name(number),
             at + 1,

@@ -28,10 +28,11 @@ use lictor_core::id::{Index, Term, WriteSeq};
 use lictor_core::raft::{Configuration, MessageKind, Position, Status};
 use lictor_core::rpc::{Body, Envelope};
 
-use super::{CheckOutcome, ensure};
+use super::CheckOutcome;
 use crate::event_log::name;
 use crate::kernel::host::server_of;
 use crate::stats::Members;
+use crate::{require, violation};
 use members::majority;
 use mirror::{Mark, Persisted, ReadLog};
 use mirror::{Named, Server};
@@ -120,8 +121,10 @@ impl Watcher {
     ) -> Result<std::ops::Range<u64>, String> {
         let server = &mut self.servers[number];
         assert!(!server.lost, "a server whose disk is lost does not come back");
-        ensure!(
+        require!(
             status.term >= server.promised,
+            "raft/promise-kept",
+            [Server(number), Term(server.promised)],
             "{} forgot a promise: it had voted or confirmed in term {}, and comes back in term {}",
             name(number),
             server.promised,
@@ -164,8 +167,10 @@ impl Watcher {
         server.alive = false;
         server.leads = false;
         server.writes.clear();
-        ensure!(
+        require!(
             server.is_bound_by(persisted),
+            "raft/promise-durable",
+            [Server(number), Term(server.promised), Disk],
             "{} lost a promise in a crash: it had confirmed term {} and {}, its disk knows term {} and {}",
             name(number),
             server.promised,
@@ -198,8 +203,10 @@ impl Watcher {
             }
             None => true,
         };
-        ensure!(
+        require!(
             there && server.is_bound_by(persisted),
+            "raft/survives-power-loss",
+            [Server(number), Disk, Snapshot],
             "{} counts on its log up to {durable} and its promises up to term {}; a power loss would \
              leave it with a snapshot up to {}, {} entries and term {}",
             name(number),
@@ -220,15 +227,19 @@ impl Watcher {
     ) -> Result<std::ops::Range<u64>, String> {
         let leads = status.role == "leader";
         let before = &self.servers[number];
-        ensure!(
+        require!(
             status.term >= before.term,
+            "raft/monotonic-term",
+            [Server(number)],
             "the term of {} went back from {} to {}",
             name(number),
             before.term,
             status.term
         );
-        ensure!(
+        require!(
             status.commit >= before.commit,
+            "raft/monotonic-commit",
+            [Server(number)],
             "the commit index of {} went back from {} to {}",
             name(number),
             before.commit,
@@ -255,8 +266,10 @@ impl Watcher {
         let server = &mut self.servers[number];
         let (old_commit, commit) = (server.commit, status.commit);
         (server.term, server.leads, server.commit) = (status.term, leads, commit);
-        ensure!(
+        require!(
             commit <= status.last.index && status.applied <= commit,
+            "raft/applied-within-commit",
+            [Server(number)],
             "{} has applied {} and committed {commit} of a log that ends at {}",
             name(number),
             status.applied,
@@ -267,8 +280,10 @@ impl Watcher {
         }
         if led_before {
             let by = self.servers[number].log[commit.0 as usize - 1].term;
-            ensure!(
+            require!(
                 by == status.term,
+                "raft/commit-own-term",
+                [Server(number), Term(status.term), Entry(commit)],
                 "{}, leader of term {}, committed up to entry {commit} of term {by} by counting",
                 name(number),
                 status.term
@@ -281,8 +296,10 @@ impl Watcher {
     fn check_base(&self, number: usize, base: Position) -> CheckOutcome {
         let Some(at) = base.index.0.checked_sub(1) else { return Ok(()) };
         let agreed = self.committed.get(at as usize);
-        ensure!(
+        require!(
             agreed.is_some_and(|mark| mark.term == base.term),
+            "raft/snapshot-is-committed",
+            [Server(number), Snapshot],
             "{} has a snapshot up to {base}, {}",
             name(number),
             match agreed {
@@ -298,8 +315,10 @@ impl Watcher {
         self.check_base(number, base)?;
         let server = &mut self.servers[number];
         let length = base.index.0 as usize;
-        ensure!(
+        require!(
             base.index > server.base,
+            "raft/monotonic-base",
+            [Server(number), Snapshot],
             "the log of {} began behind {} and now begins behind {base}",
             name(number),
             server.base
@@ -310,9 +329,17 @@ impl Watcher {
             server.durable = server.durable.max(base.index);
             return Ok(());
         }
-        ensure!(!led_before, "{} leads and puts a snapshot up to {base} in the place of its log", name(number));
-        ensure!(
+        require!(
+            !led_before,
+            "raft/leader-keeps-log",
+            [Server(number), Snapshot],
+            "{} leads and puts a snapshot up to {base} in the place of its log",
+            name(number)
+        );
+        require!(
             server.commit < base.index,
+            "raft/snapshot-is-newer",
+            [Server(number), Snapshot],
             "{}, which has committed {} entries, puts a snapshot up to {base} in their place",
             name(number),
             server.commit
@@ -339,8 +366,10 @@ impl Watcher {
             agreed -= 1;
         }
         if agreed < server.log.len() {
-            ensure!(
+            require!(
                 !led_before,
+                "raft/leader-append-only",
+                [Server(number)],
                 "{} leads and truncated its own log from {} to {agreed}",
                 name(number),
                 server.log.len()
@@ -350,12 +379,20 @@ impl Watcher {
         }
         for at in agreed..length {
             let Some(entry) = log.entry(Index(at as u64 + 1)) else {
-                return Err(format!("the log of {} has no entry {} and ends at {length}", name(number), at + 1));
+                return Err(violation!(
+                    "raft/contiguous-log",
+                    [Server(number), Entry(Index(at as u64 + 1))],
+                    "the log of {} has no entry {} and ends at {length}",
+                    name(number),
+                    at + 1
+                ));
             };
             let mark = Mark::of(entry);
             let before = at.checked_sub(1).map_or(Term(0), |before| self.servers[number].log[before].term);
-            ensure!(
+            require!(
                 before <= mark.term,
+                "raft/monotonic-log-terms",
+                [Server(number), Entry(Index(at as u64 + 1))],
                 "the terms in the log of {} go back from {before} to {} at {}",
                 name(number),
                 mark.term,
@@ -367,8 +404,10 @@ impl Watcher {
                 self.seen.resize(at + 1, Vec::new());
             }
             match self.seen[at].iter().find(|(other, _)| other.term == mark.term) {
-                Some((other, other_before)) => ensure!(
+                Some((other, other_before)) => require!(
                     *other == mark && *other_before == before,
+                    "raft/log-matching",
+                    [Server(number), Entry(Index(at as u64 + 1))],
                     "log matching: entry {} of term {} is not the same on {number} as it was elsewhere",
                     at + 1,
                     mark.term,
@@ -396,21 +435,41 @@ impl Watcher {
         }
         match self.leaders.insert(term, number) {
             Some(other) if other != number => {
-                return Err(format!("{} and {} both lead term {term}", name(other), name(number)));
+                return Err(violation!(
+                    "raft/one-leader-per-term",
+                    [Server(other), Server(number), Term(term)],
+                    "{} and {} both lead term {term}",
+                    name(other),
+                    name(number)
+                ));
             }
-            Some(_) => return Err(format!("{} became leader of term {term} a second time", name(number))),
+            Some(_) => {
+                return Err(violation!(
+                    "raft/term-led-once",
+                    [Server(number), Term(term)],
+                    "{} became leader of term {term} a second time",
+                    name(number)
+                ));
+            }
             None => self.elections += 1,
         }
         let Some((_, members)) = self.servers[number].in_force() else {
-            return Err(format!("{} leads term {term} and knows of no members", name(number)));
+            return Err(violation!(
+                "raft/members-known",
+                [Server(number), Term(term)],
+                "{} leads term {term} and knows of no members",
+                name(number)
+            ));
         };
         let given = self.votes.get(&term);
         let voted = |voter: &usize| given.is_some_and(|votes| votes.get(voter) == Some(&number));
         let votes = members::voters(members).filter(voted).count();
         let needed = majority(members.voter_count());
         // A single voter does not ask for votes.
-        ensure!(
+        require!(
             votes >= needed || members.voter_count() == 1 && members::voters(members).all(|voter| voter == number),
+            "raft/elected-by-majority",
+            [Server(number), Term(term)],
             "{} leads term {term} with {votes} votes where {needed} of {members} are a majority",
             name(number)
         );
@@ -418,8 +477,10 @@ impl Watcher {
         self.inherited += u64::from(log.len() > self.committed.len() + 1);
         let count = self.committed_by_term.range(..=term).map(|(_, count)| *count).max().unwrap_or(0);
         if let Some(last) = self.committed[..count].last() {
-            ensure!(
+            require!(
                 log.get(count - 1) == Some(last),
+                "raft/leader-completeness",
+                [Server(number), Term(term), Entry(Index(count as u64))],
                 "leader completeness: {} leads term {term} without committed entry {count} of term {}",
                 name(number),
                 last.term
@@ -439,8 +500,10 @@ impl Watcher {
         let (from, until) = (from.0 as usize, to.0 as usize);
         let same = log[from..until].iter().zip(self.committed.get(from..).unwrap_or_default());
         for (at, (mark, elsewhere)) in (from + 1..).zip(same) {
-            ensure!(
+            require!(
                 mark == elsewhere,
+                "raft/state-machine-safety",
+                [Server(number), Entry(Index(at as u64))],
                 "state machine safety: {} committed entry {at} of term {}, elsewhere it is of term {}",
                 name(number),
                 mark.term,
@@ -484,8 +547,10 @@ impl Watcher {
                 server.promised = server.promised.max(message.term);
                 // The confirmation was true when the disk had the entries. They may be truncated since, if it is for an
                 // earlier leader.
-                ensure!(
+                require!(
                     matched <= server.durable || message.term < server.term,
+                    "raft/durable-before-ack",
+                    [Server(number), Entry(matched), Disk],
                     "{} confirms entries up to {matched}, its disk has them up to {}",
                     name(number),
                     server.durable
@@ -501,27 +566,36 @@ impl Watcher {
         server.promised = server.promised.max(term);
         server.voted = server.voted.max(Some((term, candidate)));
         match self.votes.entry(term).or_default().insert(voter, candidate) {
-            Some(other) if other != candidate => {
-                Err(format!("{} voted for both {} and {} in term {term}", name(voter), name(other), name(candidate)))
-            }
+            Some(other) if other != candidate => Err(violation!(
+                "raft/one-vote-per-term",
+                [Server(voter), Server(other), Server(candidate), Term(term)],
+                "{} voted for both {} and {} in term {term}",
+                name(voter),
+                name(other),
+                name(candidate)
+            )),
             _ => Ok(()),
         }
     }
 
     /// Checks at the end that the logs of all members are equal.
     pub(crate) fn all_agree(&self) -> CheckOutcome {
-        let Some(members) = self.members() else { return Err("there are no members".to_owned()) };
+        let Some(members) = self.members() else {
+            return Err(violation!("raft/members-known", [], "there are no members"));
+        };
         // An impostor may have been taken for a server. It must not stay.
         let stranger = members.servers.keys().find(|id| server_of(**id) >= self.servers.len());
-        ensure!(stranger.is_none(), "{stranger:?} is a member, and no server");
+        require!(stranger.is_none(), "raft/members-are-servers", [], "{stranger:?} is a member, and no server");
         let mut all = members.servers.keys().map(|id| server_of(*id));
-        let Some(first) = all.next() else { return Err("there are no members".to_owned()) };
+        let Some(first) = all.next() else { return Err(violation!("raft/members-known", [], "there are no members")) };
         let (one, whole) = (&self.servers[first], self.servers[first].log.len());
         for number in std::iter::once(first).chain(all) {
             let server = &self.servers[number];
-            ensure!(server.alive, "{} is down", name(number));
-            ensure!(
+            require!(server.alive, "raft/members-run", [Server(number)], "{} is down", name(number));
+            require!(
                 server.log == one.log && server.commit == one.commit,
+                "raft/logs-converge",
+                [Server(first), Server(number)],
                 "the logs of {} and {} differ: {whole} and {} entries, committed up to {} and {}",
                 name(first),
                 name(number),

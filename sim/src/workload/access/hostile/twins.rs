@@ -10,8 +10,8 @@ use lictor_core::api::{Error, ReadOptions, Reply, Request, Response, agent, heal
 use lictor_core::id::Index;
 use lictor_core::rng::Rng;
 
-use crate::check::ensure;
 use crate::kernel::rng::RngExt as _;
+use crate::require;
 use crate::workload::access::{EXTERNAL, TENANT};
 
 /// The name that no object has.
@@ -66,8 +66,10 @@ fn about(rng: &mut Rng, name: &str) -> Request {
 /// Compares the two replies of a pair. Returns false if one of them says nothing about the object.
 pub(super) fn compare(request: &Request, first: Reply, second: Reply) -> Result<bool, String> {
     let (Some(first), Some(second)) = (without_names(first), without_names(second)) else { return Ok(false) };
-    ensure!(
+    require!(
         first == second,
+        "access/hidden-equals-absent",
+        [],
         "a hidden and an absent object get different answers: {first} and {second}\n    to {request:?}"
     );
     Ok(true)
