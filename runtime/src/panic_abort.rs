@@ -3,17 +3,12 @@
 
 use std::sync::OnceLock;
 
-use crate::runtime::Runtime;
-
-/// Hook of the program.
+/// The hook that runs before the process exits.
 static HOOK: OnceLock<Box<dyn Fn() + Send + Sync>> = OnceLock::new();
 
-impl Runtime {
-    /// Registers what this process does before it ends after a fatal error of any agent, whose reason is logged by then: a
-    /// program whose log is buffered writes it out here. The hook must not block. Only the first one counts.
-    pub fn before_fatal_exit(hook: impl Fn() + Send + Sync + 'static) {
-        let _ = HOOK.set(Box::new(hook));
-    }
+/// Registers the hook that runs before the process exits, unless one is registered already.
+pub(crate) fn set_hook(hook: Box<dyn Fn() + Send + Sync>) {
+    let _ = HOOK.set(hook);
 }
 
 /// Logs the reason, and ends the process with status 1.

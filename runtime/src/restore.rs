@@ -19,6 +19,7 @@ use uuid::Uuid;
 
 use crate::disk::{Ballast, Files, Quota, create_directory, is_full, parent, sync_directory};
 use crate::error::StartError;
+use crate::random::random_bytes;
 use crate::recover::{inspect, recover};
 
 const LOCK: &str = "lock";
@@ -180,21 +181,6 @@ fn write_node_id(directory: &Path, id: PeerId) -> Result<(), StartError> {
 
 fn random_id() -> PeerId {
     PeerId(uuid::Builder::from_random_bytes(random_bytes()).into_uuid())
-}
-
-/// Returns random bytes from the system.
-pub(crate) fn random_bytes<const N: usize>() -> [u8; N] {
-    let mut bytes = [0; N];
-    let mut filled = 0;
-    while filled < N {
-        match rustix::rand::getrandom(&mut bytes[filled..], rustix::rand::GetRandomFlags::empty()) {
-            Ok(count) => filled += count,
-            Err(rustix::io::Errno::INTR) => {}
-            // Every supported Linux has this call.
-            Err(errno) => panic!("the system gives no random bytes: {errno}"),
-        }
-    }
-    bytes
 }
 
 #[cfg(test)]

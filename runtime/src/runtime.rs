@@ -26,7 +26,8 @@ use crate::guard::Guard;
 use crate::handle::{Handle, Shared};
 use crate::io::Io;
 use crate::panic_abort;
-use crate::restore::{DataDir, random_bytes};
+use crate::random::random_bytes;
+use crate::restore::DataDir;
 use crate::task_tracker::{TaskTracker, TaskTrackerEnd};
 use crate::tcp::{Limits, Listening, Protection};
 use crate::tls::{ClusterKeys, PeerTls};
@@ -53,7 +54,7 @@ pub struct Options {
     /// Most connections from one address of other agents (`limits.rpc_max_conns_per_client`). Without it, one address leaves a
     /// quarter of all to others.
     pub connections_per_address: Option<usize>,
-    /// Seed of all random numbers in the core; see [`random_seed`].
+    /// Seed of all random numbers in the core; see [`random_seed`](crate::random_seed).
     pub seed: u64,
     /// Program that kills the commands of health checks and remote execution if the agent is killed. Without it, they
     /// run on to their own end.
@@ -73,12 +74,6 @@ impl From<DataDir> for Storage {
     fn from(directory: DataDir) -> Self {
         Self::Directory(directory, Quota::default())
     }
-}
-
-/// Returns a seed that nobody can guess.
-#[must_use]
-pub fn random_seed() -> u64 {
-    u64::from_le_bytes(random_bytes())
 }
 
 /// Running agent. Dropping it stops the agent as [`abort`](Self::abort) does, without waiting.
@@ -175,6 +170,12 @@ impl Runtime {
         let handle = Handle::new(shared.clone(), events.clone());
         let parts = Some(Parts { agent, disk, tasks: tasks_end, listening });
         Ok(Self { handle, shared, events, address, gossip_address, per_address, parts })
+    }
+
+    /// Registers a hook that runs before the process exits after a fatal error of any agent. The error has been logged by
+    /// then, so a program that buffers its log can flush it here. The hook must not block. Only the first call has an effect.
+    pub fn before_fatal_exit(hook: impl Fn() + Send + Sync + 'static) {
+        panic_abort::set_hook(Box::new(hook));
     }
 
     /// Changes [`Options::connections_per_address`] for new connections.

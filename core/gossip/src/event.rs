@@ -1,11 +1,12 @@
 //! The outputs of the machine: events for the owner, and packets to send.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
 use bytes::Bytes;
 
-use super::key_query::KeyOutcome;
+use super::keyring::Key;
 use super::member::{Member, Name};
 use super::packet::Malformed;
 use super::user_event::TimedEvent;
@@ -111,6 +112,17 @@ pub enum Event {
     },
     /// The member has left the pool: the owner may stop.
     LeaveDone,
+}
+
+/// The result of an operation on the keyrings of all members.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeyOutcome {
+    /// The number of members that have not left.
+    pub members: usize,
+    /// The listed keys, each with the number of members that have it.
+    pub keys: Vec<(Key, usize)>,
+    /// The members that have not confirmed the operation, each with the reason.
+    pub errors: BTreeMap<Name, String>,
 }
 
 /// The reason why a join failed.

@@ -41,6 +41,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use super::event::Event;
+#[doc(inline)]
+pub use super::event::KeyOutcome;
 use super::key_request::{BUSY, may_have};
 use super::keyring::Key;
 use super::member::{Name, Status};
@@ -66,17 +68,6 @@ const FAILED: &str =
 const UNMET: &str =
     "nothing was heard of it since this agent started: repeat the command in a moment, or force it to leave";
 const JOINED: &str = "it has joined meanwhile: repeat the command";
-
-/// The result of an operation on the keyrings of all members.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KeyOutcome {
-    /// The number of members that have not left.
-    pub members: usize,
-    /// The keys that were listed, each with the number of members that have it.
-    pub keys: Vec<(Key, usize)>,
-    /// The members that have not confirmed, and why.
-    pub errors: BTreeMap<Name, String>,
-}
 
 /// How an operation on all keyrings is carried out.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

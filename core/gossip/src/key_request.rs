@@ -3,11 +3,11 @@
 
 use std::net::SocketAddr;
 
+use super::Gossip;
 use super::event::{Event, Transmit};
 use super::keyring::{Key, KeyError, Keyring};
 use super::message::{KeyOperation, Message};
 use super::packet::{self, MAX_ERROR_BYTES, MAX_STREAM_BYTES};
-use super::{Encryption, Gossip};
 use lictor_base::time::Instant;
 
 /// The most answers that wait for the owner. Whoever gets none asks again.
@@ -58,9 +58,9 @@ impl Gossip {
         operation: &KeyOperation,
         revision: Option<u64>,
     ) {
-        let Some(Encryption { keyring, .. }) = self.encryption() else { return };
+        let Some(encryption) = self.encryption() else { return };
         let lists = *operation == KeyOperation::List;
-        let mut changed = keyring.clone();
+        let mut changed = encryption.keyring.clone();
         let result = change(&mut changed, operation);
         let Some(revision) = revision else {
             let is_busy = !lists && to.is_some_and(|(address, _)| self.is_busy_for(address));
