@@ -23,9 +23,7 @@ fn a_reader_that_goes_is_no_failure() {
 
 #[test]
 fn lost_output_is_reported() {
-    let Ok(full) = File::options().write(true).open("/dev/full") else {
-        return println!("skipped: there is no /dev/full here");
-    };
+    let Some(full) = lictor_tests::require("/dev/full", File::options().write(true).open("/dev/full")) else { return };
     let output = printing().stdout(full).output().expect("the binary runs");
     assert_eq!(output.status.code(), Some(1));
     let told = String::from_utf8_lossy(&output.stderr);

@@ -11,11 +11,11 @@
 //! ```
 
 use std::cell::RefCell;
-use std::env;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
+use lictor_test_require::{find_program, require};
 use serde_json::{Value, json};
 
 use crate::netns::{Namespace, Net};
@@ -29,27 +29,26 @@ pub struct Browser {
 }
 
 impl Browser {
-    /// Starts a browser. Prints the reason and returns `None` if there can be none here.
+    /// Starts a browser. Returns `None` and reports the test as skipped if a prerequisite is missing.
+    ///
+    /// # Panics
+    /// If the driver cannot be started.
     #[must_use]
     pub fn start() -> Option<Self> {
-        Self::try_start().inspect_err(|why| println!("skipped, as no browser can be started here: {why}")).ok()
-    }
-
-    fn try_start() -> Result<Self, String> {
-        let path = env::var_os("PATH").unwrap_or_default();
-        let chromium = env::split_paths(&path).map(|folder| folder.join("chromium")).find(|file| file.is_file());
-        let chromium = chromium.ok_or("chromium is not installed")?;
+        let chromium = require("chromium", find_program("chromium"))?;
         let packages = "require.resolve('playwright-core'), require.resolve('axe-core')";
-        if !Command::new("node").args(["-e", packages]).output().is_ok_and(|output| output.status.success()) {
-            return Err("node is not installed, or playwright-core and axe-core are not on the NODE_PATH".to_owned());
-        }
-        let net = Net::new(1)?;
+        let found = Command::new("node").args(["-e", packages]).output().ok().filter(|output| output.status.success());
+        require(
+            "playwright",
+            found.ok_or("node is missing, or playwright-core and axe-core are not on the NODE_PATH"),
+        )?;
+        let net = Net::require(1)?;
         let mut command = net.node(0).command("node");
         command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/browser/driver.js"));
         command.arg(chromium).arg(TIMEOUT.as_millis().to_string()).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut driver = command.spawn().map_err(|error| format!("node: {error}"))?;
+        let mut driver = command.spawn().expect("the driver starts");
         let answers = BufReader::new(driver.stdout.take().expect("a pipe"));
-        Ok(Self { driver: RefCell::new((driver, answers)), net })
+        Some(Self { driver: RefCell::new((driver, answers)), net })
     }
 
     /// Returns the browser's network, in which servers for it must be started.

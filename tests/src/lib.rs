@@ -17,4 +17,5 @@ use lictor_test_signals as _;
 
 pub use agent::Agent;
 pub use http::{Answer, Http};
+pub use lictor_test_require::{find_program, require, require_program};
 pub use wait::until;

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 use std::{io, process, thread};
 
+use lictor_test_require::{find_program, require};
 use rustix::fd::AsFd as _;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tempfile::TempDir;
@@ -75,6 +76,13 @@ impl Drop for Line {
 }
 
 impl Net {
+    /// Creates a network as [`new`](Self::new) does. Returns `None` and reports the test as skipped if that is not possible.
+    #[must_use]
+    pub fn require(nodes: usize) -> Option<Self> {
+        require("ip", find_program("ip"))?;
+        require("network-namespaces", Self::new(nodes))
+    }
+
     /// A network of so many, who have the addresses that [`address`](Self::address) tells.
     ///
     /// # Errors
@@ -131,7 +139,7 @@ impl Net {
     /// Lays a line to those who are cut off. What goes over it arrives after `delay`.
     ///
     /// # Errors
-    /// Fails without the device `/dev/net/tun`, or the tools for that: Debian's packages `vde-switch` and `vde-wirefilter`.
+    /// If the device `/dev/net/tun` cannot be opened. The caller must check that `vde_switch` and `wirefilter` are installed.
     pub fn lay_line(&mut self, delay: Duration) -> Result<(), String> {
         File::options()
             .read(true)
@@ -147,9 +155,6 @@ impl Net {
             programs.push(command.spawn().map_err(|error| format!("{command:?}: {error}"))?);
             Ok::<(), String>(())
         };
-        if let Err(error) = Command::new("vde_switch").arg("--version").output() {
-            return Err(format!("vde_switch: {error}"));
-        }
         for side in SIDES {
             let mut command = self.switch.command("vde_switch");
             command.args(["-sock", &socket(side), "-tap", &tap(side)]);

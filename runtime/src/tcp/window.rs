@@ -161,12 +161,10 @@ mod tests {
             }
             // A filter that accepts no packet, as behind a partition.
             let nothing = SockFilter::new((libc::BPF_RET | libc::BPF_K) as u16, 0, 0, 0);
-            match SockRef::from(&reader).attach_filter(&[nothing]) {
-                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                    return println!("skipped, as this kernel lets only root filter a TCP socket: {error}");
-                }
-                attached => attached.unwrap(),
-            }
+            let attached = SockRef::from(&reader).attach_filter(&[nothing]);
+            // Some kernels let only root filter a TCP socket.
+            assert!(attached.as_ref().err().is_none_or(|error| error.kind() == io::ErrorKind::PermissionDenied));
+            let Some(()) = lictor_test_require::require("socket-filters", attached) else { return };
             let end = timeout(UNREAD / 2, send(&mut sender, 100)).await.expect("the connection is still open");
             assert_eq!(end.unwrap_err().kind(), io::ErrorKind::TimedOut);
         };

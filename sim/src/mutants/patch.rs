@@ -66,7 +66,6 @@ fn parse(text: &str) -> Result<(String, Finder), String> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::ErrorKind;
     use std::process::Command;
 
     use super::*;
@@ -98,14 +97,14 @@ mod tests {
 
     #[test]
     fn every_patch_applies() {
+        if !lictor_tests::require_program("git") {
+            return;
+        }
         let simulator = Path::new(env!("CARGO_MANIFEST_DIR"));
         let mut git = Command::new("git");
         git.current_dir(simulator.parent().unwrap()).args(["apply", "--check"]);
         git.args(read_all(&simulator.join("mutants")).unwrap().iter().map(|mutant| &mutant.path));
-        let output = match git.output() {
-            Err(why) if why.kind() == ErrorKind::NotFound => return println!("skipped: there is no git"),
-            output => output.unwrap(),
-        };
+        let output = git.output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
 }

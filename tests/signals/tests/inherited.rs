@@ -3,6 +3,7 @@
 use std::env;
 use std::process::Command;
 
+use lictor_test_require::require;
 use lictor_test_signals as _;
 
 /// Variable that is set when the test runs as its own child.
@@ -25,10 +26,10 @@ fn children_inherit_no_ignored_or_blocked_signals() {
     }
     let mut command = Command::new("sh");
     command.args(["-c", "trap '' HUP INT QUIT TERM USR1; exec \"$@\"", "sh"]);
-    if Command::new("env").args(["--block-signal", "true"]).output().is_ok_and(|output| output.status.success()) {
+    let blocks = Command::new("env").args(["--block-signal", "true"]).output();
+    let blocks = blocks.ok().filter(|output| output.status.success());
+    if require("gnu-env", blocks.ok_or("`env` has no --block-signal, so only ignored signals are tested")).is_some() {
         command.args(["env", "--block-signal=INT,USR2"]);
-    } else {
-        eprintln!("skipped in part: this `env` cannot block signals");
     }
     let output = command.arg(env::current_exe().unwrap()).env(NESTED, "1").output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);

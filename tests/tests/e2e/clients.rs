@@ -4,16 +4,16 @@ use std::process::Command;
 use std::time::Duration;
 
 use lictor_tests::agent::Process;
-use lictor_tests::{Agent, Http, until};
+use lictor_tests::{Agent, Http, require, until};
 use serde_json::json;
 
 /// The time for which a read that should block is watched.
 const A_WHILE: Duration = Duration::from_millis(200);
 
-fn run_script(program: &str, import: [&str; 2], script: &str) {
-    if !Command::new(program).args(import).output().is_ok_and(|output| output.status.success()) {
-        return println!("skipped, as {program} or its client of Consul is not installed");
-    }
+/// Runs a script that uses `library`, a client of Consul, against an agent. `import` are arguments that load the library.
+fn run_script(program: &str, library: &str, import: [&str; 2], script: &str) {
+    let loaded = Command::new(program).args(import).output().ok().filter(|output| output.status.success());
+    let Some(_) = require(library, loaded.ok_or(format!("{program} or the library is not installed"))) else { return };
     let agent = Agent::start(&["-dev", r#"-hcl=acl { enabled = true default_policy = "deny" }"#]);
     agent.wait_for_leader();
     let mut command = Command::new(program);
@@ -25,12 +25,12 @@ fn run_script(program: &str, import: [&str; 2], script: &str) {
 
 #[test]
 fn py_consul_works() {
-    run_script("python3", ["-c", "import consul.api.acl.role"], "py_consul.py");
+    run_script("python3", "py-consul", ["-c", "import consul.api.acl.role"], "py_consul.py");
 }
 
 #[test]
 fn npms_consul_works() {
-    run_script("node", ["-e", "require('consul')"], "npm_consul.js");
+    run_script("node", "npm-consul", ["-e", "require('consul')"], "npm_consul.js");
 }
 
 /// Sends a blocking read, and checks that it waits.

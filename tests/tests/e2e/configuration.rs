@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use lictor_tests::agent::{Signal, server_options};
-use lictor_tests::{Agent, until};
+use lictor_tests::{Agent, require, require_program, until};
 use serde_json::{Value, json};
 
 use crate::operator::run;
@@ -99,19 +99,14 @@ fn systemd_is_told_how_the_agent_is() {
 /// Returns the arguments by which `unshare` makes an agent the first process of a container; `None` if that cannot be done here.
 fn container() -> Option<[&'static str; 4]> {
     let unshare = ["--pid", "--fork", "--kill-child", "--mount-proc"];
-    let is_possible =
-        Command::new("unshare").args(unshare).arg("true").output().is_ok_and(|done| done.status.success());
-    if !is_possible {
-        println!("skipped, as no process can be the first of a container here");
-    }
-    is_possible.then_some(unshare)
+    let tried = Command::new("unshare").args(unshare).arg("true").output().ok().filter(|done| done.status.success());
+    require("pid-namespaces", tried.ok_or("`unshare --pid` is missing or not permitted")).map(|_| unshare)
 }
 
 #[test]
 fn first_process_on_a_terminal_leaves_its_cluster_on_ctrl_c() {
     let Some(unshare) = container() else { return };
-    if Command::new("script").arg("--version").output().is_err() {
-        println!("skipped, as there is no program script, which makes terminals");
+    if !require_program("script") {
         return;
     }
     let (server, directory) = (Agent::dev(), tempfile::tempdir().unwrap());

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use lictor_tests::agent::Signal;
-use lictor_tests::{Agent, until};
+use lictor_tests::{Agent, require, until};
 
 /// A small file system of its own, unmounted when dropped.
 struct SmallDisk(tempfile::TempDir);
@@ -17,13 +17,12 @@ impl SmallDisk {
         let directory = tempfile::tempdir().unwrap();
         let mount =
             Command::new("mount").args(["-t", "tmpfs", "-o", "size=12m", "lictor-test"]).arg(directory.path()).output();
-        match mount {
-            Ok(output) if output.status.success() => Some(Self(directory)),
-            other => {
-                println!("skipped: a small file system cannot be mounted here: {other:?}");
-                None
-            }
-        }
+        let mounted = match mount {
+            Ok(output) if output.status.success() => Ok(Self(directory)),
+            Ok(output) => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
+            Err(error) => Err(error.to_string()),
+        };
+        require("tmpfs-mounts", mounted)
     }
 
     fn path(&self) -> &Path {

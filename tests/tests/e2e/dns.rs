@@ -11,21 +11,8 @@ use std::time::{Duration, Instant};
 use lictor_tests::agent::{Process, Signal};
 use lictor_tests::cluster::{client, joining, leader, server_of, wait_for_voters};
 use lictor_tests::wait::TIMEOUT;
-use lictor_tests::{Agent, until};
+use lictor_tests::{Agent, require, require_program, until};
 use serde_json::json;
-
-/// Returns whether a program is there, and says that a test is skipped without it.
-fn has(program: &str, package: &str) -> bool {
-    let has = Command::new(program).arg("-v").output().is_ok();
-    if !has {
-        println!("skipped: there is no {program} (Debian: apt-get install {package})");
-    }
-    has
-}
-
-pub(crate) fn has_dig() -> bool {
-    has("dig", "bind9-dnsutils")
-}
 
 /// Returns the port on which an agent serves DNS.
 pub(crate) fn port(agent: &Agent) -> String {
@@ -70,7 +57,7 @@ pub(crate) fn register(agent: &Agent, service: &str, number: usize, status: &str
 
 #[test]
 fn names_of_the_cluster_are_answered_on_servers_and_clients() {
-    if !has_dig() {
+    if !require_program("dig") {
         return;
     }
     let directory = tempfile::tempdir().unwrap();
@@ -142,7 +129,7 @@ fn names_of_the_cluster_are_answered_on_servers_and_clients() {
 
 #[test]
 fn other_domains_are_asked_of_recursors() {
-    if !has_dig() {
+    if !require_program("dig") {
         return;
     }
     let other = Agent::start(&["-dev", "-domain=other.example", "-dns-port=0", "-node=far"]);
@@ -179,7 +166,7 @@ fn failing_recursor() -> SocketAddr {
 
 #[test]
 fn other_names_come_with_the_addresses_behind_them() {
-    if !has_dig() {
+    if !require_program("dig") {
         return;
     }
     let other = Agent::start(&["-dev", "-domain=other.example", "-dns-port=0", "-node=far"]);
@@ -213,7 +200,7 @@ fn other_names_come_with_the_addresses_behind_them() {
 
 #[test]
 fn a_datacenter_that_stands_still_does_not_hold_up_failover() {
-    if !has_dig() {
+    if !require_program("dig") {
         return;
     }
     let start = |number: usize| {
@@ -408,7 +395,7 @@ fn ordinary_questions_do_not_wait_behind_long_answers() {
 
 #[test]
 fn names_are_answered_while_there_is_no_leader() {
-    if !has_dig() {
+    if !require_program("dig") {
         return;
     }
     let directory = tempfile::tempdir().unwrap();
@@ -453,13 +440,12 @@ fn dnsmasq(agent: &Agent) -> Option<(Process, String)> {
         }
         println!("dnsmasq does not answer: {}", process.output());
     }
-    println!("skipped: dnsmasq does not run here");
-    None
+    require("dnsmasq-privileges", Err("dnsmasq is installed, but does not start on this machine"))
 }
 
 #[test]
 fn dnsmasq_passes_questions_on_to_the_agent() {
-    if !has_dig() || !has("dnsmasq", "dnsmasq-base") {
+    if !require_program("dig") || !require_program("dnsmasq") {
         return;
     }
     let agent = Agent::start(&["-dev", "-dns-port=0"]);

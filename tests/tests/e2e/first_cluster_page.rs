@@ -2,16 +2,16 @@
 
 use std::net::TcpListener;
 
-use lictor_tests::until;
+use lictor_tests::{require_program, until};
 
-use super::start_page::{Shell, is_missing};
+use super::start_page::Shell;
 
 const PAGE: &str = include_str!("../../../docs/guide/first-cluster.md");
 
 #[test]
 fn commands_of_the_page_make_a_secured_cluster() {
-    if let Some(tool) = ["curl", "dig", "python3"].into_iter().find(|tool| is_missing(tool)) {
-        return println!("skipped, as there is no {tool}");
+    if !["curl", "dig", "python3"].into_iter().all(require_program) {
+        return;
     }
     // The page has fixed ports. They are free on addresses that are named after a port which this test holds.
     let held = TcpListener::bind("127.0.0.1:0").unwrap();

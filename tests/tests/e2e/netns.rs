@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use lictor_tests::cluster::{client, server_of, status, wait_for_voters};
 use lictor_tests::netns::Net;
 use lictor_tests::wait::until_within;
-use lictor_tests::{Agent, until};
+use lictor_tests::{Agent, require, require_program, until};
 
 /// Under loss everything may take its time.
 const LONG: Duration = Duration::from_secs(90);
@@ -26,13 +26,7 @@ struct Agents {
 impl Agents {
     /// Starts so many agents; nothing if there can be no network for them here, which is told.
     fn start(number: usize, directory: &Path) -> Option<Self> {
-        let net = match Net::new(number) {
-            Ok(net) => net,
-            Err(why) => {
-                println!("skipped, as networks cannot be made here: {why}");
-                return None;
-            }
-        };
+        let net = Net::require(number)?;
         // Ports as they are by default: each agent has a machine of its own, as it were.
         let names: Vec<_> = (0..number).map(|n| if n < 3 { format!("s{n}") } else { format!("c{n}") }).collect();
         let mut all = Vec::new();
@@ -79,9 +73,7 @@ fn a_network_that_loses_a_fifth_makes_nobody_fail() {
     const AT_LEAST: Duration = Duration::from_secs(15);
     let directory = tempfile::tempdir().unwrap();
     let Some(agents) = Agents::start(5, directory.path()) else { return };
-    if let Err(why) = agents.net.lose(20) {
-        return println!("skipped, as this kernel loses nothing: {why}");
-    }
+    let Some(()) = require("packet-loss", agents.net.lose(20)) else { return };
     a_fifth_gets_lost(&agents.net);
     // Each member is probed about once a second: enough of them for what is lost to show.
     let (start, mut written, mut slowest) = (Instant::now(), 0, Duration::ZERO);
@@ -160,13 +152,11 @@ fn a_cluster_that_fell_apart_comes_together_again() {
 #[test]
 fn datacenters_far_apart_work_together_and_survive_a_cut() {
     const ONE_WAY: Duration = Duration::from_millis(50);
-    let mut net = match Net::new(8) {
-        Ok(net) => net,
-        Err(why) => return println!("skipped, as networks cannot be made here: {why}"),
-    };
-    if let Err(why) = net.lay_line(ONE_WAY) {
-        return println!("skipped, as there is no slow line: {why}");
+    if !require_program("vde_switch") || !require_program("wirefilter") {
+        return;
     }
+    let Some(mut net) = Net::require(8) else { return };
+    let Some(()) = require("tap-devices", net.lay_line(ONE_WAY)) else { return };
     net.cut_off(&[4, 5, 6, 7]);
     let directory = tempfile::tempdir().unwrap();
     let agents: Vec<Agent> = (0..8)

@@ -4,12 +4,12 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use lictor_tests::{Agent, binary, until};
+use lictor_tests::{Agent, binary, require_program, until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::acl::{ROOT, ask, wait_for_tokens};
-use super::dns::{dig, has_dig, port, register};
+use super::dns::{dig, port, register};
 
 /// An agent in development mode with one configuration file.
 struct Configured {
@@ -61,7 +61,7 @@ fn reload_changes_tokens_and_names_what_needs_a_restart() {
 
 #[test]
 fn reload_changes_dns_settings_but_not_the_domain() {
-    if !has_dig() {
+    if !require_program("dig") {
         return;
     }
     let (running, other) =

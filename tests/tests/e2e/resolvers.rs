@@ -3,11 +3,10 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Stdio};
 
 use lictor_tests::agent::Process;
 use lictor_tests::netns::{Namespace, Net};
-use lictor_tests::{Agent, until};
+use lictor_tests::{Agent, require_program, until};
 use serde_json::json;
 
 use super::dns::register;
@@ -28,15 +27,6 @@ const NAMES: [(&str, &str); 9] = [
     ("0a010002.addr.dc1.consul", "10.1.0.2"),
     ("web.service.svc.example", "10.1.0.2"),
 ];
-
-/// Returns whether a program is there. An argument must have it end at once.
-fn has(program: &str, argument: &str) -> bool {
-    let started = Command::new(program).arg(argument).stdin(Stdio::null()).output();
-    if started.is_err() {
-        println!("without {program}, which is not here");
-    }
-    started.is_ok()
-}
 
 /// Starts unbound as docs/guide/dns.md configures it, and as strict as it can be.
 fn unbound(namespace: &Namespace, directory: &Path) -> Process {
@@ -109,11 +99,8 @@ fn looked_up(namespace: &Namespace, directory: &Path, name: &str) -> String {
 
 #[test]
 fn programs_find_names_by_any_resolver() {
-    let net = match Net::new(1) {
-        Ok(net) => net,
-        Err(why) => return println!("skipped, as networks cannot be made here: {why}"),
-    };
-    if !has("dig", "-v") {
+    let Some(net) = Net::require(1) else { return };
+    if !require_program("dig") {
         return;
     }
     let (namespace, directory) = (net.node(0), tempfile::tempdir().unwrap());
@@ -131,15 +118,15 @@ fn programs_find_names_by_any_resolver() {
 
     let mut resolvers = Vec::new();
     let mut processes = Vec::new();
-    if has("unbound", "-h") {
+    if require_program("unbound") {
         processes.push(unbound(namespace, directory.path()));
         resolvers.push(UNBOUND.to_owned());
     }
-    if has("named", "-v") {
+    if require_program("named") {
         processes.push(bind(namespace, directory.path()));
         resolvers.push(Net::address(0));
     }
-    if has("dnsmasq", "-v") {
+    if require_program("dnsmasq") {
         processes.push(dnsmasq(namespace));
         resolvers.push(DNSMASQ.to_owned());
     }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use lictor_tests::agent::Process;
-use lictor_tests::{binary, until};
+use lictor_tests::{binary, require_program, until};
 
 const PAGE: &str = include_str!("../../../docs/guide/security.md");
 
@@ -64,8 +64,7 @@ fn commands_of_the_security_page_work_with_its_configuration() {
         let (curl, commands): (Vec<_>, Vec<_>) = script.lines().partition(|line| line.starts_with("curl "));
         assert_eq!(run(&commands.join("\n"), directory.path()).matches("alive").count(), 2);
         assert_eq!(curl.len(), 1);
-        if Command::new("curl").arg("--version").output().is_err() {
-            println!("skipped, as curl is not installed: {}", curl[0]);
+        if !require_program("curl") {
             continue;
         }
         let mut lines = commands.clone();

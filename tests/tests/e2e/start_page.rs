@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use lictor_tests::agent::Signal;
-use lictor_tests::{Agent, binary, until};
+use lictor_tests::{Agent, binary, require_program, until};
 use rustix::process::{Pid, kill_process_group};
 
 const PAGE: &str = include_str!("../../../docs/start.md");
@@ -89,10 +89,6 @@ fn sorted(text: &str) -> Vec<&str> {
     lines
 }
 
-pub(super) fn is_missing(tool: &str) -> bool {
-    !Command::new("sh").args(["-c", &format!("command -v {tool}")]).output().unwrap().status.success()
-}
-
 #[test]
 fn commands_of_the_first_page_print_what_it_says() {
     let directory = tempfile::tempdir().unwrap();
@@ -110,16 +106,15 @@ fn commands_of_the_first_page_print_what_it_says() {
 
     let mut shell = Shell::start(directory.path());
     shell.run(&format!("export CONSUL_HTTP_ADDR={}", agent.address()));
-    let missing: Vec<&str> = TOOLS.into_iter().filter(|tool| is_missing(tool)).collect();
+    let missing: Vec<&str> = TOOLS.into_iter().filter(|tool| !require_program(tool)).collect();
     for section in page.split("\n## ").skip(1) {
         for (command, promise) in steps(section) {
             let is_question = command.starts_with("dig ") || command.starts_with("curl -s ") && !command.contains("-X");
-            if let Some(tool) = missing.iter().find(|tool| command.contains(**tool)) {
-                println!("skipped, as there is no {tool}: {command}");
+            if missing.iter().any(|tool| command.contains(tool)) {
                 if is_question {
                     continue;
                 }
-                println!("skipped, as it builds on that: the rest of the section");
+                // The rest of the section depends on this command.
                 break;
             }
             let mut from = shell.run(&command);

@@ -16,7 +16,7 @@ use lictor_tests::agent::{Process, Signal};
 use lictor_tests::client::Client;
 use lictor_tests::cluster::{client, server_of};
 use lictor_tests::load::{Background, Load, Written};
-use lictor_tests::{Agent, Answer, binary, until};
+use lictor_tests::{Agent, Answer, binary, require, until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -112,7 +112,7 @@ impl Cluster {
     /// Starts a cluster of the released build. `None` if there is none.
     fn start(release: Release, first: u8) -> Option<Self> {
         let directory = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder can be made");
-        let released = unpack(release, directory.path()).map_err(|why| println!("not run: {why}")).ok()?;
+        let released = require("released-binaries", unpack(release, directory.path()))?;
         // It may have to be built first, and the clients do not wait for that.
         binary::lictor();
         let (agents, step, restarted) = (Vec::new(), Arc::default(), Vec::new());

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use lictor_tests::agent::{Agent, Signal};
 use lictor_tests::cluster::{client, server_of, wait_for_members};
+use lictor_tests::require_program;
 use lictor_tests::wait::until;
 use serde_json::json;
 
@@ -224,8 +225,7 @@ fn commands_of_the_datacenters_page_work() {
     until("both datacenters are known", || {
         agents.iter().all(|agent| agent.get("/v1/catalog/datacenters").text().contains(',')).then_some(())
     });
-    if Command::new("curl").arg("--version").output().is_err() {
-        println!("skipped, as curl is not installed: the requests of docs/guide/datacenters.md");
+    if !require_program("curl") {
         return;
     }
     let session = block("console");

@@ -1,0 +1,62 @@
+//! Skips a test visibly if the machine lacks a program, a privilege or a file that the test needs.
+//!
+//! Every prerequisite has a one-word name. For a program, that is the name of its executable. A script that has installed
+//! prerequisites lists their names in the environment variable `LICTOR_TEST_PROVIDED`, separated by spaces. A test that
+//! misses one of those fails instead of skipping.
+//!
+//! ```
+//! use lictor_test_require::{require, require_program};
+//!
+//! if !require_program("sh") {
+//!     return;
+//! }
+//! let Some(full_disk) = require("/dev/full", std::fs::File::open("/dev/full")) else { return };
+//! ```
+
+use std::fmt::Display;
+use std::io::{self, Write as _};
+use std::path::PathBuf;
+use std::{env, thread};
+
+/// Returns the value of `attempt`, which tried to obtain the prerequisite `name`. If the attempt failed, prints a `SKIPPED`
+/// line with the name of the test and the error, and returns `None`.
+///
+/// # Panics
+/// If the attempt failed although `LICTOR_TEST_PROVIDED` lists `name`.
+#[must_use]
+#[track_caller]
+pub fn require<T>(name: &str, attempt: Result<T, impl Display>) -> Option<T> {
+    let error = match attempt {
+        Ok(value) => return Some(value),
+        Err(error) => error,
+    };
+    let provided = env::var("LICTOR_TEST_PROVIDED").unwrap_or_default();
+    assert!(
+        !provided.split_whitespace().any(|provided| provided == name),
+        "{name} is listed in LICTOR_TEST_PROVIDED, but is not available: {error}"
+    );
+    // The test harness names each thread after its test.
+    let test = thread::current();
+    let reason = error.to_string().trim().replace('\n', " ");
+    let line = format!("SKIPPED {}: needs {name}: {reason}\n", test.name().unwrap_or("a test"));
+    // The harness captures `eprintln!` and discards the output of a passing test, but does not capture direct writes.
+    let _ = io::stderr().write_all(line.as_bytes());
+    None
+}
+
+/// Returns whether `program` is on the `PATH`. A missing program is reported as by [`require`].
+#[must_use]
+#[track_caller]
+pub fn require_program(program: &str) -> bool {
+    require(program, find_program(program)).is_some()
+}
+
+/// Looks `program` up on the `PATH`.
+///
+/// # Errors
+/// If no directory of the `PATH` contains the program.
+pub fn find_program(program: &str) -> Result<PathBuf, &'static str> {
+    let path = env::var_os("PATH").unwrap_or_default();
+    let mut files = env::split_paths(&path).map(|directory| directory.join(program));
+    files.find(|file| file.is_file()).ok_or("the program is not on the PATH")
+}
