@@ -61,6 +61,7 @@
 //! | text for people | |
 //! |---|---|
 //! | [`log_text`] | redaction and truncation of log lines |
+//! | [`spelling`] | suggestions for misspelled words |
 //! | [`text_file`] | decoding of files that people save |
 //!
 //! Consensus ([`raft`]) and membership ([`gossip`]) are crates of their own, as are the basic types
@@ -77,6 +78,7 @@ pub mod notice;
 mod peers;
 mod rules;
 mod services;
+pub mod spelling;
 mod state;
 pub mod text_file;
 

@@ -6,7 +6,7 @@
 //! The cache makes no decision about access by itself. The agent resolves the caller's token for every lookup, as for any other call,
 //! and an entry is valid only for the permissions that it was fetched with.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -104,8 +104,8 @@ struct Entry {
     used: Instant,
     /// The calls that wait for the next answer.
     waiting: Vec<(Ticket, Freshness)>,
-    /// The calls that wait for a newer index.
-    blocked: BTreeSet<Ticket>,
+    /// The calls that wait for a change, each with an index at which its client's result was current.
+    blocked: BTreeMap<Ticket, Index>,
 }
 
 /// The copy of an answer.
@@ -123,6 +123,16 @@ struct Kept {
 impl Kept {
     fn age(&self, now: Instant) -> Duration {
         self.confirmed.map_or(Duration::ZERO, |at| now.since(at))
+    }
+
+    /// Returns whether a response differs from the copy in its metadata at most.
+    fn has_same_result(&self, response: &Response) -> bool {
+        match (&*self.response, response) {
+            (Response::HealthOf(old), Response::HealthOf(new)) => old.value == new.value,
+            (Response::Instances(old), Response::Instances(new)) => old.value == new.value,
+            (Response::ServiceNames(old), Response::ServiceNames(new)) => old.value == new.value,
+            _ => false,
+        }
     }
 
     fn hit(&self, now: Instant) -> Outcome {
@@ -151,7 +161,7 @@ impl Entry {
     /// Takes out all calls, each with the same outcome.
     fn release(&mut self, outcome: impl Fn() -> Outcome) -> Vec<(Ticket, Outcome)> {
         let waiting = self.waiting.drain(..).map(|(ticket, _)| ticket);
-        waiting.chain(std::mem::take(&mut self.blocked)).map(|ticket| (ticket, outcome())).collect()
+        waiting.chain(std::mem::take(&mut self.blocked).into_keys()).map(|ticket| (ticket, outcome())).collect()
     }
 }
 
@@ -184,7 +194,7 @@ impl ReadCache {
         let is_followed = entry.copy.as_ref().is_some_and(|copy| !copy.was_idle);
         let outcome = match &entry.copy {
             copy if blocks && copy.as_ref().is_none_or(|copy| copy.index <= known) => {
-                entry.blocked.insert(ticket);
+                entry.blocked.insert(ticket, known);
                 Outcome::Block
             }
             Some(copy) if is_followed && freshness.max_age.is_none_or(|limit| copy.age(now) < limit) => copy.hit(now),
@@ -217,7 +227,7 @@ impl ReadCache {
             has_new_rules: false,
             used: cx.now,
             waiting: Vec::new(),
-            blocked: BTreeSet::new(),
+            blocked: BTreeMap::new(),
         };
         entry.ask(cx, self.last_id, Index(0));
         self.ids.insert(key, self.last_id);
@@ -270,6 +280,8 @@ impl ReadCache {
     }
 
     fn handle_answer(&mut self, cx: &mut Context, id: u64, mut response: Response) -> Vec<(Ticket, Outcome)> {
+        let before = self.entries.get(&id).and_then(|entry| entry.copy.as_ref());
+        let unchanged_since = before.filter(|copy| copy.has_same_result(&response)).map(|copy| copy.index);
         self.drop_copy(id);
         let Some(key_bytes) = self.entries.get(&id).map(|entry| entry.key.len()) else { return Vec::new() };
         let bytes = wire::size(&response) + 2 * key_bytes;
@@ -281,11 +293,15 @@ impl ReadCache {
         let entry = self.entries.get_mut(&id).expect("only entries with a copy are evicted");
         let mut outcomes: Vec<_> = entry.waiting.drain(..).map(|(ticket, _)| (ticket, miss())).collect();
         let has_new_rules = std::mem::take(&mut entry.has_new_rules);
+        // A change that the filter hides moves the index too. Clients that hold this very result stay blocked.
+        let is_current = |_: &Ticket, known: &mut Index| has_room && !has_new_rules && unchanged_since == Some(*known);
+        let current: Vec<_> = entry.blocked.extract_if(.., is_current).map(|(ticket, _)| (ticket, index)).collect();
         outcomes.extend(entry.release(|| match (has_new_rules, has_room) {
             (true, _) => miss(),
             (false, true) => Outcome::Block,
             (false, false) => Outcome::Bypass,
         }));
+        entry.blocked.extend(current);
         if !has_room {
             self.remove(id);
             return outcomes;

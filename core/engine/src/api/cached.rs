@@ -74,8 +74,9 @@ pub(crate) enum Refresh {
 impl Refresh {
     /// Returns how the copy for a request is refreshed; `None` if the request is not cached.
     pub(crate) const fn of(request: &super::Request) -> Option<Self> {
-        use super::Request::{Catalog, Health, Prepared};
+        use super::Request::{Catalog, Health, Prepared, Refined};
         match request {
+            Refined(refined) => Self::of(&refined.request),
             Health(health::Request::Service { .. })
             | Catalog(catalog::Request::Service { .. } | catalog::Request::Services { .. }) => Some(Self::Watch),
             Catalog(catalog::Request::Datacenters) | Prepared(prepared::Request::Execute { .. }) => Some(Self::Poll),

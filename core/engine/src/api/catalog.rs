@@ -247,3 +247,23 @@ pub struct NodeServices {
     /// The services on the node, by ID.
     pub services: Vec<Arc<Service>>,
 }
+
+impl Check {
+    /// Returns Consul's name for the type of the check. For a check that an external program runs, its definition determines the type.
+    #[must_use]
+    pub fn type_name(&self) -> &str {
+        match self.definition.as_deref().filter(|_| self.kind.is_empty()) {
+            Some(definition) if !definition.http.is_empty() => "http",
+            Some(definition) if !definition.tcp.is_empty() => "tcp",
+            Some(definition) if !definition.grpc.is_empty() => "grpc",
+            _ => &self.kind,
+        }
+    }
+
+    /// Returns the tags of the check's service. A check that is returned together with its `service` does not repeat them.
+    #[must_use]
+    pub fn tags_of_service<'a>(&'a self, service: Option<&'a Service>) -> &'a [String] {
+        let tags = service.filter(|_| !self.service_id.is_empty()).and_then(|service| service.tags.as_deref());
+        tags.unwrap_or(&self.service_tags)
+    }
+}

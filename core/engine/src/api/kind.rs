@@ -39,9 +39,9 @@ pub(crate) enum Source {
     Cluster,
 }
 
-/// Classifies a request, by shared or by mutable reference.
+/// Classifies a request, by shared or by mutable reference. `$inner` is the method that classifies a wrapped request.
 macro_rules! kind_of {
-    ($request:expr) => {{
+    ($request:expr, $inner:ident) => {{
         use super::acl::{Permission, Request as Acl};
         use super::catalog::Request as Catalog;
         use super::coordinate::Request as Coordinate;
@@ -57,6 +57,7 @@ macro_rules! kind_of {
             Request::Agent(_) | Request::Exec(_) | Request::Cached(_) | Request::Event(Event::List { .. }) => {
                 Kind::Local
             }
+            Request::Refined(refined) => refined.request.$inner(),
             Request::Event(Event::Fire(_)) => Kind::Fire,
             Request::Status(_) | Request::Keyring(_) => Kind::AnyServer,
             Request::Kv(request) => match request {
@@ -131,7 +132,11 @@ macro_rules! kind_of {
 impl Request {
     /// Returns the kind of the request.
     pub(crate) fn kind(&self) -> Kind<&ReadOptions> {
-        kind_of!(self)
+        kind_of!(self, kind)
+    }
+
+    fn kind_mut(&mut self) -> Kind<&mut ReadOptions> {
+        kind_of!(self, kind_mut)
     }
 
     /// Returns the read options; `None` unless the request reads replicated data.
@@ -142,7 +147,7 @@ impl Request {
 
     /// Returns the read options for changing; `None` unless the request reads replicated data.
     pub fn read_options_mut(&mut self) -> Option<&mut ReadOptions> {
-        if let Kind::Read(_, read) = kind_of!(self) { Some(read) } else { None }
+        if let Kind::Read(_, read) = self.kind_mut() { Some(read) } else { None }
     }
 
     /// Returns whether the request is a blocking query.

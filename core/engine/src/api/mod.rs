@@ -11,12 +11,14 @@ pub mod catalog;
 pub mod coordinate;
 pub mod event;
 pub mod exec;
+pub mod filter;
 pub mod health;
 pub mod keyring;
 mod kind;
 pub mod kv;
 pub mod operator;
 pub mod prepared;
+pub mod refined;
 mod service;
 pub mod session;
 pub mod snapshot;
@@ -90,6 +92,8 @@ pub enum Request {
     Keyring(keyring::Request),
     /// A read that the receiving agent may answer from its cache.
     Cached(Box<cached::Request>),
+    /// A read with a filter or a bound on staleness.
+    Refined(Box<refined::Request>),
 }
 
 /// Implements the conversion of each subject's requests into [`Request`].
@@ -122,10 +126,47 @@ requests_of! {
 }
 
 impl Request {
+    /// Returns the read inside a cached or refined request, and any other request as it is.
+    #[must_use]
+    pub fn unwrapped(&self) -> &Self {
+        match self {
+            Self::Cached(cached) => cached.request.unwrapped(),
+            Self::Refined(refined) => refined.request.unwrapped(),
+            request => request,
+        }
+    }
+
+    /// Returns the same as [`unwrapped`](Self::unwrapped), for changing.
+    pub fn unwrapped_mut(&mut self) -> &mut Self {
+        match self {
+            Self::Cached(cached) => cached.request.unwrapped_mut(),
+            Self::Refined(refined) => refined.request.unwrapped_mut(),
+            request => request,
+        }
+    }
+
+    /// Returns whether a read selects only some of the rows whose changes wake it (`?passing`, `?tag`, `?node-meta`).
+    pub(crate) fn selects_rows(&self) -> bool {
+        match self {
+            Self::Health(
+                health::Request::Service { passing: true, .. } | health::Request::Service { tag: Some(_), .. },
+            )
+            | Self::Catalog(catalog::Request::Service { tag: Some(_), .. }) => true,
+            Self::Catalog(catalog::Request::Services { node_meta, .. }) => !node_meta.is_empty(),
+            Self::Catalog(catalog::Request::Nodes { filter, .. } | catalog::Request::Service { filter, .. })
+            | Self::Health(
+                health::Request::Checks { filter, .. }
+                | health::Request::Service { filter, .. }
+                | health::Request::State { filter, .. },
+            ) => !filter.node_meta.is_empty(),
+            _ => false,
+        }
+    }
+
     /// Returns whether the request sorts its results by distance from the receiving agent ([`catalog::THIS_AGENT`]).
     #[must_use]
     pub fn is_near_this_agent(&self) -> bool {
-        match self {
+        match self.unwrapped() {
             Self::Catalog(catalog::Request::Nodes { filter, .. } | catalog::Request::Service { filter, .. })
             | Self::Health(
                 health::Request::Checks { filter, .. }
@@ -139,20 +180,17 @@ impl Request {
     /// Returns whether the request refers to the receiving agent without naming it.
     #[must_use]
     pub fn means_this_agent(&self) -> bool {
-        match self {
+        match self.unwrapped() {
             Self::Session(session::Request::Create(session)) => session.node.is_none(),
             Self::Prepared(prepared::Request::Execute { .. } | prepared::Request::Explain { .. }) => true,
-            Self::Cached(cached) => cached.request.means_this_agent(),
             _ => self.is_near_this_agent(),
         }
     }
 
     /// Fills in the address of the client where the request may refer to it ([`prepared::THIS_CLIENT`]).
     pub fn name_client(&mut self, address: IpAddr) {
-        match self {
-            Self::Prepared(prepared::Request::Execute { client, .. }) => *client = Some(address),
-            Self::Cached(cached) => cached.request.name_client(address),
-            _ => {}
+        if let Self::Prepared(prepared::Request::Execute { client, .. }) = self.unwrapped_mut() {
+            *client = Some(address);
         }
     }
 
@@ -161,7 +199,7 @@ impl Request {
         if !self.means_this_agent() {
             return;
         }
-        match self {
+        match self.unwrapped_mut() {
             Self::Session(session::Request::Create(session)) => session.node = Some(name.to_owned()),
             Self::Prepared(prepared::Request::Execute { agent, .. } | prepared::Request::Explain { agent, .. }) => {
                 name.clone_into(agent);
@@ -172,7 +210,6 @@ impl Request {
                 | health::Request::Service { filter, .. }
                 | health::Request::State { filter, .. },
             ) => filter.near = Some(name.to_owned()),
-            Self::Cached(cached) => cached.request.name_this_agent(name),
             _ => {}
         }
     }
@@ -333,6 +370,8 @@ pub enum Response {
     AclChanges(Read<Box<acl::Page>>),
     /// [`cached::Request`].
     Cached(cached::Answer),
+    /// [`refined::Request`]: the leader's response, because that of another server was too stale.
+    Refetched(Box<Response>),
     /// [`snapshot::Request::Save`] from a client of this very agent. The variant cannot be sent, and stands last: a
     /// skipped variant would shift the numbers of those behind it.
     #[serde(skip)]

@@ -2,3 +2,4 @@
 
 pub mod acl;
 pub mod hcl;
+pub mod pattern;

@@ -12,6 +12,7 @@ use read::{Evaluation, IfUnchanged, Reader};
 
 use crate::api::acl::Token;
 use crate::api::agent::AgentInfo;
+use crate::api::refined::Refinement;
 use crate::api::{
     Call, Consistency, Error, LONG, Read, ReadMeta, Reply, Request, Response, acl, agent, kv, operator, snapshot,
     status,
@@ -127,6 +128,7 @@ impl View {
         match &call.request {
             // A client agent can only answer for itself.
             request if !self.config.server && !matches!(request, Request::Agent(_)) => None,
+            Request::Refined(_) => self.answer_refined(now, call.clone()),
             Request::Status(_) if call.datacenter.as_ref().is_some_and(|name| *name != self.config.datacenter) => None,
             // The engine fills in the caller's token.
             Request::Acl(acl::Request::Query { query: acl::Query::Own(id), .. }) if id.is_empty() => None,
@@ -146,6 +148,13 @@ impl View {
         }
     }
 
+    /// Answers a refined read. If this server is too stale for it, the engine asks the leader.
+    fn answer_refined(&self, now: Instant, mut call: Call) -> Option<Reply> {
+        let refinement = Refinement::take(&mut call, &self.config.datacenter)?;
+        let mut reply = self.answer(now, &call)?;
+        (!refinement.is_too_stale(&mut reply)).then(|| refinement.finish(reply))
+    }
+
     /// Returns whether [`answer`](Self::answer) goes through so much data that a thread which serves others, too, should not
     /// wait for it.
     #[must_use]
@@ -155,6 +164,11 @@ impl View {
                 self.store.has_rows(prefix, LONG)
             }
             Request::Operator(operator::Request::Usage { .. }) => true,
+            // An expression may run several regular expressions over each row.
+            Request::Refined(refined) => {
+                refined.criteria().is_some_and(|criteria| !criteria.expression.is_empty())
+                    || self.takes_long(&refined.request)
+            }
             // A row of the catalog takes several look-ups.
             request => StoreQuery::of(request).is_some_and(|query| self.store.goes_through(query, LONG / 8)),
         }
@@ -199,7 +213,7 @@ impl View {
             request.to_mut().name_this_agent(&self.config.name);
         }
         let fetch = |query: StoreQuery<'_>| self.store.read(query);
-        let reader = Reader { authority: &authority, secret: token.unwrap_or(acl::ANONYMOUS) };
+        let reader = Reader { authority: &authority, secret: token.unwrap_or(acl::ANONYMOUS), refinement: None };
         match read::evaluate(&self.store, reader, &request, self.read_meta(now), IfUnchanged::Defer, fetch) {
             Evaluation::Answer(Err(Error::Lacks { .. })) => None,
             Evaluation::Answer(reply) => Some(reply),

@@ -97,6 +97,7 @@ impl Shown {
             }
             Response::Keyrings(_) => self.read("keyring", ""),
             Response::Cached(answer) => self.add(&answer.response, context),
+            Response::Refetched(response) => self.add(response, context),
             Response::Snapshot(_)
             | Response::SnapshotPiece(_)
             | Response::TokenSet { .. }
@@ -282,6 +283,7 @@ fn action(request: &Request, response: &Response, agent: &str) -> Option<Need> {
         | Request::Session(_)
         | Request::Txn(_)
         | Request::Cached(_)
+        | Request::Refined(_)
         | Request::Prepared(_) => None,
     }
 }

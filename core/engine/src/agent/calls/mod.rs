@@ -45,7 +45,8 @@ use tokens::KnownTokens;
 use super::action::Served;
 use crate::acl::Authority;
 use crate::api::event::Event;
-use crate::api::{Call, Error, Reply};
+use crate::api::refined::Refinement;
+use crate::api::{Call, Error, ReadOptions, Reply};
 use crate::authorize;
 use crate::error::Busy;
 use crate::id::{CallId, Index, InternalCallId, PeerId, Round, Term, Ticket};
@@ -120,6 +121,8 @@ pub(super) enum Stage {
     Authorizing(String),
     /// For the file that may allow another bootstrap of access control.
     ReadingReset,
+    /// For the agent to start it again as a read from the leader, because its first answer was too stale.
+    TooStale,
 }
 
 /// An open call.
@@ -127,6 +130,8 @@ pub(super) enum Stage {
 pub(super) struct OpenCall {
     pub(super) caller: Caller,
     pub(super) call: Call,
+    /// The filter and the bound on staleness, if the call came as a refined request.
+    pub(super) refinement: Option<Box<Refinement>>,
     pub(super) stage: Stage,
     /// The time at which the call arrived.
     pub(super) opened: Instant,
@@ -134,7 +139,7 @@ pub(super) struct OpenCall {
     pub(super) leader_deadline: Instant,
     /// The end of a blocking query's wait, drawn once.
     pub(super) block_until: Option<Instant>,
-    /// A hash of the filtered result on which it blocked; `None` if its caller may read everything.
+    /// A hash of the filtered result on which it blocked; `None` if neither a token nor a filter hides anything.
     pub(super) seen: Option<u64>,
     /// Whether a blocked call must be evaluated again whatever the store's indexes say: its permissions have changed, or an event or a
     /// cached answer has arrived.
@@ -207,6 +212,7 @@ impl Calls {
         &mut self,
         caller: Caller,
         call: Call,
+        refinement: Option<Box<Refinement>>,
         (opened, leader_deadline): (Instant, Instant),
         asked_in: Option<Term>,
     ) -> Ticket {
@@ -216,6 +222,7 @@ impl Calls {
         let open = OpenCall {
             caller,
             call,
+            refinement,
             stage: Stage::Held,
             opened,
             leader_deadline,
@@ -416,15 +423,35 @@ impl Calls {
         Some(open)
     }
 
-    /// Answers a call and closes it. A reply about this agent is filtered by the caller's permissions.
+    /// Answers a call and closes it. A reply about this agent is filtered by the caller's permissions, and any reply by the caller's filter.
+    /// If the reply is too stale for the caller, the call stays open and goes to the leader instead.
     pub(super) fn reply(&mut self, ticket: Ticket, mut reply: Reply) {
+        if self.refetch_if_too_stale(ticket, &mut reply) {
+            return;
+        }
         if let Some(open) = self.close(ticket) {
             if let (Some(authority), Ok(response)) = (&open.authority, &mut reply) {
                 authorize::filter_local(authority, response);
             }
             self.activity.note_reply(&open, &reply);
+            if let Some(refinement) = &open.refinement {
+                reply = refinement.finish(reply);
+            }
             self.replies.push((open.caller, reply));
         }
+    }
+
+    /// Turns a call into a read from the leader if its reply exceeds `?max_stale`. Returns whether it did.
+    fn refetch_if_too_stale(&mut self, ticket: Ticket, reply: &mut Reply) -> bool {
+        let Some(open) = self.open.get_mut(&ticket) else { return false };
+        let Some(refinement) = open.refinement.as_mut().filter(|it| it.is_too_stale(reply)) else { return false };
+        lictor_base::reached!("a stale answer is too old, so the leader is asked");
+        refinement.is_refetched = true;
+        open.call.request.read_options_mut().into_iter().for_each(|read| *read = ReadOptions::default());
+        (open.block_until, open.seen) = (None, None);
+        self.watches.remove(ticket);
+        self.enter(ticket, Stage::TooStale, Some(Instant::ZERO));
+        true
     }
 
     /// Answers a caller whose call was never opened.

@@ -6,6 +6,7 @@ use crate::agent::Agent;
 use crate::agent::calls::activity::Activity;
 use crate::agent::calls::target::Target;
 use crate::agent::calls::{Caller, OpenCall, Stage, limits};
+use crate::api::refined::Refinement;
 use crate::api::{Call, Consistency, Error, Kind, Reply, Request, Source};
 use crate::authorize;
 use crate::error::Busy;
@@ -61,6 +62,7 @@ impl Agent {
             // Names of datacenters are lower case in every configuration.
             datacenter.make_ascii_lowercase();
         }
+        let refinement = Refinement::take(&mut call, &self.cx.config.datacenter);
         if let Request::Cached(cached) = &mut call.request {
             cached.datacenter = call.datacenter.take().filter(|name| *name != self.cx.config.datacenter);
         }
@@ -81,7 +83,7 @@ impl Agent {
             return self.calls.reply_to(caller, Err(busy));
         }
         let deadline = self.leader_deadline();
-        let ticket = self.calls.open(caller, call, (self.cx.now, deadline), asked_in);
+        let ticket = self.calls.open(caller, call, refinement, (self.cx.now, deadline), asked_in);
         self.advance(ticket);
     }
 

@@ -5,6 +5,7 @@ use crate::acl::Authority;
 use crate::agent::Agent;
 use crate::agent::cache::{Lookup, Outcome};
 use crate::agent::calls::Stage;
+use crate::api::refined::Refinement;
 use crate::api::{Call, Error, Request};
 use crate::authorize;
 use crate::id::Ticket;
@@ -56,6 +57,7 @@ impl Agent {
                 let Some(open) = self.calls.get_mut(ticket) else { return false };
                 let Request::Cached(cached) = &open.call.request else { return false };
                 (open.call.datacenter, open.call.request) = (cached.datacenter.clone(), cached.request.clone());
+                open.refinement = Refinement::take(&mut open.call, &self.cx.config.datacenter);
                 open.is_outdated = false;
                 return true;
             }

@@ -53,6 +53,10 @@ impl Agent {
             read.wait = Some(until.since(self.cx.now));
         }
         call.request.fit(self.cx.reads(attempt.to));
+        // An older server returns every record and wakes for each change. This agent filters the reply in any case.
+        if let Some(refinement) = open.refinement.as_ref().filter(|_| self.cx.reads(attempt.to) >= Protocol::V10) {
+            refinement.add_filter_to(&mut call.request);
+        }
         let (to, needed) = (attempt.to, layout::needed(&call));
         if needed > self.cx.reads(to) {
             return self.calls.reply(ticket, Err(self.not_yet(needed)));

@@ -48,7 +48,11 @@ impl Agent {
         let (store, request) = (&self.store, &open.call.request);
         let block = IfUnchanged::Block { seen: open.seen, has_new_rules: open.is_outdated };
         let if_unchanged = if until > self.cx.now { block } else { IfUnchanged::Answer };
-        let reader = Reader { authority, secret: caller_token(&self.cx.config, &open.call) };
+        let reader = Reader {
+            authority,
+            secret: caller_token(&self.cx.config, &open.call),
+            refinement: open.refinement.as_deref(),
+        };
         let has_turn = matches!(open.stage, Stage::Queued(_));
         let evaluation = evaluate(store, reader, request, self.read_meta(), if_unchanged, |query| match has_turn {
             true => self.shared_result.read(store, request, self.calls.has_others_queued()),

@@ -1,21 +1,25 @@
 //! Calls that agents forward to each other.
 
-use super::{enums, structs};
+use super::{Invalid, Layout, Reader, Writer, enums, structs};
 use crate::api::acl::{self, NewToken, Permission};
 use crate::api::agent::{self, CheckDefinition, Definitions, LaterKinds};
 use crate::api::catalog::{self, Deregistration, Filter, Registration};
 use crate::api::exec::{self, Progress};
+use crate::api::filter::Criteria;
 use crate::api::kv::{self, PutMode};
 use crate::api::operator::{self, Peer};
 use crate::api::session::{self, NewSession};
 use crate::api::snapshot::{self, Step};
 use crate::api::txn::{self, CatalogOp, CatalogVerb, KvOp, Verb};
-use crate::api::{Call, Consistency, ReadOptions, Request, coordinate, event, health, keyring, prepared, status};
+use crate::api::{
+    Call, Consistency, ReadOptions, Request, coordinate, event, health, keyring, prepared, refined, status,
+};
 
 structs! {
     Call { datacenter, token, request }
     ReadOptions { consistency, index, wait }
     Filter { near, node_meta }
+    Criteria { expression, tags, node, selects_nothing }
     Registration { node, service, checks }
     Deregistration { node, service_id, check_id }
     NewToken { id, name, kind, rules }
@@ -51,7 +55,8 @@ enums! {
         11 Prepared(request),
         12 Acl(request),
         13 Exec(request),
-        14 Keyring(request),
+        14 Keyring(request);
+        V10: 15 Refined(request)
     } => local(Cached)
     Consistency { 0 Default, 1 Consistent, 2 Stale }
     kv::Request {
@@ -199,4 +204,24 @@ enums! {
         2 Close { prefix, session },
     }
     keyring::Request { 0 List, 1 Install(key), 2 Use(key), 3 Remove(key) }
+}
+
+/// A filter and its read. Only reads of the catalog are accepted inside, so a peer cannot nest requests without bound.
+impl Layout for refined::Request {
+    fn write(&self, out: &mut Writer) {
+        self.criteria().cloned().unwrap_or_default().write(out);
+        self.request.write(out);
+    }
+
+    fn read(input: &mut Reader<'_>) -> Result<Self, Invalid> {
+        let criteria = Criteria::read(input)?;
+        let request = match u32::read(input)? {
+            5 => Request::Catalog(Layout::read(input)?),
+            6 => Request::Health(Layout::read(input)?),
+            8 => Request::Coordinate(Layout::read(input)?),
+            _ => return Err(Invalid),
+        };
+        request.read_options().ok_or(Invalid)?;
+        Ok(Self::new(request).with_filter(criteria))
+    }
 }

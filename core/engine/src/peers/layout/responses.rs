@@ -118,7 +118,7 @@ enums! {
         41 Snapshot(read);
         V9: 42 AclRecords(read), 43 Usage(read), 44 LocalHealth(services);
         V10: 45 AclChanges(read)
-    } => local(Cached)
+    } => local(Cached, Refetched)
     MemberStatus { 0 None, 1 Alive, 2 Leaving, 3 Left, 4 Failed }
     OpResult { 0 Kv { entry, with_value }, 1 Catalog(record) }
     CommitFailure { 0 NoSpace(servers), 1 Stalled(servers) }

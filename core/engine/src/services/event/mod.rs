@@ -6,7 +6,8 @@
 
 pub mod buffer;
 pub mod filter;
-pub mod pattern;
+
+pub use crate::rules::pattern;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -47,6 +47,7 @@ mod schedule;
 mod state;
 mod sync;
 mod tokens;
+pub mod validation;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

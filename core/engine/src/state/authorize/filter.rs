@@ -10,6 +10,7 @@ use crate::acl::{Access, Authority};
 use crate::api::acl::Records;
 use crate::api::catalog::{Check, Meta, Node, Service};
 use crate::api::prepared::{self, Queries, Query};
+use crate::api::refined::Refinement;
 use crate::api::txn::{OpResult, Outcome, Record};
 use crate::api::{Error, Read, Request, Response, catalog, health, kv, session};
 use crate::id::Index;
@@ -186,8 +187,14 @@ pub(crate) fn filter_local(authority: &Authority, response: &mut Response) {
     }
 }
 
-/// Returns a hash of what the caller may see of an answer, whatever the index.
-pub(crate) fn fingerprint(authority: &Authority, store: &Store, request: &Request, answer: &QueryResult) -> u64 {
+/// Returns a hash of the part of an answer that the caller may see and that passes its filter. The answer's index does not count.
+pub(crate) fn fingerprint(
+    authority: &Authority,
+    store: &Store,
+    request: &Request,
+    refinement: Option<&Refinement>,
+    answer: &QueryResult,
+) -> u64 {
     let mut visible = answer.clone();
     let mut hasher = DefaultHasher::new();
     // What was restored may have the indexes that something else had before.
@@ -198,9 +205,13 @@ pub(crate) fn fingerprint(authority: &Authority, store: &Store, request: &Reques
         (&service.node, &service.id, service.modify_index).hash(hasher);
     };
     let hash_check = |check: &Check, hasher: &mut DefaultHasher| {
-        (&check.node, &check.id, check.modify_index).hash(hasher);
+        (&check.node, &check.id, check.modify_index, &check.service_name, &check.service_tags).hash(hasher);
     };
-    match filter(authority, store, request, &mut visible).and(visible.reply) {
+    let mut reply = filter(authority, store, request, &mut visible).and(visible.reply);
+    if let Some(refinement) = refinement {
+        reply = reply.and_then(|mut response| refinement.filter(&mut response).map(|()| response));
+    }
+    match reply {
         Ok(Response::KvEntries(Read { value: entries, .. })) => {
             entries.iter().for_each(|entry| (&entry.key, entry.modify_index).hash(&mut hasher));
         }

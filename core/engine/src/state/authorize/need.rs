@@ -101,6 +101,8 @@ impl<'a> Need<'a> {
             Request::Txn(txn::Request { .. }) => Self::Token,
             // The servers authorize and filter the inner request when they supply the copy.
             Request::Cached(_) => Self::Token,
+            // The agent unwraps the inner request before it authorizes the call.
+            Request::Refined(_) => Self::Token,
             Request::Status(status::Request::Leader | status::Request::Peers) => Self::Nothing,
             Request::Agent(request) => of_agent(request),
             Request::Keyring(keyring::Request::List) => Self::ReadKeyring,

@@ -63,7 +63,7 @@ pub(crate) fn index_of(store: &Store) -> Index {
 
 /// Returns the token that a prepared query is executed with, if it has one of its own.
 pub(crate) fn own_token(store: &Store, request: &AnyRequest) -> Option<String> {
-    let token = match request {
+    let token = match request.unwrapped() {
         AnyRequest::Prepared(Request::Execute { name, .. }) => prepared::explain(store, name).ok()?.token.clone(),
         AnyRequest::Prepared(Request::Remote { query, .. }) => query.token.clone(),
         _ => return None,

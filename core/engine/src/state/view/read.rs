@@ -1,6 +1,7 @@
 //! The evaluation of a read of the store's tables. A published view and the agent both call [`evaluate`].
 
 use crate::acl::Authority;
+use crate::api::refined::Refinement;
 use crate::api::{ReadMeta, Reply, Request};
 use crate::authorize;
 use crate::id::Index;
@@ -24,6 +25,8 @@ pub(crate) struct Reader<'a> {
     pub(crate) authority: &'a Authority,
     /// The secret of the caller's token.
     pub(crate) secret: &'a str,
+    /// The caller's filter. It decides here whether a query wakes, and is applied to the reply afterwards.
+    pub(crate) refinement: Option<&'a Refinement>,
 }
 
 /// The outcome of [`evaluate`].
@@ -31,7 +34,7 @@ pub(crate) struct Reader<'a> {
 pub(crate) enum Evaluation {
     /// The reply, without what the caller may not read.
     Answer(Reply),
-    /// Nothing new. `seen` is a hash of the part of the result that the caller may read, unless it may read everything.
+    /// Nothing new. `seen` is a hash of the part of the result that the caller gets, unless it gets all of it.
     Block { seen: Option<u64> },
     /// No decision: see [`IfUnchanged::Defer`], and `fetch` of [`evaluate`].
     Deferred,
@@ -42,7 +45,7 @@ pub(crate) enum Evaluation {
 /// `fetch` reads the store, and is called only if the indexes alone do not decide. It returns `None` to defer the read.
 pub(crate) fn evaluate(
     store: &Store,
-    Reader { authority, secret }: Reader<'_>,
+    Reader { authority, secret, refinement }: Reader<'_>,
     request: &Request,
     meta: ReadMeta,
     if_unchanged: IfUnchanged,
@@ -52,7 +55,8 @@ pub(crate) fn evaluate(
         return Evaluation::Deferred;
     };
     let if_unchanged = if read.index == Index(0) { IfUnchanged::Answer } else { if_unchanged };
-    let sees_all = authority.may_manage();
+    let is_filtered = request.selects_rows() || refinement.is_some_and(Refinement::has_filter);
+    let sees_all = authority.may_manage() && !is_filtered;
     // A filtered result changes with the caller's rules, too.
     let rules_index = authorize::rules_index(store, secret, request);
     let is_untouched = || rules_index <= read.index && !store.may_have_changed(query, read.index);
@@ -67,15 +71,20 @@ pub(crate) fn evaluate(
     let Some(mut result) = fetch(query) else { return Evaluation::Deferred };
     result.index = result.index.max(rules_index);
     let is_new = || authorize::visible_change(authority, request, result.changed).max(rules_index) > read.index;
-    // A change that is hidden from the caller must not wake it, so what it may read is compared with what it saw.
-    let visible = || (!sees_all).then(|| authorize::fingerprint(authority, store, request, &result));
+    // A change that a token or a filter hides must not wake the caller, so its part of the result is compared with the one it saw.
+    let fingerprint = || {
+        // A lagging server has not had the result that the client holds. An equal hash later would not prove that the client is current.
+        let is_behind = is_filtered && store.visible_index() < read.index;
+        authorize::fingerprint(authority, store, request, refinement, &result).wrapping_add(u64::from(is_behind))
+    };
+    let visible = || (!sees_all).then(fingerprint);
     match if_unchanged {
         IfUnchanged::Defer if !is_new() => return Evaluation::Deferred,
         // The caller could read everything when it blocked, and no longer can.
         IfUnchanged::Block { seen: None, has_new_rules: true } if !sees_all => {}
         IfUnchanged::Block { seen: None, .. } if !is_new() => return Evaluation::Block { seen: visible() },
         IfUnchanged::Block { seen: before @ Some(_), has_new_rules } => {
-            let seen = Some(authorize::fingerprint(authority, store, request, &result));
+            let seen = Some(fingerprint());
             if seen == before || !has_new_rules && result.changed.max(rules_index) <= read.index {
                 return Evaluation::Block { seen: seen.filter(|_| !sees_all) };
             }

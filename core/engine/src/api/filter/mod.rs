@@ -1,0 +1,405 @@
+//! Selects the records of a response by an expression (`?filter=`), by several tags, or by a node's name.
+//!
+//! ```text
+//! ServiceMeta.owner == "ops" and ("v1" in ServiceTags or not ServicePort == 80)
+//! ```
+//!
+//! `parser.rs` has the grammar, `fields.rs` the fields and their types, and `value.rs` reads the fields of a record.
+
+mod fields;
+mod parser;
+mod value;
+
+use std::fmt;
+use std::sync::OnceLock;
+
+use regex::bytes::Regex;
+use serde::{Deserialize, Serialize};
+
+use super::{Error, Request, Response, agent, catalog, health};
+use crate::rules::pattern;
+use fields::{CHECK, Field, HEALTH, INSTANCE, NODE, SERVICE};
+use parser::{Condition, Operator};
+use value::Value;
+
+/// The limit on the conditions in an expression.
+const MAX_CONDITIONS: usize = 64;
+/// The limit on the regular expressions among them. Each may take a mebibyte.
+const MAX_PATTERNS: usize = 8;
+
+/// The conditions that a record must meet, as the client wrote them. The default selects every record.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Criteria {
+    /// A filter expression, or an empty string. It is ignored for requests that do not [support one](supports_expressions).
+    pub expression: String,
+    /// Tags that a service instance must all have, compared without regard to case.
+    pub tags: Vec<String>,
+    /// The only node whose coordinate is returned, compared without regard to case.
+    pub node: Option<String>,
+    /// Whether no record is selected, because the client asked for a feature that Lictor does not have.
+    pub selects_nothing: bool,
+}
+
+/// The type of the records in a response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Records {
+    Nodes,
+    Instances,
+    Services,
+    Health,
+    Checks,
+}
+
+impl Records {
+    /// Returns the type of the records that answer a request; `None` if expressions do not apply to them.
+    const fn of(request: &Request) -> Option<Self> {
+        Some(match request {
+            Request::Catalog(catalog::Request::Nodes { .. }) => Self::Nodes,
+            Request::Catalog(catalog::Request::Service { .. }) => Self::Instances,
+            Request::Catalog(catalog::Request::Node { .. }) | Request::Agent(agent::Request::Services) => {
+                Self::Services
+            }
+            Request::Health(health::Request::Service { .. }) => Self::Health,
+            Request::Health(_) | Request::Agent(agent::Request::Checks) => Self::Checks,
+            _ => return None,
+        })
+    }
+
+    const fn fields(self) -> &'static [Field] {
+        match self {
+            Self::Nodes => NODE,
+            Self::Instances => INSTANCE,
+            Self::Services => SERVICE,
+            Self::Health => HEALTH,
+            Self::Checks => CHECK,
+        }
+    }
+}
+
+/// Returns whether the response to a request can be filtered by an expression.
+#[must_use]
+pub const fn supports_expressions(request: &Request) -> bool {
+    Records::of(request).is_some()
+}
+
+/// Criteria for the records of one request.
+///
+/// The expression is compiled on first use. Compiling regular expressions is expensive, so a caller that may read no record
+/// costs a server nothing.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Filter {
+    pub(crate) criteria: Criteria,
+    records: Option<Records>,
+    #[serde(skip)]
+    compiled: OnceLock<Result<Expression, String>>,
+}
+
+impl PartialEq for Filter {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.criteria, self.records) == (&other.criteria, other.records)
+    }
+}
+
+impl fmt::Debug for Filter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.criteria.fmt(f)
+    }
+}
+
+#[derive(Debug)]
+enum Expression {
+    /// Whether one of these holds.
+    Any(Vec<Expression>),
+    /// Whether all of these hold.
+    All(Vec<Expression>),
+    Not(Box<Expression>),
+    Test(Test),
+}
+
+/// Question about one field.
+#[derive(Debug)]
+struct Test {
+    path: Vec<String>,
+    /// Where in the path a map's key is. Nothing is equal to the value of a key that is not there.
+    key_at: Option<usize>,
+    operator: Operator,
+    negated: bool,
+    operand: Operand,
+}
+
+/// What a field is compared with, in the field's own type.
+#[derive(Debug)]
+enum Operand {
+    None,
+    Text(String),
+    Number(i64),
+    Flag(bool),
+    Pattern(Regex),
+}
+
+impl Filter {
+    pub(crate) const fn new(criteria: Criteria, request: &Request) -> Self {
+        Self { criteria, records: Records::of(request), compiled: OnceLock::new() }
+    }
+
+    /// Compiles the expression, unless that was done before.
+    ///
+    /// # Errors
+    /// Fails if the expression is malformed, or does not fit the fields of the records.
+    pub(crate) fn validate(&self) -> Result<(), Error> {
+        self.expression().map(drop)
+    }
+
+    fn expression(&self) -> Result<&Expression, Error> {
+        let compiled = self.compiled.get_or_init(|| match self.records {
+            Some(records) if !self.criteria.expression.is_empty() => parse(records.fields(), &self.criteria.expression),
+            _ => Ok(Expression::All(Vec::new())),
+        });
+        compiled.as_ref().map_err(|why| Error::Invalid(format!("Invalid filter: {why}")))
+    }
+
+    /// Removes the records that do not meet the criteria from a response of `datacenter`.
+    ///
+    /// # Errors
+    /// Fails as [`validate`](Self::validate) does, if there is a record to test.
+    pub(crate) fn apply(&self, response: &mut Response, datacenter: &str) -> Result<(), Error> {
+        if response.rows() == Some(0) {
+            return Ok(());
+        }
+        let Criteria { tags, node, selects_nothing, .. } = &self.criteria;
+        let expression = self.expression()?;
+        let selects = |record: Value<'_>| !selects_nothing && expression.holds(record);
+        let tags: Vec<String> = tags.iter().map(|tag| tag.to_lowercase()).collect();
+        let has_tags = |service: &catalog::Service| {
+            tags.iter().all(|wanted| service.tags.iter().flatten().any(|tag| tag.to_lowercase() == *wanted))
+        };
+        let selects_health = |it: &health::Instance| has_tags(&it.service) && selects(Value::Health(it, datacenter));
+        match response {
+            Response::Nodes(read) => read.value.retain(|node| selects(Value::Node(node, datacenter))),
+            Response::Instances(read) => {
+                read.value.retain(|it| has_tags(&it.service) && selects(Value::Instance(it, datacenter)));
+            }
+            Response::NodeServices(read) => {
+                read.value.iter_mut().for_each(|node| node.services.retain(|service| selects(Value::Service(service))));
+            }
+            Response::Checks(read) => read.value.retain(|check| selects(Value::Check(check, None))),
+            Response::HealthOf(read) => read.value.retain(selects_health),
+            Response::Executed(read) => read.value.instances.retain(selects_health),
+            Response::NodeCoordinates(read) => {
+                let node = node.as_deref().map(str::to_lowercase);
+                read.value
+                    .retain(|it| !selects_nothing && node.as_ref().is_none_or(|node| it.node.to_lowercase() == *node));
+            }
+            Response::LocalServices(services) => services.retain(|service| selects(Value::Service(service))),
+            Response::LocalChecks(checks) => checks.retain(|check| selects(Value::Check(check, None))),
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+/// Reads an expression on records with these fields.
+fn parse(fields: &'static [Field], expression: &str) -> Result<Expression, String> {
+    let (mut conditions, mut patterns) = (0, 0);
+    parser::parse(expression, &mut |condition| {
+        conditions += 1;
+        patterns += usize::from(condition.operator == Operator::Matches);
+        if conditions > MAX_CONDITIONS || patterns > MAX_PATTERNS {
+            return Err(format!("more than {MAX_CONDITIONS} conditions, or {MAX_PATTERNS} with `matches`"));
+        }
+        test(fields, condition)
+    })
+}
+
+/// Fits a condition to the type of the field that it names.
+fn test(fields: &'static [Field], condition: Condition) -> Result<Test, String> {
+    let Condition { selector, operator, negated, value } = condition;
+    let name = selector.join(".");
+    let (kind, key_at) = fields::find(fields, &selector).ok_or_else(|| format!("there is no field {name}"))?;
+    if !kind.allows(operator) {
+        return Err(format!("operator {operator} does not apply to {name}, which is {kind}"));
+    }
+    let misfit = || format!("{name} is {kind}, and {value:?} is not");
+    let operand = match (operator, kind) {
+        (Operator::Empty, _) => Operand::None,
+        (Operator::Matches, _) => Operand::Pattern(
+            pattern::compile(&value).map_err(|why| format!("{value:?} is no regular expression: {why}"))?,
+        ),
+        (_, fields::Kind::Number) => Operand::Number(value.parse().map_err(|_| misfit())?),
+        (_, fields::Kind::Flag) => Operand::Flag(parse_boolean(&value).ok_or_else(misfit)?),
+        _ => Operand::Text(value),
+    };
+    Ok(Test { path: selector, key_at, operator, negated, operand })
+}
+
+/// Parses a boolean in any of the spellings that Go accepts.
+#[must_use]
+pub fn parse_boolean(text: &str) -> Option<bool> {
+    match text {
+        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
+        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
+        _ => None,
+    }
+}
+
+impl Expression {
+    fn holds(&self, record: Value<'_>) -> bool {
+        match self {
+            Self::Any(all) => all.iter().any(|one| one.holds(record)),
+            Self::All(all) => all.iter().all(|one| one.holds(record)),
+            Self::Not(one) => !one.holds(record),
+            Self::Test(test) => test.holds(record, 0),
+        }
+    }
+}
+
+impl Test {
+    /// Looks from `value` on, which the first `depth` parts of the path have led to.
+    fn holds(&self, value: Value<'_>, depth: usize) -> bool {
+        let Some(part) = self.path.get(depth) else { return self.is_true_of(value) != self.negated };
+        match value {
+            // Any of the records will do.
+            Value::ChecksOf(it) => {
+                it.checks.iter().any(|check| self.holds(Value::Check(check, Some(&it.service)), depth))
+            }
+            _ => match value.get(part) {
+                None if self.key_at == Some(depth) => self.negated,
+                // Clients may ask for fields that have no value here, as those of Consul's service mesh.
+                found => self.holds(found.unwrap_or(Value::Absent), depth + 1),
+            },
+        }
+    }
+
+    fn is_true_of(&self, value: Value<'_>) -> bool {
+        match (&self.operand, value) {
+            (Operand::None, _) => value.is_empty(),
+            (Operand::Text(text), _) if self.operator == Operator::Equal => value.text() == text,
+            (Operand::Text(text), _) => value.contains(text),
+            (Operand::Number(number), Value::Number(found)) => found == *number,
+            (Operand::Number(number), _) => *number == 0,
+            (Operand::Flag(flag), _) => matches!(value, Value::Flag(true)) == *flag,
+            (Operand::Pattern(pattern), _) => pattern.is_match(value.text().as_bytes()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::api;
+    use crate::api::catalog::{Check, Instance, Node, Service, ServiceDetails, Weights};
+
+    fn chosen(fields: &'static [Field], expression: &str, record: Value<'_>) -> Result<bool, String> {
+        parse(fields, expression).map(|expression| expression.holds(record))
+    }
+
+    fn instance(tags: &[&str]) -> Instance {
+        let service = Service {
+            id: "web-1".into(),
+            port: 80,
+            tags: (!tags.is_empty()).then(|| tags.iter().map(|tag| (*tag).into()).collect()),
+            meta: [("owner".into(), "ops".into()), ("a-b".into(), "1".into())].into(),
+            details: Some(Box::new(ServiceDetails {
+                weights: Weights { passing: 10, warning: 1 },
+                tagged_addresses: [].into(),
+            })),
+            enable_tag_override: true,
+            ..Service::default()
+        };
+        Instance {
+            node: Arc::new(Node { meta: [("zone".into(), "a".into())].into(), ..Node::default() }),
+            service: Arc::new(service),
+        }
+    }
+
+    #[test]
+    fn conditions_follow_the_type_of_the_field() {
+        let record = instance(&["v1", "blue"]);
+        for (expression, expected) in [
+            (r#"ServiceID == "web-1""#, true),
+            ("ServiceID==`web-1`", true),
+            (r#"ServiceID != "web-1""#, false),
+            (r#"not ServiceID == "x" and ServicePort == 80"#, true),
+            (r#"ServiceID == "web-1" or ServiceID == "x" and ServicePort == 99"#, true),
+            (r#"(ServiceID == "web-1" or ServiceID == "x") and ServicePort == 99"#, false),
+            (r#"ServicePort == "80""#, true),
+            ("ServicePort != 80", false),
+            ("v1 in ServiceTags", true),
+            (r#""v" in ServiceTags"#, false),
+            (r#"ServiceTags not contains "v2""#, true),
+            ("ServiceTags is empty", false),
+            ("TaggedAddresses is empty", true),
+            (r#"ServiceMeta["a-b"] == 1"#, true),
+            (r#"ServiceMeta.none == """#, false),
+            (r#"ServiceMeta.none != "x""#, true),
+            (r#"TaggedAddresses.lan != "x""#, true),
+            (r#""owner" not in ServiceMeta"#, false),
+            (r#"ServiceMeta.owner matches "^o""#, true),
+            (r#"ServiceID not matches "^web""#, false),
+            (r#"ServiceID contains "eb""#, true),
+            ("ServiceWeights.Passing == 10", true),
+            ("ServiceEnableTagOverride != T", false),
+            (r#"ServiceKind == """#, true),
+            ("ServiceConnect.Native == false", true),
+        ] {
+            assert_eq!(chosen(INSTANCE, expression, Value::Instance(&record, "dc1")), Ok(expected), "{expression}");
+        }
+    }
+
+    #[test]
+    fn all_of_several_tags_count() {
+        let request = catalog::Request::Service {
+            name: "web".into(),
+            tag: Some("a".into()),
+            filter: catalog::Filter::default(),
+            read: api::ReadOptions::default(),
+        };
+        let filter =
+            Filter::new(Criteria { tags: vec!["B".into(), "c".into()], ..Criteria::default() }, &request.into());
+        let all = [&["a", "b", "C"][..], &["a", "b"], &[]].map(instance);
+        let mut response = Response::Instances(api::Read::new(all.to_vec()));
+        filter.apply(&mut response, "dc1").unwrap();
+        assert_eq!(response, Response::Instances(api::Read::new(all[..1].to_vec())));
+    }
+
+    #[test]
+    fn one_of_several_records_is_enough() {
+        let Instance { node, service } = instance(&[]);
+        let checks = ["passing", "warning"].map(|status| Arc::new(Check { status: status.into(), ..Check::default() }));
+        let record = api::health::Instance { node, service, checks: checks.into() };
+        for (expression, expected) in [
+            (r#"Checks.Status == "warning""#, true),
+            (r#"Checks.Status != "warning""#, true),
+            (r#"Checks.Status == "critical""#, false),
+            ("Checks is not empty", true),
+            (r#"Node.Meta.zone == "a""#, true),
+        ] {
+            assert_eq!(chosen(HEALTH, expression, Value::Health(&record, "dc1")), Ok(expected), "{expression}");
+        }
+    }
+
+    #[test]
+    fn what_does_not_fit_is_refused_with_a_reason() {
+        for (expression, reason) in [
+            (r#"Nothing == "x""#, "there is no field Nothing"),
+            (r#"ServiceMeta.a.b == "1""#, "there is no field ServiceMeta.a.b"),
+            (r#"ServicePort == "many""#, r#"ServicePort is a number, and "many" is not"#),
+            (
+                "ServiceEnableTagOverride == perhaps",
+                "ServiceEnableTagOverride is true or false, and \"perhaps\" is not",
+            ),
+            (r#"ServiceTags == "x""#, "operator `==` does not apply to ServiceTags, which is a list"),
+            ("ServiceID is empty", "operator `is empty` does not apply to ServiceID, which is a text"),
+            (r#"ServicePort matches "1""#, "operator `matches` does not apply to ServicePort, which is a number"),
+        ] {
+            assert_eq!(chosen(INSTANCE, expression, Value::Absent), Err(reason.to_owned()));
+        }
+        let many = ["ServicePort == 1"; 65].join(" or ");
+        assert!(chosen(INSTANCE, &many, Value::Absent).unwrap_err().starts_with("more than 64 conditions"));
+        let pattern = chosen(INSTANCE, r#"ServiceID matches "(""#, Value::Absent).unwrap_err();
+        assert!(pattern.starts_with(r#""(" is no regular expression: "#), "{pattern}");
+    }
+}

@@ -1,0 +1,356 @@
+//! The language of filters.
+//!
+//! ```text
+//! expression = all { "or" all }        all = one { "and" one }
+//! one        = "not" one | "(" expression ")" | condition
+//! condition  = field ( "==" | "!=" ) value            | field [ "not" ] ( "contains" | "matches" ) value
+//!            | field "is" [ "not" ] "empty"           | value [ "not" ] "in" field
+//! field      = name { "." name | "[" string "]" }     value = string | number | field
+//! ```
+//!
+//! Strings are in quotes or backquotes. Words need whitespace around them, `==` and `!=` do not.
+
+use super::{Expression, Test};
+
+/// Most brackets and negations within each other.
+const MOST_NESTED: usize = 64;
+
+/// What a condition asks of a field.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Operator {
+    Equal,
+    Contains,
+    Matches,
+    Empty,
+}
+
+impl std::fmt::Display for Operator {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Equal => "`==`",
+            Self::Contains => "`in` or `contains`",
+            Self::Matches => "`matches`",
+            Self::Empty => "`is empty`",
+        })
+    }
+}
+
+/// Condition as it is written.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Condition {
+    pub(super) selector: Vec<String>,
+    pub(super) operator: Operator,
+    pub(super) negated: bool,
+    /// Value to compare with; empty where there is none.
+    pub(super) value: String,
+}
+
+/// Fits a condition to the fields of a record.
+pub(super) type Fit<'f> = &'f mut dyn FnMut(Condition) -> Result<Test, String>;
+
+/// Parses an expression.
+///
+/// # Errors
+/// Returns what is wrong with it, and where.
+pub(super) fn parse(text: &str, fit: Fit<'_>) -> Result<Expression, String> {
+    let mut parser = Parser { text, at: 0, nested: 0, fit };
+    parser.skip_whitespace();
+    let expression = parser.any()?;
+    parser.skip_whitespace();
+    if parser.rest().is_empty() { Ok(expression) } else { Err(parser.expected("`and`, `or` or the end")) }
+}
+
+struct Parser<'t, 'f> {
+    text: &'t str,
+    /// Byte that comes next.
+    at: usize,
+    nested: usize,
+    fit: Fit<'f>,
+}
+
+/// Either side of a condition.
+enum Side {
+    Field(Vec<String>),
+    Value(String),
+}
+
+impl<'t> Parser<'t, '_> {
+    fn any(&mut self) -> Result<Expression, String> {
+        let mut all = vec![self.all()?];
+        while self.word("or") {
+            all.push(self.all()?);
+        }
+        Ok(if all.len() == 1 { all.remove(0) } else { Expression::Any(all) })
+    }
+
+    fn all(&mut self) -> Result<Expression, String> {
+        let mut all = vec![self.one()?];
+        while self.word("and") {
+            all.push(self.one()?);
+        }
+        Ok(if all.len() == 1 { all.remove(0) } else { Expression::All(all) })
+    }
+
+    fn one(&mut self) -> Result<Expression, String> {
+        let (is_negation, is_group) = (self.leads("not"), self.rest().starts_with('('));
+        if !is_negation && !is_group {
+            return self.condition().and_then(|condition| (self.fit)(condition)).map(Expression::Test);
+        }
+        self.nested += 1;
+        if self.nested > MOST_NESTED {
+            return Err(format!("more than {MOST_NESTED} brackets and negations are within each other"));
+        }
+        let expression = if is_negation {
+            self.at += "not".len();
+            self.skip_whitespace();
+            Expression::Not(Box::new(self.one()?))
+        } else {
+            self.at += 1;
+            self.skip_whitespace();
+            let inner = self.any()?;
+            self.skip_whitespace();
+            self.token(")")?;
+            inner
+        };
+        self.nested -= 1;
+        Ok(expression)
+    }
+
+    fn condition(&mut self) -> Result<Condition, String> {
+        let left = self.side()?;
+        let after = self.at;
+        self.skip_whitespace();
+        if let Side::Field(selector) = &left {
+            for (token, negated) in [("==", false), ("!=", true)] {
+                if self.rest().starts_with(token) {
+                    self.at += token.len();
+                    self.skip_whitespace();
+                    let (selector, value) = (selector.clone(), self.value()?);
+                    return Ok(Condition { selector, operator: Operator::Equal, negated, value });
+                }
+            }
+        }
+        self.at = after;
+        if let Side::Field(selector) = &left
+            && self.word("is")
+        {
+            let negated = self.leads("not");
+            if negated {
+                self.at += "not".len();
+                self.skip_whitespace();
+            }
+            self.token("empty")?;
+            let (selector, value) = (selector.clone(), String::new());
+            return Ok(Condition { selector, operator: Operator::Empty, negated, value });
+        }
+        let negated = self.word("not");
+        if negated {
+            // The next word needs whitespace before it, too.
+            self.at -= 1;
+        }
+        if self.word("in") {
+            let value = match left {
+                Side::Value(value) => value,
+                Side::Field(path) => path.join("."),
+            };
+            return match self.side()? {
+                Side::Field(selector) => Ok(Condition { selector, operator: Operator::Contains, negated, value }),
+                Side::Value(_) => Err(self.expected("a field before this")),
+            };
+        }
+        let Side::Field(selector) = left else { return Err(self.expected("`in` or `not in`")) };
+        for (word, operator) in [("contains", Operator::Contains), ("matches", Operator::Matches)] {
+            if self.word(word) {
+                return Ok(Condition { selector, operator, negated, value: self.value()? });
+            }
+        }
+        Err(self.expected("`==`, `!=`, `is`, `in`, `contains`, `matches` or `not`"))
+    }
+
+    fn value(&mut self) -> Result<String, String> {
+        Ok(match self.side()? {
+            Side::Value(value) => value,
+            Side::Field(path) => path.join("."),
+        })
+    }
+
+    fn side(&mut self) -> Result<Side, String> {
+        match self.rest().bytes().next() {
+            Some(b'"' | b'`') => self.string().map(Side::Value),
+            Some(b'-' | b'0'..=b'9') => self.number().map(Side::Value),
+            Some(byte) if byte.is_ascii_alphabetic() => self.field().map(Side::Field),
+            _ => Err(self.expected("a field, a string or a number")),
+        }
+    }
+
+    fn field(&mut self) -> Result<Vec<String>, String> {
+        let mut path = vec![self.name()?];
+        loop {
+            if self.rest().starts_with('.') {
+                self.at += 1;
+                path.push(self.name()?);
+            } else if self.rest().starts_with('[') {
+                self.at += 1;
+                self.skip_whitespace();
+                path.push(self.string()?);
+                self.skip_whitespace();
+                self.token("]")?;
+            } else {
+                return Ok(path);
+            }
+        }
+    }
+
+    fn name(&mut self) -> Result<String, String> {
+        let rest = self.rest();
+        let length = rest.bytes().take_while(|byte| byte.is_ascii_alphanumeric() || *byte == b'_').count();
+        if !rest.starts_with(|first: char| first.is_ascii_alphabetic()) {
+            return Err(self.expected("a name"));
+        }
+        self.at += length;
+        Ok(rest[..length].to_owned())
+    }
+
+    fn number(&mut self) -> Result<String, String> {
+        let rest = self.rest();
+        let length = rest.find(|next: char| next.is_ascii_whitespace() || next == ')').unwrap_or(rest.len());
+        let number = &rest[..length];
+        if number.parse::<f64>().is_err() || !number.bytes().all(|byte| matches!(byte, b'-' | b'.' | b'0'..=b'9')) {
+            return Err(self.expected("a number"));
+        }
+        self.at += length;
+        Ok(number.to_owned())
+    }
+
+    fn string(&mut self) -> Result<String, String> {
+        let Some(quote) = self.rest().chars().next().filter(|quote| matches!(quote, '"' | '`')) else {
+            return Err(self.expected("a string"));
+        };
+        let rest = &self.rest()[1..];
+        let Some(length) = rest.find(quote) else { return Err(self.expected("the end of the string that begins")) };
+        let string = &rest[..length];
+        let string = if quote == '`' { Some(string.to_owned()) } else { unescaped(string) };
+        let string = string.ok_or_else(|| self.expected("a string whose backslashes are doubled"))?;
+        self.at += length + 2;
+        Ok(string)
+    }
+
+    fn rest(&self) -> &'t str {
+        &self.text[self.at..]
+    }
+
+    fn skip_whitespace(&mut self) {
+        let rest = self.rest();
+        self.at += rest.len() - rest.trim_ascii_start().len();
+    }
+
+    /// Returns whether this word comes next, with whitespace behind it.
+    fn leads(&self, word: &str) -> bool {
+        self.rest().strip_prefix(word).is_some_and(|rest| rest.starts_with(|next: char| next.is_ascii_whitespace()))
+    }
+
+    /// Takes a word with whitespace around it, if it comes next.
+    fn word(&mut self, word: &str) -> bool {
+        let before = self.at;
+        self.skip_whitespace();
+        if self.at == before || !self.leads(word) {
+            self.at = before;
+            return false;
+        }
+        self.at += word.len();
+        self.skip_whitespace();
+        true
+    }
+
+    fn token(&mut self, token: &str) -> Result<(), String> {
+        if !self.rest().starts_with(token) {
+            return Err(self.expected(&format!("`{token}`")));
+        }
+        self.at += token.len();
+        Ok(())
+    }
+
+    fn expected(&self, what: &str) -> String {
+        format!("{what} is expected at byte {}", self.at + 1)
+    }
+}
+
+/// Replaces the escapes of a string in double quotes; `None` if there is another one.
+fn unescaped(text: &str) -> Option<String> {
+    let mut unescaped = String::with_capacity(text.len());
+    let mut characters = text.chars();
+    while let Some(character) = characters.next() {
+        unescaped.push(match character {
+            '\\' => match characters.next()? {
+                '\\' => '\\',
+                'n' => '\n',
+                'r' => '\r',
+                't' => '\t',
+                _ => return None,
+            },
+            character => character,
+        });
+    }
+    Some(unescaped)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Returns the only condition of an expression.
+    fn condition(text: &str) -> Result<Condition, String> {
+        let mut written = None;
+        let fitted = parse(text, &mut |condition| {
+            written = Some(condition);
+            Err(String::new())
+        });
+        written.ok_or_else(|| fitted.expect_err("nothing fits"))
+    }
+
+    #[test]
+    fn conditions_are_read_in_all_forms() {
+        for (text, selector, operator, negated, value) in [
+            ("  A  ==  \"x y\"  ", &["A"][..], Operator::Equal, false, "x y"),
+            ("A!=b.c", &["A"], Operator::Equal, true, "b.c"),
+            ("A.b[ \"c-d\" ] == -1.5", &["A", "b", "c-d"], Operator::Equal, false, "-1.5"),
+            ("A is empty", &["A"], Operator::Empty, false, ""),
+            ("A is not empty", &["A"], Operator::Empty, true, ""),
+            ("x in A", &["A"], Operator::Contains, false, "x"),
+            ("`x\\` not in A.b", &["A", "b"], Operator::Contains, true, "x\\"),
+            ("A contains 1", &["A"], Operator::Contains, false, "1"),
+            ("A not matches \"\\\\d\"", &["A"], Operator::Matches, true, "\\d"),
+            ("nothing == 1", &["nothing"], Operator::Equal, false, "1"),
+        ] {
+            let selector = selector.iter().map(|part| (*part).to_owned()).collect();
+            assert_eq!(condition(text), Ok(Condition { selector, operator, negated, value: value.into() }), "{text}");
+        }
+    }
+
+    #[test]
+    fn mistakes_are_named_with_their_place() {
+        for (text, why) in [
+            ("", "a field, a string or a number is expected at byte 1"),
+            ("A ==", "a field, a string or a number is expected at byte 5"),
+            ("A = 1", "`==`, `!=`, `is`, `in`, `contains`, `matches` or `not` is expected at byte 2"),
+            ("A is full", "`empty` is expected at byte 6"),
+            ("A == \"x", "the end of the string that begins is expected at byte 6"),
+            ("1 == A", "`in` or `not in` is expected at byte 2"),
+            ("!A", "a field, a string or a number is expected at byte 1"),
+            ("A == 1x", "a number is expected at byte 6"),
+        ] {
+            assert_eq!(condition(text), Err(why.to_owned()), "{text}");
+        }
+        let nested = format!("{}A == 1", "(".repeat(10_000));
+        assert!(condition(&nested).unwrap_err().starts_with("more than 64 brackets"));
+    }
+
+    proptest! {
+        #[test]
+        fn any_text_is_read_or_refused(text in "[-A-c0-2\"`\\\\.\\[\\]()=! é]{0,40}") {
+            let _ = condition(&text);
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! Writes response bodies. A long body is written in chunks, each of which takes memory from a [`Budget`] until it has been sent.
+
+use std::{fmt, io};
+
+use bytes::Bytes;
+
+type HttpResponse = http::Response<Bytes>;
+
+/// The size of the chunks of a long body.
+pub const CHUNK_BYTES: usize = 64 << 10;
+
+/// A claim on the memory of one chunk. Dropping it returns the memory.
+pub type Lease = Box<dyn Send + Sync>;
+
+/// A source of memory for long bodies.
+pub trait Budget: fmt::Debug {
+    /// Takes memory for one chunk. Returns `None` if there is none.
+    fn take(&self) -> Option<Lease>;
+}
+
+/// The memory that the body of a response may take.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub enum Room<'m> {
+    /// Any amount, in one buffer.
+    #[default]
+    Any,
+    /// One chunk. A longer body is not written.
+    OneChunk,
+    /// As many chunks as the budget grants.
+    Shared(&'m dyn Budget),
+}
+
+/// A body that does not fit into one chunk. It is stored in the extensions of its response.
+#[derive(Clone, Debug)]
+pub enum LongBody {
+    /// The chunks of the body.
+    Written(Vec<Bytes>),
+    /// There was no room for the body. The number is its length in bytes, if that is known.
+    NoRoom(Option<usize>),
+}
+
+/// A complete chunk. Its memory is returned when the last reader drops it.
+struct Chunk {
+    bytes: Vec<u8>,
+    _held: Lease,
+}
+
+impl AsRef<[u8]> for Chunk {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// Writer of a body.
+pub(crate) struct BodyWriter<'m> {
+    room: Room<'m>,
+    chunk: Vec<u8>,
+    /// Most bytes of the chunk.
+    limit: usize,
+    /// Memory of the chunk, if it is counted.
+    held: Option<Lease>,
+    chunks: Vec<Bytes>,
+    /// Length of what had no room: it is only counted from then on.
+    counted: Option<usize>,
+    is_cut: bool,
+}
+
+impl<'m> BodyWriter<'m> {
+    pub(crate) fn new(room: Room<'m>) -> Self {
+        let (limit, capacity) = match room {
+            Room::Any => (usize::MAX, 256),
+            Room::OneChunk => (CHUNK_BYTES, 256),
+            // Each chunk takes its memory first.
+            Room::Shared(_) => (0, 0),
+        };
+        let chunk = Vec::with_capacity(capacity);
+        Self { room, chunk, limit, held: None, chunks: Vec::new(), counted: None, is_cut: false }
+    }
+
+    /// Returns a response with the body. A long one stands in the extensions.
+    pub(crate) fn into_response(mut self) -> HttpResponse {
+        if self.is_cut || self.counted.is_some() {
+            return with_long_body(LongBody::NoRoom(self.counted));
+        }
+        if self.chunks.is_empty() {
+            return HttpResponse::new(self.chunk.into());
+        }
+        self.seal();
+        with_long_body(LongBody::Written(self.chunks))
+    }
+
+    /// Completes the chunk.
+    fn seal(&mut self) {
+        if let Some(held) = self.held.take() {
+            let bytes = std::mem::take(&mut self.chunk);
+            self.chunks.push(Bytes::from_owner(Chunk { bytes, _held: held }));
+        }
+    }
+
+    /// Writes what does not fit into the chunk.
+    #[cold]
+    fn write_all_beyond(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        while !bytes.is_empty() {
+            bytes = &bytes[io::Write::write(self, bytes)?..];
+        }
+        Ok(())
+    }
+
+    /// Begins another chunk, if there is room for it.
+    #[cold]
+    fn write_beyond(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if let Some(counted) = &mut self.counted {
+            *counted += bytes.len();
+            return Ok(bytes.len());
+        }
+        let Room::Shared(room) = self.room else {
+            self.is_cut = true;
+            return Err(io::ErrorKind::FileTooLarge.into());
+        };
+        let rest = self.limit - self.chunk.len();
+        if rest > 0 {
+            self.chunk.extend_from_slice(&bytes[..rest]);
+            return Ok(rest);
+        }
+        self.seal();
+        match room.take() {
+            Some(held) => {
+                (self.held, self.limit) = (Some(held), CHUNK_BYTES);
+                self.chunk.reserve_exact(CHUNK_BYTES);
+            }
+            None => {
+                self.counted = Some(std::mem::take(&mut self.chunks).iter().map(Bytes::len).sum());
+                (self.chunk, self.limit) = (Vec::new(), 0);
+            }
+        }
+        io::Write::write(self, bytes)
+    }
+}
+
+impl io::Write for BodyWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if bytes.len() > self.limit - self.chunk.len() {
+            return self.write_beyond(bytes);
+        }
+        self.chunk.extend_from_slice(bytes);
+        Ok(bytes.len())
+    }
+
+    /// JSON comes in parts of a few bytes, for which a call would cost more than the copy.
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if bytes.len() > self.limit - self.chunk.len() {
+            return self.write_all_beyond(bytes);
+        }
+        self.chunk.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn with_long_body(body: LongBody) -> HttpResponse {
+    let mut response = HttpResponse::new(Bytes::new());
+    response.extensions_mut().insert(body);
+    response
+}

@@ -1,0 +1,363 @@
+//! Definitions of services and checks, in requests to the agent and in its configuration files alike. Names may be
+//! written `ServiceID` or `service_id`, durations as Go's strings or in nanoseconds.
+//!
+//! This module parses them. The engine validates them, in [`lictor_core::registrations::validation`].
+
+use std::time::Duration;
+
+use http::HeaderName;
+use lictor_core::api::agent::{CheckDefinition, CheckOptions, LaterKinds, ServiceDefinition};
+use lictor_core::api::catalog::{ServiceAddress, ServiceDetails, Weights};
+use serde_json::Value;
+
+use crate::fields::{self, Fault, Fields};
+pub use lictor_core::registrations::validation::{judge_check, judge_service};
+
+/// Reads the weights and tagged addresses of a service. A weight that is missing beside the other is `missing`.
+pub(crate) fn details(fields: &Fields<'_>, missing: i64) -> Option<Box<ServiceDetails>> {
+    let weights = fields.object("Weights", |fields| {
+        let weight = |name| if fields.has(name) { fields.number(name) } else { missing };
+        Weights { passing: weight("Passing"), warning: weight("Warning") }
+    });
+    let address = |fields: &Fields<'_>| ServiceAddress { address: fields.text("Address"), port: fields.number("Port") };
+    ServiceDetails::of(weights.unwrap_or_default(), fields.objects_by_name("TaggedAddresses", address))
+}
+
+/// Reads a service with its checks: those of `Checks`, then that of `Check`.
+///
+/// # Errors
+/// If a value has the wrong type, a duration is invalid or there is no such check, with the names of the service and the key.
+pub fn service(value: &Value) -> Result<ServiceDefinition, String> {
+    // Consul 0.7 names the checks of a service itself, and ignores an `ID`; later releases take `CheckID` and `Name`.
+    let is_named = |fields: &Fields<'_>| fields.has("CheckID") || !fields.has("ID");
+    let check = |fields: &Fields<'_>| if is_named(fields) { named_check(fields) } else { unnamed_check(fields) };
+    service_with(value, 0, check).map_err(|why| named("service", value, &why, false))
+}
+
+/// Reads a service in a configuration file, which may be `one_of_many`. Its checks may have an `id` and a `name`.
+///
+/// # Errors
+/// As [`service`].
+pub fn service_in_file(value: &Value, one_of_many: bool) -> Result<ServiceDefinition, String> {
+    service_with(value, 1, named_check).map_err(|why| named("service", value, &why, one_of_many))
+}
+
+/// Reads a service. A weight that is missing beside the other is `missing_weight`.
+fn service_with(
+    value: &Value,
+    missing_weight: i64,
+    check_of_service: impl Fn(&Fields<'_>) -> CheckDefinition,
+) -> Result<ServiceDefinition, Fault> {
+    fields::object_with_places(value, |fields| {
+        let checks = fields.objects("Checks", &check_of_service).into_iter();
+        let checks = checks.chain(fields.object("Check", &check_of_service));
+        ServiceDefinition {
+            checks: checks.collect(),
+            id: fields.text("ID"),
+            name: fields.text("Name"),
+            tags: tags(fields),
+            address: fields.text("Address"),
+            port: fields.number("Port"),
+            enable_tag_override: fields.flag("EnableTagOverride"),
+            meta: fields.pairs("Meta").unwrap_or_default(),
+            token: fields.text("Token"),
+            details: details(fields, missing_weight),
+        }
+    })
+}
+
+/// Returns an error with the name of the definition that it is about, if it has one. Where all values of the wrong type are listed with their
+/// keys, as Consul does it, only a definition that is `one_of_many` needs that.
+fn named(what: &str, value: &Value, why: &Fault, one_of_many: bool) -> String {
+    if why.is_list() && !one_of_many {
+        return why.to_string();
+    }
+    let name = fields::object(value, |fields| {
+        let text = |key| if fields.is_text(key) { fields.text(key) } else { String::new() };
+        ["ID", "CheckID", "Name"].into_iter().map(text).find(|name| !name.is_empty())
+    });
+    match name {
+        Ok(Some(name)) => format!("{what} '{name}': {why}"),
+        _ => why.to_string(),
+    }
+}
+
+/// Reads a check.
+///
+/// # Errors
+/// As [`service`].
+pub fn check(value: &Value) -> Result<CheckDefinition, String> {
+    check_in_file(value, false)
+}
+
+/// Reads a check in a configuration file, which may be `one_of_many`.
+///
+/// # Errors
+/// As [`service`].
+pub fn check_in_file(value: &Value, one_of_many: bool) -> Result<CheckDefinition, String> {
+    let read = fields::object_with_places(value, |fields| CheckDefinition {
+        service_id: fields.text("ServiceID"),
+        token: fields.text("Token"),
+        ..named_check(fields)
+    });
+    read.map_err(|why| named("check", value, &why, one_of_many))
+}
+
+/// Reads a check with its names.
+fn named_check(fields: &Fields<'_>) -> CheckDefinition {
+    CheckDefinition {
+        name: fields.text("Name"),
+        id: if fields.has("ID") { fields.check_id("ID") } else { fields.check_id("CheckID") },
+        ..unnamed_check(fields)
+    }
+}
+
+/// Reads the tags. Files may have a single one, as `tag`.
+fn tags(fields: &Fields<'_>) -> Option<Vec<String>> {
+    if fields.has("Tags") || !fields.has("Tag") {
+        return fields.texts("Tags");
+    }
+    Some(vec![fields.text("Tag")])
+}
+
+/// Kinds of checks of later releases that Lictor does not run.
+const OTHER_KINDS: [&str; 1] = ["OSService"];
+
+/// Reads everything of a check but its names.
+fn unnamed_check(fields: &Fields<'_>) -> CheckDefinition {
+    for kind in OTHER_KINDS.into_iter().filter(|kind| !fields.text(kind).is_empty()) {
+        fields.refuse(format!("there are no {kind} checks in this release"));
+    }
+    let mut check = CheckDefinition {
+        // Of several invalid durations, the first in this order is reported.
+        ttl: at_least(fields.nanos("TTL")),
+        interval: at_least(fields.nanos("Interval")),
+        timeout: positive(fields.nanos("Timeout")),
+        deregister_critical_service_after: positive(fields.nanos("DeregisterCriticalServiceAfter")),
+        notes: fields.text("Notes"),
+        status: fields.text("Status"),
+        script: fields.text("Script"),
+        args: fields.texts(if fields.has("Args") { "Args" } else { "ScriptArgs" }).unwrap_or_default(),
+        http: fields.text("HTTP"),
+        method: fields.text("Method"),
+        header: fields.lists("Header"),
+        body: fields.text("Body"),
+        tls_skip_verify: fields.flag("TLSSkipVerify"),
+        tcp: fields.text("TCP"),
+        docker_container_id: fields.text("DockerContainerID"),
+        shell: fields.text("Shell"),
+        later: LaterKinds {
+            alias_service: fields.text("AliasService"),
+            alias_node: fields.text("AliasNode"),
+            grpc: fields.text("GRPC"),
+            grpc_use_tls: fields.flag("GRPCUseTLS"),
+        },
+        ..CheckDefinition::default()
+    };
+    for name in check.header.keys().filter(|name| HeaderName::from_bytes(name.as_bytes()).is_err()) {
+        fields.refuse(format!("HTTP has no header with the name {name:?}"));
+    }
+    let is_run = check.ttl.is_zero() && check.later.alias_service.is_empty() && check.later.alias_node.is_empty();
+    check.set_options(&options(fields, is_run));
+    check
+}
+
+/// Reads the options of a check that have no field of their own.
+fn options(fields: &Fields<'_>, is_run: bool) -> CheckOptions {
+    let number = |name: &str| {
+        u64::try_from(fields.number(name)).unwrap_or_else(|_| {
+            fields.refuse(format!("{name} must be positive"));
+            0
+        })
+    };
+    let repeats = |name: &str| {
+        let number = number(name);
+        if number > 1 && !is_run {
+            fields.refuse(format!("there is no {name} for checks that are not run: each result counts"));
+        }
+        number
+    };
+    let mut options = CheckOptions::default();
+    options.tls_server_name = fields.text("TLSServerName");
+    (options.udp, options.h2ping) = (fields.text("UDP"), fields.text("H2PING"));
+    options.h2ping_without_tls =
+        !options.h2ping.is_empty() && fields.has("H2PingUseTLS") && !fields.flag("H2PingUseTLS");
+    options.tcp_use_tls = fields.flag("TCPUseTLS");
+    options.disable_redirects = fields.flag("DisableRedirects");
+    options.output_max_size = number("OutputMaxSize");
+    options.success_before_passing = repeats("SuccessBeforePassing");
+    options.failures_before_warning = repeats("FailuresBeforeWarning");
+    options.failures_before_critical = repeats("FailuresBeforeCritical");
+    options
+}
+
+/// Converts an interval or a TTL. A negative one becomes the shortest duration, because zero means that none is set.
+fn at_least(nanos: i64) -> Duration {
+    Duration::from_nanos(u64::try_from(nanos).unwrap_or(1))
+}
+
+/// Converts a duration; a negative one counts as unset.
+pub(crate) fn positive(nanos: i64) -> Duration {
+    Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn repeated_results_are_for_checks_that_are_run() {
+        let with = |more: &str| check(&serde_json::from_str(&format!("{{\"Name\": \"a\", {more}}}")).unwrap());
+        assert!(with(r#""TTL": "1s", "SuccessBeforePassing": 1, "FailuresBeforeCritical": 0"#).is_ok());
+        for not_run in [r#""TTL": "1s""#, r#""AliasService": "db""#] {
+            let refused = with(&format!("{not_run}, \"FailuresBeforeCritical\": 3")).unwrap_err();
+            assert!(refused.contains("there is no FailuresBeforeCritical for checks that are not run"), "{refused}");
+        }
+        let run = with(r#""TCP": "h:1", "Interval": "1s", "failures_before_critical": 3, "FailuresBeforeWarning": 2"#)
+            .unwrap();
+        assert_eq!((run.options().failures_before_critical, run.options().failures_before_warning), (3, 2));
+        assert!(with(r#""TCP": "h:1", "Interval": "1s", "SuccessBeforePassing": -1"#).is_err());
+    }
+
+    #[test]
+    fn a_service_is_read_with_its_checks_that_of_check_last() {
+        let read = service(&json!({
+            "ID": "redis1", "Name": "redis", "Tags": ["master"], "Address": "127.0.0.1", "Port": 8000,
+            "EnableTagOverride": true, "Meta": {"k": "v"}, "Bogus": {"x": []},
+            "Check": {"Script": "/bin/true", "Interval": "10s", "DeregisterCriticalServiceAfter": "90m"},
+            "Checks": [{"TTL": "15s", "Status": "passing", "ID": "mine"}, null],
+        }))
+        .unwrap();
+        let expected = ServiceDefinition {
+            id: "redis1".into(),
+            name: "redis".into(),
+            tags: Some(vec!["master".into()]),
+            address: "127.0.0.1".into(),
+            port: 8000,
+            enable_tag_override: true,
+            meta: [("k".to_owned(), "v".to_owned())].into(),
+            checks: vec![
+                CheckDefinition {
+                    ttl: Duration::from_secs(15),
+                    status: "passing".into(),
+                    ..CheckDefinition::default()
+                },
+                CheckDefinition {
+                    script: "/bin/true".into(),
+                    interval: Duration::from_secs(10),
+                    deregister_critical_service_after: Duration::from_secs(5400),
+                    ..CheckDefinition::default()
+                },
+            ],
+            token: String::new(),
+            details: None,
+        };
+        assert_eq!(read, expected);
+        assert_eq!(service(&json!({"name": "a", "tag": "b"})).unwrap().tags, Some(vec!["b".to_owned()]));
+        assert_eq!(service(&json!({"name": "a", "tags": null})).unwrap().tags, None);
+    }
+
+    #[test]
+    fn checks_of_a_service_may_have_names_of_their_own() {
+        let names = |read: fn(&Value) -> Result<ServiceDefinition, String>, check: Value| {
+            let check = read(&json!({"Name": "s", "Check": check})).unwrap().checks.remove(0);
+            (check.id, check.name)
+        };
+        let named = |id: &str, name: &str| (id.to_owned(), name.to_owned());
+        assert_eq!(names(service, json!({"CheckID": "c", "Name": "n"})), named("c", "n"));
+        assert_eq!(names(service, json!({"Name": "n"})), named("", "n"));
+        assert_eq!(names(service, json!({"ID": "c", "Name": "n"})), named("", ""));
+        assert_eq!(names(|value| service_in_file(value, false), json!({"id": "c", "name": "n"})), named("c", "n"));
+    }
+
+    #[test]
+    fn weights_and_tagged_addresses_are_read() {
+        let given =
+            json!({"name": "s", "weights": {"passing": 7}, "tagged_addresses": {"wan": {"address": "a", "port": 9}}});
+        for (read, warning) in [(service as fn(&Value) -> _, 0), (|value| service_in_file(value, false), 1)] {
+            let details = read(&given).unwrap().details.unwrap();
+            assert_eq!((details.weights.passing, details.weights.warning), (7, warning));
+            assert_eq!((&*details.tagged_addresses["wan"].address, details.tagged_addresses["wan"].port), ("a", 9));
+        }
+        assert_eq!(service(&json!({"name": "s", "weights": {"passing": 1, "warning": 1}})).unwrap().details, None);
+    }
+
+    #[test]
+    fn later_kinds_are_read_or_refused_by_name() {
+        let read = check(&json!({"AliasService": "db", "grpc": "h:1/s", "grpc_use_tls": true})).unwrap().later;
+        assert_eq!((&*read.alias_service, &*read.grpc, read.grpc_use_tls), ("db", "h:1/s", true));
+        let refused = service(&json!({"Name": "s", "Check": {"OSService": "w"}})).unwrap_err();
+        assert!(refused.contains("no OSService checks"), "{refused}");
+    }
+
+    #[test]
+    fn options_are_read_and_header_names_are_those_of_http() {
+        let given = json!({"id": "a", "http": "https://x/", "tls_server_name": "db", "DisableRedirects": true, "OutputMaxSize": 9,
+            "TCPUseTLS": false, "header": {"X-A": ["b"]}});
+        let read = check(&given).unwrap();
+        let options = read.options();
+        assert_eq!((&*options.tls_server_name, options.disable_redirects, options.tcp_use_tls), ("db", true, false));
+        assert_eq!((options.output_max_size, read.header_fields().count()), (9, 1));
+        for wrong in
+            [json!({"OutputMaxSize": -1}), json!({"Header": {":tcp-use-tls": ["x"]}}), json!({"Header": {"a b": []}})]
+        {
+            assert!(check(&wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_check_is_read_in_either_spelling() {
+        let camel = check(&json!({
+            "ID": "mem", "Name": "Memory", "Notes": "n", "ServiceID": "s", "Status": "warning", "Token": "t",
+            "HTTP": "http://x/", "Method": "PUT", "Header": {"A": ["b", "c"]}, "Body": "{}", "TLSSkipVerify": true,
+            "Interval": 10_000_000_000_u64, "Timeout": "1.5s", "DeregisterCriticalServiceAfter": "90m",
+            "DockerContainerID": "f972", "Shell": "/bin/bash", "ScriptArgs": ["/bin/true", "x"],
+        }));
+        let snake = check(&json!({
+            "id": "mem", "name": "Memory", "notes": "n", "service_id": "s", "status": "warning", "token": "t",
+            "http": "http://x/", "method": "PUT", "header": {"A": ["b", "c"]}, "body": "{}", "tls_skip_verify": true,
+            "interval": "10s", "timeout": "1.5s", "deregister_critical_service_after": "90m",
+            "docker_container_id": "f972", "shell": "/bin/bash", "args": ["/bin/true", "x"],
+        }));
+        assert_eq!(camel, snake);
+        let read = camel.unwrap();
+        assert_eq!((&*read.id, &*read.service_id, &*read.docker_container_id), ("mem", "s", "f972"));
+        assert_eq!(read.header["A"], ["b", "c"]);
+        assert_eq!((read.interval, read.timeout), (Duration::from_secs(10), Duration::from_millis(1500)));
+    }
+
+    #[test]
+    fn negative_durations_are_minimal_or_unset() {
+        let read =
+            check(&json!({"TTL": "-5s", "Interval": -1, "Timeout": "-1s", "DeregisterCriticalServiceAfter": "-90m"}));
+        let read = read.unwrap();
+        assert_eq!((read.ttl, read.interval), (Duration::from_nanos(1), Duration::from_nanos(1)));
+        assert_eq!((read.timeout, read.deregister_critical_service_after), (Duration::ZERO, Duration::ZERO));
+    }
+
+    #[test]
+    fn errors_contain_the_path_of_the_value() {
+        let error = |value| service(&value).unwrap_err();
+        assert_eq!(error(json!({"Check": "x"})), "1 error(s) decoding:\n\n* 'Check' expected a map, got 'string'");
+        assert_eq!(
+            error(json!({"Checks": [{}, {"Notes": 1}], "Check": {"Script": true}})),
+            "2 error(s) decoding:\n\n* 'Check.Script' expected type 'string', got unconvertible type 'bool'\n\
+             * 'Checks[1].Notes' expected type 'string', got unconvertible type 'float64'"
+        );
+        assert_eq!(error(json!({"Name": 1, "Check": {"TTL": "abc"}})), "Check: TTL: time: invalid duration \"abc\"");
+        assert_eq!(
+            error(json!({"name": "mail", "checks": [{"ttl": "1s"}, {"tcp": "h:25", "timeout": "1"}]})),
+            "service 'mail': checks[1]: timeout: time: missing unit in duration \"1\""
+        );
+        let mistyped = "1 error(s) decoding:\n\n* 'port' expected type 'int', got unconvertible type 'string'";
+        let port = |one_of_many| service_in_file(&json!({"name": "mail", "port": "25"}), one_of_many).unwrap_err();
+        assert_eq!(port(false).to_lowercase(), mistyped);
+        assert_eq!(port(true).to_lowercase(), format!("service 'mail': {mistyped}"));
+        assert_eq!(
+            check(&json!({"id": "m", "TTL": "10"})).unwrap_err(),
+            "check 'm': TTL: time: missing unit in duration \"10\""
+        );
+    }
+}

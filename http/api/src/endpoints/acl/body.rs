@@ -1,0 +1,179 @@
+//! Tokens, policies and roles in the bodies of requests. A field that is unknown is refused: it may be meant to restrict something.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use bytes::Bytes;
+use lictor_core::api::Error;
+use lictor_core::api::acl::{
+    Grants, Link, NodeIdentity, Policy, Role, RuleSet, ServiceIdentity, Spelling, Syntax, TokenSpec,
+};
+use lictor_core::duration;
+use uuid::Uuid;
+
+use crate::fields::{self, Fields};
+use crate::go_json;
+use crate::response::Refusal;
+
+/// Fields of all three. Clients write back what they have read.
+const COMMON: &[&str] = &["Description", "Hash", "CreateIndex", "ModifyIndex", "Namespace", "Partition"];
+
+/// The length of a time with nanoseconds and a zone. A longer one is shown in the usual form.
+const LONGEST_TIME: usize = "2006-01-02T15:04:05.999999999+07:00".len();
+
+/// Fields of tokens and roles.
+const GRANTS: &[&str] = &["Policies", "ServiceIdentities", "NodeIdentities", "TemplatedPolicies"];
+
+/// Returns the refusal of a malformed request, in Consul's words.
+pub(super) fn bad(why: impl std::fmt::Display) -> Refusal {
+    Refusal::bad_request(format!("Bad request: {why}"))
+}
+
+/// Returns the refusal of a request that is well formed and wrong.
+pub(super) fn invalid(why: impl Into<String>) -> Refusal {
+    Refusal::of(&Error::Invalid(why.into()))
+}
+
+/// Parses an ID; nil if there is none.
+pub(super) fn id(text: &str, what: &str) -> Result<Uuid, Refusal> {
+    match Uuid::try_parse(text) {
+        _ if text.is_empty() => Ok(Uuid::nil()),
+        Ok(id) if text.len() == 36 && !id.is_nil() => Ok(id),
+        _ => Err(invalid(format!("{what} is not a valid UUID"))),
+    }
+}
+
+/// Reads the body of a request about `what`.
+pub(super) fn decoded<T>(
+    body: &Bytes,
+    what: &str,
+    read: impl FnOnce(&Fields<'_>) -> Result<T, Refusal>,
+) -> Result<T, Refusal> {
+    let read = |fields: &Fields<'_>| {
+        for name in ["Namespace", "Partition"].into_iter().filter(|name| !matches!(&*fields.text(name), "" | "default"))
+        {
+            fields.refuse(format!("{name}s are a Consul Enterprise feature"));
+        }
+        read(fields)
+    };
+    go_json::value(body)
+        .and_then(|value| fields::object(&value, read))
+        .map_err(|why| bad(format!("{what} decoding failed: {why}")))?
+}
+
+pub(super) fn token(fields: &Fields<'_>) -> Result<TokenSpec, Refusal> {
+    let own = ["AccessorID", "SecretID", "Roles", "Local", "ExpirationTime", "ExpirationTTL", "CreateTime"];
+    let refused = ["Rules", "Type", "AuthMethod"];
+    fields.only(&[COMMON, GRANTS, &own, &refused, &["Legacy", "AuthMethodNamespace"]]);
+    if let Some(name) = refused.into_iter().find(|name| !fields.text(name).is_empty()) {
+        return Err(invalid(format!("{name} cannot be specified for this token")));
+    }
+    let nanos = fields.nanos("ExpirationTTL");
+    let ttl = Duration::from_nanos(nanos.unsigned_abs());
+    if nanos < 0 {
+        return Err(invalid(format!("Token Expiration TTL '-{}' should be > 0", duration::format(ttl))));
+    }
+    let expires = match &*fields.text("ExpirationTime") {
+        "" | super::NEVER => None,
+        text => Some(time(text).ok_or_else(|| bad(format!("Token decoding failed: {text:?} is no time of RFC 3339")))?),
+    };
+    let accessor = id(&fields.text("AccessorID"), "Invalid Token: AccessorID")?;
+    let mut spelling = Spelling::default();
+    if fields.text("AccessorID") != accessor.to_string() && !accessor.is_nil() {
+        spelling.accessor = fields.text("AccessorID");
+    }
+    let written = fields.text("ExpirationTime");
+    if expires.is_some_and(|expires| written != super::json::time(expires)) && written.len() <= LONGEST_TIME {
+        spelling.expires = written;
+    }
+    Ok(TokenSpec {
+        accessor,
+        spelling,
+        secret: fields.text("SecretID"),
+        description: fields.text("Description"),
+        grants: grants(fields)?,
+        local_to: fields.flag("Local").then(String::new),
+        expires,
+        ttl: (nanos > 0).then_some(ttl),
+    })
+}
+
+pub(super) fn policy(fields: &Fields<'_>) -> Result<Policy, Refusal> {
+    fields.only(&[COMMON, &["ID", "Name", "Rules", "Datacenters"]]);
+    let text = fields.text("Rules");
+    let syntax = Syntax::for_policy(&text);
+    let rules = RuleSet { text, syntax, datacenters: fields.texts("Datacenters").unwrap_or_default() };
+    let (name, description) = (fields.text("Name"), fields.text("Description"));
+    Ok(Policy { id: id(&fields.text("ID"), "Policy ID")?, name, description, rules, ..Policy::default() })
+}
+
+pub(super) fn role(fields: &Fields<'_>) -> Result<Role, Refusal> {
+    fields.only(&[COMMON, GRANTS, &["ID", "Name"]]);
+    let (name, description) = (fields.text("Name"), fields.text("Description"));
+    Ok(Role { id: id(&fields.text("ID"), "Role ID")?, name, description, grants: grants(fields)?, ..Role::default() })
+}
+
+fn grants(fields: &Fields<'_>) -> Result<Grants, Refusal> {
+    if !fields.objects("TemplatedPolicies", |_| ()).is_empty() {
+        return Err(bad("there are no templated policies: use a service identity, a node identity or a policy"));
+    }
+    let links = |name| {
+        let link =
+            |link: &Fields<'_>| Ok(Link { id: id(&link.text("ID"), "The ID of a link")?, name: link.text("Name") });
+        fields.objects(name, link).into_iter().collect::<Result<_, Refusal>>()
+    };
+    let services = fields.objects("ServiceIdentities", |identity| {
+        identity.only(&[&["ServiceName", "Datacenters"]]);
+        ServiceIdentity {
+            name: identity.text("ServiceName"),
+            datacenters: identity.texts("Datacenters").unwrap_or_default(),
+        }
+    });
+    let nodes = fields.objects("NodeIdentities", |identity| {
+        identity.only(&[&["NodeName", "Datacenter"]]);
+        NodeIdentity { name: identity.text("NodeName"), datacenter: identity.text("Datacenter") }
+    });
+    Ok(Grants { policies: links("Policies")?, roles: links("Roles")?, services, nodes })
+}
+
+/// Parses a time of RFC 3339 in any zone. `humantime` knows UTC alone.
+pub(super) fn time(text: &str) -> Option<Duration> {
+    let utc = |text: &str| humantime::parse_rfc3339(text).ok()?.duration_since(UNIX_EPOCH).ok();
+    if text.ends_with('Z') {
+        return utc(text);
+    }
+    let (local, zone) = text.split_at_checked(text.len().checked_sub("+00:00".len())?)?;
+    let (sign, offset) = zone.split_at_checked(1)?;
+    let (local, offset) = (utc(&format!("{local}Z"))?, utc(&format!("1970-01-01T{offset}:00Z"))?);
+    match sign {
+        "+" => local.checked_sub(offset),
+        "-" => local.checked_add(offset),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_is_the_same_in_any_zone() {
+        for text in ["1970-01-02T00:00:00.5Z", "1970-01-02T05:30:00.500+05:30", "1970-01-01T16:00:00.5-08:00"] {
+            assert_eq!(time(text), Some(Duration::from_millis(86_400_500)), "{text}");
+        }
+        for text in ["tomorrow", "1970-01-02T00:00:00", "1970-01-02T00:00:00+0530", "ääääx"] {
+            assert_eq!(time(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn restriction_that_is_not_understood_is_refused() {
+        for body in [
+            r#"{"ExpirationTLL": "1h"}"#,
+            r#"{"ServiceIdentities": [{"ServiceName": "a", "Datacenter": "dc1"}]}"#,
+            r#"{"Namespace": "team"}"#,
+            r#"{"TemplatedPolicies": [{"TemplateName": "builtin/dns"}]}"#,
+        ] {
+            assert_eq!(decoded(&body.into(), "Token", token).unwrap_err().status, 400, "{body}");
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Tokens, policies and roles in Consul's JSON. Lists have neither secrets nor rules.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use lictor_core::api::acl::{Grants, Link, Policy, Records, Role, Spelling, Token};
+use lictor_core::api::{Error, Read, Reply, Response};
+use lictor_core::id::Index;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use crate::response::{self, HttpResponse, Target};
+
+/// The last second that RFC 3339 has.
+const LAST_TIME: Duration = Duration::from_secs(253_402_300_799);
+
+/// Returns the response to a request about one record.
+pub(super) fn one(reply: &Reply, target: Target<'_>) -> Option<HttpResponse> {
+    let Ok(Response::AclRecords(Read { meta, value })) = reply else {
+        return reply.as_ref().err().map(response::failed_read);
+    };
+    let found = match value {
+        Records::Tokens(tokens) => tokens.first().map(|one| token(one, true)),
+        Records::Policies(policies) => policies.first().map(|one| policy(one, true)),
+        Records::Roles(roles) if roles.is_empty() => return Some(response::nothing(meta)),
+        Records::Roles(roles) => roles.first().map(role),
+    };
+    let mut response =
+        found.map_or_else(|| response::failed(&Error::NoSuchAclRecord), |json| response::json(&json, target));
+    response::set_meta(&mut response, meta);
+    Some(response)
+}
+
+/// Returns a list of records.
+pub(crate) fn list(records: &Records) -> Vec<Value> {
+    match records {
+        Records::Tokens(tokens) => tokens.iter().map(|one| token(one, false)).collect(),
+        Records::Policies(policies) => policies.iter().map(|one| policy(one, false)).collect(),
+        Records::Roles(roles) => roles.iter().map(role).collect(),
+    }
+}
+
+fn token(token: &Token, is_whole: bool) -> Value {
+    let details = token.details.clone().unwrap_or_default();
+    let mut json = json!({ "Description": token.name, "Local": details.local_to.is_some() });
+    add_grants(&mut json, &details.grants);
+    seal(&mut json, &token.rules, token.create_index, token.modify_index);
+    // A clone has the spelling of its source, and another accessor.
+    let Spelling { accessor: written, expires: written_time, .. } = &details.spelling;
+    let is_written = written.parse() == Ok(token.accessor());
+    json["AccessorID"] = if is_written { json!(written) } else { json!(token.accessor()) };
+    json["CreateTime"] = time(details.created).into();
+    if let Some(expires) = details.expires {
+        let is_written = super::body::time(written_time) == Some(expires);
+        json["ExpirationTime"] = if is_written { written_time.clone() } else { time(expires) }.into();
+    }
+    if is_whole {
+        json["SecretID"] = json!(token.id);
+    }
+    match &*token.rules {
+        "" => {}
+        rules if is_whole => json["Rules"] = rules.into(),
+        _ => json["Legacy"] = true.into(),
+    }
+    json
+}
+
+fn policy(policy: &Policy, is_whole: bool) -> Value {
+    let mut json = json!({ "ID": policy.id, "Name": policy.name, "Description": policy.description });
+    add_list(&mut json, "Datacenters", &policy.rules.datacenters, |name| json!(name));
+    seal(&mut json, &policy.rules.text, policy.create_index, policy.modify_index);
+    if is_whole {
+        json["Rules"] = json!(policy.rules.text);
+    } else if policy.rules.datacenters.is_empty() {
+        json["Datacenters"] = Value::Null;
+    }
+    json
+}
+
+fn role(role: &Role) -> Value {
+    let mut json = json!({ "ID": role.id, "Name": role.name, "Description": role.description });
+    add_grants(&mut json, &role.grants);
+    seal(&mut json, "", role.create_index, role.modify_index);
+    json
+}
+
+fn add_grants(json: &mut Value, grants: &Grants) {
+    let link = |link: &Link| json!({ "ID": link.id, "Name": link.name });
+    add_list(json, "Policies", &grants.policies, link);
+    add_list(json, "Roles", &grants.roles, link);
+    add_list(json, "ServiceIdentities", &grants.services, |service| {
+        let mut json = json!({ "ServiceName": service.name });
+        add_list(&mut json, "Datacenters", &service.datacenters, |name| json!(name));
+        json
+    });
+    add_list(
+        json,
+        "NodeIdentities",
+        &grants.nodes,
+        |node| json!({ "NodeName": node.name, "Datacenter": node.datacenter }),
+    );
+}
+
+/// Adds a list unless it is empty.
+fn add_list<T>(json: &mut Value, name: &str, items: &[T], convert: impl Fn(&T) -> Value) {
+    if !items.is_empty() {
+        json[name] = items.iter().map(convert).collect();
+    }
+}
+
+/// Adds the hash of the fields so far and of the rules, and the indexes.
+fn seal(json: &mut Value, rules: &str, created: Index, modified: Index) {
+    json["Hash"] = STANDARD.encode(Sha256::new().chain_update(json.to_string()).chain_update(rules).finalize()).into();
+    json["CreateIndex"] = created.0.into();
+    json["ModifyIndex"] = modified.0.into();
+}
+
+pub(crate) fn time(time: Duration) -> String {
+    if time.is_zero() {
+        super::NEVER.to_owned()
+    } else {
+        humantime::format_rfc3339(UNIX_EPOCH + time.min(LAST_TIME)).to_string()
+    }
+}

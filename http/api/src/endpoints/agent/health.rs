@@ -1,0 +1,90 @@
+//! `/v1/agent/health/service/*`: the health of the agent's own services, for load balancers. The status code tells it, too.
+
+use http::header::ACCEPT;
+use http::{HeaderValue, StatusCode};
+use lictor_core::api::agent::Request;
+use lictor_core::api::catalog::{Check, Service};
+use lictor_core::api::health::{CRITICAL, PASSING, WARNING};
+use lictor_core::api::{Error, Reply, Response};
+use serde_json::{Value, json};
+
+use super::service::LocalServiceJson;
+use crate::endpoints::catalog_json::CheckJson;
+use crate::form::{Form, Parsing, Shape, required};
+use crate::response::{self, HttpResponse, Target};
+
+const MAINTENANCE: &str = "maintenance";
+
+pub(crate) fn by_id(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    let request = Request::Service {
+        id: required(form.name, "Bad request: Missing serviceID")?,
+        known: String::new(),
+        wait: None,
+    };
+    form.call_here(request, Shape::Own(if wants_word(form) { respond::<false, true> } else { respond::<false, false> }))
+}
+
+pub(crate) fn by_name(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    let request = Request::ServicesNamed(required(form.name, "Bad request: Missing service Name")?);
+    form.call_here(request, Shape::Own(if wants_word(form) { respond::<true, true> } else { respond::<true, false> }))
+}
+
+fn wants_word(form: Form<'_>) -> bool {
+    let accepts_text = || form.headers.get(ACCEPT).is_some_and(|kind| kind.as_bytes().starts_with(b"text/plain"));
+    form.params.text("format").map_or_else(accepts_text, |format| format == "text")
+}
+
+fn respond<const BY_NAME: bool, const AS_WORD: bool>(reply: &Reply, target: Target<'_>) -> Option<HttpResponse> {
+    let (found, status, reason) = match reply {
+        Ok(Response::LocalHealth(found)) => {
+            let word = worst(found.iter().flat_map(|(_, checks)| checks));
+            let status = match word {
+                PASSING => StatusCode::OK,
+                WARNING => StatusCode::TOO_MANY_REQUESTS,
+                _ => StatusCode::SERVICE_UNAVAILABLE,
+            };
+            (&found[..], status, word.to_owned())
+        }
+        Err(Error::ServiceNotRegistered(name)) if BY_NAME => {
+            (&[][..], StatusCode::NOT_FOUND, format!("ServiceName {name} Not Found"))
+        }
+        Err(Error::ServiceNotRegistered(id)) => (&[][..], StatusCode::NOT_FOUND, format!("ServiceId {id} not found")),
+        _ => return None,
+    };
+    let mut all = found.iter().map(|(service, checks)| instance(service, checks, target.datacenter));
+    let mut response = match (AS_WORD, BY_NAME) {
+        (true, _) => response::plain(status, reason.clone()),
+        (false, true) => response::json(&all.collect::<Vec<_>>(), target),
+        (false, false) => response::json(
+            &all.next().unwrap_or_else(|| json!({ "AggregatedStatus": CRITICAL, "Service": null, "Checks": null })),
+            target,
+        ),
+    };
+    if response.status().is_success() {
+        *response.status_mut() = status;
+    }
+    if let Ok(reason) = HeaderValue::try_from(reason) {
+        response.headers_mut().insert(response::HEALTH_REASON, reason);
+    }
+    Some(response)
+}
+
+fn instance(service: &Service, checks: &[Check], datacenter: &str) -> Value {
+    // A check without an ID stands for one that the caller may not read.
+    let shown = checks.iter().filter(|check| !check.id.is_empty()).map(|check| {
+        let mut json = CheckJson::from(check);
+        // As in Consul, where this route alone names no type.
+        json.kind = "";
+        json
+    });
+    json!({ "AggregatedStatus": worst(checks.iter()), "Service": LocalServiceJson::new(service, datacenter), "Checks": shown.collect::<Vec<_>>() })
+}
+
+/// Returns the one word that stands for all these checks.
+fn worst<'c>(checks: impl Iterator<Item = &'c Check>) -> &'static str {
+    const WORST_FIRST: [&str; 3] = [MAINTENANCE, CRITICAL, WARNING];
+    let rank = |check: &Check| WORST_FIRST.iter().position(|word| check.status == *word || check.kind == *word);
+    checks.filter_map(rank).min().map_or(PASSING, |rank| WORST_FIRST[rank])
+}

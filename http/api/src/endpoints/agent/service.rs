@@ -1,0 +1,98 @@
+//! Services registered with the agent.
+
+use http::StatusCode;
+use lictor_core::api::agent::{Request, ServiceDefinition};
+use lictor_core::api::catalog::Service;
+use lictor_core::api::{Error, Response};
+use lictor_core::registrations::Origin;
+use serde::{Serialize, Serializer};
+use serde_json::Value;
+
+use super::maintenance;
+use crate::definition;
+use crate::endpoints::catalog_json::ServiceJson;
+use crate::form::{Form, Parsing, Shape, parsed, required, text};
+use crate::response::{self, Refusal};
+
+/// Parses a request for the agent's services.
+pub(crate) fn list(form: Form<'_>) -> Parsing {
+    form.call_here(Request::Services, Shape::Json)
+}
+
+/// Parses a request for one service. With `?hash` it waits until the service has another.
+pub(crate) fn read(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    let shape = Shape::Own(|reply, target| match reply {
+        Ok(Response::LocalHealth(found)) => {
+            let Some((service, _)) = found.first() else { return Some(response::failed(&Error::PermissionDenied)) };
+            let json = LocalServiceJson {
+                content_hash: service.content_hash(),
+                ..LocalServiceJson::new(service, target.datacenter)
+            };
+            let mut response = response::json(&json, target);
+            response.headers_mut().insert("x-consul-contenthash", json.content_hash.parse().ok()?);
+            Some(response)
+        }
+        Err(Error::ServiceNotRegistered(id)) => {
+            Some(response::plain(StatusCode::NOT_FOUND, format!("unknown service ID: {id}")))
+        }
+        _ => None,
+    });
+    let known = form.params.text("hash").unwrap_or_default().into_owned();
+    form.call_here(Request::Service { id: text(form.name), known, wait: form.params.waiting()?.0 }, shape)
+}
+
+/// Parses a registration of a service. The request's token counts before that of the definition.
+pub(crate) fn register(form: Form<'_>) -> Parsing {
+    let read = |value: &Value| {
+        let definition = definition::service(value)?;
+        let judged = definition::judge_service(value, &definition, Origin::Client);
+        Ok((definition, judged))
+    };
+    let (definition, judged) = parsed(&form.body()?, read)?;
+    (form.remark)(judged.map_err(Refusal::bad_request)?);
+    let token = form.token.map_or(definition.token, str::to_owned);
+    let definition = ServiceDefinition { token, ..definition };
+    let replaces = matches!(form.params.first("replace-existing-checks"), Some(b"" | b"true" | b"True" | b"1"));
+    let request = if replaces { Request::ReplaceService } else { Request::RegisterService };
+    form.call_here(request(Box::new(definition)), Shape::Empty)
+}
+
+pub(crate) fn deregister(form: Form<'_>) -> Parsing {
+    form.call_here(Request::DeregisterService { id: text(form.name) }, Shape::Empty)
+}
+
+/// Parses a request that begins or ends maintenance of a service.
+pub(crate) fn maintain(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    let id = required(form.name, "Missing service ID")?;
+    let (enable, reason) = maintenance(form)?;
+    form.call_here(Request::ServiceMaintenance { id, enable, reason }, Shape::Empty)
+}
+
+/// JSON object of the agent's services by ID, with its datacenter.
+pub(crate) struct ServicesJson<'s>(pub(crate) &'s [Service], pub(crate) &'s str);
+
+impl Serialize for ServicesJson<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.0.iter().map(|service| (&service.id, LocalServiceJson::new(service, self.1))))
+    }
+}
+
+/// Service of the agent.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct LocalServiceJson<'s> {
+    #[serde(flatten)]
+    service: ServiceJson<'s>,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    datacenter: &'s str,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    content_hash: String,
+}
+
+impl<'s> LocalServiceJson<'s> {
+    pub(super) fn new(service: &'s Service, datacenter: &'s str) -> Self {
+        Self { service: service.into(), datacenter, content_hash: String::new() }
+    }
+}

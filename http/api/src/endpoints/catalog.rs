@@ -1,0 +1,272 @@
+//! `/v1/catalog/*`: nodes and services of the whole datacenter.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use lictor_core::api::catalog::{
+    Check, Deregistration, Filter, HealthCheckDefinition, Instance, Node, NodeServices, Registration, Request, Service,
+    ServiceDetails, Weights,
+};
+use lictor_core::api::{Error, Response};
+use serde::{Serialize, Serializer};
+use serde_json::json;
+use uuid::Uuid;
+
+use crate::definition::{details, positive};
+use crate::endpoints::catalog_json::{AddressJson, NodeJson, ServiceJson, WeightsJson, tagged_addresses};
+use crate::fields::Fields;
+use crate::form::{ApiCall, Form, Parsed, Parsing, Shape, decoded, required, text};
+use crate::params::Params;
+use crate::response::{self, Refusal};
+use crate::unsupported_fields;
+
+/// Parses a registration of a node, and of a service and checks on it.
+pub(crate) fn register(form: Form<'_>) -> Parsing {
+    let (datacenter, keeps_node, registration) = decoded(&form.body()?, |fields| {
+        (fields.text("Datacenter"), fields.flag("SkipNodeUpdate"), Box::new(registration(fields)))
+    })?;
+    let id = &registration.node.id;
+    if !id.is_empty() && Uuid::try_parse(id).is_err() {
+        return Err(Refusal::of(&Error::Invalid(format!("Bad node ID: {id:?} is no UUID"))).into());
+    }
+    let request = if keeps_node { Request::RegisterKeepingNode(registration) } else { Request::Register(registration) };
+    write(request, &datacenter, form)
+}
+
+pub(crate) fn deregister(form: Form<'_>) -> Parsing {
+    let (datacenter, deregistration) =
+        decoded(&form.body()?, |fields| (fields.text("Datacenter"), deregistration(fields)))?;
+    write(Request::Deregister(deregistration), &datacenter, form)
+}
+
+/// Returns the call for a write. A datacenter named in the body takes precedence.
+fn write(request: Request, datacenter: &str, form: Form<'_>) -> Parsing {
+    let named = Some(datacenter.to_ascii_lowercase()).filter(|name| !name.is_empty());
+    let datacenter = named.or_else(|| form.params.datacenter());
+    Ok(Parsed::Call(ApiCall { request: request.into(), datacenter, shape: Shape::Json }))
+}
+
+pub(crate) fn datacenters(form: Form<'_>) -> Parsing {
+    form.call_here(Request::Datacenters, Shape::Json)
+}
+
+/// Parses a question for all nodes.
+pub(crate) fn all_nodes(form: Form<'_>) -> Parsing {
+    form.call(Request::Nodes { read: form.params.read_options()?, filter: filter(form.params) }, Shape::Read)
+}
+
+/// Parses a question for the names of all services.
+pub(crate) fn services(form: Form<'_>) -> Parsing {
+    let node_meta = filter(form.params).node_meta;
+    form.call(Request::Services { read: form.params.read_options()?, node_meta }, Shape::Read)
+}
+
+/// Parses a question for the instances of a service.
+pub(crate) fn instances_of(form: Form<'_>) -> Parsing {
+    let request = Request::Service {
+        read: form.params.read_options()?,
+        name: required(form.name, "Missing service name")?,
+        tag: form.params.first("tag").map(text),
+        filter: filter(form.params),
+    };
+    form.call(request, Shape::Read)
+}
+
+/// Parses a question for a node with its services.
+pub(crate) fn node(form: Form<'_>) -> Parsing {
+    let read = form.params.read_options()?;
+    form.call(Request::Node { name: required(form.name, "Missing node name")?, read }, Shape::Read)
+}
+
+/// Parses a request for a node with its services in a list.
+pub(crate) fn node_services(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    let shape = Shape::Own(|reply, target| {
+        let Ok(Response::NodeServices(read)) = reply else { return reply.as_ref().err().map(response::failed_read) };
+        let node = read.value.as_ref().map(|found| NodeJson::new(&found.node, target.datacenter));
+        let services = read
+            .value
+            .as_ref()
+            .map(|found| found.services.iter().map(|it| ServiceJson::from(&**it)).collect::<Vec<_>>());
+        Some(response::read(&read.meta, &json!({ "Node": node, "Services": services }), target))
+    });
+    form.call(
+        Request::Node { read: form.params.read_options()?, name: required(form.name, "Missing node name")? },
+        shape,
+    )
+}
+
+/// Reads `?near` and `?node-meta`.
+pub(crate) fn filter(params: &Params<'_>) -> Filter {
+    let pair = |pair: &[u8]| {
+        let text = text(pair);
+        let (name, value) = text.split_once(':').unwrap_or((&text, ""));
+        (name.to_owned(), value.to_owned())
+    };
+    Filter {
+        near: params.text("near").map(std::borrow::Cow::into_owned),
+        node_meta: params.all("node-meta").map(pair).collect(),
+    }
+}
+
+fn registration(fields: &Fields<'_>) -> Registration {
+    unsupported_fields::refuse_scope(fields);
+    Registration {
+        node: Node {
+            id: fields.text("ID"),
+            name: fields.text("Node"),
+            address: fields.text("Address"),
+            tagged_addresses: fields.pairs("TaggedAddresses"),
+            meta: fields.pairs("NodeMeta").unwrap_or_default(),
+            ..Node::default()
+        },
+        service: fields.object("Service", service),
+        checks: fields.objects("Checks", check).into_iter().chain(fields.object("Check", check)).collect(),
+    }
+}
+
+/// Reads a service without its node.
+pub(crate) fn service(fields: &Fields<'_>) -> Service {
+    unsupported_fields::refuse_service(fields);
+    Service {
+        id: fields.text("ID"),
+        name: fields.text("Service"),
+        tags: fields.texts("Tags"),
+        address: fields.text("Address"),
+        port: fields.number("Port"),
+        enable_tag_override: fields.flag("EnableTagOverride"),
+        meta: fields.pairs("Meta").unwrap_or_default(),
+        details: details(fields, 0).and_then(|details| {
+            let is_unset = details.weights == Weights { passing: 0, warning: 0 };
+            let weights = if is_unset { Weights::default() } else { details.weights };
+            ServiceDetails::of(weights, details.tagged_addresses)
+        }),
+        ..Service::default()
+    }
+}
+
+/// Reads a check.
+pub(crate) fn check(fields: &Fields<'_>) -> Check {
+    unsupported_fields::refuse_scope(fields);
+    Check {
+        node: fields.text("Node"),
+        id: fields.check_id("CheckID"),
+        name: fields.text("Name"),
+        status: fields.text("Status"),
+        kind: fields.text("Type"),
+        notes: fields.text("Notes"),
+        output: fields.text("Output"),
+        service_id: fields.text("ServiceID"),
+        service_name: fields.text("ServiceName"),
+        definition: fields.object("Definition", definition).filter(|definition| **definition != Default::default()),
+        ..Check::default()
+    }
+}
+
+fn definition(fields: &Fields<'_>) -> Box<HealthCheckDefinition> {
+    unsupported_fields::refuse_definition(fields);
+    Box::new(HealthCheckDefinition {
+        grpc: fields.text("GRPC"),
+        grpc_use_tls: fields.flag("GRPCUseTLS"),
+        interval: positive(fields.nanos("Interval")),
+        timeout: positive(fields.nanos("Timeout")),
+        deregister_critical_service_after: positive(fields.nanos("DeregisterCriticalServiceAfter")),
+        http: fields.text("HTTP"),
+        tls_server_name: fields.text("TLSServerName"),
+        tls_skip_verify: fields.flag("TLSSkipVerify"),
+        header: fields.lists("Header"),
+        method: fields.text("Method"),
+        body: fields.text("Body"),
+        tcp: fields.text("TCP"),
+    })
+}
+
+fn deregistration(fields: &Fields<'_>) -> Deregistration {
+    unsupported_fields::refuse_scope(fields);
+    Deregistration {
+        node: fields.text("Node"),
+        service_id: fields.text("ServiceID"),
+        check_id: fields.check_id("CheckID"),
+    }
+}
+
+/// Converts nodes to JSON.
+pub(crate) fn nodes<'n>(nodes: &'n [Arc<Node>], datacenter: &'n str) -> Vec<NodeJson<'n>> {
+    nodes.iter().map(|node| NodeJson::new(node, datacenter)).collect()
+}
+
+/// Converts instances of a service to JSON.
+pub(crate) fn instances<'i>(instances: &'i [Instance], datacenter: &'i str) -> Vec<InstanceJson<'i>> {
+    instances.iter().map(|instance| InstanceJson::new(instance, datacenter)).collect()
+}
+
+/// Service instance and its node in one flat JSON object. The indexes are the instance's.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct InstanceJson<'i> {
+    #[serde(rename = "ID")]
+    id: &'i str,
+    node: &'i str,
+    address: &'i str,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    datacenter: &'i str,
+    tagged_addresses: Option<&'i BTreeMap<String, String>>,
+    node_meta: &'i BTreeMap<String, String>,
+    #[serde(rename = "ServiceID")]
+    service_id: &'i str,
+    service_name: &'i str,
+    service_tags: &'i [String],
+    service_address: &'i str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    service_tagged_addresses: Option<BTreeMap<&'i str, AddressJson<'i>>>,
+    service_port: i64,
+    service_weights: WeightsJson,
+    service_meta: &'i BTreeMap<String, String>,
+    service_enable_tag_override: bool,
+    create_index: u64,
+    modify_index: u64,
+}
+
+impl<'i> InstanceJson<'i> {
+    pub(crate) fn new(instance: &'i Instance, datacenter: &'i str) -> Self {
+        let Instance { node, service } = instance;
+        Self {
+            id: &node.id,
+            node: &node.name,
+            address: &node.address,
+            datacenter,
+            tagged_addresses: node.tagged_addresses.as_ref(),
+            node_meta: &node.meta,
+            service_id: &service.id,
+            service_name: &service.name,
+            service_tags: service.tags.as_deref().unwrap_or_default(),
+            service_address: &service.address,
+            service_tagged_addresses: tagged_addresses(service),
+            service_port: service.port,
+            service_weights: (&**service).into(),
+            service_meta: &service.meta,
+            service_enable_tag_override: service.enable_tag_override,
+            create_index: service.create_index.0,
+            modify_index: service.modify_index.0,
+        }
+    }
+}
+
+/// Node with its services, as JSON.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct NodeServicesJson<'n> {
+    node: NodeJson<'n>,
+    #[serde(serialize_with = "by_id")]
+    services: &'n [Arc<Service>],
+}
+
+impl<'n> NodeServicesJson<'n> {
+    pub(crate) fn new(found: &'n NodeServices, datacenter: &'n str) -> Self {
+        Self { node: NodeJson::new(&found.node, datacenter), services: &found.services }
+    }
+}
+
+fn by_id<S: Serializer>(services: &[Arc<Service>], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_map(services.iter().map(|service| (&service.id, ServiceJson::from(&**service))))
+}

@@ -1,0 +1,120 @@
+//! `/v1/coordinate/*`: network coordinates.
+
+use lictor_core::api::coordinate::{Datacenter, NodeCoordinate, Request};
+use lictor_core::api::{Error, Response};
+use lictor_core::coordinate::{Coordinate, DIMENSIONS};
+use serde::{Serialize, Serializer};
+
+use crate::form::{Form, Parsing, Shape, decoded};
+use crate::response::{self, Refusal};
+
+/// Parses a question for the coordinates of all datacenters' servers.
+pub(crate) fn of_datacenters(form: Form<'_>) -> Parsing {
+    form.call_here(Request::Datacenters, Shape::Json)
+}
+
+/// Parses a question for the coordinates of all nodes.
+pub(crate) fn of_nodes(form: Form<'_>) -> Parsing {
+    form.call(Request::Nodes { read: form.params.read_options()? }, Shape::Read)
+}
+
+/// Parses a request for the coordinate of one node, which a filter selects from all.
+pub(crate) fn of_node(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    let shape = Shape::Own(|reply, _| match reply {
+        Ok(Response::NodeCoordinates(read)) if read.value.is_empty() => Some(response::nothing(&read.meta)),
+        _ => None,
+    });
+    form.call(Request::Nodes { read: form.params.read_options()? }, shape)
+}
+
+/// Parses the coordinate of a node that has no agent.
+pub(crate) fn update(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    let (node, segment, coordinate) = decoded(&form.body()?, |fields| {
+        let coordinate = fields.object("Coord", |fields| {
+            let vector = fields.any::<Vec<f64>>("Vec").try_into().ok()?;
+            Some(Coordinate {
+                vector,
+                error: fields.any("Error"),
+                adjustment: fields.any("Adjustment"),
+                height: fields.any("Height"),
+            })
+        });
+        (fields.text("Node"), fields.text("Segment"), coordinate.flatten())
+    })?;
+    let coordinate = coordinate.filter(|it| it.is_valid() && segment.is_empty());
+    let coordinate = coordinate.ok_or_else(|| Refusal::of(&Error::Invalid("incompatible coordinate".to_owned())))?;
+    form.call(Request::Update(NodeCoordinate { node, coordinate }), Shape::Empty)
+}
+
+/// Network coordinate, as JSON.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct CoordinateJson {
+    #[serde(rename = "Vec")]
+    vector: [Seconds; DIMENSIONS],
+    error: Seconds,
+    adjustment: Seconds,
+    height: Seconds,
+}
+
+impl From<&Coordinate> for CoordinateJson {
+    fn from(coordinate: &Coordinate) -> Self {
+        Self {
+            vector: coordinate.vector.map(Seconds),
+            error: Seconds(coordinate.error),
+            adjustment: Seconds(coordinate.adjustment),
+            height: Seconds(coordinate.height),
+        }
+    }
+}
+
+/// Number that is written without a decimal point if it is whole.
+struct Seconds(f64);
+
+impl Serialize for Seconds {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let whole = self.0 as i32;
+        if f64::from(whole) == self.0 { serializer.serialize_i32(whole) } else { serializer.serialize_f64(self.0) }
+    }
+}
+
+/// Node with its coordinate, as JSON.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct NodeCoordinateJson<'p> {
+    node: &'p str,
+    segment: &'static str,
+    coord: CoordinateJson,
+}
+
+/// Converts nodes and their coordinates to JSON.
+pub(crate) fn nodes(nodes: &[NodeCoordinate]) -> Vec<NodeCoordinateJson<'_>> {
+    let json = nodes.iter().map(|NodeCoordinate { node, coordinate }| NodeCoordinateJson {
+        node,
+        segment: "",
+        coord: CoordinateJson::from(coordinate),
+    });
+    json.collect()
+}
+
+/// Datacenter with its servers' coordinates, as JSON.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct DatacenterJson<'d> {
+    datacenter: &'d str,
+    #[serde(rename = "AreaID")]
+    area: &'static str,
+    coordinates: Vec<NodeCoordinateJson<'d>>,
+}
+
+/// Converts datacenters to JSON.
+pub(crate) fn datacenters(datacenters: &[Datacenter]) -> Vec<DatacenterJson<'_>> {
+    let json = datacenters.iter().map(|Datacenter { name, places: servers }| DatacenterJson {
+        datacenter: name,
+        area: "wan",
+        coordinates: nodes(servers),
+    });
+    json.collect()
+}

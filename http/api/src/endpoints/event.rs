@@ -1,0 +1,80 @@
+//! `/v1/event/*`: user events.
+
+use lictor_core::api::event::{Event, EventList, Request};
+use serde::Serialize;
+use uuid::Uuid;
+
+use crate::form::{Form, Parsing, Shape, required};
+use crate::json_writer::Base64;
+use crate::params::Params;
+
+/// Version of the event format.
+const VERSION: u32 = 1;
+
+/// Parses an event to send. The body is its payload.
+pub(crate) fn fire(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    let event = Event {
+        name: required(form.name, "Missing name")?,
+        payload: form.body()?,
+        node_filter: filter(form.params, "node"),
+        service_filter: filter(form.params, "service"),
+        tag_filter: filter(form.params, "tag"),
+        ..Event::default()
+    };
+    form.call(Request::Fire(event), Shape::Json)
+}
+
+/// Parses a question for the latest events.
+pub(crate) fn latest(form: Form<'_>) -> Parsing {
+    let (wait, index) = form.params.waiting()?;
+    let request = Request::List {
+        name: filter(form.params, "name"),
+        node_filter: filter(form.params, "node"),
+        service_filter: filter(form.params, "service"),
+        tag_filter: filter(form.params, "tag"),
+        index: index.0,
+        wait,
+    };
+    form.call_here(request, Shape::Json)
+}
+
+fn filter(params: &Params<'_>, name: &str) -> String {
+    params.text(name).unwrap_or_default().into_owned()
+}
+
+/// User event, in Consul's JSON.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct EventJson<'e> {
+    #[serde(rename = "ID")]
+    id: Uuid,
+    name: &'e str,
+    payload: Option<Base64<'e>>,
+    node_filter: &'e str,
+    service_filter: &'e str,
+    tag_filter: &'e str,
+    version: u32,
+    #[serde(rename = "LTime")]
+    time: u64,
+}
+
+impl<'e> From<&'e Event> for EventJson<'e> {
+    fn from(event: &'e Event) -> Self {
+        Self {
+            id: event.id,
+            name: &event.name,
+            payload: (!event.payload.is_empty()).then_some(Base64(&event.payload)),
+            node_filter: &event.node_filter,
+            service_filter: &event.service_filter,
+            tag_filter: &event.tag_filter,
+            version: VERSION,
+            time: event.time.0,
+        }
+    }
+}
+
+/// Converts the latest events to JSON.
+pub(crate) fn list(listed: &EventList) -> Vec<EventJson<'_>> {
+    listed.events.iter().map(EventJson::from).collect()
+}

@@ -1,0 +1,127 @@
+//! Events of an exec coordinator as JSON: one object for each event and each line of output.
+
+use lictor_core::exec::coordinator::{CoordinatorEvent, Lines, Outcome, Summary};
+use serde_json::{Value, json};
+
+/// Converter of coordinator events to JSON objects. Each object has an `Event`; its other fields depend on that.
+#[derive(Debug, Default)]
+pub struct EventWriter {
+    lines: Lines,
+}
+
+impl EventWriter {
+    /// Returns the objects for an event, in order. There is none for output that completes no line.
+    pub fn write(&mut self, event: &CoordinatorEvent) -> Vec<Value> {
+        match event {
+            CoordinatorEvent::Expected { nodes, certain } => {
+                vec![json!({ "Event": "expected", "Nodes": nodes, "Certain": certain })]
+            }
+            CoordinatorEvent::Bound { node, datacenter } => {
+                vec![json!({ "Event": "bound", "Node": node, "Datacenter": datacenter })]
+            }
+            CoordinatorEvent::Session(id) => vec![json!({ "Event": "session", "ID": id.to_string() })],
+            CoordinatorEvent::JobWritten => vec![json!({ "Event": "job" })],
+            CoordinatorEvent::Fired { event, nodes } => {
+                vec![json!({ "Event": "fired", "ID": event.to_string(), "Nodes": nodes })]
+            }
+            CoordinatorEvent::Acknowledged(node) => vec![json!({ "Event": "acknowledged", "Node": node })],
+            CoordinatorEvent::Heartbeat(node) => {
+                let heartbeat = json!({ "Event": "heartbeat", "Node": node });
+                self.unfinished_line(node).into_iter().chain([heartbeat]).collect()
+            }
+            CoordinatorEvent::Wrote { node, output } => {
+                let mut objects = Vec::new();
+                self.lines.push(node, output, |text| objects.push(line(node, text)));
+                objects
+            }
+            CoordinatorEvent::Ended { node, code } => {
+                let ended = json!({ "Event": "ended", "Node": node, "Code": code });
+                self.unfinished_line(node).into_iter().chain([ended]).collect()
+            }
+            CoordinatorEvent::Stopped { node } => vec![json!({ "Event": "stopped", "Node": node })],
+            CoordinatorEvent::Finished(summary) => {
+                let lines = summary.unfinished.iter().filter_map(|node| self.unfinished_line(node));
+                lines.collect::<Vec<_>>().into_iter().chain([finished(summary)]).collect()
+            }
+            CoordinatorEvent::Failed(why) => vec![json!({ "Event": "failed", "Error": why })],
+            CoordinatorEvent::LeftBehind(why) => vec![json!({ "Event": "left behind", "Error": why })],
+        }
+    }
+
+    /// Returns the output of a node that is not yet terminated by a newline.
+    fn unfinished_line(&mut self, node: &str) -> Option<Value> {
+        self.lines.finish(node).map(|text| line(node, &text))
+    }
+}
+
+/// Returns the last object, with the job's outcome.
+#[must_use]
+pub fn outcome_json(outcome: Outcome) -> Value {
+    json!({ "Event": "over", "Outcome": outcome_name(outcome) })
+}
+
+/// Returns an outcome's name.
+pub const fn outcome_name(outcome: Outcome) -> &'static str {
+    match outcome {
+        Outcome::Success => "success",
+        Outcome::Unsuccessful => "unsuccessful",
+        Outcome::Failed => "failed",
+        Outcome::Interrupted => "interrupted",
+    }
+}
+
+fn line(node: &str, text: &[u8]) -> Value {
+    json!({ "Event": "line", "Node": node, "Text": String::from_utf8_lossy(text) })
+}
+
+fn finished(summary: &Summary) -> Value {
+    let mut value = summary_json(summary);
+    value["Event"] = "finished".into();
+    value
+}
+
+/// Returns the summary of a job.
+pub fn summary_json(summary: &Summary) -> Value {
+    json!({
+        "Completed": summary.completed,
+        "Acknowledged": summary.acknowledged,
+        "Failed": summary.failed,
+        "Unfinished": summary.unfinished,
+        "Silent": summary.silent,
+        "Disabled": summary.disabled,
+        "NotStarted": summary.not_started,
+        "Seconds": (summary.took.as_millis() as f64) / 1000.0,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn output_is_split_into_lines() {
+        let mut writer = EventWriter::default();
+        let wrote = |output: &'static str| CoordinatorEvent::Wrote { node: "a".into(), output: output.into() };
+        assert_eq!(writer.write(&wrote("on")), Vec::<Value>::new());
+        assert_eq!(
+            writer.write(&wrote("e\ntwo\nth")),
+            [
+                json!({ "Event": "line", "Node": "a", "Text": "one" }),
+                json!({ "Event": "line", "Node": "a", "Text": "two" }),
+            ]
+        );
+        let ended = writer.write(&CoordinatorEvent::Ended { node: "a".into(), code: 3 });
+        assert_eq!(
+            ended,
+            [
+                json!({ "Event": "line", "Node": "a", "Text": "th" }),
+                json!({ "Event": "ended", "Node": "a", "Code": 3 }),
+            ]
+        );
+        writer.write(&wrote("unfinished"));
+        let summary = Summary { unfinished: vec!["a".into()], ..Summary::default() };
+        let finished = writer.write(&CoordinatorEvent::Finished(summary));
+        assert_eq!((finished.len(), finished[0]["Text"].as_str()), (2, Some("unfinished")));
+        assert_eq!(finished[1]["Unfinished"], json!(["a"]));
+    }
+}

@@ -1,0 +1,126 @@
+//! `/v1/exec/output/<session>`: output that a job's nodes send straight to this agent instead of through the store, for
+//! the client that coordinates the job.
+//!
+//! `PUT` opens an output stream and returns its address, for the job; `POST` acknowledges output and blocks until there
+//! is more; `DELETE` closes the stream. All take `?prefix=`, the prefix of the job's keys: a token that may read those
+//! keys may read the output.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use lictor_core::api::exec::{Inbox, Piece, Progress, Request};
+use lictor_core::exec::layout::DEFAULT_PREFIX;
+use lictor_core::id::SessionId;
+use serde::Serialize;
+
+use crate::fields::Fields;
+use crate::form::{Form, Parsing, Shape, decoded, text};
+use crate::response::Refusal;
+
+/// Parses a request that opens an output stream.
+pub(crate) fn open(form: Form<'_>) -> Parsing {
+    let (prefix, session) = job(form)?;
+    form.call_here(Request::Open { prefix, session }, Shape::Json)
+}
+
+/// Parses an acknowledgement, which also asks for more.
+pub(crate) fn collect(form: Form<'_>) -> Parsing {
+    let (prefix, session) = job(form)?;
+    let (wait, _) = form.params.waiting()?;
+    let progress = decoded(&form.body()?, |fields| fields.objects("Nodes", progress))?.into_iter().collect();
+    form.call_here(Request::Collect { prefix, session, progress, wait }, Shape::Json)
+}
+
+pub(crate) fn close(form: Form<'_>) -> Parsing {
+    let (prefix, session) = job(form)?;
+    form.check_method()?;
+    form.call_here(Request::Close { prefix, session }, Shape::Json)
+}
+
+/// Reads the prefix of the job's keys, and its session.
+fn job(form: Form<'_>) -> Result<(String, SessionId), Refusal> {
+    let session = SessionId::parse(&text(form.name));
+    let session = session.ok_or_else(|| Refusal::bad_request("the path must name a session"))?;
+    Ok((form.params.first("prefix").map_or_else(|| DEFAULT_PREFIX.to_owned(), text), session))
+}
+
+/// Reads the progress of a node.
+fn progress(fields: &Fields<'_>) -> (String, Progress) {
+    let number = |name| u32::try_from(fields.unsigned(name)).unwrap_or(u32::MAX);
+    (fields.text("Node"), Progress { taken: number("Taken"), have: number("Have") })
+}
+
+/// Address of an output stream, as JSON.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct InboxJson {
+    #[serde(rename = "ID")]
+    id: String,
+    peer: String,
+    address: String,
+}
+
+impl From<Inbox> for InboxJson {
+    fn from(Inbox { id, peer, address }: Inbox) -> Self {
+        Self { id: id.to_string(), peer: peer.0.to_string(), address: address.to_string() }
+    }
+}
+
+/// Piece of output, as JSON.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct PieceJson<'p> {
+    node: &'p str,
+    number: u32,
+    output: String,
+}
+
+/// Converts pieces of output to JSON.
+pub(crate) fn pieces(pieces: &[Piece]) -> Vec<PieceJson<'_>> {
+    let json = pieces.iter().map(|Piece { node, number, output }| {
+        let output = STANDARD.encode(output);
+        PieceJson { node, number: *number, output }
+    });
+    json.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use lictor_core::api;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::routes::tests::parsed;
+
+    const SESSION: &str = "adf4238a-882b-9ddc-4a9d-5b6758e4159e";
+
+    fn read(method: &str, query: &str, body: &str) -> Result<api::Request, String> {
+        let call = parsed(&format!("{method} exec/output/{SESSION}?{query}"), body);
+        call.map(|call| call.request).map_err(|(_, text)| text)
+    }
+
+    #[test]
+    fn requests_are_read() {
+        let session = SessionId::parse(SESSION).unwrap();
+        let prefix = || "_rexec".to_owned();
+        assert_eq!(read("PUT", "", ""), Ok(Request::Open { prefix: prefix(), session }.into()));
+        let closed = Request::Close { prefix: "a/b".to_owned(), session };
+        assert_eq!(read("DELETE", "prefix=a%2Fb", ""), Ok(closed.into()));
+        let body = r#"{"Nodes": [{"Node": "n", "Taken": 3, "Have": 70}, {"node": "m"}]}"#;
+        let progress = [("n".to_owned(), Progress { taken: 3, have: 70 }), ("m".to_owned(), Progress::default())];
+        let wait = Some(Duration::from_secs(3));
+        let collected = Request::Collect { prefix: prefix(), session, progress: progress.into(), wait };
+        assert_eq!(read("POST", "wait=3s", body), Ok(collected.into()));
+        assert!(read("POST", "", r#"{"Nodes": 3}"#).is_err());
+        assert!(read("POST", "wait=x", "{}").is_err());
+        assert!(read("GET", "", "").unwrap_err().contains("not allowed"));
+        assert_eq!(parsed("GET exec/output/x", "").unwrap_err().0, 400);
+    }
+
+    #[test]
+    fn pieces_are_serialized() {
+        let piece = Piece { node: "n".to_owned(), number: 7, output: Bytes::from_static(b"hi\n") };
+        let json = serde_json::to_string(&pieces(&[piece])).unwrap();
+        assert_eq!(json, r#"[{"Node":"n","Number":7,"Output":"aGkK"}]"#);
+    }
+}

@@ -1,0 +1,68 @@
+//! `/v1/health/*`: states of checks and healthy instances.
+
+use lictor_core::api::health::{Instance, Request};
+use serde::Serialize;
+
+use crate::endpoints::catalog::filter;
+use crate::endpoints::catalog_json::{ChecksJson, NodeJson, ServiceJson};
+use crate::form::{Form, Parsing, Shape, required, text};
+
+/// Parses a question for the checks of a node.
+pub(crate) fn node(form: Form<'_>) -> Parsing {
+    let read = form.params.read_options()?;
+    form.call(Request::Node { name: required(form.name, "Missing node name")?, read }, Shape::Read)
+}
+
+/// Parses a question for the checks of a service.
+pub(crate) fn checks(form: Form<'_>) -> Parsing {
+    let (read, filter) = (form.params.read_options()?, filter(form.params));
+    form.call(Request::Checks { service: required(form.name, "Missing service name")?, filter, read }, Shape::Read)
+}
+
+/// Parses a question for the instances of a service.
+pub(crate) fn service(form: Form<'_>) -> Parsing {
+    let request = Request::Service {
+        read: form.params.read_options()?,
+        name: required(form.name, "Missing service name")?,
+        tag: form.params.first("tag").map(text),
+        // Its being there counts, as with every mode of a read: `?passing=false` is passing.
+        passing: form.params.has("passing"),
+        filter: filter(form.params),
+    };
+    form.call(request, Shape::Read)
+}
+
+/// Parses a question for the checks in a state.
+pub(crate) fn state(form: Form<'_>) -> Parsing {
+    let (read, filter) = (form.params.read_options()?, filter(form.params));
+    form.call(Request::State { state: required(form.name, "Missing check state")?, filter, read }, Shape::Read)
+}
+
+/// Converts instances of a service to JSON.
+pub(crate) fn instances<'i>(instances: &'i [Instance], datacenter: &'i str) -> Vec<InstanceJson<'i>> {
+    instances.iter().map(|instance| InstanceJson::new(instance, datacenter)).collect()
+}
+
+/// Service instance with its node and the checks of both.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct InstanceJson<'i> {
+    node: NodeJson<'i>,
+    service: ServiceJson<'i>,
+    checks: Option<ChecksJson<'i>>,
+}
+
+impl<'i> InstanceJson<'i> {
+    pub(crate) fn new(instance: &'i Instance, datacenter: &'i str) -> Self {
+        Self {
+            node: NodeJson::new(&instance.node, datacenter),
+            service: ServiceJson::from(&*instance.service),
+            checks: Some(ChecksJson(&instance.checks, Some(&instance.service))),
+        }
+    }
+
+    /// Returns the instance with `null` for no checks, as prepared queries show it.
+    pub(crate) fn without_empty_list(self) -> Self {
+        Self { checks: self.checks.filter(|checks| !checks.0.is_empty()), ..self }
+    }
+}

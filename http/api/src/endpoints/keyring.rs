@@ -1,0 +1,137 @@
+//! `/v1/operator/keyring`: the gossip encryption keys.
+
+use std::collections::BTreeMap;
+
+use http::{Method, StatusCode};
+use lictor_core::api::keyring::{Request, Ring};
+use lictor_core::api::{Error, Response};
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::endpoints::operator::decoded;
+use crate::form::{Form, Parsing, Shape};
+use crate::response::{self, Refusal};
+
+/// Parses a request about the keys. As in Consul, those of all datacenters are meant, whichever is named.
+pub(crate) fn parse(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    let request = request(form.method, &form.body()?)?;
+    let shape = match request {
+        Request::List => Shape::Own(|reply, _| Some(refusal(true, reply.as_ref().err()?).into_response())),
+        _ => Shape::Own(|reply, _| match reply {
+            Ok(Response::Keyrings(rings)) if results(rings).is_err() => None,
+            Ok(_) => Some(response::empty()),
+            Err(error) => Some(refusal(false, error).into_response()),
+        }),
+    };
+    form.call_here(request, shape)
+}
+
+/// Returns the request for a method that this endpoint has. All but GET name a key in the body.
+fn request(method: &Method, body: &[u8]) -> Result<Request, Refusal> {
+    if *method == Method::GET {
+        return Ok(Request::List);
+    }
+    let refuse = |why: String| Refusal::new(StatusCode::BAD_REQUEST, format!("Request decode failed: {why}"));
+    let fields = decoded(body).map_err(refuse)?;
+    let key = match fields.iter().find(|(name, _)| name.eq_ignore_ascii_case("key")) {
+        None | Some((_, Value::Null)) => String::new(),
+        Some((_, Value::String(key))) => key.clone(),
+        Some(_) => return Err(refuse("Key must be a string".to_owned())),
+    };
+    Ok(match *method {
+        Method::POST => Request::Install(key),
+        Method::PUT => Request::Use(key),
+        _ => Request::Remove(key),
+    })
+}
+
+/// Returns the refusal for an error. One for a token without the permission has Consul's text and status.
+fn refusal(request_reads: bool, error: &Error) -> Refusal {
+    let denied = if request_reads { "Reading keyring denied by ACLs" } else { "Modifying keyring denied due to ACLs" };
+    let text = match error {
+        Error::PermissionDenied => denied.to_owned(),
+        Error::Lacks { token, rule } => format!("{denied}: {token} lacks {rule}"),
+        error => return Refusal::of(error),
+    };
+    Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, text)
+}
+
+/// Keys of one gossip pool, as JSON.
+#[derive(Serialize)]
+pub(crate) struct RingJson<'r> {
+    #[serde(rename = "WAN")]
+    wan: bool,
+    #[serde(rename = "Datacenter")]
+    datacenter: &'r str,
+    /// Nodes that did not tell their keys, and why: as in later releases of Consul.
+    #[serde(rename = "Messages", skip_serializing_if = "BTreeMap::is_empty")]
+    messages: &'r BTreeMap<String, String>,
+    #[serde(rename = "Keys")]
+    keys: &'r BTreeMap<String, usize>,
+    #[serde(rename = "NumNodes")]
+    nodes: usize,
+}
+
+impl<'r> From<&'r Ring> for RingJson<'r> {
+    fn from(ring: &'r Ring) -> Self {
+        let Ring { wan, datacenter, keys, nodes, errors, .. } = ring;
+        Self { wan: *wan, datacenter, messages: errors, keys, nodes: *nodes }
+    }
+}
+
+/// Returns the body for the result of a request, or an error that lists what went wrong in each pool and on each node. A list
+/// of keys is none if some nodes are missing: while one has failed, people want to see the others' keys.
+pub(crate) fn results(rings: &[Ring]) -> Result<Vec<RingJson<'_>>, Refusal> {
+    let mut errors = Vec::new();
+    for ring in rings {
+        let is_list = ring.refused.is_none() && !ring.keys.is_empty();
+        if let Some(error) = ring.error().filter(|_| !is_list) {
+            let name = if ring.wan { "WAN".to_owned() } else { format!("{} (LAN)", ring.datacenter) };
+            errors.push(format!("{name} error: {error}"));
+            errors.extend(ring.errors.iter().map(|(node, error)| format!("{node}: {error}")));
+        }
+    }
+    if errors.is_empty() {
+        return Ok(rings.iter().map(RingJson::from).collect());
+    }
+    let text = format!("{} error(s) occurred:\n\n* {}", errors.len(), errors.join("\n* "));
+    Err(Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn methods_name_the_operation_and_bodies_the_key() {
+        let key = "3lg9DxVfKNzI8O+IQ5Ek+Q==";
+        let body = format!(r#"{{"Key": "{key}"}}"#);
+        let read = |method| request(&method, body.as_bytes()).map_err(|refusal| refusal.text.into_owned());
+        assert_eq!(read(Method::GET), Ok(Request::List));
+        assert_eq!(read(Method::POST), Ok(Request::Install(key.to_owned())));
+        assert_eq!(read(Method::PUT), Ok(Request::Use(key.to_owned())));
+        assert_eq!(read(Method::DELETE), Ok(Request::Remove(key.to_owned())));
+        assert_eq!(request(&Method::PUT, b"{}").map_err(|refusal| refusal.status), Ok(Request::Use(String::new())));
+        for wrong in ["", "x", "{", r#"{"Key": 7}"#] {
+            let refusal = request(&Method::PUT, wrong.as_bytes()).unwrap_err();
+            assert!(refusal.status == 400 && refusal.text.starts_with("Request decode failed: "), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn results_are_shown_as_consul_shows_them() {
+        let keys = BTreeMap::from([("a==".to_owned(), 2)]);
+        let lan = Ring { datacenter: "dc1".to_owned(), keys, nodes: 3, ..Ring::default() };
+        let json = serde_json::to_string(&results(std::slice::from_ref(&lan)).ok().unwrap()).unwrap();
+        assert_eq!(json, r#"[{"WAN":false,"Datacenter":"dc1","Keys":{"a==":2},"NumNodes":3}]"#);
+        let errors = BTreeMap::from([("web".to_owned(), "no".to_owned())]);
+        let listed = [Ring { errors: errors.clone(), ..lan.clone() }];
+        let json = serde_json::to_string(&results(&listed).ok().unwrap()).unwrap();
+        assert_eq!(json, r#"[{"WAN":false,"Datacenter":"dc1","Messages":{"web":"no"},"Keys":{"a==":2},"NumNodes":3}]"#);
+        let refusal = results(&[Ring { errors, keys: BTreeMap::new(), ..lan.clone() }]).err().unwrap();
+        assert_eq!(refusal.text, "2 error(s) occurred:\n\n* dc1 (LAN) error: 1/3 nodes reported failure\n* web: no");
+        let refusal = results(&[Ring { wan: true, refused: Some("bad".to_owned()), ..lan }]).err().unwrap();
+        assert_eq!((refusal.status.as_u16(), &*refusal.text), (500, "1 error(s) occurred:\n\n* WAN error: bad"));
+    }
+}

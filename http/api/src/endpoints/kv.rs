@@ -1,0 +1,271 @@
+//! `/v1/kv/<key>`: the key-value store.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use lictor_core::api::kv::{Entries, Entry, Key, PutMode, Request};
+use lictor_core::api::{Read, Reply, Response};
+use lictor_core::id::{Index, SessionId};
+use serde::{Serialize, Serializer};
+
+use crate::form::{Form, Parsing, Shape, text};
+use crate::json_writer::Base64;
+use crate::response::{self, HttpResponse, Refusal, Target};
+
+/// Parses a request for a key, for all that begin with it, or for their names. Here and below, the order of the checks is
+/// Consul's, and determines the error when several things are wrong.
+pub(crate) fn read(form: Form<'_>) -> Parsing {
+    let read = form.params.read_options()?;
+    form.check_method()?;
+    let key = || Key::copy_from_slice(form.name);
+    if form.params.has("keys") {
+        let separator = form.params.first("separator").map(Bytes::copy_from_slice).unwrap_or_default();
+        let shape = if form.name.is_empty() { Shape::Own(root_keys) } else { Shape::Json };
+        return form.call(Request::Keys { prefix: key(), separator, read }, shape);
+    }
+    if form.params.has("recurse") {
+        return form.call(Request::List { prefix: key(), read }, Shape::Json);
+    }
+    require_key(form)?;
+    let shape = if form.params.has("raw") { Shape::Own(raw) } else { Shape::Json };
+    form.call(Request::Get { key: key(), read }, shape)
+}
+
+pub(crate) fn put(form: Form<'_>) -> Parsing {
+    let params = form.params;
+    params.read_options()?;
+    require_key(form)?;
+    params.exclusive(&["cas", "acquire", "release"])?;
+    let (flags, cas) = (params.number("flags")?.unwrap_or(0), params.number("cas")?);
+    let value = form.body()?;
+    let mode = if let Some(index) = cas {
+        PutMode::Cas(Index(index))
+    } else if let Some(session) = params.first("acquire") {
+        PutMode::Acquire(text(session))
+    } else if let Some(session) = params.first("release") {
+        PutMode::Release(text(session))
+    } else {
+        PutMode::Set
+    };
+    form.call(Request::Put { key: Key::copy_from_slice(form.name), value, flags, mode }, Shape::Json)
+}
+
+pub(crate) fn delete(form: Form<'_>) -> Parsing {
+    form.params.read_options()?;
+    form.params.exclusive(&["recurse", "cas"])?;
+    let key = || Key::copy_from_slice(form.name);
+    if form.params.has("recurse") {
+        return form.call(Request::DeleteTree { prefix: key() }, Shape::Json);
+    }
+    require_key(form)?;
+    form.call(Request::Delete { cas: form.params.number("cas")?.map(Index), key: key() }, Shape::Json)
+}
+
+fn require_key(form: Form<'_>) -> Result<(), Refusal> {
+    if form.name.is_empty() { Err(Refusal::bad_request("Missing key name")) } else { Ok(()) }
+}
+
+/// Returns the value of a key alone.
+fn raw(reply: &Reply, target: Target<'_>) -> Option<HttpResponse> {
+    let Ok(Response::KvEntries(read)) = reply else { return None };
+    read.value.first().map(|entry| response::raw(&read.meta, entry.value.clone(), target.room))
+}
+
+/// Returns the response to a read of entries.
+pub(crate) fn entries(read: &Read<Entries>, target: Target<'_>) -> HttpResponse {
+    match read.value.first() {
+        None => response::nothing(&read.meta),
+        Some(_) => response::read(&read.meta, &EntriesJson(&read.value), target),
+    }
+}
+
+/// Returns an empty list for a root without keys. Any other folder without keys is not found.
+fn root_keys(reply: &Reply, target: Target<'_>) -> Option<HttpResponse> {
+    let Ok(Response::KvKeys(read)) = reply else { return None };
+    read.value.is_empty().then(|| response::read(&read.meta, &[(); 0], target))
+}
+
+/// Returns the response to a read of keys.
+pub(crate) fn keys(read: &Read<Vec<Key>>, target: Target<'_>) -> HttpResponse {
+    if read.value.is_empty() {
+        return response::nothing(&read.meta);
+    }
+    let keys: Vec<_> = read.value.iter().map(|key| key_text(key)).collect();
+    response::read(&read.meta, &keys, target)
+}
+
+/// List of entries, as JSON.
+struct EntriesJson<'e>(&'e Entries);
+
+impl Serialize for EntriesJson<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0.iter().map(|entry| EntryJson::new(entry)))
+    }
+}
+
+/// Entry, as JSON with its fields in Consul's order.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct EntryJson<'e> {
+    lock_index: u64,
+    key: Cow<'e, str>,
+    flags: u64,
+    value: Option<Base64<'e>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    session: Option<Session>,
+    create_index: u64,
+    modify_index: u64,
+}
+
+impl<'e> EntryJson<'e> {
+    pub(crate) fn new(entry: &'e Entry) -> Self {
+        Self {
+            lock_index: entry.lock_index,
+            key: key_text(&entry.key),
+            flags: entry.flags,
+            value: (!entry.value.is_empty()).then_some(Base64(&entry.value)),
+            session: entry.session.map(Session),
+            create_index: entry.create_index.0,
+            modify_index: entry.modify_index.0,
+        }
+    }
+}
+
+struct Session(SessionId);
+
+impl Serialize for Session {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(&self.0)
+    }
+}
+
+/// Converts a key to text. JSON has no bytes: as in Go, each byte that is not UTF-8 becomes U+FFFD.
+fn key_text(key: &[u8]) -> Cow<'_, str> {
+    if let Ok(text) = std::str::from_utf8(key) {
+        return Cow::Borrowed(text);
+    }
+    let mut text = String::with_capacity(key.len() + 8);
+    for chunk in key.utf8_chunks() {
+        text.push_str(chunk.valid());
+        text.extend(chunk.invalid().iter().map(|_| char::REPLACEMENT_CHARACTER));
+    }
+    Cow::Owned(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use lictor_core::api::{Consistency, ReadOptions};
+
+    use super::*;
+    use crate::json_writer;
+    use crate::routes::tests::parsed;
+
+    fn ready(request: &str) -> Request {
+        match parsed(request, "").unwrap().request {
+            lictor_core::api::Request::Kv(request) => request,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn refused(request: &str) -> (u16, String) {
+        parsed(request, "").unwrap_err()
+    }
+
+    #[test]
+    fn gets_are_by_key_by_prefix_or_of_keys() {
+        let options = ReadOptions::default();
+        let key = Key::from_static(b"a/b");
+        assert_eq!(ready("GET kv/a/b"), Request::Get { key: key.clone(), read: options.clone() });
+        assert_eq!(ready("GET kv/a/b?recurse"), Request::List { prefix: key.clone(), read: options.clone() });
+        let keys = |separator| Request::Keys { prefix: key.clone(), separator, read: options.clone() };
+        assert_eq!(ready("GET kv/a/b?keys&recurse"), keys(Bytes::new()));
+        assert_eq!(ready("GET kv/a/b?keys&separator=%FF/"), keys(Bytes::from_static(b"\xff/")));
+        let stale = ready("GET kv/a?stale&index=7");
+        assert!(
+            matches!(stale, Request::Get { read, .. } if read.consistency == Consistency::Stale && read.index == Index(7))
+        );
+    }
+
+    #[test]
+    fn puts_have_flags_and_at_most_one_condition() {
+        let key = Key::from_static(b"k");
+        for (query, flags, mode) in [
+            ("", 0, PutMode::Set),
+            ("flags=18446744073709551615", u64::MAX, PutMode::Set),
+            ("cas=0", 0, PutMode::Cas(Index(0))),
+            ("acquire=", 0, PutMode::Acquire(String::new())),
+            ("release=s&flags=1", 1, PutMode::Release("s".into())),
+        ] {
+            let expected = Request::Put { key: key.clone(), value: Bytes::new(), flags, mode };
+            assert_eq!(ready(&format!("PUT kv/k?{query}")), expected);
+        }
+        assert_eq!(refused("PUT kv/k?release=s&cas=0"), (400, "Conflicting flags: cas=0&release=s".into()));
+        assert_eq!(refused("PUT kv/k?cas=").0, 500);
+    }
+
+    #[test]
+    fn deletes_are_by_key_by_index_or_by_prefix() {
+        let key = Key::from_static(b"k");
+        assert_eq!(ready("DELETE kv/k"), Request::Delete { key: key.clone(), cas: None });
+        assert_eq!(ready("DELETE kv/k?cas=5"), Request::Delete { key: key.clone(), cas: Some(Index(5)) });
+        assert_eq!(ready("DELETE kv/k?recurse"), Request::DeleteTree { prefix: key });
+        assert_eq!(ready("DELETE kv/?recurse"), Request::DeleteTree { prefix: Key::new() });
+        assert_eq!(refused("DELETE kv/k?recurse&cas=1"), (400, "Conflicting flags: cas=1&recurse=".into()));
+    }
+
+    #[test]
+    fn a_key_is_needed_unless_a_prefix_will_do() {
+        for request in ["GET kv/", "GET kv/?raw", "PUT kv/", "DELETE kv/"] {
+            assert_eq!(refused(request), (400, "Missing key name".into()));
+        }
+        assert!(parsed("GET kv/?keys", "").is_ok() && parsed("GET kv/?recurse", "").is_ok());
+        assert_eq!((refused("POST kv/k").0, refused("POST kv/k?index=x").0), (405, 400));
+    }
+
+    #[test]
+    fn raw_is_for_single_keys() {
+        let is_raw = |query: &str| parsed(&format!("GET kv/k?{query}"), "").unwrap().shape != Shape::Json;
+        assert!(is_raw("raw") && is_raw("raw=no&pretty"));
+        assert!(!is_raw("raw&recurse") && !is_raw("raw&keys") && !is_raw(""));
+    }
+
+    fn entry(key: &'static [u8], value: &'static [u8]) -> Entry {
+        Entry {
+            key: Key::from_static(key),
+            value: Bytes::from_static(value),
+            flags: u64::MAX,
+            create_index: Index(4),
+            modify_index: Index(9),
+            lock_index: 2,
+            session: None,
+        }
+    }
+
+    fn serialized(entry: Entry) -> String {
+        String::from_utf8(json_writer::to_vec(&EntriesJson(&vec![Arc::new(entry)]), false)).unwrap()
+    }
+
+    #[test]
+    fn entries_are_shown_as_consul_shows_them() {
+        assert_eq!(
+            serialized(entry(b"zip", b"\xff\xfe\xfd\xfb\xff")),
+            "[{\"LockIndex\":2,\"Key\":\"zip\",\"Flags\":18446744073709551615,\"Value\":\"//79+/8=\",\
+             \"CreateIndex\":4,\"ModifyIndex\":9}]"
+        );
+        let session = SessionId::parse("adf4238a-882b-9ddc-4a9d-5b6758e4159e");
+        let held = Entry { session, ..entry(b"<k>", b"") };
+        assert_eq!(
+            serialized(held),
+            "[{\"LockIndex\":2,\"Key\":\"\\u003ck\\u003e\",\"Flags\":18446744073709551615,\"Value\":null,\
+             \"Session\":\"adf4238a-882b-9ddc-4a9d-5b6758e4159e\",\"CreateIndex\":4,\"ModifyIndex\":9}]"
+        );
+    }
+
+    #[test]
+    fn each_byte_of_a_key_that_is_no_utf_8_is_shown_as_a_replacement() {
+        assert_eq!(key_text(b"a\xe2\x82b\xff"), "a\u{fffd}\u{fffd}b\u{fffd}");
+        assert_eq!(key_text("\u{20ac}".as_bytes()), "\u{20ac}");
+    }
+}

@@ -1,0 +1,78 @@
+//! The service mesh, namespaces, partitions and peering: refused by the answers by which clients recognize a Consul without them.
+
+use http::{HeaderMap, HeaderName, Method, StatusCode};
+use lictor_core::api::catalog::{Filter, Request};
+use lictor_core::api::{Read, ReadOptions, Response, health};
+
+use crate::form::{Form, Parsing, Shape, required, text};
+use crate::params::Params;
+use crate::response::{self, Refusal};
+
+const NO_PEERING: &str = "peering must be enabled to use this endpoint";
+
+/// The parameter and the header that name a part of an enterprise's cluster, and what such parts are called.
+static SCOPES: [(&str, HeaderName, &str); 2] = [
+    ("ns", HeaderName::from_static("x-consul-namespace"), "Namespaces"),
+    ("partition", HeaderName::from_static("x-consul-partition"), "Partitions"),
+];
+
+/// Refuses a request that is meant for a namespace, a partition or a peer: it must not act on this cluster's own data.
+pub(crate) fn check_scope(params: &Params<'_>, headers: &HeaderMap) -> Result<(), Refusal> {
+    let is_other = |name: &[u8]| !matches!(name, b"" | b"default");
+    for (param, header, what) in &SCOPES {
+        if params.first(param).is_some_and(is_other)
+            || headers.get(header).is_some_and(|name| is_other(name.as_bytes()))
+        {
+            return Err(Refusal::bad_request(format!(
+                "Bad request: Invalid query parameter: {param:?} - {what} are a Consul Enterprise feature"
+            )));
+        }
+    }
+    if params.text("peer").is_some() { Err(Refusal::bad_request(NO_PEERING)) } else { Ok(()) }
+}
+
+pub(crate) fn mesh(_: Form<'_>) -> Parsing {
+    Err(Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "Connect must be enabled in order to use this endpoint").into())
+}
+
+pub(crate) fn peering(_: Form<'_>) -> Parsing {
+    Err(Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, NO_PEERING).into())
+}
+
+/// Parses a read of the configuration entries of the mesh, which finds none.
+pub(crate) fn mesh_configuration(form: Form<'_>) -> Parsing {
+    if form.method != Method::GET {
+        return mesh(form);
+    }
+    if let Some((kind, name)) = text(form.name).split_once('/') {
+        return Err(
+            Refusal::new(StatusCode::NOT_FOUND, format!("Config entry not found for {kind:?} / {name:?}")).into()
+        );
+    }
+    mesh_instances(form)
+}
+
+/// Parses a request for the instances of a service that are in the mesh. It blocks as one for all instances does, and finds none.
+pub(crate) fn mesh_instances(form: Form<'_>) -> Parsing {
+    let (name, read) = service_and_options(form)?;
+    form.call(Request::Service { name, tag: None, filter: Filter::default(), read }, EMPTY_LIST)
+}
+
+/// The same for `/v1/health`, where a filter has other fields.
+pub(crate) fn mesh_health(form: Form<'_>) -> Parsing {
+    let (name, read) = service_and_options(form)?;
+    form.call(health::Request::Service { name, tag: None, passing: false, filter: Filter::default(), read }, EMPTY_LIST)
+}
+
+const EMPTY_LIST: Shape = Shape::Own(|reply, target| match reply {
+    Ok(Response::Instances(Read { meta, .. }) | Response::HealthOf(Read { meta, .. })) => {
+        Some(response::read(meta, &[(); 0], target))
+    }
+    _ => None,
+});
+
+fn service_and_options(form: Form<'_>) -> Result<(String, ReadOptions), Refusal> {
+    form.check_method()?;
+    let read = form.params.read_options()?;
+    Ok((required(form.name, "Missing service name")?, read))
+}

@@ -1,0 +1,19 @@
+//! The endpoints, by subject. Each module parses its requests and serializes its responses.
+
+pub(crate) mod acl;
+pub(crate) mod agent;
+pub(crate) mod catalog;
+pub(crate) mod catalog_json;
+pub(crate) mod coordinate;
+pub(crate) mod event;
+pub mod exec;
+pub(crate) mod health;
+pub(crate) mod keyring;
+pub(crate) mod kv;
+pub(crate) mod mesh;
+pub(crate) mod operator;
+pub(crate) mod query;
+pub(crate) mod server_tasks;
+pub(crate) mod session;
+pub(crate) mod status;
+pub(crate) mod txn;

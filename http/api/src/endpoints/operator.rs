@@ -1,0 +1,489 @@
+//! `/v1/operator/*`: raft configuration and autopilot. The keyring is in `keyring.rs`.
+
+use std::net::SocketAddr;
+use std::time::{Duration, SystemTime};
+
+use http::StatusCode;
+use lictor_core::api::operator::{Autopilot, Health, Peer, RaftConfiguration, Request, ServerHealth, Usage, Writes};
+use lictor_core::id::{Index, PeerId};
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+use uuid::Uuid;
+
+use crate::form::{Form, Parsing, Shape};
+use crate::params::Params;
+use crate::response::{self, HttpResponse, Refusal, Target};
+use lictor_core::api::{Read, Response};
+use lictor_core::duration;
+
+/// Version of the raft protocol in Consul's numbering: the one in which servers have IDs of their own.
+const RAFT_PROTOCOL: &str = "3";
+/// Name shown for a server whose node is unknown.
+const UNKNOWN: &str = "(unknown)";
+
+/// Parses a request for the servers that take part in raft.
+pub(crate) fn raft_configuration(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    form.call(Request::RaftConfiguration { read: form.params.read_at_once()? }, Shape::Json)
+}
+
+pub(crate) fn remove_peer(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    form.call(Request::RemovePeer(peer(form.params)?), Shape::Empty)
+}
+
+pub(crate) fn transfer_leader(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    let shape = Shape::Own(|reply, target| reply.is_ok().then(|| response::json(&json!({ "Success": true }), target)));
+    form.call(Request::TransferLeader { to: transfer_target(form.params)? }, shape)
+}
+
+/// Parses a request for the autopilot settings.
+pub(crate) fn autopilot(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    form.call(Request::AutopilotConfiguration { read: form.params.read_at_once()? }, Shape::Json)
+}
+
+/// Parses a change of the autopilot settings, which the body holds.
+pub(crate) fn set_autopilot(form: Form<'_>) -> Parsing {
+    let malformed = |refusal: Refusal| Refusal::bad_request(format!("Error parsing cas value: {}", refusal.text));
+    let cas = form.params.number("cas").map_err(malformed)?.map(Index);
+    form.call(Request::SetAutopilotConfiguration { settings: settings(&form.body()?)?, cas }, Shape::Json)
+}
+
+/// Parses a question for the health of the servers.
+pub(crate) fn health(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    form.call(Request::AutopilotHealth, Shape::Json)
+}
+
+/// Parses a request for the health of the servers in the form of Consul 1.9, which has status 200 whatever it says.
+pub(crate) fn state(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    let shape = Shape::Own(|reply, target| {
+        let Ok(Response::Health(health)) = reply else { return None };
+        let servers = health.servers.iter().map(|server| {
+            let mut json = json!(ServerHealthJson::new(server, target.now()));
+            json["NodeStatus"] = json["SerfStatus"].clone();
+            json["NodeType"] = "voter".into();
+            json["Status"] = if server.leader {
+                "leader"
+            } else if server.voter {
+                "voter"
+            } else {
+                "non-voter"
+            }
+            .into();
+            (server.id.0.to_string(), json)
+        });
+        let ids = |fits: fn(&&ServerHealth) -> bool| health.servers.iter().filter(fits).map(|server| server.id.0);
+        let state = json!({
+            "Healthy": health.healthy,
+            "FailureTolerance": health.failure_tolerance,
+            "OptimisticFailureTolerance": health.failure_tolerance,
+            "Servers": servers.collect::<Map<_, _>>(),
+            "Leader": ids(|server| server.leader).next(),
+            "Voters": ids(|server| server.voter).collect::<Vec<_>>(),
+        });
+        Some(response::json(&state, target))
+    });
+    form.call(Request::AutopilotHealth, shape)
+}
+
+/// Parses a request for the size of the catalog.
+pub(crate) fn usage(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    if form.params.has("global") {
+        return Err(Refusal::bad_request("there is no ?global: ask each datacenter, with ?dc").into());
+    }
+    form.call(Request::Usage { read: form.params.read_at_once()? }, Shape::Read)
+}
+
+pub(crate) fn usage_json(read: &Read<Usage>, target: Target<'_>) -> HttpResponse {
+    let Usage { nodes, services, instances, servers } = read.value;
+    let mut json = json!(response::MetaJson::from(&read.meta));
+    json["Usage"][target.datacenter] = json!({
+        "Nodes": nodes,
+        "Services": services,
+        "ServiceInstances": instances,
+        "BillableServiceInstances": instances.saturating_sub(servers),
+        "ConnectServiceInstances": {},
+    });
+    response::read(&read.meta, &json, target)
+}
+
+/// Reads the server to remove. Raft checks whether it exists.
+fn peer(params: &Params<'_>) -> Result<Peer, Refusal> {
+    let text = |name| params.first(name).map(|text| String::from_utf8_lossy(text).into_owned());
+    match (text("address"), text("id")) {
+        (Some(address), None) => Ok(Peer::Address(address)),
+        (None, Some(id)) => Ok(Peer::Id(id)),
+        (None, None) => Err(Refusal::bad_request("Must specify ?address with IP:port of peer to remove, or its ?id")),
+        (Some(_), Some(_)) => Err(Refusal::bad_request("Must specify ?address or ?id of peer to remove, not both")),
+    }
+}
+
+/// Reads the target of a leadership transfer; `None` for any server.
+fn transfer_target(params: &Params<'_>) -> Result<Option<PeerId>, Refusal> {
+    let Some(text) = params.text("id") else { return Ok(None) };
+    let id = Uuid::try_parse(&text).map_err(|_| {
+        Refusal::new(StatusCode::BAD_REQUEST, format!("?id={text} is not the ID of a server: it must be a UUID"))
+    })?;
+    Ok(Some(PeerId(id)))
+}
+
+/// Reads autopilot settings from a body. Absent ones have their defaults, and names match in any case.
+fn settings(body: &[u8]) -> Result<Autopilot, Refusal> {
+    let refuse = |why: String| Refusal::new(StatusCode::BAD_REQUEST, format!("Error parsing autopilot config: {why}"));
+    let fields: Map<String, Value> = decoded(body).map_err(refuse)?;
+    let mut settings = Autopilot::default();
+    for (name, value) in fields.iter().filter(|(_, value)| !value.is_null()) {
+        let unfit = |what: &str| refuse(format!("{name} must be {what}, not {value}"));
+        match &*name.to_ascii_lowercase() {
+            "cleanupdeadservers" => {
+                settings.cleanup_dead_servers = value.as_bool().ok_or_else(|| unfit("true or false"))?;
+            }
+            "lastcontactthreshold" => {
+                settings.last_contact_threshold = span(value).ok_or_else(|| unfit("a duration such as \"200ms\""))?;
+            }
+            "maxtrailinglogs" => {
+                settings.max_trailing_logs = value.as_u64().ok_or_else(|| unfit("a number from 0 on"))?;
+            }
+            "serverstabilizationtime" => {
+                settings.server_stabilization_time = span(value).ok_or_else(|| unfit("a duration such as \"10s\""))?;
+            }
+            "minquorum" if *value != 0 => return Err(unfit("0: to keep dead servers, switch CleanupDeadServers off")),
+            // Clients send these settings of Consul Enterprise along with their defaults.
+            "redundancyzonetag" | "upgradeversiontag" if *value != "" => {
+                return Err(unfit("empty, as all servers are treated alike"));
+            }
+            "disableupgrademigration" if *value != false => {
+                return Err(unfit("false, as all servers are treated alike"));
+            }
+            _ => {}
+        }
+    }
+    Ok(settings)
+}
+
+/// Reads a duration as a string or in nanoseconds.
+fn span(value: &Value) -> Option<Duration> {
+    let nanos = match value {
+        Value::String(text) => u64::try_from(duration::parse_nanos(text)?).ok()?,
+        other => other.as_u64()?,
+    };
+    Some(Duration::from_nanos(nanos))
+}
+
+/// Decodes a JSON object. The error gives the reason.
+pub(crate) fn decoded(body: &[u8]) -> Result<Map<String, Value>, String> {
+    if body.trim_ascii().is_empty() {
+        return Err("EOF".to_owned());
+    }
+    serde_json::from_slice(body).map_err(|error| error.to_string())
+}
+
+/// Raft configuration, as JSON. The fields here and below are in Consul's order.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct ConfigurationJson<'c> {
+    servers: Vec<ServerJson<'c>>,
+    index: u64,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct ServerJson<'c> {
+    #[serde(rename = "ID")]
+    id: Uuid,
+    node: &'c str,
+    address: SocketAddr,
+    leader: bool,
+    protocol_version: &'static str,
+    voter: bool,
+}
+
+impl<'c> From<&'c RaftConfiguration> for ConfigurationJson<'c> {
+    fn from(configuration: &'c RaftConfiguration) -> Self {
+        let servers = configuration.servers.iter().map(|server| ServerJson {
+            id: server.id.0,
+            node: server.node.as_deref().unwrap_or(UNKNOWN),
+            address: server.address,
+            leader: server.leader,
+            protocol_version: RAFT_PROTOCOL,
+            voter: server.voter,
+        });
+        Self { servers: servers.collect(), index: configuration.index.0 }
+    }
+}
+
+/// Autopilot settings, as JSON. Fields of Consul Enterprise are present and off.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct AutopilotJson {
+    cleanup_dead_servers: bool,
+    last_contact_threshold: String,
+    max_trailing_logs: u64,
+    min_quorum: u64,
+    server_stabilization_time: String,
+    redundancy_zone_tag: &'static str,
+    disable_upgrade_migration: bool,
+    upgrade_version_tag: &'static str,
+    create_index: u64,
+    modify_index: u64,
+}
+
+impl From<&Autopilot> for AutopilotJson {
+    fn from(settings: &Autopilot) -> Self {
+        Self {
+            cleanup_dead_servers: settings.cleanup_dead_servers,
+            last_contact_threshold: duration::format(settings.last_contact_threshold),
+            max_trailing_logs: settings.max_trailing_logs,
+            server_stabilization_time: duration::format(settings.server_stabilization_time),
+            min_quorum: 0,
+            redundancy_zone_tag: "",
+            disable_upgrade_migration: false,
+            upgrade_version_tag: "",
+            create_index: settings.create_index.0,
+            modify_index: settings.modify_index.0,
+        }
+    }
+}
+
+/// Health of the servers, as JSON.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct HealthJson<'h> {
+    healthy: bool,
+    failure_tolerance: usize,
+    servers: Vec<ServerHealthJson<'h>>,
+    /// Consul has neither this field nor the next, so both are absent while writes work.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    writes: Option<Writes>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    write_failure: Option<String>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct ServerHealthJson<'h> {
+    #[serde(rename = "ID")]
+    id: Uuid,
+    name: &'h str,
+    address: SocketAddr,
+    serf_status: &'static str,
+    /// Empty: servers do not exchange their release.
+    version: &'static str,
+    leader: bool,
+    last_contact: String,
+    last_term: u64,
+    last_index: u64,
+    healthy: bool,
+    voter: bool,
+    stable_since: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    problem: Option<String>,
+}
+
+impl<'h> HealthJson<'h> {
+    /// Converts the health at `now`.
+    pub(crate) fn new(health: &'h Health, now: SystemTime) -> Self {
+        let servers = health.servers.iter().map(|server| ServerHealthJson::new(server, now)).collect();
+        Self {
+            healthy: health.healthy,
+            failure_tolerance: health.failure_tolerance,
+            servers,
+            writes: Some(health.writes()).filter(|writes| !health.healthy && *writes != Writes::Working),
+            write_failure: health.write_failure.as_ref().map(ToString::to_string),
+        }
+    }
+}
+
+impl<'h> ServerHealthJson<'h> {
+    fn new(server: &'h ServerHealth, now: SystemTime) -> Self {
+        let since = now.checked_sub(server.stable_for).unwrap_or(SystemTime::UNIX_EPOCH);
+        Self {
+            id: server.id.0,
+            name: server.node.as_deref().unwrap_or(UNKNOWN),
+            address: server.address,
+            serf_status: if server.dead { "failed" } else { "alive" },
+            version: "",
+            leader: server.leader,
+            last_contact: duration::format(server.last_contact),
+            last_term: server.last_term.0,
+            last_index: server.last_index.0,
+            healthy: server.healthy,
+            voter: server.voter,
+            stable_since: humantime::format_rfc3339_seconds(since).to_string(),
+            problem: server.problem.map(|problem| problem.to_string()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lictor_core::api::operator::RaftServer;
+    use lictor_core::api::{Consistency, ReadOptions};
+    use lictor_core::id::Term;
+
+    use super::*;
+    use crate::routes::tests::parsed;
+
+    fn operation(request: &str) -> Result<Request, (u16, String)> {
+        match parsed(request, "{}")?.request {
+            lictor_core::api::Request::Operator(request) => Ok(request),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn status_and_text(refusal: Refusal) -> (u16, String) {
+        (refusal.status.as_u16(), refusal.text.into_owned())
+    }
+
+    #[test]
+    fn each_path_has_its_methods() {
+        let cases = [
+            ("raft/configuration", "GET"),
+            ("raft/peer?address=a", "DELETE"),
+            ("raft/transfer-leader", "POST PUT"),
+            ("autopilot/configuration", "GET PUT"),
+            ("autopilot/health", "GET"),
+            ("keyring", "GET PUT POST DELETE"),
+        ];
+        for (path, allowed) in cases {
+            for method in ["GET", "PUT", "POST", "DELETE", "PATCH"] {
+                let parsed = parsed(&format!("{method} operator/{path}"), "{}");
+                let is_known = !parsed.is_err_and(|(status, _)| status == 405);
+                assert_eq!(is_known, allowed.split(' ').any(|name| name == method), "{method} {path}");
+            }
+        }
+    }
+
+    #[test]
+    fn reads_have_their_consistency_and_never_block() {
+        let read = ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() };
+        let expected = Request::RaftConfiguration { read };
+        assert_eq!(operation("GET operator/raft/configuration?stale&index=5&wait=1m"), Ok(expected));
+        assert_eq!(operation("GET operator/raft/configuration?index=x").unwrap_err().0, 400);
+    }
+
+    #[test]
+    fn a_peer_has_one_name() {
+        let peer = |query: &str| operation(&format!("DELETE operator/raft/peer?{query}"));
+        let removed = |peer| Ok(Request::RemovePeer(peer));
+        assert_eq!(peer("address=10.0.0.1:8300"), removed(Peer::Address("10.0.0.1:8300".into())));
+        assert_eq!(peer("address="), removed(Peer::Address(String::new())));
+        assert_eq!(peer("id=x"), removed(Peer::Id("x".into())));
+        let (status, text) = peer("").unwrap_err();
+        assert!(status == 400 && text.starts_with("Must specify ?address with IP:port of peer to remove"), "{text}");
+        assert_eq!(peer("id=x&address=y").unwrap_err().0, 400);
+    }
+
+    #[test]
+    fn transfer_target_is_optional_and_a_uuid() {
+        let transfer = |query: &str| operation(&format!("POST operator/raft/transfer-leader?{query}"));
+        assert_eq!(transfer(""), Ok(Request::TransferLeader { to: None }));
+        let to = PeerId(Uuid::from_u128(0xadf4_238a_882b_9ddc_4a9d_5b67_58e4_159e));
+        let expected = Request::TransferLeader { to: Some(to) };
+        assert_eq!(transfer("id=adf4238a-882b-9ddc-4a9d-5b6758e4159e"), Ok(expected));
+        assert_eq!(transfer("id=foobar").unwrap_err(), {
+            (400, "?id=foobar is not the ID of a server: it must be a UUID".to_owned())
+        });
+    }
+
+    #[test]
+    fn settings_are_read_with_defaults() {
+        let read = |body: &str| settings(body.as_bytes());
+        assert_eq!(read("{}").unwrap(), Autopilot::default());
+        let all = r#"{"CleanupDeadServers": false, "LastContactThreshold": "1.5s", "maxtrailinglogs": 7,
+            "ServerStabilizationTime": 20000000000, "RedundancyZoneTag": "", "CreateIndex": 4, "Other": [1]}"#;
+        let expected = Autopilot {
+            cleanup_dead_servers: false,
+            last_contact_threshold: Duration::from_millis(1500),
+            max_trailing_logs: 7,
+            server_stabilization_time: Duration::from_secs(20),
+            ..Autopilot::default()
+        };
+        assert_eq!(read(all).unwrap(), expected);
+        assert_eq!(read(r#"{"MaxTrailingLogs": null}"#).unwrap(), Autopilot::default());
+        for (wrong, why) in [
+            ("", "EOF"),
+            (r#"{"RedundancyZoneTag": "zone"}"#, "RedundancyZoneTag must be empty"),
+            (r#"{"DisableUpgradeMigration": true}"#, "DisableUpgradeMigration must be false"),
+            ("{", "EOF"),
+            ("[]", "invalid type"),
+            ("{} x", "trailing characters"),
+            (r#"{"LastContactThreshold": "200"}"#, "LastContactThreshold must be a duration such as \"200ms\""),
+            (r#"{"LastContactThreshold": "-1s"}"#, "not \"-1s\""),
+            (r#"{"ServerStabilizationTime": -1}"#, "not -1"),
+            (r#"{"MaxTrailingLogs": 1.5}"#, "MaxTrailingLogs must be a number from 0 on"),
+            (r#"{"CleanupDeadServers": "yes"}"#, "CleanupDeadServers must be true or false"),
+        ] {
+            let (status, text) = status_and_text(read(wrong).unwrap_err());
+            assert!(status == 400 && text.starts_with("Error parsing autopilot config: "), "{text}");
+            assert!(text.contains(why), "{wrong}: {text}");
+        }
+    }
+
+    #[test]
+    fn settings_may_have_a_condition() {
+        let put = |query: &str| operation(&format!("PUT operator/autopilot/configuration?{query}"));
+        let set = |cas| Ok(Request::SetAutopilotConfiguration { settings: Autopilot::default(), cas });
+        assert_eq!((put(""), put("cas=7")), (set(None), set(Some(Index(7)))));
+        let (status, text) = put("cas=x").unwrap_err();
+        assert!(status == 400 && text.starts_with("Error parsing cas value: "), "{text}");
+    }
+
+    fn text(value: &impl Serialize) -> String {
+        serde_json::to_string(value).unwrap()
+    }
+
+    #[test]
+    fn settings_are_shown_as_consul_shows_them() {
+        assert_eq!(
+            text(&AutopilotJson::from(&Autopilot::default())),
+            "{\"CleanupDeadServers\":true,\"LastContactThreshold\":\"200ms\",\"MaxTrailingLogs\":250,\"MinQuorum\":0,\
+             \"ServerStabilizationTime\":\"10s\",\"RedundancyZoneTag\":\"\",\"DisableUpgradeMigration\":false,\
+             \"UpgradeVersionTag\":\"\",\"CreateIndex\":0,\"ModifyIndex\":0}"
+        );
+    }
+
+    #[test]
+    fn servers_are_shown_as_consul_shows_them() {
+        let id = PeerId(Uuid::from_u128(7));
+        let server = RaftServer { id, node: None, address: ([10, 0, 0, 1], 8300).into(), leader: false, voter: true };
+        let configuration = RaftConfiguration { servers: vec![server], index: Index(22) };
+        assert_eq!(
+            text(&ConfigurationJson::from(&configuration)),
+            "{\"Servers\":[{\"ID\":\"00000000-0000-0000-0000-000000000007\",\"Node\":\"(unknown)\",\
+             \"Address\":\"10.0.0.1:8300\",\"Leader\":false,\"ProtocolVersion\":\"3\",\"Voter\":true}],\"Index\":22}"
+        );
+    }
+
+    #[test]
+    fn stable_since_is_wall_clock_time() {
+        let server = ServerHealth {
+            problem: None,
+            id: PeerId(Uuid::from_u128(7)),
+            node: Some("a".into()),
+            address: ([10, 0, 0, 1], 8300).into(),
+            leader: false,
+            voter: true,
+            healthy: false,
+            dead: true,
+            last_contact: Duration::from_millis(1500),
+            last_term: Term(3),
+            last_index: Index(9),
+            stable_for: Duration::from_secs(60),
+        };
+        let all = Health { healthy: false, failure_tolerance: 0, servers: vec![server], write_failure: None };
+        let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_480_000_060);
+        assert_eq!(
+            text(&HealthJson::new(&all, now)),
+            "{\"Healthy\":false,\"FailureTolerance\":0,\"Servers\":[{\
+             \"ID\":\"00000000-0000-0000-0000-000000000007\",\"Name\":\"a\",\"Address\":\"10.0.0.1:8300\",\
+             \"SerfStatus\":\"failed\",\"Version\":\"\",\"Leader\":false,\"LastContact\":\"1.5s\",\"LastTerm\":3,\
+             \"LastIndex\":9,\"Healthy\":false,\"Voter\":true,\"StableSince\":\"2016-11-24T15:06:40Z\"}],\"Writes\":\"at-risk\"}"
+        );
+    }
+}

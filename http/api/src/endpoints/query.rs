@@ -1,0 +1,285 @@
+//! `/v1/query*`: prepared queries.
+
+use std::sync::Arc;
+
+use http::StatusCode;
+use lictor_core::api::Read;
+use lictor_core::api::catalog::Meta;
+use lictor_core::api::prepared::{ExecutedQuery, Failover, Query, Request, Service, Template};
+use serde::Serialize;
+use uuid::Uuid;
+
+use crate::endpoints::health::{self, InstanceJson};
+use crate::fields::Fields;
+use crate::form::{Form, Parsing, Shape, decoded, text};
+use crate::params::Params;
+use crate::response::{self, HttpResponse, Refusal, Target};
+
+/// Parses a request for all queries.
+pub(crate) fn list(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    form.call(Request::List { read: form.params.read_options()? }, Shape::Read)
+}
+
+pub(crate) fn create(form: Form<'_>) -> Parsing {
+    let (id, query) = decoded(&form.body()?, |fields| (fields.text("ID"), query(fields)))?;
+    if !id.is_empty() {
+        let why = "ID must be empty when creating a new prepared query";
+        return Err(Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, why).into());
+    }
+    form.call(Request::Create(Box::new(query)), Shape::Json)
+}
+
+pub(crate) fn execute(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    let request = Request::Execute {
+        name: id(form),
+        read: form.params.read_at_once()?,
+        limit: limit(form.params)?,
+        near: form.params.text("near").map(std::borrow::Cow::into_owned),
+        agent: String::new(),
+        client: None,
+    };
+    form.call(request, Shape::Json)
+}
+
+/// Parses a question which query a name would execute.
+pub(crate) fn explain(form: Form<'_>) -> Parsing {
+    let read = form.params.read_at_once()?;
+    form.call(Request::Explain { name: id(form), agent: String::new(), read }, Shape::Json)
+}
+
+pub(crate) fn read(form: Form<'_>) -> Parsing {
+    form.call(Request::Get { id: id(form), read: form.params.read_options()? }, Shape::Read)
+}
+
+pub(crate) fn update(form: Form<'_>) -> Parsing {
+    let query = Box::new(decoded(&form.body()?, query)?);
+    form.call(Request::Update { id: id(form), query }, Shape::Empty)
+}
+
+pub(crate) fn delete(form: Form<'_>) -> Parsing {
+    form.call(Request::Delete { id: id(form) }, Shape::Empty)
+}
+
+/// Returns the ID or name of a query, which may contain slashes, without the operation behind it.
+fn id(form: Form<'_>) -> String {
+    let name = form.name;
+    text(name.strip_suffix(b"/execute").or_else(|| name.strip_suffix(b"/explain")).unwrap_or(name))
+}
+
+/// Reads `?limit`. A negative one means no limit.
+fn limit(params: &Params<'_>) -> Result<usize, Refusal> {
+    let Some(text) = params.text("limit") else { return Ok(0) };
+    let digits = text.strip_prefix(['+', '-']).unwrap_or(&text);
+    let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
+    let number = text.parse::<i64>().map_err(|_| {
+        let why = if is_number { "value out of range" } else { "invalid syntax" };
+        let text = format!("Bad limit: strconv.ParseInt: parsing {text:?}: {why}");
+        Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, text)
+    })?;
+    Ok(usize::try_from(number).unwrap_or(0))
+}
+
+fn query(fields: &Fields<'_>) -> Query {
+    Query {
+        name: fields.text("Name"),
+        session: fields.text("Session"),
+        token: fields.text("Token"),
+        template: fields.object("Template", template).unwrap_or_default(),
+        service: fields.object("Service", service).unwrap_or_default(),
+        dns_ttl: fields.object("DNS", |dns| dns.text("TTL")).unwrap_or_default(),
+        ..Query::default()
+    }
+}
+
+fn template(fields: &Fields<'_>) -> Template {
+    Template {
+        kind: fields.text("Type"),
+        regexp: fields.text("Regexp"),
+        remove_empty_tags: fields.flag("RemoveEmptyTags"),
+    }
+}
+
+fn service(fields: &Fields<'_>) -> Service {
+    for name in ["Peer", "SamenessGroup"].into_iter().filter(|name| !fields.text(name).is_empty()) {
+        fields.refuse(format!("there is no peering, and so no {name}"));
+    }
+    Service {
+        connect: fields.flag("Connect"),
+        service: fields.text("Service"),
+        failover: fields.object("Failover", failover).unwrap_or_default(),
+        only_passing: fields.flag("OnlyPassing"),
+        near: fields.text("Near"),
+        tags: fields.texts("Tags"),
+        node_meta: fields.pairs("NodeMeta").unwrap_or_default(),
+        service_meta: fields.pairs("ServiceMeta").unwrap_or_default(),
+        ignored_checks: fields.texts("IgnoreCheckIDs").unwrap_or_default(),
+    }
+}
+
+fn failover(fields: &Fields<'_>) -> Failover {
+    if !fields.objects("Targets", |_| ()).is_empty() {
+        fields.refuse("a failover has no Targets here: name its Datacenters".to_owned());
+    }
+    Failover { nearest_n: fields.number("NearestN"), datacenters: fields.texts("Datacenters") }
+}
+
+/// ID of a created query, as JSON.
+#[derive(Serialize)]
+pub(crate) struct IdJson {
+    #[serde(rename = "ID")]
+    pub(crate) id: Uuid,
+}
+
+/// Prepared query, as JSON.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct QueryJson<'q> {
+    #[serde(rename = "ID")]
+    id: Uuid,
+    name: &'q str,
+    session: &'q str,
+    token: &'q str,
+    template: TemplateJson<'q>,
+    service: ServiceJson<'q>,
+    #[serde(rename = "DNS")]
+    dns: DnsJson<'q>,
+    create_index: u64,
+    modify_index: u64,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct TemplateJson<'q> {
+    #[serde(rename = "Type")]
+    kind: &'q str,
+    regexp: &'q str,
+    remove_empty_tags: bool,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct ServiceJson<'q> {
+    service: &'q str,
+    failover: FailoverJson<'q>,
+    only_passing: bool,
+    near: &'q str,
+    tags: Option<&'q [String]>,
+    node_meta: &'q Meta,
+    service_meta: &'q Meta,
+    #[serde(rename = "IgnoreCheckIDs")]
+    ignored_checks: Option<&'q [String]>,
+    connect: bool,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct FailoverJson<'q> {
+    nearest_n: i64,
+    datacenters: Option<&'q [String]>,
+}
+
+#[derive(Serialize)]
+struct DnsJson<'q> {
+    #[serde(rename = "TTL")]
+    ttl: &'q str,
+}
+
+impl<'q> From<&'q Query> for QueryJson<'q> {
+    fn from(query: &'q Query) -> Self {
+        let Query { id, name, session, token, template, service, dns_ttl, create_index, modify_index } = query;
+        let Service { service, failover, only_passing, near, tags, node_meta, service_meta, ignored_checks, connect } =
+            service;
+        Self {
+            id: *id,
+            name,
+            session,
+            token,
+            template: TemplateJson {
+                kind: &template.kind,
+                regexp: &template.regexp,
+                remove_empty_tags: template.remove_empty_tags,
+            },
+            service: ServiceJson {
+                service,
+                failover: FailoverJson { nearest_n: failover.nearest_n, datacenters: failover.datacenters.as_deref() },
+                only_passing: *only_passing,
+                near,
+                tags: tags.as_deref(),
+                node_meta,
+                service_meta,
+                ignored_checks: Some(&**ignored_checks).filter(|ids| !ids.is_empty()),
+                connect: *connect,
+            },
+            dns: DnsJson { ttl: dns_ttl },
+            create_index: create_index.0,
+            modify_index: modify_index.0,
+        }
+    }
+}
+
+/// Result of an executed query, as JSON.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct ExecutedJson<'f> {
+    service: &'f str,
+    nodes: Vec<InstanceJson<'f>>,
+    #[serde(rename = "DNS")]
+    dns: DnsJson<'f>,
+    datacenter: &'f str,
+    failovers: usize,
+    #[serde(flatten)]
+    meta: response::MetaJson,
+}
+
+/// Returns the response to the execution of a query.
+pub(crate) fn executed(read: &Read<ExecutedQuery>, target: Target<'_>) -> HttpResponse {
+    let ExecutedQuery { service, instances, dns_ttl, datacenter, failovers } = &read.value;
+    let json = ExecutedJson {
+        service,
+        nodes: health::instances(instances, datacenter).into_iter().map(InstanceJson::without_empty_list).collect(),
+        dns: DnsJson { ttl: dns_ttl },
+        datacenter,
+        failovers: *failovers,
+        meta: response::MetaJson::from(&read.meta),
+    };
+    let mut response = response::json(&json, target);
+    response::set_meta(&mut response, &read.meta);
+    response
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct ExplainedJson<'q> {
+    query: QueryJson<'q>,
+    #[serde(flatten)]
+    meta: response::MetaJson,
+}
+
+/// Returns the response with the query that would be executed.
+pub(crate) fn explained(read: &Read<Arc<Query>>, target: Target<'_>) -> HttpResponse {
+    let json = ExplainedJson { query: (&*read.value).into(), meta: response::MetaJson::from(&read.meta) };
+    let mut response = response::json(&json, target);
+    response::set_contact(&mut response, &read.meta);
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_limit_is_a_number_of_any_sign() {
+        let limit = |query: &str| limit(&Params::parse(query)).map_err(|refusal| refusal.text.into_owned());
+        for (query, expected) in [("", 0), ("limit=", 0), ("limit=3", 3), ("limit=%2B3", 3), ("limit=-3", 0)] {
+            assert_eq!(limit(query), Ok(expected), "{query}");
+        }
+        for (query, why) in [
+            ("limit=x", "\"x\": invalid syntax"),
+            ("limit=99999999999999999999", "\"99999999999999999999\": value out of range"),
+        ] {
+            assert_eq!(limit(query), Err(format!("Bad limit: strconv.ParseInt: parsing {why}")), "{query}");
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! `/v1/status/*`: raft from this agent's view.
+
+use std::net::SocketAddr;
+
+use lictor_core::api::Error;
+use lictor_core::api::status::Request;
+
+use crate::form::{Form, Parsing, Shape};
+use crate::response;
+
+/// Parses a question for the leader. A datacenter that nobody knows has none: to clients of Consul 0.7 this question never fails.
+pub(crate) fn ask_leader(form: Form<'_>) -> Parsing {
+    let shape = Shape::Own(|reply, target| {
+        matches!(reply, Err(Error::NoPathToDatacenter)).then(|| response::json(&leader(None), target))
+    });
+    form.call(Request::Leader, shape)
+}
+
+/// Parses a question for the servers that take part in raft.
+pub(crate) fn ask_peers(form: Form<'_>) -> Parsing {
+    form.call(Request::Peers, Shape::Json)
+}
+
+/// Returns the leader's address; empty if there is no leader.
+pub(crate) fn leader(leader: Option<SocketAddr>) -> String {
+    leader.map(|address| address.to_string()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_leader_is_an_empty_text() {
+        assert_eq!(leader(None), "");
+        assert_eq!(leader(Some(([10, 1, 10, 12], 8300).into())), "10.1.10.12:8300");
+    }
+}

@@ -1,0 +1,372 @@
+//! `/v1/txn`: atomic operations on several keys, nodes, services and checks.
+
+use base64::Engine as _;
+use base64::alphabet;
+use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use bytes::Bytes;
+use http::StatusCode;
+use lictor_core::api::catalog::{Check, Node, Service};
+use lictor_core::api::txn::{CatalogOp, CatalogVerb, KvOp, Op, OpError, OpResult, Outcome, Record, Request, Verb};
+use lictor_core::id::Index;
+use serde::Serialize;
+use serde_json::{Map, Value};
+
+use crate::endpoints::catalog;
+use crate::endpoints::catalog_json::{CheckJson, NodeJson, ServiceJson};
+use crate::endpoints::kv::EntryJson;
+use crate::fields::{self, Fields};
+use crate::form::{Form, Parsing, Shape, Unparsed};
+use crate::go_json;
+use crate::response::{self, HttpResponse, Refusal, Target};
+
+/// Parses a transaction.
+pub(crate) fn apply(form: Form<'_>) -> Parsing {
+    form.check_method()?;
+    let body = form.body.take().ok_or(Unparsed::NeedsTransaction)?;
+    let ops = go_json::value(&body).and_then(|value| ops(&value));
+    let ops = ops.map_err(|why| Refusal::bad_request(format!("Failed to parse body: {why}")))?;
+    let mut request = Request { ops, read: Default::default() };
+    if request.is_read_only() {
+        request.read = form.params.read_at_once()?;
+    }
+    form.call(request, Shape::Json)
+}
+
+/// Decodes the operations of a body. Consul checks all values before anything else.
+fn ops(body: &Value) -> Result<Vec<Op>, String> {
+    let Value::Array(raw) = body else { return Err(format!("unexpected raw type: {}", as_flag(body))) };
+    let values = raw.iter().map(value_of).collect::<Result<Vec<Bytes>, String>>()?;
+    let decoded = fields::objects(body, op)?;
+    let mut ops = Vec::with_capacity(raw.len());
+    for ((op, value), raw) in decoded.into_iter().zip(values).zip(raw) {
+        match op {
+            Some(Op::Kv(op)) => ops.push(Op::Kv(KvOp { value, ..op })),
+            Some(op) => ops.push(op),
+            // An empty one is left out.
+            None => {
+                if let Some((kind, _)) = raw.as_object().and_then(|op| op.iter().find(|(_, op)| !op.is_null())) {
+                    return Err(format!("unknown type of operation {kind:?}"));
+                }
+            }
+        }
+    }
+    Ok(ops)
+}
+
+/// Reads an operation of any type; `None` if there is none that is known. Of several, the first in this order counts.
+fn op(fields: &Fields<'_>) -> Option<Op> {
+    let on_key = || fields.object("KV", kv_op).map(Op::Kv);
+    let on_node = || fields.object("Node", |op| catalog_op(op, Record::Node(node(op).into())));
+    let on_service = || fields.object("Service", |op| catalog_op(op, Record::Service(service(op).into())));
+    let on_check = || fields.object("Check", |op| catalog_op(op, Record::Check(check(op).into())));
+    on_key().or_else(on_node).or_else(on_service).or_else(on_check)
+}
+
+fn catalog_op(fields: &Fields<'_>, record: Record) -> Op {
+    Op::Catalog(CatalogOp { verb: CatalogVerb::named(&fields.text("Verb")), record })
+}
+
+fn node(op: &Fields<'_>) -> Node {
+    let node = op.object("Node", |fields| Node {
+        id: fields.text("ID"),
+        name: fields.text("Node"),
+        address: fields.text("Address"),
+        tagged_addresses: fields.pairs("TaggedAddresses"),
+        meta: fields.pairs("Meta").unwrap_or_default(),
+        modify_index: Index(fields.unsigned("ModifyIndex")),
+        ..Node::default()
+    });
+    node.unwrap_or_default()
+}
+
+fn service(op: &Fields<'_>) -> Service {
+    let service = op.object("Service", |fields| Service {
+        modify_index: Index(fields.unsigned("ModifyIndex")),
+        ..catalog::service(fields)
+    });
+    Service { node: op.text("Node"), ..service.unwrap_or_default() }
+}
+
+fn check(op: &Fields<'_>) -> Check {
+    let check = op.object("Check", |fields| Check {
+        modify_index: Index(fields.unsigned("ModifyIndex")),
+        ..catalog::check(fields)
+    });
+    check.unwrap_or_default()
+}
+
+fn kv_op(fields: &Fields<'_>) -> KvOp {
+    KvOp {
+        verb: Verb::named(&fields.text_of("api.KVOp", "Verb")),
+        key: fields.text("Key").into(),
+        value: Bytes::new(),
+        flags: fields.unsigned("Flags"),
+        index: Index(fields.unsigned("Index")),
+        session: fields.text("Session"),
+    }
+}
+
+/// Decodes the value that an operation stores; empty if absent.
+fn value_of(op: &Value) -> Result<Bytes, String> {
+    let kv = match op {
+        Value::Null => return Err("unexpected raw op type: <nil>".to_owned()),
+        Value::Object(op) => field(op, "kv"),
+        other => return Err(format!("unexpected raw op type: {}", fields::go_type(other))),
+    };
+    let value = match kv {
+        None | Some(Value::Null) => None,
+        Some(Value::Object(kv)) => field(kv, "value"),
+        Some(other) => return Err(format!("unexpected raw KV type: {}", fields::go_type(other))),
+    };
+    match value {
+        None | Some(Value::Null) => Ok(Bytes::new()),
+        Some(Value::String(text)) => {
+            decoded(text).map_err(|at| format!("failed to decode value: illegal base64 data at input byte {at}"))
+        }
+        Some(other) => Err(format!("unexpected value type: {}", fields::go_type(other))),
+    }
+}
+
+fn field<'m>(map: &'m Map<String, Value>, name: &str) -> Option<&'m Value> {
+    map.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+}
+
+/// Base64 by Go's rules: padding is required, and trailing bits are ignored.
+const BASE64: GeneralPurpose = GeneralPurpose::new(
+    &alphabet::STANDARD,
+    GeneralPurposeConfig::new()
+        .with_decode_allow_trailing_bits(true)
+        .with_decode_padding_mode(DecodePaddingMode::RequireCanonical),
+);
+
+/// Decodes base64 and ignores line breaks. The error is the offset that Go reports.
+fn decoded(text: &str) -> Result<Bytes, usize> {
+    let is_break = |byte: &u8| matches!(byte, b'\r' | b'\n');
+    let decoded = if text.bytes().any(|byte| is_break(&byte)) {
+        BASE64.decode(text.bytes().filter(|byte| !is_break(byte)).collect::<Vec<u8>>())
+    } else {
+        BASE64.decode(text)
+    };
+    decoded.map(Bytes::from).map_err(|_| fault(text.as_bytes()))
+}
+
+/// Returns the offset at which Go stops decoding.
+fn fault(text: &[u8]) -> usize {
+    let mut signs = text.iter().enumerate().filter(|(_, byte)| !matches!(byte, b'\r' | b'\n'));
+    // How many signs of a group of four came before.
+    let mut before = 0;
+    while let Some((at, sign)) = signs.next() {
+        match sign {
+            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'+' | b'/' => before = (before + 1) % 4,
+            b'=' if before >= 2 => {
+                if before == 2 {
+                    match signs.next() {
+                        None => return text.len(),
+                        Some((_, b'=')) => {}
+                        Some(_) => return at,
+                    }
+                }
+                return signs.next().map_or(text.len(), |(at, _)| at);
+            }
+            _ => return at,
+        }
+    }
+    text.len() - before
+}
+
+/// Formats a value as Go formats one with the verb for booleans. Consul's error has it so.
+fn as_flag(value: &Value) -> String {
+    match value {
+        Value::Null => "%!t(<nil>)".to_owned(),
+        Value::Bool(flag) => flag.to_string(),
+        Value::String(text) => format!("%!t(string={text})"),
+        Value::Number(number) => format!("%!t(float64={number})"),
+        Value::Array(values) => format!("[{}]", values.iter().map(as_flag).collect::<Vec<_>>().join(" ")),
+        Value::Object(map) => {
+            let pairs = map.iter().map(|(key, value)| format!("%!t(string={key}):{}", as_flag(value)));
+            format!("map[{}]", pairs.collect::<Vec<_>>().join(" "))
+        }
+    }
+}
+
+/// Returns the response to a transaction, with status 409 if it failed.
+pub(crate) fn outcome(outcome: &Outcome, datacenter: &str, target: Target<'_>) -> HttpResponse {
+    let failed = !outcome.faults.is_empty();
+    let body = OutcomeJson {
+        results: (!failed).then(|| outcome.results.iter().map(|result| ResultJson::new(result, datacenter)).collect()),
+        errors: failed.then(|| outcome.faults.iter().map(ErrorJson::from).collect()),
+        meta: outcome.read.as_ref().map(response::MetaJson::from),
+    };
+    let mut response = response::json(&body, target);
+    if failed {
+        *response.status_mut() = StatusCode::CONFLICT;
+    }
+    if let Some(meta) = &outcome.read {
+        response::set_contact(&mut response, meta);
+    }
+    response
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct OutcomeJson<'o> {
+    results: Option<Vec<ResultJson<'o>>>,
+    errors: Option<Vec<ErrorJson<'o>>>,
+    #[serde(flatten)]
+    meta: Option<response::MetaJson>,
+}
+
+#[derive(Serialize)]
+enum ResultJson<'o> {
+    #[serde(rename = "KV")]
+    Kv(EntryJson<'o>),
+    Node(NodeJson<'o>),
+    Service(ServiceJson<'o>),
+    Check(CheckJson<'o>),
+}
+
+impl<'o> ResultJson<'o> {
+    fn new(result: &'o OpResult, datacenter: &'o str) -> Self {
+        match result {
+            OpResult::Kv { entry, .. } => Self::Kv(EntryJson::new(entry)),
+            OpResult::Catalog(Record::Node(node)) => Self::Node(NodeJson::new(node, datacenter)),
+            OpResult::Catalog(Record::Service(service)) => Self::Service(ServiceJson::from(&**service)),
+            OpResult::Catalog(Record::Check(check)) => Self::Check(CheckJson::from(&**check)),
+        }
+    }
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct ErrorJson<'o> {
+    op_index: usize,
+    what: &'o str,
+}
+
+impl<'o> From<&'o OpError> for ErrorJson<'o> {
+    fn from(fault: &'o OpError) -> Self {
+        Self { op_index: fault.op, what: &fault.what }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn base64_fails_where_go_says() {
+        let cases = [
+            ("not base64!", 3),
+            ("A", 0),
+            ("AB", 0),
+            ("ABC", 0),
+            ("ABCDE", 4),
+            ("=", 0),
+            ("A=", 1),
+            ("AB=", 3),
+            ("AB=C", 2),
+            ("AB==C", 4),
+            ("ABC=D", 4),
+            ("ABC==", 4),
+            ("AB-_", 2),
+            ("\u{e4}", 0),
+        ];
+        for (text, at) in cases {
+            assert_eq!(decoded(text), Err(at), "{text}");
+        }
+        for (text, value) in
+            [("", &b""[..]), ("dg==", b"v"), ("d\r\ng=\n=", b"v"), ("dh==", b"v"), ("//79", b"\xff\xfe\xfd")]
+        {
+            assert_eq!(decoded(text), Ok(Bytes::from_static(value)), "{text}");
+        }
+    }
+
+    #[test]
+    fn invalid_transactions_are_reported_in_consuls_wording() {
+        let cases = [
+            (json!({}), "unexpected raw type: map[]"),
+            (json!({"a": [1, null]}), "unexpected raw type: map[%!t(string=a):[%!t(float64=1) %!t(<nil>)]]"),
+            (json!("x"), "unexpected raw type: %!t(string=x)"),
+            (json!(null), "unexpected raw type: %!t(<nil>)"),
+            (json!([5]), "unexpected raw op type: float64"),
+            (json!([null]), "unexpected raw op type: <nil>"),
+            (json!([{"KV": []}]), "unexpected raw KV type: []interface {}"),
+            (json!([{"kv": {"VALUE": {}}}]), "unexpected value type: map[string]interface {}"),
+            (json!([{"KV": {"Value": "!"}}]), "failed to decode value: illegal base64 data at input byte 0"),
+            (
+                json!([{"KV": {"Key": "a"}}, {"KV": {"Key": 5, "Index": -1, "Flags": "x"}}]),
+                "3 error(s) decoding:\n\n* '[1].KV.Flags' expected type 'uint64', got unconvertible type 'string'\n\
+                 * '[1].KV.Key' expected type 'string', got unconvertible type 'float64'\n\
+                 * cannot parse '[1].KV.Index', -1.000000 overflows uint",
+            ),
+        ];
+        for (body, why) in cases {
+            assert_eq!(ops(&body), Err(why.to_owned()), "{body}");
+        }
+    }
+
+    #[test]
+    fn operations_are_decoded_and_others_skipped() {
+        let body = json!([{}, {"KV": null}, {"kv": {"verb": "cas", "KEY": "k", "Value": "dg==", "Flags": u64::MAX,
+            "index": 7, "Session": "s", "Bogus": 1}}, {"KV": {"Verb": "bogus"}}]);
+        let cas = KvOp {
+            verb: Verb::Cas,
+            key: "k".into(),
+            value: "v".into(),
+            flags: u64::MAX,
+            index: Index(7),
+            session: "s".into(),
+        };
+        let bogus = KvOp {
+            verb: Verb::Unknown("bogus".into()),
+            key: Bytes::new(),
+            value: Bytes::new(),
+            flags: 0,
+            index: Index(0),
+            session: String::new(),
+        };
+        assert_eq!(ops(&body), Ok(vec![cas.into(), bogus.into()]));
+    }
+
+    #[test]
+    fn records_of_the_catalog_are_decoded() {
+        let body = json!([
+            {"Node": {"Verb": "cas", "Node": {"Node": "n", "ID": "1", "Meta": {"a": "b"}, "ModifyIndex": 7}}},
+            {"service": {"verb": "set", "node": "n", "service": {"id": "w1", "service": "web", "port": 80}}},
+            {"Check": {"Verb": "delete-cas", "Check": {"Node": "n", "CheckID": "c", "ModifyIndex": 8}}},
+            {"Node": {"Verb": "lock"}},
+        ]);
+        let op = |verb: &str, record| Op::Catalog(CatalogOp { verb: CatalogVerb::named(verb), record });
+        let text = str::to_owned;
+        let meta = [(text("a"), text("b"))].into();
+        let node = Node { name: text("n"), id: text("1"), meta, modify_index: Index(7), ..Node::default() };
+        let service = Service { node: text("n"), id: text("w1"), name: text("web"), port: 80, ..Service::default() };
+        let check = Check { node: text("n"), id: text("c"), modify_index: Index(8), ..Check::default() };
+        let expected = vec![
+            op("cas", Record::Node(node.into())),
+            op("set", Record::Service(service.into())),
+            op("delete-cas", Record::Check(check.into())),
+            op("lock", Record::Node(Node::default().into())),
+        ];
+        assert_eq!(ops(&body), Ok(expected));
+        let unknown = json!([{"KV": null, "Session": {"Verb": "delete"}}]);
+        assert_eq!(ops(&unknown), Err("unknown type of operation \"Session\"".to_owned()));
+    }
+
+    proptest! {
+        #[test]
+        fn every_value_comes_through(value: Vec<u8>) {
+            prop_assert_eq!(decoded(&BASE64.encode(&value)), Ok(Bytes::from(value)));
+        }
+
+        #[test]
+        fn a_fault_lies_within_the_text(text in "[A-D=\\r\\n!]{0,9}") {
+            if let Err(at) = decoded(&text) {
+                prop_assert!(at <= text.len());
+            }
+        }
+    }
+}

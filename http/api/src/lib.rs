@@ -1,0 +1,59 @@
+//! Translates between Consul's HTTP API and the calls of Lictor's engine.
+//!
+//! The crate does no I/O and reads no clock. The HTTP server and the simulator run the same code.
+//!
+//! ```
+//! use lictor_api::{Api, Options, Peer, Translation};
+//! use lictor_core::api::Response;
+//!
+//! let api = Api::new(Options::new("dc1"));
+//! let request = http::Request::put("/v1/kv/color").body("blue".into())?;
+//! let Translation::Ask(question) = api.translate(request, Peer::local()) else { panic!("the request is valid") };
+//! // Here the owner of the agent makes `question.call`.
+//! let response = question.respond(Ok(Response::Done(true)));
+//! assert_eq!(response.body(), "true");
+//! # Ok::<(), http::Error>(())
+//! ```
+//!
+//! Each module uses only those below it in this table.
+//!
+//! | module | subject |
+//! |---|---|
+//! | `translate` | **start here**: the steps from a request to a [`Question`] |
+//! | [`routes`], `reference` | the table of all routes, and its page in the manual |
+//! | `question`, `respond` | the conversion of the agent's reply into a response |
+//! | `endpoints` | the parsers and the JSON of each group of endpoints |
+//! | `read_params`, `cache_headers` | filters, `?max_stale` and `?cached` |
+//! | `cross_origin` | protection against requests from other sites' pages |
+//! | `form`, [`params`], [`path`] | the parts of a request, as the parsers see them |
+//! | [`definition`], `unsupported_fields`, `fields`, [`go_json`] | decoding of JSON bodies by Consul's lenient rules |
+//! | [`response`], `json_writer`, [`body_writer`] | status codes, headers and bodies |
+
+pub mod body_writer;
+mod cache_headers;
+mod cross_origin;
+pub mod definition;
+mod endpoints;
+mod fields;
+mod form;
+pub mod go_json;
+mod json_writer;
+mod options;
+pub mod params;
+pub mod path;
+mod question;
+mod read_params;
+mod reference;
+mod respond;
+pub mod response;
+pub mod routes;
+mod translate;
+mod unsupported_fields;
+
+pub use endpoints::acl::records::translate_rules;
+pub use endpoints::exec;
+pub use form::{ApiCall, Parsed, Route, ServerTask, Unparsed, text};
+pub use options::{Options, Process, TlsSettings};
+pub use question::{Question, ReadHeaders};
+pub use reference::reference;
+pub use translate::{Api, Head, Peer, Routed, Translation};

@@ -1,0 +1,156 @@
+//! A call to the agent, together with everything that is needed to convert its reply.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderValue};
+use lictor_core::api::{Call, Consistency, Reply, Request, Response, refined};
+
+use crate::body_writer::Room;
+use crate::cache_headers;
+use crate::form::Shape;
+use crate::options::Options;
+use crate::respond::respond;
+use crate::response::{HttpResponse, Layout, Refusal, Target};
+
+/// A translated request. Send [`call`](Self::call) to the agent, and give its reply to [`respond`](Self::respond).
+#[derive(Clone, Debug)]
+pub struct Question {
+    /// The call to the agent.
+    pub call: Call,
+    pub(crate) shape: Shape,
+    pub(crate) layout: Layout,
+    /// The datacenter that is shown with each record.
+    pub(crate) datacenter: String,
+    /// Whether the response has the header `X-Consul-Effective-Consistency`.
+    pub(crate) reports_consistency: bool,
+    pub(crate) options: Arc<Options>,
+}
+
+/// The headers that say how one client's read was served. Clients that share a body do not share these.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ReadHeaders {
+    is_cached: bool,
+    /// The age of a cached copy.
+    age: Option<Duration>,
+    consistency: Option<Consistency>,
+}
+
+impl ReadHeaders {
+    /// Adds the headers to those of a response.
+    #[inline]
+    pub fn add_to(self, headers: &mut HeaderMap) {
+        if self.is_cached {
+            cache_headers::set_headers(headers, self.age);
+        } else if let Some(consistency) = self.consistency {
+            let name = match consistency {
+                Consistency::Default => "leader",
+                Consistency::Consistent => "consistent",
+                Consistency::Stale => "stale",
+            };
+            headers.insert("x-consul-effective-consistency", HeaderValue::from_static(name));
+        }
+    }
+}
+
+/// Two questions are equal if one response answers both.
+impl PartialEq for Question {
+    fn eq(&self, other: &Self) -> bool {
+        (self.shape, self.layout) == (other.shape, other.layout)
+            && self.call == other.call
+            && self.datacenter == other.datacenter
+    }
+}
+
+impl Question {
+    /// Converts the agent's reply into the complete response.
+    #[must_use]
+    pub fn respond(&self, mut reply: Reply) -> HttpResponse {
+        let headers = self.unwrap_reply(&mut reply);
+        let mut response = self.convert(&reply, Room::Any);
+        headers.add_to(response.headers_mut());
+        response
+    }
+
+    /// Returns the headers of the read if they do not depend on the reply.
+    #[must_use]
+    #[inline]
+    pub fn fixed_headers(&self) -> Option<ReadHeaders> {
+        match &self.call.request {
+            Request::Cached(_) => None,
+            Request::Refined(refined) if refined.max_stale().is_some() => None,
+            _ => Some(self.requested_headers()),
+        }
+    }
+
+    #[inline]
+    fn requested_headers(&self) -> ReadHeaders {
+        if !self.reports_consistency {
+            return ReadHeaders::default();
+        }
+        let consistency = self.call.request.read_options().map(|read| read.consistency);
+        ReadHeaders { is_cached: matches!(self.call.request, Request::Cached(_)), age: None, consistency }
+    }
+
+    /// Replaces a cached or refetched response with the response inside it, and returns the headers that say so.
+    #[inline]
+    pub fn unwrap_reply(&self, reply: &mut Reply) -> ReadHeaders {
+        let mut headers = self.requested_headers();
+        if matches!(reply, Ok(Response::Cached(_) | Response::Refetched(_))) {
+            *reply = std::mem::replace(reply, Ok(Response::Done(false))).map(|response| match response {
+                Response::Cached(answer) => {
+                    headers.age = answer.age;
+                    Arc::unwrap_or_clone(answer.response)
+                }
+                Response::Refetched(response) => {
+                    headers.consistency = Some(Consistency::Default);
+                    *response
+                }
+                response => response,
+            });
+        }
+        headers
+    }
+
+    /// Converts a reply that [`unwrap_reply`](Self::unwrap_reply) has unwrapped, as far as there is room for its body.
+    #[must_use]
+    pub fn convert(&self, reply: &Reply, room: Room<'_>) -> HttpResponse {
+        let options = &*self.options;
+        let target = Target { layout: self.layout, room, datacenter: &self.datacenter, clock: options.clock };
+        let asked = self.call.datacenter.as_deref();
+        match reply {
+            Ok(response)
+                if options.translates_addresses && response.is_from_other_datacenter(asked, &options.datacenter) =>
+            {
+                let mut response = response.clone();
+                response.use_wan_addresses();
+                respond(&Ok(response), self.shape, target, options)
+            }
+            reply => respond(reply, self.shape, target, options),
+        }
+    }
+
+    /// Returns whether the question has a filter expression, which [`validate`](Self::validate) must compile.
+    #[must_use]
+    #[inline]
+    pub fn has_expression(&self) -> bool {
+        self.refined().and_then(refined::Request::criteria).is_some_and(|criteria| !criteria.expression.is_empty())
+    }
+
+    /// Compiles the filter expression, which may take milliseconds. Clones of this question share the result.
+    ///
+    /// # Errors
+    /// Fails if the expression is invalid.
+    pub fn validate(&self) -> Result<(), Refusal> {
+        self.refined()
+            .map_or(Ok(()), refined::Request::validate)
+            .map_err(|error| Refusal::bad_request(error.to_string()))
+    }
+
+    #[inline]
+    fn refined(&self) -> Option<&refined::Request> {
+        let request =
+            if let Request::Cached(cached) = &self.call.request { &cached.request } else { &self.call.request };
+        if let Request::Refined(refined) = request { Some(refined) } else { None }
+    }
+}

@@ -1,0 +1,84 @@
+//! Parameters that wrap a read in another request: `?filter`, further `?tag`s, `?max_stale` and `?cached`.
+
+use std::time::Duration;
+
+use http::HeaderMap;
+use lictor_core::api::filter::{self, Criteria};
+use lictor_core::api::{Request, cached, catalog, coordinate, health, prepared, refined};
+use lictor_core::duration;
+
+use crate::cache_headers;
+use crate::form::text;
+use crate::go_json::go_boolean;
+use crate::params::Params;
+use crate::response::Refusal;
+
+/// Returns whether a request supports `?cached` and `?max_stale`, and reports its consistency in a header.
+pub(crate) fn reports_consistency(request: &Request, params: &Params<'_>) -> bool {
+    matches!(request, Request::Catalog(_) | Request::Health(_) | Request::Prepared(_)) || params.has("max_stale")
+}
+
+/// Wraps a request as its parameters ask. `name` is the name at the end of its path, if its route has one.
+pub(crate) fn wrap(
+    mut request: Request,
+    params: &Params<'_>,
+    headers: &HeaderMap,
+    name: Option<&[u8]>,
+) -> Result<Request, Refusal> {
+    let (mut is_cached, mut max_stale) = (false, None);
+    if reports_consistency(&request, params) {
+        if params.has("cached") && params.has("consistent") {
+            return Err(Refusal::bad_request("Cannot specify ?cached with ?consistent, conflicting semantics."));
+        }
+        is_cached = params.has("cached") && cached::applies_to(&request);
+        max_stale = parse_max_stale(params)?.filter(|_| !is_cached && request.read_options().is_some());
+    }
+    let criteria = criteria(&request, params, name);
+    let is_filtered = criteria != Criteria::default();
+    if is_filtered || max_stale.is_some() {
+        let mut refined = refined::Request::new(request);
+        if is_filtered {
+            refined = refined.with_filter(criteria);
+        }
+        if let Some(bound) = max_stale {
+            refined = refined.with_max_stale(bound);
+        }
+        request = refined.into();
+    }
+    if is_cached {
+        request = cached::Request::new(request).with_freshness(cache_headers::freshness(headers)?).into();
+    }
+    Ok(request)
+}
+
+/// Returns the conditions that the parameters set for the records of the response.
+fn criteria(request: &Request, params: &Params<'_>, name: Option<&[u8]>) -> Criteria {
+    let mut criteria = Criteria::default();
+    if filter::supports_expressions(request) {
+        criteria.expression = params.first("filter").map(text).unwrap_or_default();
+    }
+    match request {
+        // The first tag is part of the request itself.
+        Request::Catalog(catalog::Request::Service { .. }) | Request::Health(health::Request::Service { .. }) => {
+            criteria.tags = params.all("tag").skip(1).filter(|tag| !tag.is_empty()).map(text).collect();
+        }
+        // There is no service mesh, and there are no network segments.
+        Request::Prepared(prepared::Request::Execute { .. }) => {
+            criteria.selects_nothing = params.text("connect").and_then(|text| go_boolean(&text)) == Some(true);
+        }
+        Request::Coordinate(coordinate::Request::Nodes { .. }) => {
+            criteria.selects_nothing = params.text("segment").is_some();
+            criteria.node = name.map(text);
+        }
+        _ => {}
+    }
+    criteria
+}
+
+/// Parses `?max_stale`. Returns `None` if it is absent or not positive.
+fn parse_max_stale(params: &Params<'_>) -> Result<Option<Duration>, Refusal> {
+    let Some(text) = params.text("max_stale") else { return Ok(None) };
+    let nanos = duration::parse_nanos(&text)
+        .ok_or_else(|| Refusal::bad_request(format!("Invalid max_stale value {text:?}")))?;
+    Ok((nanos > 0).then(|| Duration::from_nanos(nanos.unsigned_abs())))
+}

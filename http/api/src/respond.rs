@@ -1,0 +1,110 @@
+//! Converts the agent's replies to HTTP responses: one `match` over all of them.
+
+use http::StatusCode;
+use lictor_core::api::{ReadMeta, Reply, Response};
+
+use crate::endpoints::acl::{ReplicationJson, TokenIdJson, TokenJson};
+use crate::endpoints::agent::check::LocalChecksJson;
+use crate::endpoints::agent::service::ServicesJson;
+use crate::endpoints::agent::{info, members};
+use crate::endpoints::catalog::NodeServicesJson;
+use crate::endpoints::catalog_json::ChecksJson;
+use crate::endpoints::event::{self, EventJson};
+use crate::endpoints::exec::output::InboxJson;
+use crate::endpoints::operator::{AutopilotJson, ConfigurationJson, HealthJson};
+use crate::endpoints::query::{IdJson, QueryJson};
+use crate::endpoints::{acl, catalog, coordinate, exec, health, keyring, kv, operator, query, session, status, txn};
+use crate::form::Shape;
+use crate::options::Options;
+use crate::response::{self, HttpResponse, Target};
+
+/// Converts a reply to an HTTP response.
+pub(crate) fn respond(reply: &Reply, shape: Shape, target: Target<'_>, options: &Options) -> HttpResponse {
+    let datacenter = target.datacenter;
+    if let Shape::Own(respond) = shape
+        && let Some(response) = respond(reply, target)
+    {
+        return response;
+    }
+    let response = match (reply, shape) {
+        (Ok(_), Shape::Empty) => return response::empty(),
+        (Ok(response), _) => response,
+        (Err(error), Shape::Read) => return response::failed_read(error),
+        (Err(error), _) => return response::failed(error),
+    };
+    match response {
+        Response::Txn(outcome) => txn::outcome(outcome, datacenter, target),
+        Response::QueryCreated(id) => response::json(&IdJson { id: *id }, target),
+        Response::Queries(read) => {
+            let json: Vec<QueryJson<'_>> = read.value.iter().map(|query| QueryJson::from(&**query)).collect();
+            response::read(&read.meta, &json, target)
+        }
+        Response::Executed(read) => query::executed(read, target),
+        Response::Explained(read) => query::explained(read, target),
+        Response::TokenSet { id, index } if shape == Shape::Read => {
+            let meta = ReadMeta { index: *index, known_leader: true, ..ReadMeta::default() };
+            response::read(&meta, &TokenIdJson { id }, target)
+        }
+        Response::TokenSet { id, .. } => response::json(&TokenIdJson { id }, target),
+        Response::Tokens(read) => {
+            let json: Vec<TokenJson<'_>> = read.value.iter().map(|token| TokenJson::from(&**token)).collect();
+            response::read(&read.meta, &json, target)
+        }
+        Response::AclRecords(read) => response::read(&read.meta, &acl::json::list(&read.value), target),
+        Response::TokenReplication(status) => response::json(&ReplicationJson::new(status, target.now()), target),
+        Response::SessionCreated(id) => response::json(&session::created(*id), target),
+        Response::Renewed(renewed) => response::json(&session::sessions(std::slice::from_ref(renewed)), target),
+        Response::Sessions(read) => response::read(&read.meta, &session::sessions(&read.value), target),
+        Response::Done(done) => response::json(done, target),
+        Response::KvEntries(read) => kv::entries(read, target),
+        Response::KvKeys(read) => kv::keys(read, target),
+        Response::Leader(leader) => response::json(&status::leader(*leader), target),
+        Response::Peers(peers) => response::json(peers, target),
+        Response::AgentInfo(agent) => response::json(&info::agent_info(agent, options), target),
+        Response::Members(members) => response::json(&members::members(members, shape == Shape::AllTags), target),
+        Response::Joined(members) => response::json(members, target),
+        Response::LocalServices(services) => response::json(&ServicesJson(services, datacenter), target),
+        Response::LocalChecks(checks) => response::json(&LocalChecksJson(checks), target),
+        Response::Usage(read) => operator::usage_json(read, target),
+        Response::Datacenters(names) => response::json(names, target),
+        Response::Nodes(read) => response::read(&read.meta, &catalog::nodes(&read.value, datacenter), target),
+        Response::ServiceNames(read) => response::read(&read.meta, &read.value, target),
+        Response::Instances(read) => response::read(&read.meta, &catalog::instances(&read.value, datacenter), target),
+        Response::NodeServices(read) => {
+            let json = read.value.as_ref().map(|services| NodeServicesJson::new(services, datacenter));
+            response::read(&read.meta, &json, target)
+        }
+        Response::Checks(read) => response::read(&read.meta, &ChecksJson(&read.value, None), target),
+        Response::HealthOf(read) => response::read(&read.meta, &health::instances(&read.value, datacenter), target),
+        Response::Fired(event) => response::json(&EventJson::from(event), target),
+        Response::Events(listed) => response::indexed(listed.index, &event::list(listed), target),
+        Response::DatacenterCoordinates(datacenters) => response::json(&coordinate::datacenters(datacenters), target),
+        Response::NodeCoordinates(read) => response::read(&read.meta, &coordinate::nodes(&read.value), target),
+        Response::RaftConfiguration(configuration) => response::json(&ConfigurationJson::from(configuration), target),
+        Response::Autopilot(settings) => response::json(&AutopilotJson::from(settings), target),
+        Response::Keyrings(rings) => match keyring::results(rings) {
+            Ok(rings) => response::json(&rings, target),
+            Err(refusal) => refusal.into_response(),
+        },
+        Response::Inbox(inbox) => response::json(&InboxJson::from(*inbox), target),
+        Response::Collected(pieces) => response::json(&exec::output::pieces(pieces), target),
+        Response::Health(health) => {
+            let mut response = response::json(&HealthJson::new(health, target.now()), target);
+            if !health.healthy {
+                *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
+            }
+            response
+        }
+        // Images and single services are shown by their endpoints, and the other responses are for agents only.
+        Response::LocalHealth(_)
+        | Response::Cached(_)
+        | Response::Refetched(_)
+        | Response::Snapshot(_)
+        | Response::SnapshotPiece(_)
+        | Response::CaughtUpAt(_)
+        | Response::AclChanges(_)
+        | Response::TokenUnchanged => {
+            response::plain(StatusCode::INTERNAL_SERVER_ERROR, "the agent's answer cannot be shown")
+        }
+    }
+}

@@ -1,0 +1,390 @@
+//! HTTP responses: the one place that maps errors to status codes and sets headers.
+
+use std::borrow::Cow;
+use std::io::Write as _;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use http::header::{ALLOW, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS};
+use http::{Method, StatusCode};
+use lictor_core::api::{Error, ReadMeta};
+use lictor_core::error::Busy;
+use lictor_core::hcl::TooDeep;
+use serde::Serialize;
+
+use crate::body_writer::{BodyWriter, CHUNK_BYTES, Room};
+use crate::{json_writer, path};
+
+/// HTTP response.
+pub type HttpResponse = http::Response<Bytes>;
+
+const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
+const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
+const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
+
+/// The mark of a response whose status tells the health of a service, and no failure of the agent.
+pub const HEALTH_REASON: HeaderName = HeaderName::from_static("x-consul-reason");
+
+const JSON: HeaderValue = HeaderValue::from_static("application/json");
+const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
+const BINARY: HeaderValue = HeaderValue::from_static("application/octet-stream");
+const HTML: HeaderValue = HeaderValue::from_static("text/html; charset=utf-8");
+
+/// Invalid request, which is answered without a call to the agent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refusal {
+    /// The status code.
+    pub status: StatusCode,
+    /// The body.
+    pub text: Cow<'static, str>,
+    /// Value of the `Allow` header for a wrong method.
+    allowed: Option<String>,
+}
+
+impl Refusal {
+    /// Returns a refusal with this status and text.
+    pub fn new(status: StatusCode, text: impl Into<Cow<'static, str>>) -> Self {
+        Self { status, text: text.into(), allowed: None }
+    }
+
+    /// Returns a refusal with status 400.
+    pub fn bad_request(text: impl Into<Cow<'static, str>>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, text)
+    }
+
+    /// Makes a refusal of the core's error, where the agent need not be called.
+    pub fn of(error: &Error) -> Self {
+        Self::new(status_of(error), error.to_string())
+    }
+
+    /// Makes a refusal of a method that the endpoint does not have.
+    pub fn wrong_method(method: &Method, allowed: String) -> Self {
+        let text = format!("method {method} not allowed here: use one of {allowed}");
+        Self { allowed: Some(allowed), ..Self::new(StatusCode::METHOD_NOT_ALLOWED, text) }
+    }
+
+    /// Converts the refusal into its response.
+    pub fn into_response<B: From<Bytes>>(self) -> http::Response<B> {
+        let mut response = plain(self.status, self.text);
+        if let Some(allowed) = self.allowed.and_then(|allowed| HeaderValue::try_from(allowed).ok()) {
+            response.headers_mut().insert(ALLOW, allowed);
+        }
+        response
+    }
+}
+
+/// Layout of a successful response.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Layout {
+    /// `?pretty`: indented JSON.
+    pub(crate) pretty: bool,
+}
+
+/// Layout of a successful response, and the room for its body.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Target<'m> {
+    pub(crate) layout: Layout,
+    pub(crate) room: Room<'m>,
+    /// Datacenter of the reply; empty if it is unknown.
+    pub(crate) datacenter: &'m str,
+    /// The source of the time of day; `None` stands for the Unix epoch.
+    pub(crate) clock: Option<fn() -> SystemTime>,
+}
+
+impl<'m> Target<'m> {
+    /// Returns the default layout, with this room for the body.
+    #[must_use]
+    pub fn within(room: Room<'m>) -> Self {
+        Self { room, ..Self::default() }
+    }
+
+    pub(crate) fn now(&self) -> SystemTime {
+        self.clock.map_or(SystemTime::UNIX_EPOCH, |clock| clock())
+    }
+}
+
+impl From<Layout> for Target<'_> {
+    fn from(layout: Layout) -> Self {
+        Self { layout, ..Self::default() }
+    }
+}
+
+/// Returns the status code of an error. Consul answers most errors with 500.
+fn status_of(error: &Error) -> StatusCode {
+    match error {
+        Error::BadDefinition(_) | Error::BadCheckStatus(_) | Error::NoServiceNamed => StatusCode::BAD_REQUEST,
+        // Consul has no such limit. It answers rules that are malformed with 500.
+        Error::BadRules(why) if why.contains(&TooDeep.to_string()) => StatusCode::BAD_REQUEST,
+        Error::ServiceNotRegistered(_)
+        | Error::NoSuchSession(_)
+        | Error::NoSuchQuery
+        | Error::NoTokenToClone
+        | Error::NotCollected => StatusCode::NOT_FOUND,
+        Error::AclDisabled => StatusCode::UNAUTHORIZED,
+        Error::PermissionDenied
+        | Error::Lacks { .. }
+        | Error::NoSuchAclRecord
+        | Error::Bootstrapped { .. }
+        | Error::UnknownToken
+        | Error::RootToken
+        | Error::RootStays
+        | Error::AnonymousStays => StatusCode::FORBIDDEN,
+        Error::ValueTooLarge { .. }
+        | Error::RegistrationTooLarge { .. }
+        | Error::TokenTooLarge { .. }
+        | Error::TxnTooLong { .. }
+        | Error::TxnTooLarge { .. }
+        | Error::TxnValueTooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
+        Error::KeyTooLarge { .. } => StatusCode::URI_TOO_LONG,
+        Error::Busy { what: Busy::UncommittedBytes, .. } | Error::ShuttingDown | Error::NotYet { .. } => {
+            StatusCode::SERVICE_UNAVAILABLE
+        }
+        Error::Busy { .. } => StatusCode::TOO_MANY_REQUESTS,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
+
+/// Returns whether a retry may succeed. The decision rests on the status code, which is all that clients see.
+pub fn is_transient(error: &Error) -> bool {
+    let status = status_of(error);
+    status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS
+}
+
+/// Returns the response to a failed call.
+pub fn failed<B: From<Bytes>>(error: &Error) -> http::Response<B> {
+    let status = status_of(error);
+    let mut response = plain(status, error.to_string());
+    response.extensions_mut().insert(Reason(error.clone()));
+    if matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
+        response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
+    }
+    response
+}
+
+/// Reason of a failure, for the log.
+#[derive(Clone, Debug)]
+pub struct Reason(pub Error);
+
+/// Returns the response to a failed read, whose headers say that nothing is known.
+pub(crate) fn failed_read(error: &Error) -> HttpResponse {
+    let mut response = failed(error);
+    set_meta(&mut response, &ReadMeta::default());
+    response
+}
+
+/// Returns a JSON response.
+pub fn json<'m>(value: &impl Serialize, target: impl Into<Target<'m>>) -> HttpResponse {
+    let Target { layout, room, .. } = target.into();
+    let mut output = BodyWriter::new(room);
+    // The response says if there was no room.
+    let _ = json_writer::write(value, layout.pretty, &mut output);
+    let mut response = output.into_response();
+    response.headers_mut().insert(CONTENT_TYPE, JSON);
+    response
+}
+
+/// Returns the response to a read: JSON with the headers of a read.
+pub(crate) fn read(meta: &ReadMeta, value: &impl Serialize, target: Target<'_>) -> HttpResponse {
+    let mut response = json(value, target);
+    set_meta(&mut response, meta);
+    response
+}
+
+/// Returns a JSON response with an index that does not come from replicated data.
+pub(crate) fn indexed(index: u64, value: &impl Serialize, target: Target<'_>) -> HttpResponse {
+    let mut response = json(value, target);
+    response.headers_mut().insert(INDEX, HeaderValue::from(index));
+    response
+}
+
+/// Returns an empty response with status 200.
+pub fn empty() -> HttpResponse {
+    HttpResponse::new(Bytes::new())
+}
+
+/// Returns the response to a read that found nothing. It has no body: clients look at the index alone.
+pub(crate) fn nothing(meta: &ReadMeta) -> HttpResponse {
+    let mut response = HttpResponse::new(Bytes::new());
+    *response.status_mut() = StatusCode::NOT_FOUND;
+    set_meta(&mut response, meta);
+    response
+}
+
+/// Returns a stored value as it is. Its content type is either text or binary: a browser must not render a stored value
+/// as a page.
+pub(crate) fn raw(meta: &ReadMeta, value: Bytes, room: Room<'_>) -> HttpResponse {
+    let kind = if is_text(&value) { TEXT } else { BINARY };
+    let mut response = if value.len() <= CHUNK_BYTES {
+        HttpResponse::new(value)
+    } else {
+        let mut output = BodyWriter::new(room);
+        // The response says if there was no room.
+        let _ = output.write_all(&value);
+        output.into_response()
+    };
+    response.headers_mut().insert(CONTENT_TYPE, kind);
+    response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    set_meta(&mut response, meta);
+    response
+}
+
+/// Sets the headers of a read.
+pub fn set_meta<B>(response: &mut http::Response<B>, meta: &ReadMeta) {
+    response.headers_mut().insert(INDEX, HeaderValue::from(meta.index.0));
+    set_contact(response, meta);
+}
+
+/// Sets the headers of a read without an index to block on.
+pub(crate) fn set_contact<B>(response: &mut http::Response<B>, meta: &ReadMeta) {
+    let headers = response.headers_mut();
+    headers.insert(KNOWN_LEADER, HeaderValue::from_static(if meta.known_leader { "true" } else { "false" }));
+    let contact = u64::try_from(meta.last_contact.as_millis()).unwrap_or(u64::MAX);
+    headers.insert(LAST_CONTACT, HeaderValue::from(contact));
+}
+
+/// Metadata of a read within its body, for the endpoints that have it there. The index is 0, because such reads never
+/// block.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct MetaJson {
+    index: u64,
+    /// Time since the last contact in nanoseconds.
+    last_contact: u64,
+    known_leader: bool,
+}
+
+impl From<&ReadMeta> for MetaJson {
+    fn from(meta: &ReadMeta) -> Self {
+        let last_contact = u64::try_from(meta.last_contact.as_nanos()).unwrap_or(u64::MAX);
+        Self { index: 0, last_contact, known_leader: meta.known_leader }
+    }
+}
+
+/// Returns whether the beginning looks like text, by the rule of the WHATWG's "MIME Sniffing": no control characters
+/// but those that occur in text.
+fn is_text(value: &[u8]) -> bool {
+    let control = |b: &u8| matches!(b, 0x00..=0x08 | 0x0b | 0x0e..=0x1a | 0x1c..=0x1f);
+    !value[..value.len().min(512)].iter().any(control)
+}
+
+/// Returns a plain-text response.
+pub fn plain<B: From<Bytes>>(status: StatusCode, text: impl Into<Cow<'static, str>>) -> http::Response<B> {
+    let body = match text.into() {
+        Cow::Borrowed(text) => Bytes::from_static(text.as_bytes()),
+        Cow::Owned(text) => Bytes::from(text),
+    };
+    let mut response = http::Response::new(body.into());
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, TEXT);
+    response
+}
+
+/// Redirects the client to another path with the same query. Only a GET gets an HTML body.
+pub(crate) fn moved(method: &Method, to: &[u8], query: &str) -> HttpResponse {
+    let mut location = path::encode(to);
+    if !query.is_empty() {
+        location.push('?');
+        location.push_str(query);
+    }
+    let page = match *method {
+        Method::GET => {
+            format!("<a href=\"{}\">Moved Permanently</a>.\n\n", location.replace('&', "&amp;").replace('"', "&#34;"))
+        }
+        _ => String::new(),
+    };
+    let mut response = HttpResponse::new(page.into());
+    *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
+    let headers = response.headers_mut();
+    if *method == Method::GET {
+        headers.insert(CONTENT_TYPE, HTML);
+    }
+    // An encoded path and a query that came in a request line hold nothing that a header may not.
+    if let Ok(location) = HeaderValue::try_from(location) {
+        headers.insert(LOCATION, location);
+    }
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use lictor_core::id::Index;
+
+    use super::*;
+
+    fn failed(error: &Error) -> HttpResponse {
+        super::failed(error)
+    }
+
+    fn header(response: &HttpResponse, name: &str) -> Option<String> {
+        response.headers().get(name).map(|value| value.to_str().unwrap().to_owned())
+    }
+
+    #[test]
+    fn errors_have_the_status_codes_of_consul() {
+        let busy = |what| Error::Busy { what, limit: 1 };
+        let cases = [
+            (Error::NoLeader, 500),
+            (Error::NoPathToDatacenter, 500),
+            (Error::MissingSession, 500),
+            (Error::NoSuchSession("s".into()), 404),
+            (Error::BadBehavior("b".into()), 500),
+            (Error::DiskFull, 500),
+            (Error::MissingNodeOrAddress, 500),
+            (Error::BadDefinition("Missing check name".into()), 400),
+            (Error::BadCheckStatus("bogus".into()), 400),
+            (Error::ServiceNotRegistered("s".into()), 404),
+            (Error::NoTtl("c".into()), 500),
+            (Error::NoSuchQuery, 404),
+            (Error::BadQuery("x".into()), 500),
+            (Error::RegistrationTooLarge { limit: 1 }, 413),
+            (Error::ValueTooLarge { limit: 524_288 }, 413),
+            (Error::TxnTooLong { count: 65, limit: 64 }, 413),
+            (Error::TxnTooLarge { limit: 1 }, 413),
+            (Error::TxnValueTooLarge { key: "k".into(), size: 2, limit: 1 }, 413),
+            (Error::KeyTooLarge { limit: 1 }, 414),
+            (busy(Busy::OpenCalls), 429),
+            (busy(Busy::BlockedQueries), 429),
+            (busy(Busy::Services), 429),
+            (busy(Busy::UncommittedBytes), 503),
+            (Error::ShuttingDown, 503),
+        ];
+        for (error, status) in cases {
+            let response = failed(&error);
+            assert_eq!(response.status().as_u16(), status, "{error}");
+            assert_eq!(header(&response, "retry-after").is_some(), matches!(status, 429 | 503), "{error}");
+        }
+    }
+
+    #[test]
+    fn reads_carry_index_leader_and_contact() {
+        let meta = ReadMeta { index: Index(7), known_leader: true, last_contact: Duration::from_micros(12_900) };
+        let response = nothing(&meta);
+        assert_eq!(response.status(), StatusCode::NOT_FOUND);
+        assert_eq!(header(&response, "x-consul-index").as_deref(), Some("7"));
+        assert_eq!(header(&response, "x-consul-knownleader").as_deref(), Some("true"));
+        assert_eq!(header(&response, "x-consul-lastcontact").as_deref(), Some("12"));
+    }
+
+    #[test]
+    fn raw_values_are_text_or_bytes() {
+        for (value, text) in
+            [(&b"a\n\tb\x1b[0m"[..], true), (b"", true), (b"<html>", true), (b"\0", false), (b"a\x01", false)]
+        {
+            assert_eq!(is_text(value), text, "{value:?}");
+        }
+        assert!(is_text("\u{17e}lu\u{165}".as_bytes()));
+    }
+
+    #[test]
+    fn a_redirect_keeps_the_query_and_has_a_page_for_get_only() {
+        let get = moved(&Method::GET, b"/v1/kv/a b", "recurse&x=1");
+        assert_eq!(get.status(), StatusCode::MOVED_PERMANENTLY);
+        assert_eq!(header(&get, "location").as_deref(), Some("/v1/kv/a%20b?recurse&x=1"));
+        assert_eq!(header(&get, "content-type").as_deref(), Some("text/html; charset=utf-8"));
+        let put = moved(&Method::PUT, b"/v1/kv/\xff", "");
+        assert_eq!(header(&put, "location").as_deref(), Some("/v1/kv/%FF"));
+        assert_eq!(header(&put, "content-type"), None);
+    }
+}

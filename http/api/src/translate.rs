@@ -1,0 +1,303 @@
+//! The steps from an HTTP request to a [`Question`].
+
+use std::borrow::Cow;
+use std::cell::Cell;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::header::AUTHORIZATION;
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
+use lictor_core::api::agent::CheckDefinition;
+use lictor_core::api::{self, Call};
+
+use crate::cross_origin::{self, Sender};
+use crate::endpoints::mesh;
+use crate::form::{ApiCall, Form, Parsed, Route, Unparsed};
+use crate::options::Options;
+use crate::params::Params;
+use crate::question::Question;
+use crate::response::{self, HttpResponse, Refusal};
+use crate::routes::{self, Found};
+use crate::{path, read_params};
+
+/// Header that carries a token.
+const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
+
+/// Scheme of the `Authorization` header that carries a token.
+const BEARER: &[u8] = b"Bearer ";
+
+/// Reasons for which a browser's request is refused.
+const FOREIGN_PAGE: &str = "A web page of another site cannot use this agent, unless http_allowed_hosts has its host";
+const FOREIGN_NAME: &str = "Browsers reach this agent by its address, or by a name in http_allowed_hosts";
+const REMOTE_SCRIPT: &str = "Checks that run programs can be registered from this machine only: set enable_script_checks to allow \
+                             others";
+const ONLY_READS: &str = "A browser that does not say whose page it shows can only read: use another program";
+
+/// The client at the other end of a connection.
+#[derive(Clone, Copy, Debug)]
+pub struct Peer {
+    ip: Option<IpAddr>,
+    is_local: bool,
+}
+
+impl Peer {
+    /// Returns a client with this address, if it has one. `is_local` says whether it runs on the agent's machine.
+    #[must_use]
+    pub const fn new(ip: Option<IpAddr>, is_local: bool) -> Self {
+        Self { ip, is_local }
+    }
+
+    /// Returns a client on the agent's machine that has no address.
+    #[must_use]
+    pub const fn local() -> Self {
+        Self::new(None, true)
+    }
+}
+
+/// The method, URI and headers of a request.
+#[derive(Debug)]
+pub struct Head {
+    /// The method.
+    pub method: Method,
+    /// The URI.
+    pub uri: Uri,
+    /// The headers.
+    pub headers: HeaderMap,
+    /// The token in the headers. A token in the query takes precedence.
+    pub token: Option<String>,
+    sender: Sender,
+    peer: Peer,
+}
+
+impl Head {
+    /// Returns the query string.
+    #[must_use]
+    #[inline]
+    pub fn query(&self) -> &str {
+        self.uri.query().unwrap_or_default()
+    }
+}
+
+/// A request whose route is known.
+#[derive(Debug)]
+pub struct Routed<'r> {
+    head: &'r Head,
+    /// The route.
+    pub route: &'static Route,
+    /// The name at the end of the path.
+    name: &'r [u8],
+    /// The parameters.
+    pub params: Params<'r>,
+}
+
+/// The result of [`Api::translate`].
+#[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "most requests become questions")]
+pub enum Translation {
+    /// The request is answered without the agent: it is invalid, or redirected.
+    Respond(HttpResponse),
+    /// The agent must be asked.
+    Ask(Question),
+    /// The request is a [`ServerTask`](crate::ServerTask), which needs a real server. The response says so, with status 501.
+    Unsupported(HttpResponse),
+}
+
+/// The translator of one agent's requests.
+///
+/// [`translate`](Self::translate) does everything for a request whose body is in memory. A server that reads bodies on demand
+/// calls the steps one by one: `head`, `path`, `route`, `parse` and `question`.
+#[derive(Clone, Debug)]
+pub struct Api {
+    options: Arc<Options>,
+}
+
+impl Api {
+    /// Returns a translator with these settings.
+    #[must_use]
+    pub fn new(options: Options) -> Self {
+        Self { options: Arc::new(options) }
+    }
+
+    /// Translates a complete request.
+    #[must_use]
+    pub fn translate(&self, request: http::Request<Bytes>, peer: Peer) -> Translation {
+        let (parts, body) = request.into_parts();
+        let head = self.head(parts, peer);
+        let path = match self.path(&head) {
+            Ok(path) => path,
+            Err(response) => return Translation::Respond(*response),
+        };
+        let routed = match self.route(&head, &path) {
+            Ok(routed) => routed,
+            Err(response) => return Translation::Respond(*response),
+        };
+        let question = match self.parse(&routed, Some(body), &drop) {
+            Ok(Parsed::Call(call)) => self.question(&routed, call),
+            Ok(Parsed::Server(..)) => {
+                let text = format!("/v1/{} needs a real server", routed.route.path);
+                return Translation::Unsupported(response::plain(StatusCode::NOT_IMPLEMENTED, text));
+            }
+            Err(Unparsed::Refused(refusal)) => Err(refusal),
+            Err(Unparsed::NeedsBody | Unparsed::NeedsTransaction) => unreachable!("the parser was given the body"),
+        };
+        match question.and_then(|question| question.validate().map(|()| question)) {
+            Ok(question) => Translation::Ask(question),
+            Err(refusal) => Translation::Respond(refusal.into_response()),
+        }
+    }
+
+    /// Reads the token and the origin from the headers of a request.
+    #[must_use]
+    #[inline]
+    pub fn head(&self, parts: Parts, peer: Peer) -> Head {
+        let Parts { method, uri, headers, .. } = parts;
+        let (token, sender) = (token(&headers), cross_origin::sender(&headers, &self.options.allowed_hosts));
+        Head { method, uri, headers, token, sender, peer }
+    }
+
+    /// Returns the decoded path of a request.
+    ///
+    /// # Errors
+    /// Returns the response if the request comes from another site's page, or its path is malformed or not clean.
+    pub fn path<'h>(&self, head: &'h Head) -> Result<Cow<'h, [u8]>, Box<HttpResponse>> {
+        let refuse = |refusal: Refusal| Err(Box::new(refusal.into_response()));
+        match head.sender {
+            Sender::Page => return refuse(forbidden(FOREIGN_PAGE)),
+            Sender::ForeignName => return refuse(forbidden(FOREIGN_NAME)),
+            Sender::Browser | Sender::Link if head.method != Method::GET => return refuse(forbidden(FOREIGN_PAGE)),
+            Sender::User | Sender::Browser | Sender::Link => {}
+        }
+        let path = head.uri.path();
+        let Some(decoded) = path::decode(path).filter(|_| path != "*") else {
+            return refuse(Refusal::bad_request("400 Bad Request: the path has a malformed escape"));
+        };
+        match path::clean(&decoded) {
+            Some(clean) => Err(Box::new(response::moved(&head.method, &clean, head.query()))),
+            None => Ok(decoded),
+        }
+    }
+
+    /// Finds the route for a decoded path.
+    ///
+    /// # Errors
+    /// Returns the response if there is no route, the request names a namespace, or it follows a link from another site.
+    #[inline]
+    pub fn route<'r>(&self, head: &'r Head, path: &'r [u8]) -> Result<Routed<'r>, Box<HttpResponse>> {
+        let response = match routes::find(&head.method, path) {
+            _ if head.sender == Sender::Link => forbidden(FOREIGN_PAGE).into_response(),
+            Found::Route(route, name) => {
+                let params = Params::parse(head.query());
+                match mesh::check_scope(&params, &head.headers) {
+                    Ok(()) => return Ok(Routed { head, route, name, params }),
+                    Err(refusal) => refusal.into_response(),
+                }
+            }
+            Found::Moved(to) => response::moved(&head.method, format!("/v1/{to}").as_bytes(), head.query()),
+            Found::Nothing if path == b"/" => response::plain(StatusCode::OK, "Lictor Agent: the API is under /v1/\n"),
+            Found::Nothing => response::plain(StatusCode::NOT_FOUND, "there is no such endpoint\n"),
+        };
+        Err(Box::new(response))
+    }
+
+    /// Parses a request. Pass no `body` at first, so that an invalid request is refused before its body is read.
+    /// `remark` receives remarks on registrations, for the log.
+    ///
+    /// # Errors
+    /// Fails if the request is invalid, or its body is needed.
+    #[inline]
+    pub fn parse(
+        &self,
+        routed: &Routed<'_>,
+        body: Option<Bytes>,
+        remark: &dyn Fn(Vec<String>),
+    ) -> Result<Parsed, Unparsed> {
+        let Routed { head, route, name, params } = routed;
+        let token = params.token(head.token.as_deref());
+        (route.parse)(Form {
+            route,
+            table: routes::SUBJECTS,
+            method: &head.method,
+            name,
+            params,
+            headers: &head.headers,
+            token: token.as_deref(),
+            acl_datacenter: self.options.acl_datacenter.as_deref(),
+            body: &Cell::new(body),
+            remark,
+        })
+    }
+
+    /// Completes a parsed call with its token, its filter and the other parameters that all endpoints share.
+    /// The caller must [`validate`](Question::validate) a question that has an expression.
+    ///
+    /// # Errors
+    /// Fails if this client may not make the call, or a parameter is invalid.
+    #[inline]
+    pub fn question(&self, routed: &Routed<'_>, call: ApiCall) -> Result<Question, Refusal> {
+        let Routed { head, route, name, params } = routed;
+        let ApiCall { mut request, datacenter, shape } = call;
+        if let Some(address) = head.peer.ip {
+            request.name_client(address);
+        }
+        if head.sender == Sender::Browser && cross_origin::changes_something(&request) {
+            return Err(forbidden(ONLY_READS));
+        }
+        if !self.options.remote_scripts && !head.peer.is_local && runs_programs(&request) {
+            return Err(forbidden(REMOTE_SCRIPT));
+        }
+        let mut token = params.token(head.token.as_deref()).map(Cow::into_owned);
+        if matches!(request, api::Request::Agent(_)) {
+            // Without a token, the engine would treat the caller as the agent's owner.
+            token.get_or_insert_default();
+        }
+        let reports_consistency = read_params::reports_consistency(&request, params);
+        // Keys show no datacenter and have no filter. They are the most frequent requests, so they skip both.
+        let mut shown = String::new();
+        if reports_consistency || !matches!(request, api::Request::Kv(_)) {
+            shown.clone_from(datacenter.as_ref().unwrap_or(&self.options.datacenter));
+            request = read_params::wrap(request, params, &head.headers, (!route.name.is_empty()).then_some(name))?;
+        }
+        Ok(Question {
+            call: Call { datacenter, token, request },
+            shape,
+            layout: params.layout(),
+            datacenter: shown,
+            reports_consistency,
+            options: Arc::clone(&self.options),
+        })
+    }
+}
+
+/// Returns the token of Consul's own header, or of `Authorization`, which newer clients use. A value that cannot be a
+/// token counts as an unknown one: without a token, the request might be allowed more.
+fn token(headers: &HeaderMap) -> Option<String> {
+    let own = headers.get(&TOKEN).filter(|value| !value.is_empty());
+    let bearer = || {
+        let value = headers.get(AUTHORIZATION)?.as_bytes();
+        let (scheme, token) = value.split_at_checked(BEARER.len())?;
+        token
+            .split(u8::is_ascii_whitespace)
+            .find(|word| !word.is_empty())
+            .filter(|_| scheme.eq_ignore_ascii_case(BEARER))
+    };
+    let token = own.map(HeaderValue::as_bytes).or_else(bearer)?;
+    Some(String::from_utf8_lossy(token).into_owned())
+}
+
+/// Returns whether a registration has a check that runs a program on the agent's machine, or in a container there.
+fn runs_programs(request: &api::Request) -> bool {
+    let runs = |check: &CheckDefinition| !check.script.is_empty() || !check.args.is_empty();
+    match request {
+        api::Request::Agent(api::agent::Request::RegisterCheck(check)) => runs(check),
+        api::Request::Agent(
+            api::agent::Request::RegisterService(service) | api::agent::Request::ReplaceService(service),
+        ) => service.checks.iter().any(runs),
+        _ => false,
+    }
+}
+
+fn forbidden(why: &'static str) -> Refusal {
+    Refusal::new(StatusCode::FORBIDDEN, why)
+}

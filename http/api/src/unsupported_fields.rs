@@ -1,0 +1,91 @@
+//! Fields of Consul's objects that Lictor does not store.
+//!
+//! A request that sets one of them is refused, because dropping the field would change what the object means. Clients send
+//! many of them with a zero value, which is ignored, like fields that Consul does not know either.
+
+use lictor_core::registrations::validation::{is_mesh_kind, is_set};
+use serde_json::Value;
+
+use crate::fields::Fields;
+
+/// Fields of a service that belong to the service mesh.
+const OF_SERVICE: [&str; 4] = ["Connect", "Ports", "Proxy", "SocketPath"];
+
+/// Fields of a check's definition in the catalog.
+const OF_DEFINITION: [&str; 9] = [
+    "AliasNode",
+    "AliasService",
+    "DisableRedirects",
+    "DockerContainerID",
+    "H2PING",
+    "OSService",
+    "ScriptArgs",
+    "TCPUseTLS",
+    "UDP",
+];
+
+/// Refuses an object that names another namespace, partition or cluster.
+pub(crate) fn refuse_scope(fields: &Fields<'_>) {
+    let is_other = |value: &Value| is_set(value) && *value != "default";
+    for name in ["Namespace", "Partition", "PeerName"] {
+        if fields.value(name).is_some_and(is_other) {
+            refuse(fields, name);
+        }
+    }
+}
+
+/// Refuses a service for the catalog that has a field which is not stored.
+pub(crate) fn refuse_service(fields: &Fields<'_>) {
+    refuse_scope(fields);
+    if fields.value("Kind").is_some_and(is_mesh_kind) {
+        refuse(fields, "Kind");
+    }
+    refuse_any(fields, &OF_SERVICE);
+}
+
+/// Refuses the definition of a check for the catalog that has a field which is not stored.
+pub(crate) fn refuse_definition(fields: &Fields<'_>) {
+    refuse_any(fields, &OF_DEFINITION);
+}
+
+fn refuse_any(fields: &Fields<'_>, names: &[&str]) {
+    for name in names.iter().filter(|name| fields.value(name).is_some_and(is_set)) {
+        refuse(fields, name);
+    }
+}
+
+fn refuse(fields: &Fields<'_>, name: &str) {
+    fields.refuse(format!("{name} is not supported, and cannot be stored: leave it out"));
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use crate::endpoints::catalog;
+    use crate::fields;
+
+    #[test]
+    fn only_fields_that_would_change_the_meaning_are_refused() {
+        let service = |value| fields::object(&value, catalog::service).map(drop);
+        let check = |value| fields::object(&value, catalog::check).map(drop);
+        for (field, value) in [
+            ("Kind", json!("connect-proxy")),
+            ("Proxy", json!({ "DestinationServiceName": "web" })),
+            ("Connect", json!({ "Native": true })),
+            ("Connect", json!({ "SidecarService": {} })),
+            ("SocketPath", json!("/run/web")),
+            ("Namespace", json!("team")),
+            ("PeerName", json!("other")),
+        ] {
+            assert!(service(json!({ field: value })).unwrap_err().contains(field), "{field}");
+        }
+        assert!(check(json!({ "Definition": { "UDP": "h:1" } })).unwrap_err().contains("UDP"));
+        let zero = json!({
+            "Kind": "", "Proxy": { "MeshGateway": {}, "Expose": {}, "Mode": "" }, "Connect": {}, "SocketPath": null,
+            "Namespace": "default", "Unknown": 1,
+        });
+        assert_eq!(service(zero), Ok(()));
+        assert_eq!(check(json!({ "Definition": { "UDP": "", "ScriptArgs": null, "TCPUseTLS": false } })), Ok(()));
+    }
+}

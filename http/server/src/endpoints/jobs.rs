@@ -1,0 +1,183 @@
+//! `/v1/exec`: jobs that this agent coordinates for its clients, and finished ones.
+//!
+//! `PUT` starts a job and streams one JSON object per line until it ends. If the client disconnects, the job is
+//! cancelled. `GET` lists finished jobs.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::Poll;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use futures_util::stream;
+use lictor_core::api::acl::Permission;
+use lictor_core::api::{Error, Reply};
+use lictor_core::exec::coordinator::{Answer, Coordinator, CoordinatorEvent, Options, Outcome, RequestError};
+use lictor_core::exec::layout::CommandSpec;
+use serde_json::{Value, json};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use warp::http::StatusCode;
+
+use crate::backend::Backend;
+use crate::exchange::Exchange;
+use crate::exec::drive;
+use crate::response::{self, HttpResponse, Refusal};
+use lictor_api::exec::{self, EventWriter, outcome_json, outcome_name, summary_json};
+
+/// Limit of concurrent jobs.
+const MAX_JOBS: usize = 16;
+/// Limit of finished jobs that are kept for the list.
+const FINISHED_JOBS: usize = 64;
+/// Lines that are buffered for a slow client. When the buffer is full, the job waits.
+const BUFFERED_LINES: usize = 256;
+
+/// Running and finished jobs of this agent's clients.
+#[derive(Clone)]
+pub(crate) struct Jobs {
+    /// Whether remote execution is enabled.
+    enabled: bool,
+    permits: Arc<Semaphore>,
+    /// Descriptions of finished jobs, the latest at the end. At most [`FINISHED_JOBS`].
+    ended: Arc<Mutex<VecDeque<Value>>>,
+}
+
+impl Jobs {
+    pub(crate) fn new(enabled: bool) -> Self {
+        Self { enabled, permits: Arc::new(Semaphore::new(MAX_JOBS)), ended: Arc::default() }
+    }
+
+    /// Acquires a permit for one more job.
+    fn acquire(&self) -> Result<OwnedSemaphorePermit, Refusal> {
+        if !self.enabled {
+            let text =
+                "remote execution is disabled on this agent: its configuration must say \"disable_remote_exec\": false";
+            return Err(Refusal::new(StatusCode::FORBIDDEN, text));
+        }
+        Arc::clone(&self.permits).try_acquire_owned().map_err(|_| {
+            let text = format!("too many jobs are under way: the limit of {MAX_JOBS} is reached, try again later");
+            Refusal::new(StatusCode::TOO_MANY_REQUESTS, text)
+        })
+    }
+
+    /// Returns the finished jobs, the latest first.
+    fn ended(&self) -> Vec<Value> {
+        self.ended.lock().unwrap_or_else(PoisonError::into_inner).iter().rev().cloned().collect()
+    }
+}
+
+/// Lists the finished jobs.
+pub(super) fn list(exchange: &Exchange<'_>, jobs: &Jobs) -> HttpResponse {
+    response::json(&jobs.ended(), exchange.params.layout())
+}
+
+/// Starts a job and streams its events.
+pub(super) async fn start(mut exchange: Exchange<'_>, jobs: &Jobs) -> Result<HttpResponse, HttpResponse> {
+    let permit = jobs.acquire().map_err(Refusal::into_response)?;
+    let body = exchange.read_body().await?;
+    let job = exec::read(&body, exchange.params, exchange.token());
+    let (command, options) = job.map_err(Refusal::into_response)?;
+    let description = exec::describe(&command, &options);
+    let coordinator = coordinator(command, options).map_err(Refusal::into_response)?;
+    let (lines, receiver) = mpsc::channel(BUFFERED_LINES);
+    let (ended, call) = (Arc::clone(&jobs.ended), Arc::clone(&exchange.context.call));
+    tokio::spawn(async move {
+        // A client that has read the last line finds the job in the list of finished ones.
+        let keep_open = lines.clone();
+        let job = run(coordinator, description, lines, call).await;
+        let mut ended = ended.lock().unwrap_or_else(PoisonError::into_inner);
+        if ended.len() == FINISHED_JOBS {
+            ended.pop_front();
+        }
+        ended.push_back(job);
+        drop((permit, keep_open));
+    });
+    // The mutex only makes the future `Sync`.
+    let revoked = tokio::sync::Mutex::new(Box::pin(exchange.revoked(Permission::WriteExec)));
+    let lines = stream::unfold(Some((receiver, revoked)), |open| async move {
+        let (mut receiver, mut revoked) = open?;
+        let next = poll_fn(|context| match revoked.get_mut().as_mut().poll(context) {
+            Poll::Ready(error) => Poll::Ready(Err(error)),
+            Poll::Pending => receiver.poll_recv(context).map(Ok),
+        });
+        match next.await {
+            Ok(line) => Some((io::Result::Ok(line?), Some((receiver, revoked)))),
+            // Dropping the receiver cancels the job.
+            Err(error) => Some((Ok(last_lines(&error)), None)),
+        }
+    });
+    Ok(response::lines(lines))
+}
+
+/// Returns the lines that end the stream of a client whose token has lost its permission.
+fn last_lines(error: &Error) -> Bytes {
+    let failed = EventWriter::default().write(&CoordinatorEvent::Failed(error.to_string()));
+    failed
+        .into_iter()
+        .chain([outcome_json(Outcome::Failed)])
+        .map(|value| format!("{value}\n"))
+        .collect::<String>()
+        .into()
+}
+
+fn coordinator(command: CommandSpec, options: Options) -> Result<Coordinator, Refusal> {
+    Coordinator::new(command, options).map_err(|error| Refusal::bad_request(error.to_string()))
+}
+
+/// Runs a job to its end and returns its description for the list.
+async fn run(coordinator: Coordinator, mut job: Value, lines: mpsc::Sender<Bytes>, call: Backend) -> Value {
+    job["Began"] = humantime::format_rfc3339_seconds(SystemTime::now()).to_string().into();
+    let ask = |request| {
+        let answer = call(request);
+        async move { answer_of(answer.await) }
+    };
+    let (mut writer, mut result) = (EventWriter::default(), json!({}));
+    let report = |event: CoordinatorEvent| {
+        match &event {
+            CoordinatorEvent::Session(id) => result["ID"] = id.to_string().into(),
+            CoordinatorEvent::Finished(summary) => result["Summary"] = summary_json(summary),
+            CoordinatorEvent::Failed(why) => result["Error"] = why.as_str().into(),
+            _ => {}
+        }
+        send(lines.clone(), writer.write(&event))
+    };
+    let reader = lines.clone();
+    let disconnected = async move { reader.closed().await };
+    let outcome: Outcome = drive(coordinator, ask, report, disconnected).await;
+    send(lines, vec![outcome_json(outcome)]).await;
+    job["Outcome"] = outcome_name(outcome).into();
+    for (field, value) in result.as_object_mut().into_iter().flatten() {
+        job[field.as_str()] = value.take();
+    }
+    job
+}
+
+/// Sends objects to the client. A disconnect is detected elsewhere.
+async fn send(lines: mpsc::Sender<Bytes>, values: Vec<Value>) {
+    for value in values {
+        let _ = lines.send(format!("{value}\n").into()).await;
+    }
+}
+
+/// Converts a reply to the coordinator's answer.
+fn answer_of(reply: Reply) -> Answer {
+    reply.map_err(|error| RequestError { is_transient: response::is_transient(&error), text: error.to_string() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `lictor exec` decides in the same way, from HTTP statuses.
+    #[test]
+    fn transient_errors_are_retried() {
+        let is_transient = |error| answer_of(Err(error)).unwrap_err().is_transient;
+        for error in [Error::NoLeader, Error::NoServers, Error::NoAnswer, Error::ShuttingDown, Error::DiskFull] {
+            assert!(is_transient(error.clone()), "{error}");
+        }
+        for error in [Error::PermissionDenied, Error::NotCollected, Error::NoSuchSession("x".to_owned())] {
+            assert!(!is_transient(error.clone()), "{error}");
+        }
+    }
+}

@@ -1,0 +1,403 @@
+//! `/v1/snapshot`: saves and restores the whole replicated state.
+//!
+//! The state is never held in memory. A thread writes an outgoing archive into a short queue. An incoming archive is
+//! spooled to a file and verified as a whole before any of it reaches the cluster.
+
+mod fetch;
+
+use std::fs::File;
+use std::future::ready;
+use std::io::{self, BufReader, Seek as _, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
+use lictor_core::api::snapshot::{Image, Request, Step, conditional_id};
+use lictor_core::api::{self, Call, Consistency, Error, Read, ReadOptions, Reply, Response, kv, session, status};
+use lictor_core::id::{Index, Term};
+use rustix::rand::{GetRandomFlags, getrandom};
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::timeout;
+use tracing::{info, warn};
+use uuid::Uuid;
+use warp::http::StatusCode;
+
+use crate::backend::Backend;
+use crate::exchange::Exchange;
+use crate::request_body::{self, Announced, Body};
+use crate::response::{self, HttpResponse, Refusal};
+use fetch::fetch;
+use lictor_archive as archive;
+use lictor_archive::consul::{self, LeftOut};
+
+/// Limits of concurrent saves and restores.
+const SAVES: usize = 8;
+const RESTORES: usize = 4;
+/// Size of the pieces in the outgoing queue in bytes, and the queue's length.
+const PIECE: usize = 64 << 10;
+const QUEUE: usize = 16;
+/// Length of the incoming queues, from the network to the disk and from the disk to the cluster.
+const INBOUND_QUEUE: usize = 4;
+/// Bytes beyond the limit that are read and discarded, so that the sender may see why its archive was refused.
+const DISCARD_BYTES: u64 = 64 << 20;
+
+/// Limits for snapshots.
+#[derive(Clone, Debug)]
+pub(crate) struct Limits {
+    /// Limit of an archive, and of the state in it, in bytes.
+    pub(crate) bytes: u64,
+    /// Timeout for a client that neither sends nor receives.
+    pub(crate) stall: Duration,
+    /// Directory for archives that are not yet verified.
+    pub(crate) spool: PathBuf,
+    saves: Arc<Semaphore>,
+    restores: Arc<Semaphore>,
+}
+
+impl Limits {
+    pub(crate) fn new(bytes: u64, stall: Duration, spool: PathBuf) -> Self {
+        Self {
+            bytes,
+            stall,
+            spool,
+            saves: Arc::new(Semaphore::new(SAVES)),
+            restores: Arc::new(Semaphore::new(RESTORES)),
+        }
+    }
+
+    /// Acquires a permit to save a snapshot.
+    fn save(&self) -> Result<OwnedSemaphorePermit, Refusal> {
+        Arc::clone(&self.saves).try_acquire_owned().map_err(|_| busy("saved", SAVES))
+    }
+
+    /// Acquires a permit to restore a snapshot.
+    fn restore(&self) -> Result<OwnedSemaphorePermit, Refusal> {
+        Arc::clone(&self.restores).try_acquire_owned().map_err(|_| busy("restored", RESTORES))
+    }
+}
+
+fn busy(what: &str, limit: usize) -> Refusal {
+    let text = format!("too many snapshots are being {what} (the limit is {limit}): try again later");
+    Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text)
+}
+
+pub(super) async fn send_archive(exchange: Exchange<'_>, limits: &Limits) -> Result<HttpResponse, HttpResponse> {
+    let call = &exchange.context.call;
+    let read = exchange.params.read_at_once().map_err(Refusal::into_response)?;
+    let permit = limits.save().map_err(Refusal::into_response)?;
+    let saving = exchange.call(Request::Save { read: read.clone() });
+    let state = match call(saving.clone()).await {
+        Ok(Response::Snapshot(Read { meta, value })) => Read { meta, value: State::Own(value) },
+        Err(elsewhere @ Error::NoStateHere(_)) => fetch(&saving, &read, elsewhere, limits, call).await?,
+        reply => return Err(response::unexpected(reply)),
+    };
+    Ok(send(state, limits, permit))
+}
+
+pub(super) async fn receive_archive(exchange: Exchange<'_>, limits: &Limits) -> Result<HttpResponse, HttpResponse> {
+    let call = Arc::clone(&exchange.context.call);
+    // A template: every step replaces the request.
+    let template = exchange.call(status::Request::Leader);
+    if template.datacenter.is_some() {
+        // An unknown datacenter is refused before the archive is looked at. Of the status, servers always tell their own.
+        let read = ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() };
+        let known = Call { request: kv::Request::Get { key: "".into(), read }.into(), ..template.clone() };
+        call(known).await.map_err(|error| response::failed(&error))?;
+    }
+    let generation = exchange.params.number("generation").map_err(Refusal::into_response)?.map(Index);
+    let _permit = limits.restore().map_err(Refusal::into_response)?;
+    let client = Arc::clone(exchange.client);
+    let file = spool(exchange.body, exchange.announced, limits).await?;
+    // A client that has closed its half of the connection cannot be told from one that has given up.
+    let call: Backend = Arc::new(move |next: Call| match next.request {
+        api::Request::Snapshot(Request::Restore { step: Step::Piece { .. } | Step::Finish { .. }, .. })
+            if client.has_closed() =>
+        {
+            Box::pin(ready(Err(Error::Invalid(
+                "the snapshot was not restored, because the client closed the connection".to_owned(),
+            ))))
+        }
+        _ => call(next),
+    });
+    Ok(restore_file(file, limits, generation, template, &call).await)
+}
+
+/// Aborts a restore when it is dropped, unless it was disarmed.
+struct AbortOnDrop(Option<(Backend, Call)>);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        if let (Some((call, abort)), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
+            warn!(
+                "http: the client of a restore has disconnected; the restore is aborted unless it has already committed"
+            );
+            runtime.spawn(call(abort));
+        }
+    }
+}
+
+/// Returns an index that is at least that of the last restore.
+async fn current_generation(template: &Call, call: &Backend) -> Result<Index, Error> {
+    // Every token may make this read.
+    let request = session::Request::Info { id: Uuid::nil().to_string(), read: ReadOptions::default() }.into();
+    match call(Call { request, ..template.clone() }).await? {
+        Response::Sessions(read) => Ok(read.meta.index),
+        _ => Err(Error::NoAnswer),
+    }
+}
+
+/// State to be sent as an archive.
+enum State {
+    /// That of this server.
+    Own(Image),
+    /// That of another one, up to a log entry, with its size.
+    Fetched { index: Index, term: Term, size: u64, file: Arc<File> },
+}
+
+impl State {
+    fn write(&self, out: &mut Outbound) -> io::Result<()> {
+        match self {
+            Self::Own(image) => archive::write(image, out),
+            Self::Fetched { index, term, size, file } => {
+                let pieces = Box::new(fetch::pieces(Arc::clone(file), *size));
+                archive::write_state((*index, *term), *size, pieces, out)
+            }
+        }
+        .map(drop)
+    }
+}
+
+/// Returns the response that streams the archive of a state.
+fn send(read: Read<State>, limits: &Limits, permit: OwnedSemaphorePermit) -> HttpResponse {
+    let (sender, mut queue) = mpsc::channel(QUEUE);
+    let mut out = Outbound { piece: BytesMut::new(), queue: sender, stall: limits.stall, runtime: Handle::current() };
+    let Read { meta, value: state } = read;
+    spawn_blocking(move || {
+        let written = state.write(&mut out).and_then(|()| out.end());
+        if let Err(error) = written {
+            warn!("http: a snapshot was not sent: {error}");
+            // If the client is gone, there is nobody to notify.
+            let _ = out.queue.try_send(Err(error));
+        }
+        drop(permit);
+    });
+    // The queue ends with an explicit marker: without it the archive is truncated.
+    let pieces = futures_util::stream::poll_fn(move |context| {
+        queue.poll_recv(context).map(|next| match next {
+            Some(Ok(Some(piece))) => Some(Ok(piece)),
+            Some(Ok(None)) => None,
+            Some(Err(error)) => Some(Err(error)),
+            None => Some(Err(io::Error::other("the snapshot was interrupted"))),
+        })
+    });
+    response::stream(&meta, "application/x-gzip", pieces)
+}
+
+/// Blocking writer into the queue of outgoing pieces.
+struct Outbound {
+    piece: BytesMut,
+    queue: mpsc::Sender<io::Result<Option<Bytes>>>,
+    stall: Duration,
+    runtime: Handle,
+}
+
+impl Outbound {
+    fn push(&self, piece: Option<Bytes>) -> io::Result<()> {
+        let pushed = self.runtime.block_on(timeout(self.stall, self.queue.send(Ok(piece))));
+        match pushed {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(_)) => Err(io::Error::new(io::ErrorKind::BrokenPipe, "the client has gone away")),
+            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the client takes no more")),
+        }
+    }
+
+    fn end(&mut self) -> io::Result<()> {
+        self.flush()?;
+        self.push(None)
+    }
+}
+
+impl Write for Outbound {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.piece.extend_from_slice(bytes);
+        if self.piece.len() >= PIECE {
+            self.flush()?;
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        if self.piece.is_empty() {
+            return Ok(());
+        }
+        let piece = self.piece.split().freeze();
+        self.push(Some(piece))
+    }
+}
+
+/// Spools an archive to an unnamed file, which is gone once it is closed.
+async fn spool(mut body: Body<'_>, announced: Announced, limits: &Limits) -> Result<File, HttpResponse> {
+    let limit = limits.bytes;
+    if announced.length.is_some_and(|length| length > limit.saturating_add(DISCARD_BYTES)) {
+        return Err(refused(&archive::Error::TooLarge { limit }));
+    }
+    let (sender, file) = keep(limits.spool.clone());
+    let mut total = 0;
+    loop {
+        let Ok(next) = timeout(limits.stall, body.next()).await else {
+            return Err(request_body::stalled().into_response());
+        };
+        let piece = match next {
+            None => break,
+            Some(Err(error)) => return Err(request_body::broken(&error).into_response()),
+            Some(Ok(piece)) => piece,
+        };
+        total += piece.len() as u64;
+        if total > limit.saturating_add(DISCARD_BYTES) {
+            break;
+        }
+        // A queue that is closed belongs to a file that failed, which says so below.
+        if total <= limit && sender.send(piece).await.is_err() {
+            break;
+        }
+    }
+    drop(sender);
+    if total > limit {
+        return Err(refused(&archive::Error::TooLarge { limit }));
+    }
+    flatten(file.await).map_err(|error| not_kept(limits, &error))
+}
+
+/// Writes what is sent to an unnamed file. The file is returned once the sender is dropped.
+fn keep(directory: PathBuf) -> (mpsc::Sender<Bytes>, JoinHandle<io::Result<File>>) {
+    let (sender, mut queue) = mpsc::channel::<Bytes>(INBOUND_QUEUE);
+    let file = spawn_blocking(move || {
+        let mut file = tempfile::tempfile_in(directory)?;
+        while let Some(piece) = queue.blocking_recv() {
+            file.write_all(&piece)?;
+        }
+        file.rewind()?;
+        Ok(file)
+    });
+    (sender, file)
+}
+
+/// Returns the response to a client whose snapshot has no place on the disk.
+fn not_kept(limits: &Limits, error: &io::Error) -> HttpResponse {
+    let text = format!("cannot keep the snapshot in {}: {error}", limits.spool.display());
+    Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, text).into_response()
+}
+
+/// Returns the response to an archive that cannot be read.
+fn refused(error: &archive::Error) -> HttpResponse {
+    let status = match error {
+        archive::Error::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    };
+    response::plain(status, error.to_string())
+}
+
+/// Flattens the result of a blocking task. A panic becomes an error.
+fn flatten<T>(ended: Result<io::Result<T>, tokio::task::JoinError>) -> io::Result<T> {
+    ended.unwrap_or_else(|error| Err(io::Error::other(error)))
+}
+
+/// Verifies a whole archive, then restores its state atomically. One of Consul is converted first.
+async fn restore_file(
+    file: File,
+    limits: &Limits,
+    generation: Option<Index>,
+    template: Call,
+    call: &Backend,
+) -> HttpResponse {
+    let (limit, spool) = (limits.bytes, limits.spool.clone());
+    let verifying = spawn_blocking(move || Ok(verified(file, limit, &spool)));
+    let (meta, file, left_out) = match flatten(verifying.await) {
+        Ok(Ok(verified)) => verified,
+        Ok(Err(error)) => return refused(&error),
+        Err(error) => return refused(&archive::Error::Io(error)),
+    };
+    let generation = match generation {
+        Some(generation) => generation,
+        None => match current_generation(&template, call).await {
+            Ok(generation) => generation,
+            Err(error) => return response::failed(&error),
+        },
+    };
+    let id = match random_id() {
+        Ok(random) => conditional_id(generation, random.as_u64_pair().0),
+        Err(error) => return refused(&archive::Error::Io(error)),
+    };
+    let step = |step| {
+        let request = Request::Restore { id, step }.into();
+        call(Call { request, ..template.clone() })
+    };
+    let abort = Call { request: Request::Restore { id, step: Step::Abort }.into(), ..template.clone() };
+    let mut unfinished = AbortOnDrop(Some((Arc::clone(call), abort)));
+    let fed = feed(file, limit, &step).await;
+    unfinished.0 = None;
+    match fed {
+        Ok(()) => {
+            info!("http: restored snapshot {} ({} bytes)", meta.id, meta.size);
+            if left_out.is_empty() {
+                return response::empty();
+            }
+            warn!("http: the snapshot was saved by Consul, and this has no place here: {left_out}");
+            response::plain(StatusCode::OK, left_out.to_string())
+        }
+        Err(response) => {
+            // If this fails as well, the cluster drops the pieces after a while.
+            let _ = step(Step::Abort).await;
+            response
+        }
+    }
+}
+
+/// Returns a verified archive of Lictor with its description, and what an archive of Consul has besides.
+fn verified(mut file: File, limit: u64, spool: &Path) -> Result<(archive::Meta, File, LeftOut), archive::Error> {
+    let is_consuls = consul::is_one(BufReader::new(&file));
+    file.rewind().map_err(archive::Error::Io)?;
+    let mut left_out = LeftOut::default();
+    if is_consuls {
+        (file, left_out) = consul::convert(BufReader::new(&file), limit, spool)?;
+    }
+    let meta = archive::verify(BufReader::new(&file), limit)?;
+    file.rewind().map_err(archive::Error::Io)?;
+    Ok((meta, file, left_out))
+}
+
+fn random_id() -> io::Result<Uuid> {
+    let mut bytes = [0; 16];
+    getrandom(&mut bytes, GetRandomFlags::empty())?;
+    Ok(uuid::Builder::from_random_bytes(bytes).into_uuid())
+}
+
+/// Sends the state of a verified archive to the cluster, step by step.
+async fn feed(
+    file: File,
+    limit: u64,
+    step: &(dyn Fn(Step) -> BoxFuture<'static, Reply> + Sync),
+) -> Result<(), HttpResponse> {
+    let failed = |error: Error| response::failed(&error);
+    let (sender, mut queue) = mpsc::channel::<Bytes>(INBOUND_QUEUE);
+    let reading = spawn_blocking(move || {
+        Ok(archive::read(BufReader::new(file), limit, |piece| {
+            let piece = Bytes::copy_from_slice(piece);
+            sender.blocking_send(piece).map_err(|_| "the restoration was given up".to_owned())
+        }))
+    });
+    let mut number = 0;
+    while let Some(bytes) = queue.recv().await {
+        step(Step::Piece { number, bytes }).await.map_err(failed)?;
+        number += 1;
+    }
+    // The file was verified, but disks can fail between one reading and the next.
+    flatten(reading.await).map_err(archive::Error::Io).and_then(|read| read).map_err(|error| refused(&error))?;
+    step(Step::Finish { pieces: number }).await.map_err(failed)?;
+    Ok(())
+}

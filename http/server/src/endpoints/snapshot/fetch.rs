@@ -1,0 +1,96 @@
+//! The state of a cluster whose servers are other agents: read from the leader piece by piece, into an unnamed file, so that nothing
+//! is sent to the client before all of it is here.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lictor_core::api::snapshot::{Piece, Request};
+use lictor_core::api::{Call, Consistency, Error, Read, ReadOptions, Response};
+use tracing::warn;
+
+use super::{Limits, State, flatten, keep, not_kept, random_id, refused};
+use crate::backend::Backend;
+use crate::response::{self, HttpResponse};
+use lictor_archive as archive;
+
+/// Attempts, as a new leader does not have what the last one kept.
+const ATTEMPTS: u32 = 3;
+
+/// Size of the pieces that are read from the file.
+const PIECE: u64 = 256 << 10;
+
+/// Reads the state from the leader of the datacenter that `template` names. `elsewhere` says who has the state: it is the answer if
+/// there is no leader and the client does not insist on one.
+pub(super) async fn fetch(
+    template: &Call,
+    read: &ReadOptions,
+    elsewhere: Error,
+    limits: &Limits,
+    call: &Backend,
+) -> Result<Read<State>, HttpResponse> {
+    let is_stale = read.consistency == Consistency::Stale;
+    let read = if is_stale { ReadOptions::default() } else { read.clone() };
+    let mut attempt = 1;
+    loop {
+        match copy(template, &read, limits, call).await {
+            Err(Failure::Call(Error::SnapshotGone)) if attempt < ATTEMPTS => attempt += 1,
+            Err(Failure::Call(Error::NoLeader)) if is_stale => return Err(response::failed(&elsewhere)),
+            Err(Failure::Call(error)) => return Err(response::failed(&error)),
+            Err(Failure::Response(response)) => return Err(response),
+            Ok(state) => return Ok(state),
+        }
+    }
+}
+
+enum Failure {
+    Call(Error),
+    Response(HttpResponse),
+}
+
+async fn copy(template: &Call, read: &ReadOptions, limits: &Limits, call: &Backend) -> Result<Read<State>, Failure> {
+    let unreadable = |error: io::Error| Failure::Response(refused(&archive::Error::Io(error)));
+    let id = random_id().map_err(unreadable)?;
+    let (sender, file) = keep(limits.spool.clone());
+    let (mut number, mut size) = (0, 0);
+    let (meta, index, term) = loop {
+        let request = Request::Read { id, number, read: read.clone() };
+        let piece = match call(Call { request: request.into(), ..template.clone() }).await {
+            Ok(Response::SnapshotPiece(piece)) => piece,
+            Err(error) => return Err(Failure::Call(error)),
+            reply => return Err(Failure::Response(response::unexpected(reply))),
+        };
+        let Read { meta, value: Piece { index, term, bytes, is_last } } = piece;
+        size += bytes.len() as u64;
+        if size > limits.bytes {
+            return Err(Failure::Response(refused(&archive::Error::TooLarge { limit: limits.bytes })));
+        }
+        // A queue that is closed belongs to a file that failed, which says so below.
+        if sender.send(bytes).await.is_err() || is_last {
+            break (meta, index, term);
+        }
+        number += 1;
+    };
+    drop(sender);
+    let file = flatten(file.await).map_err(|error| Failure::Response(not_kept(limits, &error)))?;
+    Ok(Read { meta, value: State::Fetched { index, term, size, file: Arc::new(file) } })
+}
+
+/// Returns a file's content piece by piece. It ends early if the file cannot be read, which its length then shows.
+pub(super) fn pieces(file: Arc<File>, size: u64) -> impl Iterator<Item = Bytes> + Send {
+    let mut at = 0;
+    std::iter::from_fn(move || {
+        let mut piece = vec![0; usize::try_from(PIECE.min(size - at)).unwrap_or(0)];
+        if piece.is_empty() {
+            return None;
+        }
+        if let Err(error) = file.read_exact_at(&mut piece, at) {
+            warn!("http: the copy of a snapshot cannot be read again: {error}");
+            return None;
+        }
+        at += piece.len() as u64;
+        Some(Bytes::from(piece))
+    })
+}

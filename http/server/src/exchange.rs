@@ -1,0 +1,73 @@
+//! One request that the server handles itself, and the parts of the server that it may use.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lictor_api::params::Params;
+use lictor_core::api::acl::Permission;
+use lictor_core::api::{self, Call, Response};
+
+use crate::backend::Backend;
+use crate::client::Client;
+use crate::hooks::Hooks;
+use crate::memory::{Memory, Share};
+use crate::request_body::{self, Announced, Body};
+use crate::response::HttpResponse;
+use crate::revocation;
+
+/// The parts of the server that all requests share.
+pub(crate) struct Context {
+    pub(crate) call: Backend,
+    pub(crate) hooks: Hooks,
+    pub(crate) memory: Memory,
+    /// The limits of a body that is not a transaction.
+    pub(crate) limits: request_body::Limits,
+    pub(crate) has_acl: bool,
+}
+
+/// A request for a [`ServerTask`](lictor_api::ServerTask).
+pub(crate) struct Exchange<'e> {
+    pub(crate) context: &'e Context,
+    pub(crate) params: &'e Params<'e>,
+    pub(crate) header_token: Option<&'e str>,
+    pub(crate) client: &'e Arc<Client>,
+    pub(crate) announced: Announced,
+    pub(crate) body: Body<'e>,
+    /// The memory that the body takes.
+    pub(crate) memory: &'e Share,
+}
+
+impl Exchange<'_> {
+    /// Returns a call with the client's token and datacenter.
+    pub(crate) fn call(&self, request: impl Into<api::Request>) -> Call {
+        self.params.call(request, self.header_token)
+    }
+
+    /// Returns the client's token.
+    pub(crate) fn token(&self) -> Option<String> {
+        self.params.token(self.header_token).map(Cow::into_owned)
+    }
+
+    /// Fails unless the client's token has a permission. Without access control, the agent is not asked.
+    pub(crate) async fn authorize(&mut self, permission: Permission) -> Result<(), api::Error> {
+        if !self.context.has_acl {
+            return Ok(());
+        }
+        let call = Call { token: self.token(), ..Call::new(api::acl::Request::Permit(permission)) };
+        match (self.context.call)(call).await? {
+            Response::Done(true) => Ok(()),
+            _ => Err(api::Error::PermissionDenied),
+        }
+    }
+
+    /// Returns a future that completes once the client's token has lost a permission.
+    pub(crate) fn revoked(&self, permission: Permission) -> impl Future<Output = api::Error> + Send + use<> {
+        revocation::revoked(self.context.has_acl.then(|| Arc::clone(&self.context.call)), self.token(), permission)
+    }
+
+    /// Reads the whole body.
+    pub(crate) async fn read_body(&mut self) -> Result<Bytes, HttpResponse> {
+        request_body::read(self.body.as_mut(), self.announced, self.context.limits, self.memory).await
+    }
+}

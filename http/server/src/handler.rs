@@ -1,0 +1,221 @@
+//! Handles each request: has [`lictor_api`] translate it, reads its body on demand, calls the agent and logs the result.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Instant, SystemTime};
+
+use bytes::{Buf, Bytes};
+use futures_util::{Stream, StreamExt as _};
+use hyper::body::Incoming;
+use hyper::service::{Service, service_fn};
+use lictor_api::{Api, Head, Parsed, Peer, Question, Route, Unparsed};
+use tracing::warn;
+use warp::Filter;
+use warp::http::header::{CONTENT_LENGTH, EXPECT};
+use warp::http::request::Parts;
+use warp::http::{HeaderName, HeaderValue, Method, Request, StatusCode};
+
+use crate::backend::Backend;
+use crate::client::Client;
+use crate::coalesce::Lists;
+use crate::endpoints::Endpoints;
+use crate::exchange::{Context, Exchange};
+use crate::hooks::Hooks;
+use crate::memory::{Memory, Share};
+use crate::options::Options;
+use crate::remarks::Remarks;
+use crate::request_body::{self, Announced, Body};
+use crate::request_log::{Logged, RequestLog};
+use crate::response::{self, HttpResponse, Refusal};
+use crate::served::Served;
+use crate::ui::{self, Ui, Visit};
+
+/// A request without its body. It travels in the request's extensions, because warp would move a filter's values at every
+/// step of the chain.
+struct Arrival {
+    head: Head,
+    announced: Announced,
+    client: Arc<Client>,
+    /// The memory that the body takes.
+    memory: Share,
+}
+
+/// The handler of all requests.
+struct Handler {
+    api: Api,
+    context: Context,
+    lists: Lists,
+    endpoints: Endpoints,
+    /// The number of requests that were refused with status 403.
+    refused: Arc<AtomicU64>,
+    /// The limits of a transaction's body.
+    txn_limits: request_body::Limits,
+    /// The headers that every response has.
+    headers: Vec<(HeaderName, HeaderValue)>,
+    remarks: Remarks,
+    log: RequestLog,
+    ui: Option<Ui>,
+}
+
+/// Returns the service that handles every request through `call`.
+pub(crate) fn service(
+    call: Backend,
+    options: &Options,
+    hooks: Hooks,
+    refused: Arc<AtomicU64>,
+) -> impl Service<Request<Incoming>, Response = HttpResponse, Error = Infallible, Future: Send> + Clone + Send + 'static
+{
+    let handler = Arc::new(Handler::new(call, options, hooks, refused));
+    let serving = Arc::clone(&handler);
+    let filter = warp::ext::get::<Arc<Arrival>>().and(warp::body::stream()).then(move |arrival: Arc<Arrival>, body| {
+        let handler = Arc::clone(&serving);
+        // The future is large, and would be moved at every step of the chain.
+        Box::pin(async move { handler.serve(&arrival, body).await })
+    });
+    let warp = warp::service(filter);
+    service_fn(move |request: Request<Incoming>| {
+        let (mut parts, body) = request.into_parts();
+        // Reusing the map that holds the client saves an allocation.
+        let mut extensions = std::mem::take(&mut parts.extensions);
+        let client = extensions.remove::<Arc<Client>>().expect("the server names the client of each request");
+        extensions.insert(Arc::new(handler.arrival(parts, client)));
+        let mut request = Request::new(body);
+        *request.extensions_mut() = extensions;
+        tower_service::Service::call(&mut warp.clone(), request)
+    })
+}
+
+fn api_options(options: &Options, hooks: &Hooks) -> lictor_api::Options {
+    let mut api = lictor_api::Options::new(&options.datacenter);
+    api.acl_datacenter.clone_from(&options.acl_datacenter);
+    api.allowed_hosts.clone_from(&options.allowed_hosts);
+    api.remote_scripts = options.remote_scripts;
+    api.translates_addresses = options.translates_addresses;
+    api.connections_per_client = options.max_connections_per_client;
+    api.tls = options.tls.clone();
+    api.clock = Some(SystemTime::now);
+    api.process = Some(Arc::new(hooks.clone()));
+    api
+}
+
+impl Handler {
+    fn new(call: Backend, options: &Options, hooks: Hooks, refused: Arc<AtomicU64>) -> Self {
+        let limits = request_body::Limits { bytes: options.value_bytes, stall: options.body_stall };
+        let memory = Memory::new();
+        let headers = options.response_headers.iter().filter_map(|(name, value)| {
+            let header = HeaderName::from_bytes(name.as_bytes()).ok().zip(HeaderValue::from_str(value).ok());
+            if header.is_none() {
+                warn!("http: the response header {name:?} is not sent, because its name or value is invalid");
+            }
+            header
+        });
+        Self {
+            api: Api::new(api_options(options, &hooks)),
+            lists: Lists::new(Arc::clone(&call), memory.clone()),
+            ui: Ui::new(&call, &memory, options),
+            context: Context { call, hooks, memory, limits, has_acl: options.acl_datacenter.is_some() },
+            endpoints: Endpoints::new(options),
+            refused,
+            txn_limits: request_body::Limits { bytes: options.txn_bytes, ..limits },
+            headers: headers.collect(),
+            remarks: Remarks::default(),
+            log: RequestLog::default(),
+        }
+    }
+
+    fn arrival(&self, parts: Parts, client: Arc<Client>) -> Arrival {
+        let text = |name: &HeaderName| parts.headers.get(name).and_then(|value| value.to_str().ok());
+        let announced = Announced {
+            length: text(&CONTENT_LENGTH).and_then(|length| length.parse().ok()),
+            expects_continue: text(&EXPECT).is_some_and(|expect| expect.eq_ignore_ascii_case("100-continue")),
+        };
+        let head = self.api.head(parts, Peer::new(client.ip, client.is_local));
+        Arrival { head, announced, client, memory: self.context.memory.share() }
+    }
+
+    /// Handles a request, logs it without tokens, and reads what is left of its body.
+    async fn serve<S, B>(&self, arrival: &Arrival, body: S) -> HttpResponse
+    where
+        S: Stream<Item = Result<B, warp::Error>> + Send,
+        B: Buf,
+    {
+        let body = body.map(|chunk| chunk.map(|mut chunk| chunk.copy_to_bytes(chunk.remaining())));
+        let mut body = pin!(body.fuse());
+        let (start, mut route) = (Instant::now(), None);
+        let (Ok(mut response) | Err(mut response)) = self.handle(arrival, body.as_mut(), &mut route).await;
+        let Head { method, uri, token, .. } = &arrival.head;
+        let served = Served::new(method, route, &response, start);
+        self.context.hooks.served(&served);
+        if response.status() == StatusCode::FORBIDDEN {
+            self.refused.fetch_add(1, Ordering::Relaxed);
+        }
+        let logged = Logged { method, uri, token: token.as_deref(), client: &arrival.client };
+        self.log.write(logged, &response, served.duration);
+        for (name, value) in &self.headers {
+            response.headers_mut().insert(name, value.clone());
+        }
+        request_body::finish(body, arrival.announced, response).await
+    }
+
+    /// Parses and answers a request. Stores its route in `found`.
+    async fn handle(
+        &self,
+        arrival: &Arrival,
+        mut body: Body<'_>,
+        found: &mut Option<&'static Route>,
+    ) -> Result<HttpResponse, HttpResponse> {
+        let Arrival { head, announced, client, memory } = arrival;
+        let path = self.api.path(head).map_err(|response| response::of(*response))?;
+        if let Some(ui) = self.ui.as_ref().filter(|_| ui::is_meant(&path, &head.headers)) {
+            return Box::pin(visit(ui, arrival, &path, body)).await;
+        }
+        let routed = self.api.route(head, &path).map_err(|response| response::of(*response))?;
+        *found = Some(routed.route);
+        let mut read = None;
+        let question = loop {
+            let parsed = self.api.parse(&routed, read.take(), &|remarks| self.remarks.log(remarks));
+            let limits = match parsed {
+                Ok(Parsed::Call(call)) => break self.api.question(&routed, call).map_err(Refusal::into_response)?,
+                Ok(Parsed::Server(permission, task)) => {
+                    let (context, params, header_token) = (&self.context, &routed.params, head.token.as_deref());
+                    let mut exchange =
+                        Exchange { context, params, header_token, client, announced: *announced, body, memory };
+                    let serving = async move {
+                        if let Some(permission) = permission {
+                            exchange.authorize(permission).await.map_err(|error| response::failed(&error))?;
+                        }
+                        self.endpoints.serve(task, exchange).await
+                    };
+                    return Box::pin(serving).await;
+                }
+                Err(Unparsed::NeedsBody) => self.context.limits,
+                Err(Unparsed::NeedsTransaction) => self.txn_limits,
+                Err(Unparsed::Refused(refusal)) => return Err(refusal.into_response()),
+            };
+            read = Some(request_body::read(body.as_mut(), *announced, limits, memory).await?);
+        };
+        if question.has_expression() {
+            Box::pin(self.validate(question.clone())).await?;
+        }
+        Ok(self.lists.answer(question, client).await)
+    }
+
+    /// Compiles a filter expression on a thread for long tasks.
+    async fn validate(&self, question: Question) -> Result<(), HttpResponse> {
+        self.context.memory.convert(move || question.validate()).await?.map_err(Refusal::into_response)
+    }
+}
+
+/// Has the web UI answer a request for a decoded path.
+async fn visit(ui: &Ui, arrival: &Arrival, path: &[u8], body: Body<'_>) -> Result<HttpResponse, HttpResponse> {
+    let Arrival { head, announced, client, memory } = arrival;
+    let Head { method, headers, token, .. } = head;
+    let form = match *method {
+        Method::POST => request_body::read(body, *announced, ui.form_limits, memory).await?,
+        _ => Bytes::new(),
+    };
+    let (raw_path, query, token) = (head.uri.path(), head.query(), token.as_deref());
+    Ok(ui.serve(Visit { method, path, raw_path, query, headers, token, client, form: &form }).await)
+}

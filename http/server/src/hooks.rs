@@ -1,0 +1,154 @@
+//! Hooks for requests that the process serves rather than the agent in it.
+
+use std::fmt;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, TryFutureExt as _};
+use serde_json::{Map, Value, json};
+use tracing::Level;
+
+use crate::served::{MetricsBody, MetricsFormat, Served};
+
+/// A running reload. It returns the changed settings that need a restart.
+pub(crate) type Reloading = Pin<Box<dyn Future<Output = Result<Vec<String>, String>> + Send>>;
+/// Stream of log lines.
+pub(crate) type Lines = Pin<Box<dyn Stream<Item = Bytes> + Send>>;
+/// Metrics in the making; `None` if the agent stops meanwhile.
+pub(crate) type Gathering = Pin<Box<dyn Future<Output = Option<MetricsBody>> + Send>>;
+
+type Reload = dyn Fn() -> Reloading + Send + Sync;
+type Metrics = dyn Fn(MetricsFormat) -> Gathering + Send + Sync;
+type Count = dyn Fn(&Served) + Send + Sync;
+type DebugConfig = dyn Fn() -> Map<String, Value> + Send + Sync;
+type Monitor = dyn Fn(Level) -> Lines + Send + Sync;
+
+/// Functions of the process that clients may call. Requests for a missing one are refused.
+#[derive(Clone, Default)]
+pub struct Hooks {
+    reload: Option<Arc<Reload>>,
+    monitor: Option<Arc<Monitor>>,
+    json_line: Option<fn(&[u8]) -> Bytes>,
+    metrics: Option<Arc<Metrics>>,
+    count: Option<Arc<Count>>,
+    debug_config: Option<Arc<DebugConfig>>,
+}
+
+impl Hooks {
+    /// Sets the function that reloads the configuration files for `/v1/agent/reload`. The client receives its error as
+    /// text. A reload runs to its end even if the client goes away.
+    #[must_use]
+    pub fn on_reload<F, Fut>(self, reload: F) -> Self
+    where
+        F: Fn() -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<(), String>> + Send + 'static,
+    {
+        self.on_reload_with_report(move || reload().map_ok(|()| Vec::new()))
+    }
+
+    /// Like [`on_reload`](Self::on_reload), for a function that returns the changed settings that need a restart. The client
+    /// receives them as `{"RestartRequired": [...]}`.
+    #[must_use]
+    pub fn on_reload_with_report<F, Fut>(mut self, reload: F) -> Self
+    where
+        F: Fn() -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<Vec<String>, String>> + Send + 'static,
+    {
+        self.reload = Some(Arc::new(move || Box::pin(reload())));
+        self
+    }
+
+    /// Sets the function that streams log lines from a level on to `/v1/agent/monitor`. Each piece is sent as it is, so
+    /// a line must include its newline. The stream is dropped when the client goes away; for a slow client it should
+    /// drop lines rather than buffer many.
+    #[must_use]
+    pub fn on_monitor<F, S>(mut self, monitor: F) -> Self
+    where
+        F: Fn(Level) -> S + Send + Sync + 'static,
+        S: Stream<Item = Bytes> + Send + 'static,
+    {
+        self.monitor = Some(Arc::new(move |level| Box::pin(monitor(level))));
+        self
+    }
+
+    /// Sets the function that turns a piece of that stream into JSON, for `?logjson`.
+    #[must_use]
+    pub fn on_json_line(self, convert: fn(&[u8]) -> Bytes) -> Self {
+        Self { json_line: Some(convert), ..self }
+    }
+
+    /// Sets the function that answers `/v1/agent/metrics`. It returns `None` if the agent stops meanwhile.
+    #[must_use]
+    pub fn on_metrics<F, Fut>(self, gather: F) -> Self
+    where
+        F: Fn(MetricsFormat) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Option<MetricsBody>> + Send + 'static,
+    {
+        Self { metrics: Some(Arc::new(move |format| Box::pin(gather(format)))), ..self }
+    }
+
+    /// Sets the function that is told of each request, before its client gets the response.
+    #[must_use]
+    pub fn on_served(self, count: impl Fn(&Served) + Send + Sync + 'static) -> Self {
+        Self { count: Some(Arc::new(count)), ..self }
+    }
+
+    /// Sets the function that returns further keys for `DebugConfig` in `/v1/agent/self`: settings that only the process knows.
+    #[must_use]
+    pub fn on_debug_config(self, keys: impl Fn() -> Map<String, Value> + Send + Sync + 'static) -> Self {
+        Self { debug_config: Some(Arc::new(keys)), ..self }
+    }
+
+    pub(crate) fn metrics(&self, format: MetricsFormat) -> Option<Gathering> {
+        self.metrics.as_ref().map(|gather| gather(format))
+    }
+
+    pub(crate) fn served(&self, served: &Served) {
+        if let Some(count) = &self.count {
+            count(served);
+        }
+    }
+
+    pub(crate) fn reload(&self) -> Option<Reloading> {
+        self.reload.as_ref().map(|reload| reload())
+    }
+
+    pub(crate) fn monitor(&self, level: Level, as_json: bool) -> Option<Lines> {
+        let lines = self.monitor.as_ref()?(level);
+        if as_json { self.json_line.map(|convert| lines.map(move |line| convert(&line)).boxed()) } else { Some(lines) }
+    }
+}
+
+impl lictor_api::Process for Hooks {
+    /// Returns facts about the process. The keys are those of Go's runtime: tokio's tasks count as goroutines.
+    fn runtime(&self) -> Value {
+        let tasks = tokio::runtime::Handle::try_current().map_or(0, |handle| handle.metrics().num_alive_tasks());
+        let threads = tokio::runtime::Handle::try_current().map_or(0, |handle| handle.metrics().num_workers());
+        let arch = match std::env::consts::ARCH {
+            "x86_64" => "amd64",
+            "aarch64" => "arm64",
+            other => other,
+        };
+        json!({
+            "arch": arch,
+            "cpu_count": std::thread::available_parallelism().map_or(1, usize::from).to_string(),
+            "goroutines": tasks.to_string(),
+            "max_procs": threads.to_string(),
+            "os": std::env::consts::OS,
+            "version": concat!("lictor-", env!("CARGO_PKG_VERSION")),
+        })
+    }
+
+    fn debug_config(&self) -> Map<String, Value> {
+        self.debug_config.as_ref().map(|keys| keys()).unwrap_or_default()
+    }
+}
+
+impl fmt::Debug for Hooks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (reload, monitor) = (self.reload.is_some(), self.monitor.is_some());
+        f.debug_struct("Hooks").field("reload", &reload).field("monitor", &monitor).finish()
+    }
+}

@@ -1,0 +1,247 @@
+//! Memory for what clients send and for what they have not read yet, over all connections.
+//!
+//! A body counts as far as it has arrived, whatever its headers announce. A piece of an answer counts until its last reader has been
+//! sent it. Bodies that come in one piece count for nothing, nor do answers of one piece: their number is bounded by that of the
+//! connections.
+
+use std::cell::RefCell;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::available_parallelism;
+use std::time::Duration;
+
+use lictor_api::body_writer::{Budget, CHUNK_BYTES, Lease};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout, timeout_at};
+use warp::http::StatusCode;
+use warp::http::header::{HeaderValue, RETRY_AFTER};
+
+use crate::response::{self, HttpResponse};
+
+/// Most memory for bodies, and for answers. With the buffers of their connections, bodies take up to 128 MiB.
+const BODIES: usize = 112 << 20;
+const ANSWERS: usize = 96 << 20;
+
+/// The unit in which memory is counted, because a semaphore counts in 32 bits.
+const UNIT: usize = 1 << 10;
+
+/// Most long answers that are converted at the same time.
+const CONVERSIONS: usize = 4;
+
+/// Longest wait for memory.
+pub(crate) const WAIT: Duration = Duration::from_secs(10);
+
+/// Memory that all requests share.
+#[derive(Clone, Debug)]
+pub(crate) struct Memory {
+    bodies: Arc<Semaphore>,
+    answers: Arc<Semaphore>,
+    conversions: Arc<Semaphore>,
+}
+
+/// The part that the body of one request takes. It is free again when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Share {
+    bodies: Arc<Semaphore>,
+    held: Mutex<Option<OwnedSemaphorePermit>>,
+}
+
+/// The memory for one response body.
+#[derive(Debug)]
+pub(crate) struct SharedRoom {
+    memory: Arc<Semaphore>,
+    /// The memory that was reserved in advance.
+    reserved: RefCell<Option<OwnedSemaphorePermit>>,
+    /// Whether the reservation is the whole pool. An even longer body is then written anyway.
+    has_all: bool,
+}
+
+impl Budget for SharedRoom {
+    fn take(&self) -> Option<Lease> {
+        let units = CHUNK_BYTES / UNIT;
+        let reserved = self.reserved.borrow_mut().as_mut().and_then(|reserved| reserved.split(units));
+        let permit = reserved.or_else(|| Arc::clone(&self.memory).try_acquire_many_owned(units as u32).ok());
+        (permit.is_some() || self.has_all).then(|| Box::new(permit) as Lease)
+    }
+}
+
+impl Memory {
+    pub(crate) fn new() -> Self {
+        let semaphore = |bytes| Arc::new(Semaphore::new(bytes / UNIT));
+        // One processor is left to those who ask for little.
+        let processors = available_parallelism().map_or(1, usize::from);
+        let conversions = processors.saturating_sub(1).clamp(1, CONVERSIONS);
+        Self {
+            bodies: semaphore(BODIES),
+            answers: semaphore(ANSWERS),
+            conversions: Arc::new(Semaphore::new(conversions)),
+        }
+    }
+
+    /// Returns the share of a new request, which is empty.
+    pub(crate) fn share(&self) -> Share {
+        Share { bodies: Arc::clone(&self.bodies), held: Mutex::default() }
+    }
+
+    /// Does what may take long for an answer on another thread, and only a few such tasks at a time.
+    pub(crate) async fn convert<T: Send + 'static>(
+        &self,
+        task: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, HttpResponse> {
+        self.convert_by(Instant::now() + WAIT, task).await
+    }
+
+    /// Does so if it can begin until a deadline.
+    pub(crate) async fn convert_by<T: Send + 'static>(
+        &self,
+        deadline: Instant,
+        task: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, HttpResponse> {
+        let Ok(Ok(converting)) = timeout_at(deadline, Arc::clone(&self.conversions).acquire_owned()).await else {
+            return Err(busy());
+        };
+        let done = spawn_blocking(move || {
+            // The task goes on if the client does not wait for it.
+            let _converting = converting;
+            task()
+        });
+        done.await.map_err(|_| response::plain(StatusCode::INTERNAL_SERVER_ERROR, "the answer cannot be converted"))
+    }
+
+    /// Waits for memory for an answer of this length, which [`room`](Self::room) then takes. An answer that is larger than all of it
+    /// waits for all. Returns `None` if there is not enough in time.
+    pub(crate) async fn reserve(&self, length: usize, deadline: Instant) -> Option<OwnedSemaphorePermit> {
+        // Each piece is counted in full.
+        let units = (length.div_ceil(CHUNK_BYTES) * (CHUNK_BYTES / UNIT)).min(ANSWERS / UNIT) as u32;
+        timeout_at(deadline, Arc::clone(&self.answers).acquire_many_owned(units)).await.ok()?.ok()
+    }
+
+    /// Returns how much memory for answers is free.
+    #[cfg(test)]
+    pub(crate) fn free_for_answers(&self) -> usize {
+        self.answers.available_permits() * UNIT
+    }
+
+    /// Returns the room for an answer: what was reserved for it, and what is free besides.
+    pub(crate) fn room(&self, reserved: Option<OwnedSemaphorePermit>) -> SharedRoom {
+        let has_all = reserved.as_ref().is_some_and(|reserved| reserved.num_permits() >= ANSWERS / UNIT);
+        SharedRoom { memory: Arc::clone(&self.answers), reserved: RefCell::new(reserved), has_all }
+    }
+}
+
+impl Share {
+    /// Takes memory for a body that holds so many bytes of it.
+    ///
+    /// # Errors
+    /// If there is none for too long.
+    pub(crate) async fn grow(&self, bytes: usize) -> Result<(), HttpResponse> {
+        let held =
+            self.held.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map_or(0, |held| held.num_permits());
+        let missing = bytes.div_ceil(UNIT).min(BODIES / UNIT).saturating_sub(held);
+        if missing == 0 {
+            return Ok(());
+        }
+        let more = missing as u32;
+        let Ok(Ok(permit)) = timeout(WAIT, Arc::clone(&self.bodies).acquire_many_owned(more)).await else {
+            return Err(busy());
+        };
+        match &mut *self.held.lock().unwrap_or_else(PoisonError::into_inner) {
+            Some(held) => held.merge(permit),
+            none => *none = Some(permit),
+        }
+        Ok(())
+    }
+}
+
+/// Returns the response to whom there is no memory for.
+pub(crate) fn busy() -> HttpResponse {
+    let text = "other clients take all memory for requests and answers: try again later";
+    let mut response = response::plain(StatusCode::SERVICE_UNAVAILABLE, text);
+    response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use lictor_api::body_writer::{LongBody, Room};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn answers_wait_for_memory_and_long_ones_for_all() {
+        let memory = Memory::new();
+        let soon = || Instant::now() + WAIT;
+        let half = memory.reserve(ANSWERS / 2, soon()).await.unwrap();
+        assert!(memory.reserve(ANSWERS, soon()).await.is_none());
+        drop(half);
+        let all = memory.reserve(10 * ANSWERS, soon()).await.unwrap();
+        assert!(memory.reserve(1, soon()).await.is_none());
+        drop(memory.room(Some(all)));
+        assert_eq!(memory.answers.available_permits(), ANSWERS / UNIT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn bodies_count_as_far_as_they_have_arrived() {
+        let memory = Memory::new();
+        let (slow, large, late) = (memory.share(), memory.share(), memory.share());
+        slow.grow(2).await.unwrap();
+        assert_eq!(memory.bodies.available_permits(), BODIES / UNIT - 1);
+        drop(slow);
+        large.grow(BODIES / 2).await.unwrap();
+        large.grow(BODIES).await.unwrap();
+        assert_eq!(late.grow(1).await.unwrap_err().status(), 503);
+        drop(large);
+        late.grow(1).await.unwrap();
+    }
+
+    fn write(room: Room<'_>, length: usize) -> Option<LongBody> {
+        // The quotes are part of the JSON body.
+        let target = lictor_api::response::Target::within(room);
+        lictor_api::response::json(&"x".repeat(length - 2), target).extensions_mut().remove::<LongBody>()
+    }
+
+    #[test]
+    fn long_body_takes_memory_as_it_grows_and_gives_it_back_in_pieces() {
+        let memory = Arc::new(Semaphore::new(4 * CHUNK_BYTES / UNIT));
+        let room = || SharedRoom { memory: Arc::clone(&memory), reserved: RefCell::new(None), has_all: false };
+        let Some(LongBody::Written(mut pieces)) = write(Room::Shared(&room()), 3 * CHUNK_BYTES + 1) else {
+            panic!("no room")
+        };
+        assert_eq!(pieces.iter().map(Bytes::len).collect::<Vec<_>>(), [CHUNK_BYTES, CHUNK_BYTES, CHUNK_BYTES, 1]);
+        assert_eq!(memory.available_permits(), 0);
+        let also_read = pieces.clone();
+        pieces.truncate(1);
+        assert_eq!(memory.available_permits(), 0, "somebody else reads the others");
+        drop(also_read);
+        assert_eq!(memory.available_permits(), 3 * CHUNK_BYTES / UNIT);
+        let too_long = write(Room::Shared(&room()), 4 * CHUNK_BYTES);
+        assert!(matches!(too_long, Some(LongBody::NoRoom(Some(length))) if length == 4 * CHUNK_BYTES), "{too_long:?}");
+        assert_eq!(memory.available_permits(), 3 * CHUNK_BYTES / UNIT, "what was written has gone");
+    }
+
+    #[test]
+    fn body_longer_than_all_memory_is_written_if_it_has_all() {
+        let memory = Arc::new(Semaphore::new(2 * CHUNK_BYTES / UNIT));
+        let all = Arc::clone(&memory).try_acquire_many_owned(2 * (CHUNK_BYTES / UNIT) as u32).unwrap();
+        let room = SharedRoom { memory: Arc::clone(&memory), reserved: RefCell::new(Some(all)), has_all: true };
+        let body = write(Room::Shared(&room), 5 * CHUNK_BYTES);
+        assert!(matches!(&body, Some(LongBody::Written(pieces)) if pieces.len() == 5), "{body:?}");
+        drop((body, room));
+        assert_eq!(memory.available_permits(), 2 * CHUNK_BYTES / UNIT);
+    }
+
+    #[test]
+    fn short_bodies_are_no_long_ones() {
+        assert!(write(Room::Any, 3 * CHUNK_BYTES).is_none() && write(Room::OneChunk, CHUNK_BYTES).is_none());
+        assert!(matches!(write(Room::OneChunk, CHUNK_BYTES + 1), Some(LongBody::NoRoom(None))));
+        let memory = Arc::new(Semaphore::new(CHUNK_BYTES / UNIT));
+        assert!(
+            write(
+                Room::Shared(&SharedRoom { memory: memory, reserved: RefCell::new(None), has_all: false }),
+                CHUNK_BYTES
+            )
+            .is_none()
+        );
+    }
+}

@@ -1,0 +1,126 @@
+//! Options of the HTTP server.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use lictor_api::TlsSettings;
+
+/// Limits of the HTTP server, and the directory for data that does not fit into memory.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// Limit of open connections over all listeners. Further ones wait for a moment, and are then refused.
+    pub max_connections: usize,
+    /// Limit of open connections from one address. `None` leaves a quarter of all to others.
+    pub max_connections_per_client: Option<usize>,
+    /// Timeout for a request's head, and for an idle connection. It is longer than common clients keep idle
+    /// connections, so that the client closes first.
+    pub header_timeout: Duration,
+    /// Timeout for a client that pauses within a request's body, or while it receives a large answer or a snapshot.
+    pub body_stall: Duration,
+    /// Limit of a value in bytes; see [`lictor_core::config::Limits::value_bytes`].
+    pub value_bytes: usize,
+    /// Limit of a transaction's body in bytes, with values in base64; see [`lictor_core::config::Limits::txn_bytes`].
+    pub txn_bytes: usize,
+    /// Limit of a snapshot to restore in bytes, both compressed and uncompressed.
+    pub snapshot_bytes: u64,
+    /// Datacenter of the agent, shown with each node; if empty, nodes are shown without one.
+    pub datacenter: String,
+    /// Datacenter whose servers store the ACL tokens; `None` without access control.
+    pub acl_datacenter: Option<String>,
+    /// Host names by which browsers may reach the agent, and whose pages may use it, besides its addresses.
+    pub allowed_hosts: Vec<String>,
+    /// TLS settings that `/v1/agent/self` shows.
+    pub tls: TlsSettings,
+    /// Headers that every response has.
+    pub response_headers: Vec<(String, String)>,
+    /// Whether clients on other machines may register checks that run programs.
+    pub remote_scripts: bool,
+    /// Whether nodes of other datacenters are shown with the addresses that are known there (`translate_wan_addrs`).
+    pub translates_addresses: bool,
+    /// Whether clients may run commands on many nodes (`/v1/exec`).
+    pub remote_exec: bool,
+    /// Directory for snapshots that are not yet verified. It needs as much space as the archive.
+    pub spool: PathBuf,
+    /// The web UI; `None` for none.
+    pub ui: Option<UiOptions>,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            max_connections: 16_384,
+            max_connections_per_client: None,
+            header_timeout: Duration::from_secs(300),
+            body_stall: Duration::from_secs(30),
+            value_bytes: lictor_core::config::Limits::default().value_bytes,
+            txn_bytes: 2 * lictor_core::config::Limits::default().txn_bytes,
+            snapshot_bytes: 64 << 30,
+            datacenter: String::new(),
+            acl_datacenter: None,
+            allowed_hosts: Vec::new(),
+            tls: TlsSettings::default(),
+            response_headers: Vec::new(),
+            remote_scripts: false,
+            translates_addresses: false,
+            remote_exec: false,
+            spool: std::env::temp_dir(),
+            ui: None,
+        }
+    }
+}
+
+/// What the web UI knows of its agent.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UiOptions {
+    /// Name of the agent's node.
+    pub node: String,
+    /// Domain of the names in DNS.
+    pub domain: String,
+    /// Whether the agent is a server.
+    pub is_server: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::path::Path;
+
+    use lictor_core::acl::MAX_RULES_BYTES;
+    use lictor_core::config::{Exec, Limits, Local};
+
+    #[test]
+    fn page_of_limits_has_those_of_the_code() {
+        let size = |bytes: usize| match bytes.trailing_zeros() {
+            30.. => format!("{} GiB", bytes >> 30),
+            20.. => format!("{} MiB", bytes >> 20),
+            10.. => format!("{} KiB", bytes >> 10),
+            _ => format!("{bytes} bytes"),
+        };
+        let count = |number: usize| format!("{},{:03}", number / 1000, number % 1000);
+        let (limits, local, exec, http) =
+            (Limits::default(), Local::default(), Exec::default(), crate::options::Options::default());
+        let rows = [
+            ("value of a key", size(limits.value_bytes)),
+            ("key", size(limits.key_bytes)),
+            ("transaction", format!("{} operations; {} of keys and values", limits.txn_ops, size(limits.txn_bytes))),
+            ("rules of a token", size(MAX_RULES_BYTES)),
+            ("snapshot to restore", format!("{} GiB", http.snapshot_bytes >> 30)),
+            ("calls in progress on one agent", count(limits.open_calls)),
+            ("blocking queries on one agent", count(limits.blocked_queries)),
+            ("writes that a leader has not committed yet", size(limits.uncommitted_bytes)),
+            ("services of one agent; checks of one agent", format!("{} each", count(local.services))),
+            ("checks that one agent runs at the same time", local.probes.to_string()),
+            ("TTL of a session", format!("from {} s", limits.session_ttl_min.as_secs())),
+            ("a call without a leader", format!("{} s", limits.leader_wait.as_secs())),
+            ("pause while a client sends a body", format!("{} s", http.body_stall.as_secs())),
+            ("commands that one agent runs at the same time", exec.jobs.to_string()),
+            ("output of one command", format!("{} MiB", exec.output_bytes >> 20)),
+        ];
+        let page =
+            fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/limits.md")).unwrap();
+        for (what, limit) in rows {
+            let row = page.lines().find(|line| line.starts_with(&format!("| {what} | ")));
+            assert!(row.is_some_and(|row| row.contains(&format!("| {limit}"))), "{what}: {limit}, not {row:?}");
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! Reads request bodies within a size limit and a timeout.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::StreamExt as _;
+use futures_util::stream::FusedStream;
+use lictor_core::api::Error;
+use tokio::time::timeout;
+use warp::http::StatusCode;
+use warp::http::header::{CONNECTION, HeaderValue};
+
+use crate::memory::Share;
+use crate::response::{self, HttpResponse, Refusal};
+
+/// Multiple of the limit up to which a body that is too large is read and discarded. A client that is still sending
+/// when the connection closes may never see why it was refused.
+const DISCARD_FACTOR: u64 = 32;
+
+/// Limits of what is read and discarded after a response is there.
+const UNREAD_BYTES: usize = 256 << 10;
+const UNREAD_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Sizes of the blocks that keep the pieces of a body: each as large as all before, within these bounds.
+const SMALLEST_BLOCK: usize = 4 << 10;
+const LARGEST_BLOCK: usize = 64 << 10;
+
+/// Body that arrives piece by piece.
+pub(crate) type Body<'b> = Pin<&'b mut (dyn FusedStream<Item = Result<Bytes, warp::Error>> + Send + 'b)>;
+
+/// Limits for reading a body.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    /// Largest body in bytes.
+    pub(crate) bytes: usize,
+    /// Timeout for the next piece.
+    pub(crate) stall: Duration,
+}
+
+/// Headers of a request that describe its body.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Announced {
+    /// `Content-Length`.
+    pub(crate) length: Option<u64>,
+    /// Whether the client sent `Expect: 100-continue` and waits for that status before it sends the body.
+    pub(crate) expects_continue: bool,
+}
+
+/// Reads a whole body of at most `limits.bytes`. After an error, no part of the body may be used.
+pub(crate) async fn read(
+    mut body: Body<'_>,
+    announced: Announced,
+    limits: Limits,
+    memory: &Share,
+) -> Result<Bytes, HttpResponse> {
+    let limit = limits.bytes as u64;
+    let too_large = || response::failed(&Error::ValueTooLarge { limit: limits.bytes });
+    if announced.length == Some(0) {
+        return Ok(Bytes::new());
+    }
+    if announced
+        .length
+        .is_some_and(|length| length > limit && (announced.expects_continue || length > limit * DISCARD_FACTOR))
+    {
+        return Err(too_large());
+    }
+    let mut arrived = Arrived::default();
+    let mut total = 0;
+    loop {
+        let Ok(next) = timeout(limits.stall, body.next()).await else { return Err(stalled().into_response()) };
+        let piece = match next {
+            None => break,
+            Some(Err(error)) => return Err(broken(&error).into_response()),
+            Some(Ok(piece)) => piece,
+        };
+        total += piece.len() as u64;
+        if total > limit * DISCARD_FACTOR {
+            return Err(too_large());
+        }
+        if total > limit {
+            arrived = Arrived::default();
+        } else {
+            arrived.add(piece, memory).await?;
+        }
+    }
+    if total > limit { Err(too_large()) } else { Ok(arrived.joined()) }
+}
+
+/// Body as far as it has arrived. It grows with what comes, whatever was announced, and has no room to spare.
+#[derive(Default)]
+struct Arrived {
+    /// Most bodies come in one piece, which is kept as it is.
+    only: Bytes,
+    blocks: Vec<BytesMut>,
+}
+
+impl Arrived {
+    /// Adds a piece when there is memory for it.
+    async fn add(&mut self, piece: Bytes, memory: &Share) -> Result<(), HttpResponse> {
+        if self.blocks.is_empty() {
+            if self.only.is_empty() {
+                self.only = piece;
+                return Ok(());
+            }
+            // It may hold on to more than itself: the buffer of its connection.
+            let first = std::mem::take(&mut self.only);
+            self.copy(first, memory).await?;
+        }
+        self.copy(piece, memory).await
+    }
+
+    async fn copy(&mut self, mut piece: Bytes, memory: &Share) -> Result<(), HttpResponse> {
+        while !piece.is_empty() {
+            let room = self.blocks.last().map_or(0, |block| block.capacity() - block.len());
+            if room == 0 {
+                let held: usize = self.blocks.iter().map(BytesMut::capacity).sum();
+                let size = held.max(piece.len()).clamp(SMALLEST_BLOCK, LARGEST_BLOCK);
+                memory.grow(held + size).await?;
+                self.blocks.push(BytesMut::with_capacity(size));
+            } else if let Some(block) = self.blocks.last_mut() {
+                block.extend_from_slice(&piece.split_to(room.min(piece.len())));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the whole body.
+    fn joined(mut self) -> Bytes {
+        match &mut self.blocks[..] {
+            [] => self.only,
+            [block] => std::mem::take(block).freeze(),
+            blocks => {
+                let mut all = BytesMut::with_capacity(blocks.iter().map(BytesMut::len).sum());
+                // Each block goes once it is copied.
+                blocks.iter_mut().for_each(|block| all.extend_from_slice(&std::mem::take(block)));
+                all.freeze()
+            }
+        }
+    }
+}
+
+/// Reads what the handler of a request has left of its body, so that the connection can be used again. If that is too
+/// much, the response says that the connection closes: its client would else find out by losing the next request.
+pub(crate) async fn finish(mut body: Body<'_>, announced: Announced, mut response: HttpResponse) -> HttpResponse {
+    let is_done = body.is_terminated();
+    let mut left = UNREAD_BYTES;
+    let drain = async {
+        while let Some(Ok(piece)) = body.next().await {
+            match left.checked_sub(piece.len()) {
+                Some(rest) => left = rest,
+                None => return false,
+            }
+        }
+        true
+    };
+    // Reading it would ask the client for a body that nobody wants.
+    let is_unwanted = announced.expects_continue && announced.length != Some(0);
+    let is_read = is_done || !is_unwanted && timeout(UNREAD_TIMEOUT, drain).await.unwrap_or(false);
+    if !is_read {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    response
+}
+
+pub(crate) fn stalled() -> Refusal {
+    Refusal::new(StatusCode::REQUEST_TIMEOUT, "the request body stopped coming: nothing was changed")
+}
+
+pub(crate) fn broken(error: &warp::Error) -> Refusal {
+    // The cause says what was wrong; the outermost error only that there was one.
+    let mut cause: &dyn std::error::Error = error;
+    while let Some(deeper) = cause.source() {
+        cause = deeper;
+    }
+    let text = format!("the request body was cut short or badly encoded ({cause}): nothing was changed");
+    Refusal::new(StatusCode::BAD_REQUEST, text)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::stream;
+
+    use super::*;
+    use crate::memory::Memory;
+
+    const LIMITS: Limits = Limits { bytes: 8, stall: Duration::from_secs(5) };
+
+    async fn read_pieces(pieces: &[&'static str], announced: Announced) -> Result<Bytes, u16> {
+        let body = stream::iter(pieces.iter().map(|piece| Ok(Bytes::from_static(piece.as_bytes()))));
+        read(pin!(body.fuse()), announced, LIMITS, &Memory::new().share())
+            .await
+            .map_err(|response| response.status().as_u16())
+    }
+
+    #[tokio::test]
+    async fn pieces_are_put_together_up_to_the_limit() {
+        let unknown = Announced::default();
+        assert_eq!(read_pieces(&[], unknown).await.unwrap(), "");
+        assert_eq!(read_pieces(&["abc"], unknown).await.unwrap(), "abc");
+        assert_eq!(read_pieces(&["abc", "", "de", "fgh"], unknown).await.unwrap(), "abcdefgh");
+        assert_eq!(read_pieces(&["abcdefgh", "i"], unknown).await, Err(413));
+        assert_eq!(read_pieces(&["abcdefghi"], unknown).await, Err(413));
+        assert_eq!(read_pieces(&["abcdefgh"; 40], unknown).await, Err(413));
+    }
+
+    #[tokio::test]
+    async fn too_large_content_length_is_refused_at_once() {
+        let never = || stream::pending::<Result<Bytes, warp::Error>>();
+        for announced in [
+            Announced { length: Some(9), expects_continue: true },
+            Announced { length: Some(8 * DISCARD_FACTOR + 1), expects_continue: false },
+        ] {
+            assert_eq!(
+                read(pin!(never().fuse()), announced, LIMITS, &Memory::new().share())
+                    .await
+                    .unwrap_err()
+                    .status()
+                    .as_u16(),
+                413
+            );
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unread_body_is_drained_or_closes_the_connection() {
+        let closes = async |pieces: usize, stalls: bool, announced: Announced| {
+            let sent = stream::iter((0..pieces).map(|_| Ok::<_, warp::Error>(Bytes::from(vec![0; 64 << 10]))));
+            let body =
+                sent.chain(if stalls { stream::pending().left_stream() } else { stream::empty().right_stream() });
+            let response = finish(pin!(body.fuse()), announced, response::empty()).await;
+            response.headers().contains_key("connection")
+        };
+        let unknown = Announced::default();
+        assert!(!closes(0, false, unknown).await && !closes(4, false, unknown).await);
+        assert!(closes(5, false, unknown).await && closes(1, true, unknown).await);
+        assert!(closes(1, false, Announced { length: Some(9), expects_continue: true }).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_body_times_out() {
+        let body = stream::iter([Ok(Bytes::from_static(b"a"))]).chain(stream::pending());
+        let announced = Announced { length: Some(2), expects_continue: false };
+        let response = read(pin!(body.fuse()), announced, LIMITS, &Memory::new().share()).await.unwrap_err();
+        assert_eq!(response.status(), StatusCode::REQUEST_TIMEOUT);
+    }
+}

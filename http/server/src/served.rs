@@ -1,0 +1,137 @@
+//! The types through which the process counts requests and supplies metrics.
+
+use std::time::{Duration, Instant};
+
+use lictor_api::{Route, routes};
+use lictor_core::api::Error;
+use lictor_core::error::CommitFailure;
+use warp::http::{Method, StatusCode};
+
+use crate::response::{HttpResponse, Reason};
+
+/// Format of metrics that a client asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MetricsFormat {
+    /// JSON, as Consul's.
+    Json,
+    /// The text format of Prometheus.
+    Prometheus,
+}
+
+/// Metrics for a client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MetricsBody {
+    /// In [`MetricsFormat::Json`].
+    Json(serde_json::Value),
+    /// In [`MetricsFormat::Prometheus`].
+    Prometheus(String),
+    /// None, as the format is switched off. The text says how to switch it on.
+    Disabled(&'static str),
+}
+
+/// Request that has its response. Nothing in it is a client's own text, so that there is a limit to what is counted.
+#[derive(Clone, Copy, Debug)]
+pub struct Served {
+    /// Number of the endpoint, below [`Served::endpoints`]. Requests with one number have one method and path.
+    pub endpoint: usize,
+    /// Method; `other` for one that the API does not use.
+    pub method: &'static str,
+    /// Path of the route below `/v1/`, without a name at its end; `None` if no route takes the request.
+    pub path: Option<&'static str>,
+    /// Status code of the response.
+    pub status: u16,
+    /// Reason why the request was refused, if it is one of [`Served::REFUSALS`].
+    pub refusal: Option<&'static str>,
+    /// Time from the request's head to the response's.
+    pub duration: Duration,
+    /// End of that time.
+    pub end: Instant,
+}
+
+impl Served {
+    /// Reasons of refusals.
+    pub const REFUSALS: [&str; 7] =
+        ["denied", "unknown_token", "too_large", "overloaded", "no_leader", "disk_full", "not_upgraded"];
+
+    const METHODS: [&str; 5] = ["GET", "PUT", "POST", "DELETE", "other"];
+
+    /// Returns the number of endpoints: each method on each route, and on none.
+    #[must_use]
+    pub fn endpoints() -> usize {
+        (1 + routes::all().count()) * Self::METHODS.len()
+    }
+
+    pub(crate) fn new(method: &Method, route: Option<&'static Route>, response: &HttpResponse, start: Instant) -> Self {
+        let (status, end) = (response.status(), Instant::now());
+        let method = match *method {
+            Method::GET => 0,
+            Method::PUT => 1,
+            Method::POST => 2,
+            Method::DELETE => 3,
+            _ => 4,
+        };
+        let route = route.filter(|_| status != StatusCode::METHOD_NOT_ALLOWED);
+        Self {
+            endpoint: route.map_or(0, |route| 1 + routes::number_of(route)) * Self::METHODS.len() + method,
+            method: Self::METHODS[method],
+            path: route.map(Route::path),
+            status: status.as_u16(),
+            refusal: if status.is_success() { None } else { refusal(response) },
+            duration: end - start,
+            end,
+        }
+    }
+}
+
+/// Returns the reason of a refusal. The health of a service has the same status codes, and is none.
+fn refusal(response: &HttpResponse) -> Option<&'static str> {
+    let reason = response.extensions().get::<Reason>().map(|reason| &reason.0);
+    Some(match (reason, response.status().as_u16()) {
+        (Some(Error::UnknownToken), _) => "unknown_token",
+        (Some(Error::NoLeader | Error::NoServers), _) => "no_leader",
+        (Some(Error::DiskFull | Error::CannotCommit { cause: CommitFailure::NoSpace(_), .. }), _) => "disk_full",
+        (Some(Error::NotYet { .. }), _) => "not_upgraded",
+        (Some(Error::ShuttingDown), _) => return None,
+        (_, 403) => "denied",
+        (_, 413 | 414) => "too_large",
+        (_, 429 | 503) if response.headers().contains_key(warp::http::header::RETRY_AFTER) => "overloaded",
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use lictor_core::error::Busy;
+
+    use super::*;
+    use crate::{memory, response};
+
+    #[test]
+    fn each_method_on_each_route_is_an_endpoint_of_its_own() {
+        let routes = routes::all().map(Some).chain([None]);
+        let methods = [Method::GET, Method::PUT, Method::POST, Method::DELETE, Method::PATCH, Method::TRACE];
+        let endpoint = |route, method| Served::new(method, route, &response::empty(), Instant::now()).endpoint;
+        let all: BTreeSet<_> =
+            routes.flat_map(|route| methods.iter().map(move |method| endpoint(route, method))).collect();
+        assert_eq!(all, (0..Served::endpoints()).collect());
+    }
+
+    #[test]
+    fn refusals_are_told_from_other_failures() {
+        let errors = [
+            Error::PermissionDenied,
+            Error::UnknownToken,
+            Error::KeyTooLarge { limit: 1 },
+            Error::Busy { what: Busy::OpenCalls, limit: 1 },
+            Error::NoLeader,
+            Error::DiskFull,
+            Error::NotYet { behind: Vec::new() },
+        ];
+        assert_eq!(errors.map(|error| refusal(&response::failed(&error))), Served::REFUSALS.map(Some));
+        assert_eq!(refusal(&memory::busy()), Some("overloaded"));
+        assert_eq!(refusal(&response::failed(&Error::NoSuchQuery)), None);
+        assert_eq!(refusal(&response::plain(StatusCode::TOO_MANY_REQUESTS, "warning")), None);
+    }
+}

@@ -1,0 +1,222 @@
+//! Connections: an accept loop in front of warp that adds a limit on connections, a timeout for headers and a graceful
+//! shutdown.
+
+use std::convert::Infallible;
+use std::future::Future;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::{Service as _, service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use lictor_core::api::{Call, Reply};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio_util::either::Either;
+use tracing::{debug, warn};
+use warp::http::Request;
+
+use crate::backend::{self, Backend};
+use crate::client::{Attended, Client};
+use crate::connection_limit::{Connections, Refusals, Room};
+use crate::handler;
+use crate::hooks::Hooks;
+use crate::listener::{Accepted, Handshake, Listener};
+use crate::options::Options;
+
+/// Pause after a failed accept, which most likely ran out of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// Most header fields of a request. The parser fills a table of this length for each one, which costs time.
+const MAX_HEADERS: usize = 1024;
+
+/// Running HTTP server. Dropping it closes all connections at once; see [`shutdown`](Self::shutdown).
+#[derive(Debug)]
+pub struct Server {
+    stop: watch::Sender<bool>,
+    refused: Arc<AtomicU64>,
+    connections: Connections,
+    listeners: JoinSet<JoinSet<()>>,
+}
+
+impl Server {
+    /// Serves HTTP on all `listeners`. `call` answers each call; its future is dropped if the client disconnects.
+    /// `hooks` serve the requests to the process. Must be called within a tokio runtime.
+    pub fn start<F, Fut>(listeners: Vec<impl Into<Listener>>, options: &Options, hooks: Hooks, call: F) -> Self
+    where
+        F: Fn(Call) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Reply> + Send + 'static,
+    {
+        let listeners = listeners.into_iter().map(Into::into).collect();
+        Self::serve(listeners, options, hooks, backend::backend(call))
+    }
+
+    fn serve(listeners: Vec<Listener>, options: &Options, hooks: Hooks, call: Backend) -> Self {
+        let refused = Arc::<AtomicU64>::default();
+        let service = handler::service(call, options, hooks, Arc::clone(&refused));
+        let mut builder = http1::Builder::new();
+        builder
+            .timer(TokioTimer::new())
+            .header_read_timeout(options.header_timeout)
+            .max_headers(MAX_HEADERS)
+            // Header names as Consul writes them; people search for them with tools that mind the case.
+            .title_case_headers(true);
+        let builder = Arc::new(builder);
+        let stall = options.body_stall;
+        let room = Room::new(options);
+        let stop = watch::Sender::new(false);
+        let mut running = JoinSet::new();
+        for listener in listeners {
+            let (service, builder) = (service.clone(), Arc::clone(&builder));
+            let connection = move |stream: Accepted, client: Arc<Client>, stop| {
+                let stream = Attended::new(stream, Arc::clone(&client), stall);
+                let service = service.clone();
+                let service = service_fn(move |mut request: Request<Incoming>| {
+                    let served = client.served();
+                    request.extensions_mut().insert(Arc::clone(&client));
+                    let response = service.call(request);
+                    async move { Ok::<_, Infallible>(response.await?.map(|body| served.until_the_end_of(body))) }
+                });
+                let serving = builder.serve_connection(TokioIo::new(stream), service);
+                async move {
+                    let mut serving = pin!(serving);
+                    let ended = tokio::select! {
+                        biased;
+                        ended = serving.as_mut() => Some(ended),
+                        () = stop_requested(stop) => None,
+                    };
+                    let ended = match ended {
+                        Some(ended) => ended,
+                        None => {
+                            serving.as_mut().graceful_shutdown();
+                            serving.await
+                        }
+                    };
+                    if let Err(error) = ended {
+                        debug!(target: lictor_core::log_text::RATE_LIMITED, "http: connection ended: {error}");
+                    }
+                }
+            };
+            running.spawn(accept(listener, room.clone(), stop.subscribe(), connection));
+        }
+        Self { stop, refused, connections: Connections(room), listeners: running }
+    }
+
+    /// Returns how many requests were refused since the start, for want of rights or because of the page that they came from.
+    #[must_use]
+    pub fn refused(&self) -> u64 {
+        self.refused.load(Ordering::Relaxed)
+    }
+
+    /// Returns the counts of its connections.
+    #[must_use]
+    pub fn connections(&self) -> Connections {
+        self.connections.clone()
+    }
+
+    /// Stops accepting connections, waits at most `grace` for requests in progress, then closes the remaining ones,
+    /// which are mostly blocking queries.
+    pub async fn shutdown(mut self, grace: Duration) {
+        self.stop.send_replace(true);
+        let finish = async {
+            while let Some(Ok(mut connections)) = self.listeners.join_next().await {
+                while connections.join_next().await.is_some() {}
+            }
+        };
+        // Out of time, the future is dropped with the connections it was waiting for.
+        let _ = tokio::time::timeout(grace, finish).await;
+    }
+}
+
+/// Accepts connections until the server stops. Returns those that are still open.
+async fn accept<C, Fut>(listener: Listener, room: Room, stop: watch::Receiver<bool>, connection: C) -> JoinSet<()>
+where
+    C: Fn(Accepted, Arc<Client>, watch::Receiver<bool>) -> Fut + Clone + Send + 'static,
+    Fut: Future<Output = ()> + Send + 'static,
+{
+    let mut open = JoinSet::new();
+    let mut refusals = Refusals::default();
+    let mut stopped = pin!(stop_requested(stop.clone()));
+    loop {
+        let next = async {
+            if !listener.is_within_process() {
+                room.wait().await;
+            }
+            listener.accept().await
+        };
+        let accepted = tokio::select! {
+            biased;
+            () = &mut stopped => return open,
+            accepted = next => accepted,
+            never = refusals.report() => match never {},
+        };
+        while open.try_join_next().is_some() {}
+        match accepted {
+            Ok((stream, client)) => {
+                let handshake = listener.handshake.clone();
+                // The agent's own connections take no descriptors, and nobody else's place.
+                let place = match listener.is_within_process() {
+                    true => None,
+                    false => match room.enter(client.ip) {
+                        Ok(place) => Some(place),
+                        Err(why) => {
+                            refusals.note(&client, why);
+                            if let Some(refusing) = room.refuse(stream, handshake, why) {
+                                open.spawn(refusing);
+                            }
+                            continue;
+                        }
+                    },
+                };
+                let (stop, connection) = (stop.clone(), connection.clone());
+                open.spawn(async move {
+                    let stream = match handshake {
+                        None => Some(stream),
+                        Some(handshake) => secure(&handshake, stream, &client, stop.clone()).await,
+                    };
+                    if let Some(stream) = stream {
+                        let serving = connection(stream, Arc::new(client), stop);
+                        serving.await;
+                    }
+                    drop(place);
+                });
+            }
+            Err(error) => {
+                warn!("http: cannot accept connections: {error}");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// Performs a listener's handshake. Returns `None` if the client is refused or the server stops.
+async fn secure(
+    handshake: &Handshake,
+    stream: Accepted,
+    from: &Client,
+    stop: watch::Receiver<bool>,
+) -> Option<Accepted> {
+    let stream = match stream {
+        Either::Left(stream) => Box::new(stream),
+        Either::Right(stream) => stream,
+    };
+    tokio::select! {
+        biased;
+        secured = handshake(stream) => match secured {
+            Ok(stream) => stream.map(Either::Right),
+            Err(why) => {
+                warn!(target: lictor_core::log_text::RATE_LIMITED, "http: refused a client from {from}: {why}");
+                None
+            }
+        },
+        () = stop_requested(stop) => None,
+    }
+}
+
+/// Waits until the server is to stop or has been dropped.
+async fn stop_requested(mut stop: watch::Receiver<bool>) {
+    let _ = stop.wait_for(|stop| *stop).await;
+}

@@ -1,0 +1,183 @@
+//! The time of day at which the log reached an index.
+//!
+//! The store knows no time: a check, a key and a session have only the index of their last change. So the UI asks for the newest
+//! index each second, and remembers when it first saw each. It forgets in proportion to age, so that a year takes a few thousand
+//! samples.
+
+use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+use lictor_core::api::{Call, ReadOptions, Request, Response, health, session, txn};
+use lictor_core::id::Index;
+use tokio::time::sleep;
+use uuid::Uuid;
+
+use crate::backend::Backend;
+
+/// Time between two samples.
+const PERIOD: Duration = Duration::from_secs(1);
+
+/// Longest time without a sample after which the next one still tells when its index was reached.
+const LONGEST_GAP: Duration = Duration::from_secs(5);
+
+/// Number of samples at which they are thinned out.
+const MAX_SAMPLES: usize = 8192;
+
+/// Samples that are kept are apart by their age divided by this.
+const PRECISION: u32 = 256;
+
+/// Time at which something happened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Moment {
+    At(SystemTime),
+    /// Nobody was looking: it had happened by this time.
+    Before(SystemTime),
+}
+
+impl Moment {
+    pub(super) const fn time(self) -> SystemTime {
+        let (Self::At(time) | Self::Before(time)) = self;
+        time
+    }
+}
+
+/// Times of the indexes of the agent's own datacenter.
+pub(super) struct Clock {
+    started: Once,
+    samples: Mutex<Samples>,
+}
+
+#[derive(Default)]
+struct Samples {
+    /// Indexes in ascending order, each with the time of those since the one before.
+    list: Vec<(Index, Moment)>,
+    /// The leader's last answer, and when it came.
+    last_answer: Option<(Index, Instant)>,
+}
+
+impl Default for Clock {
+    fn default() -> Self {
+        Self { started: Once::new(), samples: Mutex::default() }
+    }
+}
+
+impl Clock {
+    /// Starts to take samples, unless it has. That ends when the clock is dropped.
+    pub(super) fn start(self: &Arc<Self>, call: &Backend) {
+        self.started.call_once(|| {
+            let (clock, call) = (Arc::downgrade(self), Arc::clone(call));
+            tokio::spawn(async move {
+                loop {
+                    let newest = newest_index(&call).await;
+                    match (clock.upgrade(), newest) {
+                        (None, _) => return,
+                        (Some(clock), Some(newest)) => clock.samples().handle_answer(newest, SystemTime::now()),
+                        (Some(_), None) => {}
+                    }
+                    sleep(PERIOD).await;
+                }
+            });
+        });
+    }
+
+    /// Returns the time of an index that has been reached.
+    pub(super) fn time_of(&self, index: Index) -> Moment {
+        self.samples().time_of(index, SystemTime::now())
+    }
+
+    fn samples(&self) -> MutexGuard<'_, Samples> {
+        self.samples.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Samples {
+    fn handle_answer(&mut self, newest: Index, now: SystemTime) {
+        if self.last_answer.is_some_and(|(before, _)| newest < before) {
+            // The servers have started again from nothing.
+            *self = Self::default();
+        }
+        self.time_of(newest, now);
+        self.last_answer = Some((newest, Instant::now()));
+    }
+
+    /// Returns the time of an index. One that is newer than all samples becomes a sample.
+    fn time_of(&mut self, index: Index, now: SystemTime) -> Moment {
+        if let Some((_, moment)) = self.list.get(self.list.partition_point(|(sampled, _)| *sampled < index)) {
+            return *moment;
+        }
+        if self.list.len() >= MAX_SAMPLES {
+            self.thin_out(now);
+        }
+        let was_looking = self.last_answer.is_some_and(|(_, time)| time.elapsed() <= LONGEST_GAP);
+        let moment = if was_looking { Moment::At(now) } else { Moment::Before(now) };
+        self.list.push((index, moment));
+        moment
+    }
+
+    /// Merges samples into the next one where that is close for their age.
+    fn thin_out(&mut self, now: SystemTime) {
+        let age = |moment: Moment| now.duration_since(moment.time()).unwrap_or_default();
+        self.list.reverse();
+        self.list.dedup_by(|(_, older), (_, kept)| {
+            let is_close = age(*older).saturating_sub(age(*kept)) <= age(*older) / PRECISION;
+            if is_close && matches!(older, Moment::Before(_)) {
+                *kept = Moment::Before(kept.time());
+            }
+            is_close
+        });
+        self.list.reverse();
+    }
+}
+
+/// Returns the index of the last change of keys, catalog and sessions. Reads that find nothing have it, and need no permission.
+async fn newest_index(call: &Backend) -> Option<Index> {
+    let read = ReadOptions::default;
+    let requests: [Request; 3] = [
+        txn::Request { ops: Vec::new(), read: read() }.into(),
+        health::Request::Node { name: String::new(), read: read() }.into(),
+        session::Request::Info { id: Uuid::nil().to_string(), read: read() }.into(),
+    ];
+    let mut newest = Index(0);
+    for request in requests {
+        let meta = match call(Call { token: Some(String::new()), ..Call::new(request) }).await.ok()? {
+            Response::Txn(outcome) => outcome.read?,
+            mut response => *response.meta_mut()?,
+        };
+        newest = newest.max(meta.index);
+    }
+    Some(newest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_secs(seconds)
+    }
+
+    #[test]
+    fn index_has_the_time_of_the_first_sample_with_it() {
+        let mut samples = Samples::default();
+        for (index, time) in [(10, 100), (10, 101), (15, 102)] {
+            samples.handle_answer(Index(index), at(time));
+        }
+        let times = [3, 10, 11, 15, 16].map(|index| samples.time_of(Index(index), at(103)));
+        let (before, then) = (Moment::Before(at(100)), Moment::At(at(102)));
+        assert_eq!(times, [before, before, then, then, Moment::At(at(103))]);
+        samples.handle_answer(Index(2), at(104));
+        assert_eq!(samples.time_of(Index(1), at(105)), Moment::Before(at(104)), "the cluster is another one");
+    }
+
+    #[test]
+    fn old_samples_are_few_and_close_for_their_age() {
+        const END: u64 = 300_000;
+        let mut samples = Samples::default();
+        (1..=END).for_each(|second| samples.handle_answer(Index(second), at(second)));
+        assert!(samples.list.len() <= MAX_SAMPLES);
+        for second in (1..=END).step_by(997) {
+            let late = samples.time_of(Index(second), at(END)).time().duration_since(at(second)).unwrap();
+            assert!(late.as_secs() <= (END - second) / 50, "{late:?} at {second}");
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! What surrounds each page. The script replaces the parts `#bar`, `#banner`, `#flash` and `#main` by those of an answer.
+
+use lictor_core::api::kv::Key;
+use maud::{DOCTYPE, Markup, html};
+use warp::http::StatusCode;
+
+use super::Ui;
+use super::live::Cursor;
+use super::place::{Page, Place, Records};
+use super::reader::{Failure, Visitor};
+use super::render::Rendered;
+use super::send::{ICON, SCRIPT, STYLE, VERSION};
+use super::widgets::{ROWS, clip};
+use lictor_api::params::Params;
+
+/// Message on the result of a form.
+pub(super) struct Flash {
+    pub(super) text: String,
+    /// Status of the response, if the form has failed.
+    pub(super) failure: Option<StatusCode>,
+}
+
+impl Flash {
+    /// Returns the message that `?done=` stands for.
+    pub(super) fn of(params: &Params<'_>) -> Option<Self> {
+        let text = match params.first("done")? {
+            b"saved" => "The key is saved.",
+            b"deleted" => "The key is deleted.",
+            b"ended" => "The session has ended.",
+            _ => return None,
+        };
+        Some(Self { text: text.to_owned(), failure: None })
+    }
+}
+
+/// Returns a whole page.
+pub(super) fn document(ui: &Ui, page: &Rendered, banner: &Markup, flash: Option<&Flash>, cursor: Cursor) -> Markup {
+    let head = html! {
+        meta charset="utf-8";
+        meta name="viewport" content="width=device-width, initial-scale=1";
+        (title(page))
+        link rel="icon" href=(ICON.url());
+        link rel="stylesheet" href=(STYLE.url());
+        // Not deferred: it hides what was made without the tab's token before that is painted.
+        script src=(SCRIPT.url()) {}
+    };
+    let body = html! {
+        header {
+            a.skip href="#main" { "Skip to the content" }
+            div #bar { (page.bar) }
+            div #banner role="status" { (banner) }
+            div #connection role="alert" {}
+        }
+        div #flash role="status" {
+            @if let Some(flash) = flash {
+                p.notice.(if flash.failure.is_some() { "bad" } else { "good" }) { (flash.text) }
+            }
+        }
+        main #main tabindex="-1" { (page.content.body) }
+        footer {
+            // The frame is the same for every token, and not every token may read the node.
+            @if !ui.has_access_control { "Agent " (ui.options.node) " · " }
+            span.scripted { "this page updates by itself" }
+            noscript { "without its script, this page does not update, and has no token" }
+        }
+        @if ui.has_access_control { (sign_in()) }
+    };
+    html_of(&head, &body, cursor)
+}
+
+/// Returns the answer that gives a waiting tab another banner.
+pub(super) fn banner_update(banner: &Markup, cursor: Cursor) -> Markup {
+    html_of(&html! {}, &html! { div #banner role="status" { (banner) } }, cursor)
+}
+
+/// Returns the answer that gives it another page.
+pub(super) fn page_update(page: &Rendered, cursor: Cursor) -> Markup {
+    html_of(&title(page), &html! { div #bar { (page.bar) } main #main tabindex="-1" { (page.content.body) } }, cursor)
+}
+
+fn html_of(head: &Markup, body: &Markup, cursor: Cursor) -> Markup {
+    html! {
+        (DOCTYPE)
+        html lang="en" data-version=(*VERSION) data-cursor=(cursor.to_string()) { head { (head) } body { (body) } }
+    }
+}
+
+fn title(page: &Rendered) -> Markup {
+    html! { title { (page.content.title) " – Lictor" } }
+}
+
+/// Returns the bar with the datacenters, the sections, the search, and the name of the `token`.
+pub(super) fn bar(visitor: Visitor<'_>, token: &Result<Option<String>, Failure>, datacenters: &[String]) -> Markup {
+    let place = visitor.place;
+    let section = section_of(&place.page);
+    let access = ("Access", Page::Access(Records::Tokens, None));
+    let sections = [
+        ("Services", Page::Services(None)),
+        ("Nodes", Page::Nodes(None)),
+        ("Keys", Page::Folder(Key::new())),
+        ("Locks", Page::Locks(None)),
+        ("Servers", Page::Servers),
+    ];
+    let sections = sections.into_iter().chain(visitor.ui.has_access_control.then_some(access));
+    // A stable order: the API's follows the round trips of the moment.
+    let mut others: Vec<_> = datacenters.iter().filter(|name| **name != place.datacenter).take(ROWS).collect();
+    others.sort();
+    html! {
+        a.brand href=(place.to(Page::Services(None))) { "Lictor" }
+        @if others.is_empty() {
+            span.datacenter { (place.datacenter) }
+        } @else {
+            details.datacenter.menu {
+                summary { span.unseen { "Datacenter " } (place.datacenter) }
+                ul { @for name in others { li { a href=(Place::new(name, section.clone())) { (name) } } } }
+            }
+        }
+        nav aria-label="Sections" {
+            @for (name, page) in sections {
+                a aria-current=[(page == section).then_some("page")] href=(place.to(page)) { (name) }
+            }
+        }
+        form #find role="search" aria-label="Everything" action=(place.to(Page::Find)) {
+            input type="search" name="q" value=[(place.page == Page::Find).then_some(&place.search)] autocomplete="off"
+                placeholder="Find a service, node or key" aria-label="Find a service, node or key" aria-keyshortcuts="/";
+        }
+        @if visitor.ui.has_access_control {
+            button.scripted #token type="button" data-refused[*token == Err(Failure::UnknownToken)] {
+                @match token {
+                    Ok(None) => "Sign in",
+                    Ok(Some(name)) => { span.soft { "Token " } (clip(name, 32)) },
+                    Err(Failure::UnknownToken) => "Token refused",
+                    Err(_) => "Token",
+                }
+            }
+        }
+    }
+}
+
+/// Returns the first page of a page's section.
+fn section_of(page: &Page) -> Page {
+    match page {
+        Page::Services(_) => Page::Services(None),
+        Page::Nodes(_) => Page::Nodes(None),
+        Page::Folder(_) | Page::Key(_) => Page::Folder(Key::new()),
+        Page::Locks(_) => Page::Locks(None),
+        Page::Access(..) => Page::Access(Records::Tokens, None),
+        Page::Servers | Page::Find | Page::Unknown => page.clone(),
+    }
+}
+
+/// Returns the dialog that takes a token. Its field has no name, so that no browser can send it as a form.
+fn sign_in() -> Markup {
+    html! {
+        dialog #sign-in aria-labelledby="sign-in-title" {
+            form method="dialog" {
+                h2 #sign-in-title { "Sign in" }
+                label for="secret" { "Secret of your token" }
+                input #secret type="password" required pattern=r"\s*[!-~]+\s*" autocomplete="off";
+                p.soft { "It stays in this tab, until you sign out or close the tab." }
+                div #refusal role="alert" {}
+                div.buttons {
+                    button.primary { "Sign in" }
+                    button #cancel type="button" { "Cancel" }
+                    button #sign-out type="button" { "Sign out" }
+                }
+            }
+        }
+    }
+}

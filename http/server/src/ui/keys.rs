@@ -1,0 +1,147 @@
+//! Keys: a folder, beside one of its keys or the form for a new one.
+
+use lictor_core::api::kv::{Entry, Key};
+use maud::{Markup, html};
+
+use super::editor::{self, Draft};
+use super::locks;
+use super::place::{Page, Place};
+use super::reader::{Failure, Reader};
+use super::widgets::{
+    Content, Paged, Row, Search, confirmed, count, fact, link, list, moment, nothing, search_field, unread,
+};
+use lictor_api::text;
+
+/// Most folders that the path above a list names.
+const CRUMBS: usize = 16;
+
+/// Returns a folder beside the form for a new key in it.
+pub(super) async fn folder(reader: &Reader<'_>, prefix: &Key, draft: Option<&Draft>) -> Content {
+    let listing = listing(reader, prefix, None).await;
+    let mut content = Content::new("New key", &editor::for_new_key(reader.place, prefix, draft));
+    content.title = if prefix.is_empty() { "Keys".to_owned() } else { text(prefix) };
+    content.status = draft.map_or(content.status, Draft::status);
+    content.beside("keys", &listing, draft.is_some())
+}
+
+/// Returns a key beside its folder.
+pub(super) async fn key(reader: &Reader<'_>, key: &Key, draft: Option<&Draft>) -> Content {
+    let folder = folder_of(key);
+    let (listing, entry) = tokio::join!(listing(reader, &folder, Some(key)), reader.entry(key));
+    let place = reader.place;
+    let mut content = match (&entry, draft) {
+        (Err(failure), None) => Content::failed(failure),
+        (Err(_), Some(draft)) => Content::new(&text(key), &editor::for_draft(place, draft)),
+        (Ok(None), _) => {
+            let body = html! {
+                p.lead { "This key does not exist, or your token may not read it." }
+                (editor::for_key(place, None, draft))
+            };
+            Content::new(&text(key), &body)
+        }
+        (Ok(Some(entry)), _) => {
+            let fields = html! {
+                input type="hidden" name="do" value="delete";
+                input type="hidden" name="index" value=(entry.modify_index.0);
+            };
+            let body = html! {
+                (facts(reader, entry).await)
+                (editor::for_key(place, Some(entry), draft))
+                (confirmed(place, "Delete this key", "There is no way to undo it.", &fields))
+            };
+            Content::new(&text(key), &body)
+        }
+    };
+    content.status = draft.map_or(content.status, Draft::status);
+    content.body = html! { p.up { (link(&place.to(Page::Folder(folder)), "Back to the folder")) } (content.body) };
+    content.beside("keys", &listing, true)
+}
+
+/// Returns the folder with this name, if it has keys and no key has the name.
+pub(super) async fn as_folder(reader: &Reader<'_>, name: &Key) -> Option<Key> {
+    let folder = Key::from([name, &b"/"[..]].concat());
+    let is_folder = reader.entry(name).await.ok()?.is_none() && !reader.keys(&folder, "/").await.ok()?.is_empty();
+    is_folder.then_some(folder)
+}
+
+/// Returns the folder that a key is listed in. A key that ends with a slash is listed in the folder of its name.
+pub(super) fn folder_of(key: &Key) -> Key {
+    key.slice(..key.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1))
+}
+
+/// Returns the keys below a prefix that the page's search finds in what follows the prefix.
+pub(super) async fn search(reader: &Reader<'_>, prefix: &Key) -> Result<Vec<Key>, Failure> {
+    let (search, start) = (Search::of(reader.place), prefix.len());
+    let is_found = move |key: &Key| search.matches(&String::from_utf8_lossy(key.get(start..).unwrap_or_default()));
+    reader.sift(reader.keys(prefix, "").await?, is_found).await
+}
+
+/// Returns one page of a folder, or of all keys below it that a search finds.
+async fn listing(reader: &Reader<'_>, prefix: &Key, opened: Option<&Key>) -> Markup {
+    let place = reader.place;
+    let is_search = !place.search.is_empty();
+    let keys = if is_search { search(reader, prefix).await } else { reader.keys(prefix, "/").await };
+    let keys = match keys {
+        Ok(keys) => keys,
+        Err(failure) => return html! { (crumbs(place, prefix)) (unread(&failure)) },
+    };
+    let row = |key: &Key| {
+        let name = if key == prefix {
+            "(the folder's own key)".to_owned()
+        } else {
+            text(key.get(prefix.len()..).unwrap_or(key))
+        };
+        let is_folder = !is_search && key != prefix && key.ends_with(b"/");
+        let to = match is_folder {
+            true => place.to(Page::Folder(key.clone())),
+            false if folder_of(key) == prefix => place.beside(Page::Key(key.clone())),
+            false => place.to(Page::Key(key.clone())),
+        };
+        let icon = html! { span.icon.(if is_folder { "folder" } else { "file" }) aria-hidden="true" {} };
+        Row { icon, is_current: opened == Some(key), ..Row::new(to, &name) }
+    };
+    let paged = Paged::list(place, &keys);
+    html! {
+        (search_field(place, "Search this folder and those below"))
+        (crumbs(place, prefix))
+        @if keys.is_empty() { (nothing(place, "keys")) }
+        (list(&paged.rows.iter().map(row).collect::<Vec<_>>()))
+        (paged.links)
+    }
+}
+
+/// Returns links to a folder and to those above it.
+fn crumbs(place: &Place, prefix: &Key) -> Markup {
+    let ends: Vec<_> =
+        prefix.iter().enumerate().filter(|(_, byte)| **byte == b'/').map(|(slash, _)| slash + 1).collect();
+    let ends = &ends[ends.len().saturating_sub(CRUMBS)..];
+    let starts = [0].into_iter().chain(ends.iter().copied());
+    html! {
+        nav.crumbs aria-label="Folders" {
+            (link(&place.to(Page::Folder(Key::new())), "All keys"))
+            @for (start, end) in starts.zip(ends) {
+                " " (link(&place.to(Page::Folder(prefix.slice(..*end))), &text(&prefix[start..*end])))
+            }
+        }
+    }
+}
+
+async fn facts(reader: &Reader<'_>, entry: &Entry) -> Markup {
+    let holder = match entry.session {
+        Some(id) => {
+            Some(locks::holder(reader.place, id, reader.session(id.to_string()).await.ok().flatten().as_deref()))
+        }
+        None => None,
+    };
+    html! {
+        p.lead {
+            (count(entry.value.len(), "byte")) " · changed at index " (entry.modify_index.0)
+            @if let Some(time) = reader.time_of(entry.modify_index) { ", " (moment(Some(time))) }
+            @if entry.flags != 0 { " · flags " (entry.flags) }
+        }
+        @if let Some(holder) = holder {
+            dl { (fact("Locked by", holder)) (fact("Lock index", entry.lock_index)) }
+            p.notice.warn { "The holder may rely on this value. Saving leaves it the lock, and sets the lock index to 0." }
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Sessions, and the locks that they hold.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use lictor_core::api::kv::Entry;
+use lictor_core::api::session::{Behavior, Session};
+use lictor_core::duration;
+use lictor_core::id::SessionId;
+use maud::{Markup, html};
+use uuid::Uuid;
+
+use super::place::{Page, Place};
+use super::reader::{Failure, Reader};
+use super::widgets::{
+    Content, Paged, Row, Search, confirmed, count, fact, heading, link, list, moment, name, nothing, search_field,
+    table, tags, unread,
+};
+use lictor_api::text;
+
+type Sessions<'s> = BTreeMap<SessionId, &'s Session>;
+
+/// Returns the list of sessions, beside one of them or all locks.
+pub(super) async fn page(reader: &Reader<'_>, opened: Option<Uuid>) -> Result<Content, Failure> {
+    let (place, search) = (reader.place, Search::of(reader.place));
+    let mut sessions = reader.sessions().await?;
+    sessions.sort_by_key(|session| session.create_index);
+    // Without a session there is no lock, unless the token hides the sessions.
+    let has_none = sessions.is_empty() && !reader.visitor.ui.has_access_control;
+    let (locks, failure) = match if has_none { Ok(Vec::new()) } else { reader.locks().await } {
+        Ok(locks) => (locks, None),
+        Err(failure) => (Vec::new(), Some(failure)),
+    };
+    let by_id: Sessions<'_> = sessions.iter().map(|session| (session.id, &**session)).collect();
+    let mut held: BTreeMap<SessionId, Vec<&Arc<Entry>>> = BTreeMap::new();
+    for (id, lock) in locks.iter().filter_map(|lock| Some((lock.session?, lock))) {
+        held.entry(id).or_default().push(lock);
+    }
+    let held_by = |id: SessionId| held.get(&id).map_or(&[][..], Vec::as_slice);
+    let is_named = |session: &Session| {
+        [&session.name, &session.node, &session.id.to_string()].iter().any(|text| search.matches(text))
+    };
+    let has_key = |lock: &Entry| search.matches(&String::from_utf8_lossy(&lock.key));
+    let shown = |locks: &[&Arc<Entry>]| failure.as_ref().map_or_else(|| lock_table(reader, locks, &by_id), unread);
+
+    let beside = match opened.map(SessionId) {
+        Some(id) => {
+            by_id.get(&id).map_or_else(|| Content::missing("session"), |one| session(reader, one, &shown(held_by(id))))
+        }
+        None => {
+            let is_of_named =
+                |lock: &Entry| lock.session.and_then(|id| by_id.get(&id)).is_some_and(|one| is_named(one));
+            let found: Vec<_> = locks.iter().filter(|lock| has_key(lock) || is_of_named(lock)).collect();
+            Content::new("Locks", &shown(&found))
+        }
+    };
+    let found = sessions.iter().filter(|one| is_named(one) || held_by(one.id).iter().any(|lock| has_key(lock)));
+    let found: Vec<_> = found.collect();
+    let paged = Paged::list(place, &found);
+    let rows = paged.rows.iter().map(|one| Row {
+        is_current: opened == Some(one.id.0),
+        figure: if held_by(one.id).is_empty() { String::new() } else { count(held_by(one.id).len(), "lock") },
+        ..row(place.beside(Page::Locks(Some(one.id.0))), one)
+    });
+    let list = html! {
+        (search_field(place, "Filter by session, node or key"))
+        (heading("Sessions", found.len()))
+        @if found.is_empty() { (nothing(place, "sessions")) }
+        (list(&rows.collect::<Vec<_>>()))
+        (paged.links)
+    };
+    Ok(beside.beside("sessions", &list, opened.is_some()))
+}
+
+/// Returns the row of a session in a list.
+pub(super) fn row(to: Place, session: &Session) -> Row {
+    Row { note: format!("on {}", session.node), ..Row::new(to, &name_of(session)) }
+}
+
+/// Names the holder of a lock. Its `session` is `None` if the token may not read it.
+pub(super) fn holder(place: &Place, id: SessionId, session: Option<&Session>) -> Markup {
+    let Some(session) = session else { return html! { code { (id.to_string()) } } };
+    html! {
+        (link(&place.to(Page::Locks(Some(id.0))), &name_of(session)))
+        span.soft { " on " } (link(&place.node(&session.node), &session.node))
+    }
+}
+
+fn name_of(session: &Session) -> String {
+    if session.name.is_empty() { session.id.to_string() } else { session.name.clone() }
+}
+
+fn lock_table(reader: &Reader<'_>, locks: &[&Arc<Entry>], sessions: &Sessions<'_>) -> Markup {
+    if locks.is_empty() {
+        return html! { p.empty { "No lock is held on a key that your token may read." } };
+    }
+    let (place, paged) = (reader.place, Paged::detail(reader.place, locks));
+    let rows = html! {
+        @for (id, lock) in paged.rows.iter().filter_map(|lock| Some((lock.session?, lock))) {
+            @let session = sessions.get(&id).copied();
+            tr {
+                td { (link(&place.to(Page::Key(lock.key.clone())), &text(&lock.key))) }
+                td { (holder(place, id, session)) }
+                td.num { (moment(session.and_then(|session| reader.time_of(session.create_index)))) }
+                td.num { (moment(reader.time_of(lock.modify_index))) }
+                td.num { (lock.lock_index) }
+            }
+        }
+    };
+    html! { (table("Locks", &["Key", "Holder", "Session since", "Locked or written", "Lock index"], &rows)) (paged.links) }
+}
+
+fn session(reader: &Reader<'_>, session: &Session, locks: &Markup) -> Content {
+    let place = reader.place;
+    let fate = match session.behavior {
+        Behavior::Release => "released",
+        Behavior::Delete => "deleted",
+    };
+    let mut consequence = format!("Its keys are {fate}");
+    if !session.lock_delay.is_zero() {
+        consequence += &format!(", and nobody can lock them for {}", duration::format(session.lock_delay));
+    }
+    consequence += ".";
+    let body = html! {
+        dl {
+            (fact("ID", html! { code { (session.id.to_string()) } }))
+            (fact("Node", link(&place.node(&session.node), &session.node)))
+            (fact("Created", html! { (moment(reader.time_of(session.create_index))) ", at index " (session.create_index.0) }))
+            (fact("TTL", name(if session.ttl.duration().is_some() { &session.ttl.text } else { "none" })))
+            (fact("Ends with the checks", if session.checks.is_empty() { html! { "none" } } else { tags(&session.checks) }))
+            (fact("When it ends", &consequence))
+        }
+        h2 { "Locks" }
+        (locks)
+        (confirmed(place, "End this session", &consequence, &html! { input type="hidden" name="do" value="end"; }))
+    };
+    Content::new(&name_of(session), &body)
+}

@@ -1,0 +1,182 @@
+//! The web UI below `/ui/`: pages that are made here, and one script that keeps them up to date.
+//!
+//! A page is a function of a [`Place`] and of what ordinary calls with the request's token return, so it cannot show or do what
+//! the token does not allow. The agent keeps nothing for a tab between two of its requests.
+//!
+//! | module | subject |
+//! |---|---|
+//! | `place` | URLs of pages |
+//! | `reader` | the calls behind a page, and waiting for their results to change |
+//! | `render` | the page for a place |
+//! | `live` | the request by which a tab waits for changes |
+//! | `forms` | changes that people ask for |
+//! | `clock` | the time of day at which an index was reached |
+//! | `frame`, `banner` | what surrounds each page; the line that says whether writes work |
+//! | `widgets`, `health` | pieces that pages share |
+//! | `services`, `nodes`, `keys`, `editor`, `locks`, `servers`, `access`, `find` | the pages |
+//! | `send` | responses, with the style sheet and the script |
+
+mod access;
+mod banner;
+mod clock;
+mod editor;
+mod find;
+mod forms;
+mod frame;
+mod health;
+mod keys;
+mod live;
+mod locks;
+mod nodes;
+mod place;
+mod reader;
+mod render;
+mod send;
+mod servers;
+mod services;
+mod widgets;
+
+use std::sync::Arc;
+
+use tokio::sync::Semaphore;
+use warp::http::header::ACCEPT;
+use warp::http::{HeaderMap, Method, StatusCode};
+
+use crate::backend::Backend;
+use crate::client::Client;
+use crate::memory::Memory;
+use crate::options::{Options, UiOptions};
+use crate::request_body;
+use crate::response::{HttpResponse, Refusal};
+use banner::Banner;
+use clock::Clock;
+use forms::Submitted;
+use frame::Flash;
+use lictor_api::params::Params;
+use live::Cursor;
+use place::{Page, Place};
+use reader::Visitor;
+
+/// Most pages that are made at the same time. Each holds the replies to its calls meanwhile.
+const RENDERINGS: usize = 8;
+
+/// Most tabs that wait by blocking queries, each by up to 60. Further ones poll.
+const WATCHERS: usize = 64;
+
+/// Most bytes of a token. Each of a page's calls has a copy.
+const TOKEN_BYTES: usize = 1 << 10;
+
+/// Room in a form for a key and the other short fields.
+const FORM_FIELDS: usize = 64 << 10;
+
+/// The web UI of an agent.
+pub(crate) struct Ui {
+    call: Backend,
+    memory: Memory,
+    options: UiOptions,
+    datacenter: String,
+    has_access_control: bool,
+    clock: Arc<Clock>,
+    renderings: Semaphore,
+    watchers: Semaphore,
+    /// Limits of a submitted form.
+    pub(crate) form_limits: request_body::Limits,
+}
+
+/// Request to the UI.
+pub(crate) struct Visit<'v> {
+    pub(crate) method: &'v Method,
+    /// Decoded and clean path.
+    pub(crate) path: &'v [u8],
+    /// The path as the client has sent it.
+    pub(crate) raw_path: &'v str,
+    pub(crate) query: &'v str,
+    pub(crate) headers: &'v HeaderMap,
+    /// Token of a header. One in the URL does not count: it would stay in the browser's history.
+    pub(crate) token: Option<&'v str>,
+    pub(crate) client: &'v Client,
+    /// Body of a POST.
+    pub(crate) form: &'v [u8],
+}
+
+/// Returns whether a request is for the UI. That of a program for `/` is not.
+pub(crate) fn is_meant(path: &[u8], headers: &HeaderMap) -> bool {
+    let wants_page = || headers.get(ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(b"text/html"));
+    path == b"/ui" || path.starts_with(b"/ui/") || path == b"/" && wants_page()
+}
+
+impl Ui {
+    /// Returns the UI if the options ask for one. Must be called within a tokio runtime.
+    pub(crate) fn new(call: &Backend, memory: &Memory, options: &Options) -> Option<Self> {
+        let own = options.ui.clone()?;
+        let clock = Arc::new(Clock::default());
+        // Thousands of client agents may have a UI that nobody opens. Theirs start with the first visit.
+        if own.is_server {
+            clock.start(call);
+        }
+        // A browser sends a line break as `%0D%0A`.
+        let form_bytes = options.value_bytes.saturating_mul(6).saturating_add(FORM_FIELDS);
+        Some(Self {
+            call: Arc::clone(call),
+            memory: memory.clone(),
+            options: own,
+            datacenter: options.datacenter.clone(),
+            has_access_control: options.acl_datacenter.is_some(),
+            clock,
+            renderings: Semaphore::new(RENDERINGS),
+            watchers: Semaphore::new(WATCHERS),
+            form_limits: request_body::Limits { bytes: form_bytes, stall: options.body_stall },
+        })
+    }
+
+    /// Answers a request.
+    pub(crate) async fn serve(&self, visit: Visit<'_>) -> HttpResponse {
+        let is_post = visit.method == Method::POST;
+        if !is_post && !matches!(*visit.method, Method::GET | Method::HEAD) {
+            return Refusal::wrong_method(visit.method, "GET, HEAD, POST".to_owned()).into_response();
+        }
+        if let Some(asset) = send::asset(visit.path) {
+            return asset;
+        }
+        if matches!(visit.path, b"/" | b"/ui" | b"/ui/") {
+            return send::see_other(&Place::new(&self.datacenter, Page::Services(None)).to_string());
+        }
+        if visit.token.is_some_and(|token| token.len() > TOKEN_BYTES) {
+            return Refusal::bad_request("the token is too long").into_response();
+        }
+        self.clock.start(&self.call);
+        let params = Params::parse(visit.query);
+        let place = Place::parse(visit.path, &params).map(|place| place.with_escaped_name(visit.raw_path));
+        let place = place.unwrap_or_else(|| Place::new(&self.datacenter, Page::Unknown));
+        let visitor = Visitor { ui: self, place: &place, token: visit.token.unwrap_or_default() };
+        // Consul's UI writes the URL of a folder without the last slash.
+        if let Page::Key(key) = &place.page
+            && !is_post
+            && !visit.path.ends_with(b"/edit")
+            && let Some(folder) = keys::as_folder(&reader::Reader::new(visitor), key).await
+        {
+            return send::see_other(&place.to(Page::Folder(folder)).to_string());
+        }
+        if !is_post && let Some(seen) = Cursor::of(visit.headers) {
+            return match live::follow(visitor, seen).await {
+                Some(update) => send::page(StatusCode::OK, update, &self.memory, visit.client).await,
+                None => send::unchanged(),
+            };
+        }
+        let (draft, flash) = match is_post {
+            false => (None, Flash::of(&params)),
+            true => match forms::submit(visitor, visit.form).await {
+                Ok(Submitted::Done(url)) => return send::see_other(&url),
+                Ok(Submitted::Unsaved(draft)) => (Some(draft), None),
+                Ok(Submitted::Failed(flash)) => (None, Some(flash)),
+                Err(refusal) => return refusal.into_response(),
+            },
+        };
+        // The page comes last, so that nothing is awaited while it takes memory that is not counted.
+        let banner = Banner::new(visitor).render().await;
+        let page = render::render(visitor, draft.as_ref()).await;
+        let status = flash.as_ref().and_then(|flash| flash.failure).unwrap_or(page.content.status);
+        let document = frame::document(self, &page, &banner, flash.as_ref(), Cursor::new(&banner, &page));
+        send::page(status, document, &self.memory, visit.client).await
+    }
+}

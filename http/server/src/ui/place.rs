@@ -1,0 +1,264 @@
+//! URLs of pages. They have the paths of Consul's UI, so that bookmarks and links in runbooks lead to the same things.
+
+use std::fmt;
+
+use lictor_core::api::kv::Key;
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode, utf8_percent_encode};
+use uuid::Uuid;
+
+use lictor_api::params::Params;
+use lictor_api::path;
+use lictor_api::text;
+
+/// Most characters of a search.
+const SEARCH_CHARS: usize = 256;
+
+/// Most bytes of a name that has a page. With its escapes, a longer one does not fit into a URL.
+const NAME_BYTES: usize = 16 << 10;
+
+/// Most bytes of a datacenter's name.
+const DATACENTER_BYTES: usize = 255;
+
+/// Subject of a page. A list may have one of its rows opened beside it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Page {
+    Services(Option<String>),
+    Nodes(Option<String>),
+    /// The keys with a prefix that is empty or ends with a slash.
+    Folder(Key),
+    Key(Key),
+    /// Sessions and their locks.
+    Locks(Option<Uuid>),
+    Servers,
+    Access(Records, Option<Uuid>),
+    /// The results of a search among services, nodes and keys.
+    Find,
+    Unknown,
+}
+
+/// Kind of the records of access control.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Records {
+    Tokens,
+    Policies,
+    Roles,
+}
+
+impl Records {
+    pub(super) const ALL: [Self; 3] = [Self::Tokens, Self::Policies, Self::Roles];
+
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Tokens => "tokens",
+            Self::Policies => "policies",
+            Self::Roles => "roles",
+        }
+    }
+}
+
+/// All that a URL says.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Place {
+    pub(super) datacenter: String,
+    pub(super) page: Page,
+    /// `?q=`: what the rows of the list must contain.
+    pub(super) search: String,
+    /// `?page=`, but from 0: the page of the list.
+    pub(super) list_page: usize,
+    /// `?part=`, but from 0: the page of what stands beside the list.
+    pub(super) detail_page: usize,
+}
+
+impl Place {
+    pub(super) fn new(datacenter: &str, page: Page) -> Self {
+        Self { datacenter: datacenter.to_owned(), page, search: String::new(), list_page: 0, detail_page: 0 }
+    }
+
+    /// Parses a decoded path with its query. Returns `None` if there is no such page.
+    pub(super) fn parse(path: &[u8], params: &Params<'_>) -> Option<Self> {
+        let (datacenter, rest) = split(path.strip_prefix(b"/ui/")?);
+        let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_".contains(byte);
+        if datacenter.len() > DATACENTER_BYTES || !datacenter.iter().all(is_plain) {
+            return None;
+        }
+        let (section, rest) = split(rest);
+        let odd_name = params.first("name").filter(|name| !name.is_empty());
+        // What follows a name is a tab of Consul's UI.
+        let name = odd_name.or(Some(split(rest).0)).filter(|name| !name.is_empty()).map(text);
+        let id = |id: &[u8]| if id.is_empty() { Some(None) } else { Uuid::try_parse_ascii(id).ok().map(Some) };
+        let page = match section {
+            b"" | b"services" => Page::Services(name),
+            b"nodes" => Page::Nodes(name),
+            b"kv" => match (odd_name, rest.strip_suffix(b"/edit")) {
+                (Some(key), _) if rest == b"edit" => Page::Key(Key::copy_from_slice(key)),
+                (None, Some(key)) => Page::Key(Key::copy_from_slice(key)),
+                _ => match odd_name.unwrap_or(rest) {
+                    folder @ ([] | [.., b'/']) => Page::Folder(Key::copy_from_slice(folder)),
+                    key => Page::Key(Key::copy_from_slice(key)),
+                },
+            },
+            b"locks" => Page::Locks(id(rest)?),
+            b"servers" => Page::Servers,
+            b"acls" => {
+                let (kind, rest) = split(rest);
+                let records =
+                    Records::ALL.into_iter().find(|records| kind.is_empty() || records.name().as_bytes() == kind);
+                Page::Access(records?, id(rest)?)
+            }
+            b"find" => Page::Find,
+            _ => return None,
+        };
+        let number = |name| params.text(name).and_then(|number| number.parse::<usize>().ok()).unwrap_or(1).max(1) - 1;
+        Some(Self {
+            datacenter: text(datacenter).to_ascii_lowercase(),
+            page,
+            search: params.text("q").unwrap_or_default().trim().chars().take(SEARCH_CHARS).collect(),
+            list_page: number("page"),
+            detail_page: number("part"),
+        })
+    }
+
+    /// Takes the name of a service or node from the path as it was sent, if the name has an escaped slash: `services/a%2Fb`.
+    pub(super) fn with_escaped_name(mut self, raw_path: &str) -> Self {
+        let escaped = raw_path.split('/').nth(4).and_then(path::decode).filter(|name| name.contains(&b'/'));
+        if let (Page::Services(Some(name)) | Page::Nodes(Some(name)), Some(escaped)) = (&mut self.page, escaped) {
+            *name = text(&escaped);
+        }
+        self
+    }
+
+    /// Returns another page of this datacenter.
+    pub(super) fn to(&self, page: Page) -> Self {
+        let name_bytes = match &page {
+            Page::Services(Some(name)) | Page::Nodes(Some(name)) => name.len(),
+            Page::Folder(key) | Page::Key(key) => key.len(),
+            _ => 0,
+        };
+        Self::new(&self.datacenter, if name_bytes > NAME_BYTES { Page::Unknown } else { page })
+    }
+
+    /// Returns a page that has this one's list as it is.
+    pub(super) fn beside(&self, page: Page) -> Self {
+        Self { search: self.search.clone(), list_page: self.list_page, ..self.to(page) }
+    }
+
+    /// Returns the page of a service.
+    pub(super) fn service(&self, name: &str) -> Self {
+        self.to(Page::Services(Some(name.to_owned())))
+    }
+
+    /// Returns the page of a node.
+    pub(super) fn node(&self, name: &str) -> Self {
+        self.to(Page::Nodes(Some(name.to_owned())))
+    }
+
+    /// Returns the path, and the name if it has to be `?name=`: browsers and the API would change it in a path.
+    pub(super) fn path(&self) -> (String, Option<&[u8]>) {
+        fn named<'n>(section: &str, name: Option<&'n str>) -> (String, Option<&'n [u8]>) {
+            match name {
+                Some(name) if name.contains('/') || matches!(name, "." | "..") => {
+                    (section.to_owned(), Some(name.as_bytes()))
+                }
+                Some(name) => (format!("{section}/{}", path::encode(name.as_bytes())), None),
+                None => (section.to_owned(), None),
+            }
+        }
+        fn of_key<'k>(key: &'k [u8], suffix: &str) -> (String, Option<&'k [u8]>) {
+            let path = [b"/", key, suffix.as_bytes()].concat();
+            match path::clean(&path) {
+                None => (format!("kv{}", path::encode(&path)), None),
+                Some(_) => (format!("kv/{}", suffix.trim_start_matches('/')), Some(key)),
+            }
+        }
+        let with_id = |section: &str, id: &Option<Uuid>| match id {
+            Some(id) => (format!("{section}/{id}"), None),
+            None => (section.to_owned(), None),
+        };
+        let (below, odd_name) = match &self.page {
+            Page::Services(name) => named("services", name.as_deref()),
+            Page::Nodes(name) => named("nodes", name.as_deref()),
+            Page::Folder(prefix) => of_key(prefix, ""),
+            Page::Key(key) => of_key(key, "/edit"),
+            Page::Locks(id) => with_id("locks", id),
+            Page::Servers => named("servers", None),
+            Page::Access(records, id) => with_id(&format!("acls/{}", records.name()), id),
+            Page::Find => named("find", None),
+            Page::Unknown => named("unknown", None),
+        };
+        (format!("/ui/{}/{below}", path::encode(self.datacenter.as_bytes())), odd_name)
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (path, odd_name) = self.path();
+        let number = |name: &str, page: usize| (page > 0).then(|| format!("{name}={}", page.saturating_add(1)));
+        let query = [
+            odd_name.map(|name| format!("name={}", percent_encode(name, NON_ALPHANUMERIC))),
+            (!self.search.is_empty()).then(|| format!("q={}", utf8_percent_encode(&self.search, NON_ALPHANUMERIC))),
+            number("page", self.list_page),
+            number("part", self.detail_page),
+        ];
+        f.write_str(&path)?;
+        let mut pairs = query.into_iter().flatten().enumerate();
+        pairs.try_for_each(|(position, pair)| write!(f, "{}{pair}", if position == 0 { '?' } else { '&' }))
+    }
+}
+
+impl maud::Render for Place {
+    fn render_to(&self, html: &mut String) {
+        maud::display(self).render_to(html);
+    }
+}
+
+/// Splits a path at its first slash.
+fn split(path: &[u8]) -> (&[u8], &[u8]) {
+    path.iter().position(|byte| *byte == b'/').map_or((path, &[]), |slash| (&path[..slash], &path[slash + 1..]))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Parses a URL, which must be one that neither browsers nor the handler change.
+    fn parsed(url: &str) -> Option<Place> {
+        let (raw, query) = url.split_once('?').unwrap_or((url, ""));
+        let path = path::decode(raw).unwrap();
+        assert_eq!(path::clean(&path), None, "{url}");
+        Place::parse(&path, &Params::parse(query)).map(|place| place.with_escaped_name(raw))
+    }
+
+    #[test]
+    fn urls_of_consuls_ui_lead_to_the_same_things() {
+        for (url, page) in [
+            ("/ui/dc1", Page::Services(None)),
+            ("/ui/dc1/services/web/instances", Page::Services(Some("web".into()))),
+            ("/ui/DC1/nodes/n1/health-checks", Page::Nodes(Some("n1".into()))),
+            ("/ui/dc1/services/a%2Fb/instances", Page::Services(Some("a/b".into()))),
+            ("/ui/dc1/kv", Page::Folder("".into())),
+            ("/ui/dc1/kv/a/b/", Page::Folder("a/b/".into())),
+            ("/ui/dc1/kv/a/b/edit", Page::Key("a/b".into())),
+            ("/ui/dc1/acls", Page::Access(Records::Tokens, None)),
+        ] {
+            assert_eq!(parsed(url), Some(Place::new("dc1", page)), "{url}");
+        }
+        for url in ["/ui/dc1/intentions", "/ui/%3Cb%3E/services", "/ui/dc1/locks/x", "/ui/dc1/acls/other"] {
+            assert_eq!(parsed(url), None, "{url}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn every_name_has_a_url(name in "(/|\\.|edit|[a?#%&+\\\\ é<]){1,8}", byte: u8, list_page in 0..3_usize) {
+            let key = Key::from([name.as_bytes(), &[byte]].concat());
+            let folder = Key::from(format!("{name}/"));
+            let named = [Page::Services(Some(name.clone())), Page::Key(name.clone().into())];
+            for page in named.into_iter().chain([Page::Key(key), Page::Folder(folder)]) {
+                let place = Place { search: name.trim().to_owned(), list_page, ..Place::new("dc1", page) };
+                prop_assert_eq!(parsed(&place.to_string()), Some(place));
+            }
+        }
+    }
+}

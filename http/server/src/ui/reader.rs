@@ -1,0 +1,353 @@
+//! The calls behind a page. Each read is noted with its index, so that whoever has made a page can wait until it is out of date.
+//!
+//! Reads are stale ones: any server answers them, also while there is no leader, which is when people look.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::future::pending;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::select_all;
+use lictor_core::api::agent::Member;
+use lictor_core::api::catalog::{Check, Filter, Node, NodeServices};
+use lictor_core::api::kv::{Entries, Entry, Key};
+use lictor_core::api::operator::{Autopilot, Health, RaftServer};
+use lictor_core::api::session::Session;
+use lictor_core::api::{
+    Call, Consistency, Error, LONG, ReadOptions, Request, Response, acl, agent, catalog, health, kv, operator,
+    prepared, session, status,
+};
+use lictor_core::id::Index;
+use tokio::time::{sleep, timeout};
+use warp::http::StatusCode;
+
+use super::Ui;
+use super::clock::Moment;
+use super::place::Place;
+
+/// Time between two looks at what no blocking query tells.
+pub(super) const POLL: Duration = Duration::from_secs(2);
+
+/// Longest time for which a tab's request waits for a change. The script gives up on an agent that takes much longer.
+pub(super) const LONGEST_WAIT: Duration = Duration::from_secs(20);
+
+/// Timeout of a read that a page needs.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Timeout of a call without which a page is still of use. The agent would hold it for seconds while there is no leader.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Who asks for which page.
+#[derive(Clone, Copy)]
+pub(super) struct Visitor<'v> {
+    pub(super) ui: &'v Ui,
+    pub(super) place: &'v Place,
+    /// Token; empty for the agent's default.
+    pub(super) token: &'v str,
+}
+
+impl Visitor<'_> {
+    /// Returns whether the page is about the agent's own datacenter.
+    pub(super) fn is_local(&self) -> bool {
+        self.place.datacenter == self.ui.datacenter
+    }
+
+    /// Returns a call to the page's datacenter. It always has a token: without any, it would be the agent's owner's.
+    fn call(&self, request: Request) -> Call {
+        // The agent's own list of datacenters is the way back from one that does not answer.
+        let is_remote =
+            !self.is_local() && !matches!(request, Request::Agent(_) | Request::Catalog(catalog::Request::Datacenters));
+        Call {
+            datacenter: is_remote.then(|| self.place.datacenter.clone()),
+            token: Some(self.token.to_owned()),
+            request,
+        }
+    }
+
+    /// Makes a change. Returns whether it took place.
+    pub(super) async fn write(&self, request: Request) -> Result<bool, Failure> {
+        Ok((self.ui.call)(self.call(request)).await? == Response::Done(true))
+    }
+}
+
+/// Reason why a call has no result.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Failure {
+    UnknownToken,
+    Denied,
+    /// The call is not valid, or nobody answers it.
+    Other(StatusCode, String),
+}
+
+impl Failure {
+    pub(super) const fn status(&self) -> StatusCode {
+        match self {
+            Self::UnknownToken | Self::Denied => StatusCode::FORBIDDEN,
+            Self::Other(status, _) => *status,
+        }
+    }
+
+    /// Returns whether the token is the reason.
+    pub(super) const fn is_refusal(&self) -> bool {
+        !matches!(self, Self::Other(..))
+    }
+
+    fn unavailable(why: &str) -> Self {
+        Self::Other(StatusCode::SERVICE_UNAVAILABLE, why.to_owned())
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::UnknownToken | Error::RootToken => Self::UnknownToken,
+            Error::PermissionDenied | Error::Lacks { .. } => Self::Denied,
+            error => Self::Other(crate::response::Refusal::of(&error).status, error.to_string()),
+        }
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::UnknownToken => "the cluster does not know your token",
+            Self::Denied => "your token does not allow it",
+            Self::Other(_, why) => why,
+        })
+    }
+}
+
+/// What a page was made from.
+#[derive(Default)]
+pub(super) struct Sources {
+    /// Blocking queries that return once the result of a read has changed.
+    queries: Vec<Call>,
+    /// Whether some result may change without that.
+    is_polled: bool,
+    /// Whether some call has failed for another reason than the token.
+    pub(super) has_failed: bool,
+}
+
+impl Sources {
+    /// Waits until the page may be out of date.
+    pub(super) async fn changed(self, ui: &Ui) {
+        let watching = ui.watchers.try_acquire();
+        if self.is_polled || self.has_failed || watching.is_err() {
+            return sleep(POLL).await;
+        }
+        if self.queries.is_empty() {
+            return pending().await;
+        }
+        let queries: Vec<_> = self.queries.into_iter().map(|query| (ui.call)(query)).collect();
+        let has_failed = select_all(queries).await.0.is_err();
+        if has_failed {
+            // The servers may have no room for blocking queries.
+            sleep(POLL).await;
+        }
+    }
+}
+
+/// Source of the data of one page.
+pub(super) struct Reader<'r> {
+    pub(super) visitor: Visitor<'r>,
+    pub(super) place: &'r Place,
+    sources: Mutex<Sources>,
+}
+
+/// Awaits a call, and takes the value out of the response that belongs to it.
+macro_rules! take {
+    ($call:expr, $response:pat => $value:expr) => {
+        match $call.await? {
+            $response => Ok($value),
+            _ => Err(Failure::unavailable("the agent has answered another question")),
+        }
+    };
+}
+
+fn stale() -> ReadOptions {
+    ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() }
+}
+
+impl<'r> Reader<'r> {
+    pub(super) fn new(visitor: Visitor<'r>) -> Self {
+        Self { visitor, place: visitor.place, sources: Mutex::default() }
+    }
+
+    pub(super) fn into_sources(self) -> Sources {
+        self.sources.into_inner().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes that the page shows something for which there is no blocking query.
+    pub(super) fn poll(&self) {
+        self.sources().is_polled = true;
+    }
+
+    /// Returns the time at which an index was reached, if that is known.
+    pub(super) fn time_of(&self, index: Index) -> Option<Moment> {
+        self.visitor.is_local().then(|| self.visitor.ui.clock.time_of(index))
+    }
+
+    /// Keeps some rows of a list. A long one is gone through on a thread that serves nobody else.
+    pub(super) async fn sift<T: Send + 'static>(
+        &self,
+        mut rows: Vec<T>,
+        keep: impl FnMut(&T) -> bool + Send + 'static,
+    ) -> Result<Vec<T>, Failure> {
+        let is_long = rows.len() >= LONG;
+        let sift = move || {
+            rows.retain(keep);
+            rows
+        };
+        if !is_long {
+            return Ok(sift());
+        }
+        self.visitor.ui.memory.convert(sift).await.map_err(|_| self.note(Failure::unavailable("the agent is busy")))
+    }
+
+    /// Returns the names of all services with their tags.
+    pub(super) async fn services(&self) -> Result<BTreeMap<String, Vec<String>>, Failure> {
+        let request = catalog::Request::Services { node_meta: BTreeMap::new(), read: stale() };
+        take!(self.read(request.into()), Response::ServiceNames(read) => read.value)
+    }
+
+    pub(super) async fn instances(&self, service: &str) -> Result<Vec<health::Instance>, Failure> {
+        let (name, filter) = (service.to_owned(), Filter::default());
+        let request = health::Request::Service { name, tag: None, passing: false, filter, read: stale() };
+        take!(self.read(request.into()), Response::HealthOf(read) => read.value)
+    }
+
+    pub(super) async fn nodes(&self) -> Result<Vec<Arc<Node>>, Failure> {
+        let request = catalog::Request::Nodes { filter: Filter::default(), read: stale() };
+        take!(self.read(request.into()), Response::Nodes(read) => read.value)
+    }
+
+    pub(super) async fn node(&self, name: &str) -> Result<Option<NodeServices>, Failure> {
+        let request = catalog::Request::Node { name: name.to_owned(), read: stale() };
+        take!(self.read(request.into()), Response::NodeServices(read) => read.value)
+    }
+
+    pub(super) async fn checks_of(&self, node: &str) -> Result<Vec<Arc<Check>>, Failure> {
+        let request = health::Request::Node { name: node.to_owned(), read: stale() };
+        take!(self.read(request.into()), Response::Checks(read) => read.value)
+    }
+
+    pub(super) async fn checks_in(&self, state: &str) -> Result<Vec<Arc<Check>>, Failure> {
+        let request = health::Request::State { state: state.to_owned(), filter: Filter::default(), read: stale() };
+        take!(self.read(request.into()), Response::Checks(read) => read.value)
+    }
+
+    pub(super) async fn prepared_queries(&self) -> Result<prepared::Queries, Failure> {
+        take!(self.read(prepared::Request::List { read: stale() }.into()), Response::Queries(read) => read.value)
+    }
+
+    /// Returns the keys with a prefix, folded at `separator` unless that is empty.
+    pub(super) async fn keys(&self, prefix: &Key, separator: &'static str) -> Result<Vec<Key>, Failure> {
+        let request = kv::Request::Keys { prefix: prefix.clone(), separator: separator.into(), read: stale() };
+        take!(self.read(request.into()), Response::KvKeys(read) => read.value)
+    }
+
+    /// Returns a key as the leader has it, so that whoever has saved it sees that. Any server answers if no leader does.
+    pub(super) async fn entry(&self, key: &Key) -> Result<Option<Arc<Entry>>, Failure> {
+        let get = |read| Request::from(kv::Request::Get { key: key.clone(), read });
+        let reply = async {
+            match self.call(get(ReadOptions::default()), SHORT_TIMEOUT).await {
+                Err(Failure::Other(..)) => self.read(get(stale())).await,
+                reply => reply,
+            }
+        };
+        take!(reply, Response::KvEntries(read) => read.value.into_iter().next())
+    }
+
+    /// Returns all keys that are locked. The API has no shorter way to them than the list of all keys.
+    pub(super) async fn locks(&self) -> Result<Entries, Failure> {
+        let request = kv::Request::List { prefix: Key::new(), read: stale() };
+        let all = take!(self.read(request.into()), Response::KvEntries(read) => read.value)?;
+        self.sift(all, |entry| entry.session.is_some()).await
+    }
+
+    pub(super) async fn sessions(&self) -> Result<Vec<Arc<Session>>, Failure> {
+        self.sessions_by(session::Request::List { read: stale() }).await
+    }
+
+    pub(super) async fn sessions_of(&self, node: &str) -> Result<Vec<Arc<Session>>, Failure> {
+        self.sessions_by(session::Request::Node { node: node.to_owned(), read: stale() }).await
+    }
+
+    pub(super) async fn session(&self, id: String) -> Result<Option<Arc<Session>>, Failure> {
+        Ok(self.sessions_by(session::Request::Info { id, read: stale() }).await?.pop())
+    }
+
+    async fn sessions_by(&self, request: session::Request) -> Result<Vec<Arc<Session>>, Failure> {
+        take!(self.read(request.into()), Response::Sessions(read) => read.value)
+    }
+
+    pub(super) async fn records(&self, query: acl::Query) -> Result<acl::Records, Failure> {
+        let timeout = if matches!(query, acl::Query::Own(_)) { SHORT_TIMEOUT } else { READ_TIMEOUT };
+        let request = acl::Request::Query { query, read: stale() };
+        take!(self.call(request.into(), timeout), Response::AclRecords(read) => read.value)
+    }
+
+    pub(super) async fn datacenters(&self) -> Result<Vec<String>, Failure> {
+        take!(self.look(catalog::Request::Datacenters.into()), Response::Datacenters(names) => names)
+    }
+
+    /// Returns the members of one of the agent's own gossip pools.
+    pub(super) async fn members(&self, wan: bool) -> Result<Vec<Member>, Failure> {
+        take!(self.look(agent::Request::Members { wan }.into()), Response::Members(members) => members)
+    }
+
+    pub(super) async fn leader(&self) -> Result<Option<SocketAddr>, Failure> {
+        take!(self.look(status::Request::Leader.into()), Response::Leader(leader) => leader)
+    }
+
+    pub(super) async fn voters(&self) -> Result<Vec<SocketAddr>, Failure> {
+        take!(self.look(status::Request::Peers.into()), Response::Peers(voters) => voters)
+    }
+
+    pub(super) async fn raft_servers(&self) -> Result<Vec<RaftServer>, Failure> {
+        let request = operator::Request::RaftConfiguration { read: stale() };
+        take!(self.look(request.into()), Response::RaftConfiguration(configuration) => configuration.servers)
+    }
+
+    pub(super) async fn server_health(&self) -> Result<Health, Failure> {
+        take!(self.look(operator::Request::AutopilotHealth.into()), Response::Health(health) => health)
+    }
+
+    pub(super) async fn autopilot(&self) -> Result<Autopilot, Failure> {
+        let request = operator::Request::AutopilotConfiguration { read: stale() };
+        take!(self.look(request.into()), Response::Autopilot(settings) => settings)
+    }
+
+    async fn read(&self, request: Request) -> Result<Response, Failure> {
+        self.call(request, READ_TIMEOUT).await
+    }
+
+    async fn look(&self, request: Request) -> Result<Response, Failure> {
+        self.call(request, SHORT_TIMEOUT).await
+    }
+
+    /// Makes a call, and notes the blocking query for its result if there is one.
+    async fn call(&self, request: Request, limit: Duration) -> Result<Response, Failure> {
+        let mut call = self.visitor.call(request);
+        let reply = timeout(limit, (self.visitor.ui.call)(call.clone())).await;
+        let reply = reply.map_err(|_| Failure::unavailable("no server has answered in time"));
+        let mut response = reply.and_then(|reply| Ok(reply?)).map_err(|failure| self.note(failure))?;
+        if let (Some(meta), Some(read)) = (response.meta_mut(), call.request.read_options_mut()) {
+            (read.index, read.wait) = (meta.index, Some(LONGEST_WAIT));
+            self.sources().queries.push(call);
+        }
+        Ok(response)
+    }
+
+    /// Notes a failure, after which the page is tried again, and returns it.
+    pub(super) fn note(&self, failure: Failure) -> Failure {
+        self.sources().has_failed |= !failure.is_refusal();
+        failure
+    }
+
+    fn sources(&self) -> MutexGuard<'_, Sources> {
+        self.sources.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,117 @@
+//! Values as Go writes them: texts may be any bytes, and anything may be null.
+//!
+//! Consul cuts outputs of checks between bytes, and keeps what programs write in other encodings. Its API shows U+FFFD for each byte
+//! that is not UTF-8.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use bytes::Bytes;
+use serde::de::{Error, IgnoredAny, Visitor};
+use serde::{Deserialize, Deserializer};
+
+/// Reads a value that may be null.
+pub(super) fn nullable<'de, D: Deserializer<'de>, T: Lenient<'de> + Default>(deserializer: D) -> Result<T, D::Error> {
+    Option::<T>::read(deserializer).map(Option::unwrap_or_default)
+}
+
+/// A value whose texts may be any bytes.
+pub(super) trait Lenient<'de>: Sized {
+    fn read<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error>;
+}
+
+/// A part of a value that is read by [`Lenient`].
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Part<T>(T);
+
+impl<'de, T: Lenient<'de>> Deserialize<'de> for Part<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        T::read(deserializer).map(Self)
+    }
+}
+
+impl<'de> Lenient<'de> for String {
+    fn read<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct Text;
+
+        impl Visitor<'_> for Text {
+            type Value = String;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a string")
+            }
+
+            fn visit_str<E: Error>(self, text: &str) -> Result<String, E> {
+                Ok(text.to_owned())
+            }
+
+            fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<String, E> {
+                Ok(shown(bytes))
+            }
+        }
+
+        deserializer.deserialize_string(Text)
+    }
+}
+
+/// Returns a text as Go's JSON has it.
+fn shown(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        text.push_str(chunk.valid());
+        text.extend(chunk.invalid().iter().map(|_| char::REPLACEMENT_CHARACTER));
+    }
+    text
+}
+
+impl<'de, T: Lenient<'de>> Lenient<'de> for Option<T> {
+    fn read<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(Option::<Part<T>>::deserialize(deserializer)?.map(|part| part.0))
+    }
+}
+
+impl<'de, T: Lenient<'de>> Lenient<'de> for Vec<T> {
+    fn read<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(Vec::<Part<T>>::deserialize(deserializer)?.into_iter().map(|part| part.0).collect())
+    }
+}
+
+impl<'de, T: Lenient<'de>> Lenient<'de> for BTreeMap<String, T> {
+    fn read<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let read = BTreeMap::<Part<String>, Part<T>>::deserialize(deserializer)?;
+        Ok(read.into_iter().map(|(key, value)| (key.0, value.0)).collect())
+    }
+}
+
+/// Reads types that have no texts, or whose fields are lenient themselves.
+macro_rules! as_they_are {
+    ($($type:ty),+ $(,)?) => {$(
+        impl<'de> $crate::consul::lenient::Lenient<'de> for $type {
+            fn read<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                serde::Deserialize::deserialize(deserializer)
+            }
+        }
+    )+};
+}
+
+pub(super) use as_they_are;
+
+as_they_are!(bool, i64, u64, f64, Bytes, IgnoredAny);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_byte_that_is_not_utf8_is_shown() {
+        for (bytes, text) in [
+            (&b"all is well"[..], "all is well"),
+            (b"M\xfcller", "M\u{fffd}ller"),
+            // The first two bytes of a character of three, as Go counts them.
+            (b"5 \xe2\x82", "5 \u{fffd}\u{fffd}"),
+            (b"\xc3", "\u{fffd}"),
+        ] {
+            assert_eq!(shown(bytes), text);
+        }
+    }
+}

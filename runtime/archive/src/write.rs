@@ -1,0 +1,102 @@
+//! Writes an image as an archive.
+
+use std::io::{self, Read, Write};
+use std::time::{Duration, SystemTime};
+
+use bytes::{Buf, Bytes};
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use lictor_core::api::snapshot::{Image, Pieces};
+use lictor_core::id::{Index, Term};
+use serde::Serialize;
+use sha2::{Digest, Sha256};
+
+use super::{META, Meta, STATE, SUMS, VERSION};
+
+/// Writes the archive of `image`. The image's pieces are produced twice, because a tar states a file's length before
+/// its content; both passes yield the same bytes.
+///
+/// # Errors
+/// If `out` cannot be written.
+pub fn write(image: &Image, out: impl Write) -> io::Result<Meta> {
+    let size = image.pieces().map(|piece| piece.len() as u64).sum();
+    write_state((image.index, image.term), size, image.pieces(), out)
+}
+
+/// Writes the archive of a state that has `size` bytes and ends with the log entry at a position.
+///
+/// # Errors
+/// If `out` cannot be written, or the state has another size.
+pub fn write_state((index, term): (Index, Term), size: u64, pieces: Pieces, out: impl Write) -> io::Result<Meta> {
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let meta = Meta {
+        version: VERSION,
+        id: format!("{term}-{index}-{}", now.as_millis()),
+        index: index.0,
+        term: term.0,
+        size,
+    };
+    write_files(&meta, size, pieces, now, out)?;
+    Ok(meta)
+}
+
+/// Writes the three files of an archive.
+pub(super) fn write_files(
+    meta: &impl Serialize,
+    size: u64,
+    pieces: Pieces,
+    now: Duration,
+    out: impl Write,
+) -> io::Result<()> {
+    let mut meta_json = serde_json::to_vec(meta)?;
+    meta_json.push(b'\n');
+    // What is stored is often small or compressed already: a better ratio would cost more than it saves.
+    let mut tar = tar::Builder::new(GzEncoder::new(out, Compression::fast()));
+    let mut state = Hashed::new(pieces);
+    append(&mut tar, META, meta_json.len() as u64, now, &*meta_json)?;
+    append(&mut tar, STATE, size, now, &mut state)?;
+    if state.length != size {
+        return Err(io::Error::other(format!("the state had {size} bytes, and then {}", state.length)));
+    }
+    let sums = format!("{:x}  {META}\n{:x}  {STATE}\n", Sha256::digest(&meta_json), state.hash.finalize());
+    append(&mut tar, SUMS, sums.len() as u64, now, sums.as_bytes())?;
+    tar.into_inner()?.finish()?.flush()
+}
+
+fn append(tar: &mut tar::Builder<impl Write>, name: &str, size: u64, now: Duration, from: impl Read) -> io::Result<()> {
+    let mut header = tar::Header::new_gnu();
+    header.set_path(name)?;
+    header.set_mode(0o600);
+    header.set_size(size);
+    header.set_mtime(now.as_secs());
+    header.set_cksum();
+    tar.append(&header, from)
+}
+
+/// Pieces of an image as one stream, counted and hashed as they pass.
+struct Hashed {
+    pieces: Pieces,
+    current: Bytes,
+    length: u64,
+    hash: Sha256,
+}
+
+impl Hashed {
+    fn new(pieces: Pieces) -> Self {
+        Self { pieces, current: Bytes::new(), length: 0, hash: Sha256::new() }
+    }
+}
+
+impl Read for Hashed {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        while self.current.is_empty() {
+            let Some(piece) = self.pieces.next() else { return Ok(0) };
+            self.length += piece.len() as u64;
+            self.hash.update(&piece);
+            self.current = piece;
+        }
+        let length = into.len().min(self.current.len());
+        self.current.copy_to_slice(&mut into[..length]);
+        Ok(length)
+    }
+}
