@@ -48,6 +48,7 @@ mod respond;
 pub mod response;
 pub mod routes;
 mod translate;
+pub mod types;
 mod unsupported_fields;
 
 pub use endpoints::acl::records::translate_rules;

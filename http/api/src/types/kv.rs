@@ -1,0 +1,144 @@
+//! Keys, sessions and transactions.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use bytes::Bytes;
+use lictor_core::api::session::Behavior;
+use lictor_core::id::SessionId;
+
+use super::borrowed::{Base64, Text};
+use super::catalog::{Check, CheckJson, Node, NodeJson, Service, ServiceJson};
+use super::object::Omit;
+
+object! {
+    /// An entry of the key-value store.
+    Entry / EntryJson<'a> {
+        /// The number of times that a session has acquired the key.
+        "LockIndex" lock_index: u64,
+        /// The key. Bytes that are not UTF-8 appear as U+FFFD.
+        "Key" key: String => Cow<'a, str>,
+        /// A number that the writer stored with the value.
+        "Flags" flags: u64,
+        /// The value.
+        "Value" value: Bytes => Option<Base64<'a>>,
+        /// The ID of the session that holds the key's lock.
+        "Session" [skip_serializing_if = "Omit::is_empty"] session: Option<String> => Option<Text<SessionId>>,
+        /// The index of the write that created the object.
+        "CreateIndex" create_index: u64,
+        /// The index of the last write that changed the object.
+        "ModifyIndex" modify_index: u64,
+    }
+}
+
+impl Entry {
+    /// Returns the value as text, or `None` if it is not UTF-8.
+    #[must_use]
+    pub fn text(&self) -> Option<&str> {
+        std::str::from_utf8(&self.value).ok()
+    }
+
+    /// Returns whether `session` holds the key's lock.
+    #[must_use]
+    pub fn is_held_by(&self, session: &str) -> bool {
+        self.session.as_deref() == Some(session)
+    }
+}
+
+object! {
+    /// The response to the creation of a session.
+    CreatedSession / CreatedSessionJson {
+        /// The ID of the new session.
+        "ID" id: String => Text<SessionId>,
+    }
+}
+
+object! {
+    /// A session.
+    Session / SessionJson<'a> {
+        /// The ID.
+        "ID" id: String => Text<SessionId>,
+        /// A name for display.
+        "Name" name: String => &'a str,
+        /// The node that the session belongs to.
+        "Node" node: String => &'a str,
+        /// The checks whose failure ends the session.
+        "Checks" checks: Vec<String> => &'a [String],
+        /// The node checks whose failure ends the session.
+        "NodeChecks" node_checks: Vec<String> => &'a [String],
+        /// The service checks whose failure ends the session.
+        "ServiceChecks" service_checks: Vec<SessionCheck> => Option<Vec<SessionCheckJson<'a>>>,
+        /// How long the session's locks cannot be acquired after it ends.
+        "LockDelay" lock_delay: Duration => u64,
+        /// What happens to locked keys when the session ends: `release` or `delete`.
+        "Behavior" behavior: String => Text<Behavior>,
+        /// The time to live, such as `15s`. Empty if the session has none.
+        "TTL" ttl: String => &'a str,
+        /// The index of the write that created the object.
+        "CreateIndex" create_index: u64,
+        /// The index of the last write that changed the object.
+        "ModifyIndex" modify_index: u64,
+    }
+}
+
+object! {
+    /// A service check that a session depends on.
+    SessionCheck / SessionCheckJson<'a> {
+        /// The ID of the check.
+        "ID" id: String => &'a str,
+    }
+}
+
+object! {
+    /// The outcome of a transaction.
+    #[must_use = "the transaction may have been rolled back"]
+    TxnOutcome / TxnOutcomeJson<'a> {
+        /// The objects that the operations read or wrote. Empty after a rollback.
+        "Results" results: Vec<TxnResult> => Option<Vec<TxnResultJson<'a>>>,
+        /// The operations that failed. Empty after a commit.
+        "Errors" errors: Vec<TxnError> => Option<Vec<TxnErrorJson<'a>>>,
+        /// The index at which a read-only transaction was evaluated.
+        "Index" [skip_serializing_if = "Omit::is_empty"] index: Option<u64>,
+        /// The nanoseconds since the server heard from the leader, for a read-only transaction.
+        "LastContact" [skip_serializing_if = "Omit::is_empty"] last_contact: Option<u64>,
+        /// Whether the server knew a leader, for a read-only transaction.
+        "KnownLeader" [skip_serializing_if = "Omit::is_empty"] known_leader: Option<bool>,
+    }
+}
+
+impl TxnOutcome {
+    /// Returns whether all operations were applied. Otherwise none was.
+    #[must_use]
+    pub fn is_committed(&self) -> bool {
+        self.errors.is_empty()
+    }
+
+    /// Returns the key-value entries among the results. Only entries that were read have a value.
+    pub fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.results.iter().filter_map(|result| result.kv.as_ref())
+    }
+}
+
+object! {
+    /// One result of a transaction. Exactly one field is set.
+    TxnResult / TxnResultJson<'a> {
+        /// A key-value entry.
+        "KV" [skip_serializing_if = "Omit::is_empty"] kv: Option<Entry> => Option<EntryJson<'a>>,
+        /// A node.
+        "Node" [skip_serializing_if = "Omit::is_empty"] node: Option<Node> => Option<Box<NodeJson<'a>>>,
+        /// A service instance.
+        "Service" [skip_serializing_if = "Omit::is_empty"] service: Option<Service> => Option<Box<ServiceJson<'a>>>,
+        /// A check.
+        "Check" [skip_serializing_if = "Omit::is_empty"] check: Option<Check> => Option<Box<CheckJson<'a>>>,
+    }
+}
+
+object! {
+    /// The failure of one operation of a transaction.
+    TxnError / TxnErrorJson<'a> {
+        /// The position of the operation, starting at 0.
+        "OpIndex" op_index: usize,
+        /// The reason.
+        "What" what: String => &'a str,
+    }
+}

@@ -1,0 +1,27 @@
+//! The JSON objects of the HTTP API, shared by the server and the client library.
+//!
+//! Each object is declared once, which generates two types:
+//!
+//! - An owned type such as [`Entry`], for clients. It treats a missing or `null` field as the field's default value and
+//!   ignores unknown fields, so it reads the responses of every release of Lictor and Consul.
+//! - A borrowed twin such as `EntryJson`, for the server. It can only be serialized and points into the agent's reply,
+//!   so a response with thousands of objects copies none of them.
+//!
+//! Fields are declared in the order in which Consul writes them.
+#![allow(dead_code)]
+
+#[macro_use]
+mod object;
+
+mod agent;
+pub(crate) mod borrowed;
+mod catalog;
+mod coordinate;
+mod kv;
+mod operator;
+
+pub use agent::*;
+pub use catalog::*;
+pub use coordinate::*;
+pub use kv::*;
+pub use operator::*;

@@ -1,0 +1,165 @@
+//! The macro that declares a JSON object, and the encoding of its fields.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use serde::de::{DeserializeOwned, Error as _};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::borrowed::Base64;
+
+/// Declares an owned type and, after a slash, its borrowed twin.
+///
+/// A field is written as `"JsonName" name: Owned => Borrowed`. Without the arrow, both types use `Owned`. Serde options
+/// in brackets after the JSON name apply to both types.
+macro_rules! object {
+    (
+        $(#[$meta:meta])*
+        $owned:ident / $twin:ident $(<$lifetime:lifetime>)? {
+            $($(#[$doc:meta])* $json:literal $([$($serde:tt)*])? $field:ident: $type:ty $(=> $borrowed:ty)?,)*
+        }
+    ) => {
+        object! { $(#[$meta])* $owned { $($(#[$doc])* $json $([$($serde)*])? $field: $type,)* } }
+
+        #[doc = concat!("The borrowed twin of [`", stringify!($owned), "`].")]
+        #[derive(serde::Serialize)]
+        pub(crate) struct $twin $(<$lifetime>)? {
+            $(#[serde(rename = $json $(, $($serde)*)?)] pub(crate) $field: last_type!($type $(, $borrowed)?),)*
+        }
+    };
+    (
+        $(#[$meta:meta])*
+        $owned:ident { $($(#[$doc:meta])* $json:literal $([$($serde:tt)*])? $field:ident: $type:ty,)* }
+    ) => {
+        $(#[$meta])*
+        #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+        #[serde(default)]
+        #[non_exhaustive]
+        pub struct $owned {
+            $(
+                $(#[$doc])*
+                #[serde(rename = $json $(, $($serde)*)?)]
+                #[serde(serialize_with = "crate::types::object::Field::write")]
+                #[serde(deserialize_with = "crate::types::object::Field::read")]
+                pub $field: $type,
+            )*
+        }
+
+        plain_field!($owned);
+    };
+}
+
+/// Expands to the last of one or two types.
+macro_rules! last_type {
+    ($only:ty) => {
+        $only
+    };
+    ($first:ty, $second:ty) => {
+        $second
+    };
+}
+
+/// Implements [`Field`] with the type's own serde implementation.
+macro_rules! plain_field {
+    ($type:ty $(where $parameter:ident)?) => {
+        impl$(<$parameter: Serialize + DeserializeOwned>)? $crate::types::object::Field for $type {
+            fn read<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                <Option<Self> as serde::Deserialize>::deserialize(deserializer).map(Option::unwrap_or_default)
+            }
+
+            fn write<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serde::Serialize::serialize(self, serializer)
+            }
+        }
+    };
+}
+
+/// The JSON encoding of a field of an owned type.
+pub(super) trait Field: Sized {
+    /// Reads the field. `null` yields the default value.
+    fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error>;
+
+    /// Writes the field.
+    fn write<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error>;
+}
+
+plain_field!(bool);
+plain_field!(u8);
+plain_field!(u16);
+plain_field!(u32);
+plain_field!(u64);
+plain_field!(usize);
+plain_field!(i64);
+plain_field!(f64);
+plain_field!(String);
+plain_field!(Option<T> where T);
+plain_field!(Vec<T> where T);
+plain_field!(BTreeMap<String, T> where T);
+
+/// Bytes are base64, or `null` if there are none.
+impl Field for Bytes {
+    fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        STANDARD.decode(String::read(deserializer)?).map(Self::from).map_err(D::Error::custom)
+    }
+
+    fn write<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (!self.is_empty()).then(|| Base64(self)).serialize(serializer)
+    }
+}
+
+/// A duration is a number of nanoseconds. A negative number yields zero.
+impl Field for Duration {
+    fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let nanos = Option::<i64>::deserialize(deserializer)?.unwrap_or(0);
+        Ok(Self::from_nanos(nanos.try_into().unwrap_or(0)))
+    }
+
+    fn write<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_i64(self.as_nanos().try_into().unwrap_or(i64::MAX))
+    }
+}
+
+/// A value that Go's `omitempty` can leave out.
+pub(super) trait Omit {
+    /// Returns whether the value is left out.
+    fn is_empty(&self) -> bool;
+}
+
+impl<T: Omit + ?Sized> Omit for &T {
+    fn is_empty(&self) -> bool {
+        T::is_empty(self)
+    }
+}
+
+impl Omit for str {
+    fn is_empty(&self) -> bool {
+        self.is_empty()
+    }
+}
+
+impl Omit for String {
+    fn is_empty(&self) -> bool {
+        self.is_empty()
+    }
+}
+
+impl Omit for bool {
+    fn is_empty(&self) -> bool {
+        !self
+    }
+}
+
+impl<T> Omit for Option<T> {
+    fn is_empty(&self) -> bool {
+        self.is_none()
+    }
+}
+
+impl<K, V> Omit for BTreeMap<K, V> {
+    fn is_empty(&self) -> bool {
+        self.is_empty()
+    }
+}

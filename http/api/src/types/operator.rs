@@ -1,0 +1,128 @@
+//! Raft, autopilot and the gossip keyring.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use lictor_core::api::operator::Writes;
+use uuid::Uuid;
+
+use super::object::Omit;
+
+object! {
+    /// The Raft configuration.
+    RaftConfiguration / RaftConfigurationJson<'a> {
+        /// The peers.
+        "Servers" servers: Vec<RaftServer> => Vec<RaftServerJson<'a>>,
+        /// The index of the configuration's log entry.
+        "Index" index: u64,
+    }
+}
+
+object! {
+    /// A Raft peer.
+    RaftServer / RaftServerJson<'a> {
+        /// The ID.
+        "ID" id: String => Uuid,
+        /// The name of the node.
+        "Node" node: String => &'a str,
+        /// The address of the server port.
+        "Address" address: String => SocketAddr,
+        /// Whether the peer is the leader.
+        "Leader" leader: bool,
+        /// The Raft protocol version, in Consul's numbering.
+        "ProtocolVersion" protocol_version: String => &'a str,
+        /// Whether the peer votes.
+        "Voter" voter: bool,
+    }
+}
+
+object! {
+    /// The autopilot settings. Durations are strings such as `200ms`.
+    Autopilot / AutopilotJson {
+        /// Whether failed servers are removed.
+        "CleanupDeadServers" cleanup_dead_servers: bool,
+        /// How long a healthy server may go without contact to the leader.
+        "LastContactThreshold" last_contact_threshold: String,
+        /// How many log entries a healthy server may lag behind.
+        "MaxTrailingLogs" max_trailing_logs: u64,
+        /// The number of servers below which none is removed.
+        "MinQuorum" min_quorum: u64,
+        /// How long a new server must be healthy before it votes.
+        "ServerStabilizationTime" server_stabilization_time: String,
+        /// A setting of Consul Enterprise.
+        "RedundancyZoneTag" redundancy_zone_tag: String => &'static str,
+        /// A setting of Consul Enterprise.
+        "DisableUpgradeMigration" disable_upgrade_migration: bool,
+        /// A setting of Consul Enterprise.
+        "UpgradeVersionTag" upgrade_version_tag: String => &'static str,
+        /// The index of the write that created the object.
+        "CreateIndex" create_index: u64,
+        /// The index of the last write that changed the object.
+        "ModifyIndex" modify_index: u64,
+    }
+}
+
+object! {
+    /// The health of the servers, from the leader's view.
+    ClusterHealth / ClusterHealthJson<'a> {
+        /// Whether all servers are healthy.
+        "Healthy" healthy: bool,
+        /// How many more voters can fail without losing the quorum.
+        "FailureTolerance" failure_tolerance: usize,
+        /// The servers.
+        "Servers" servers: Vec<ServerHealth> => Vec<ServerHealthJson<'a>>,
+        /// The state of writes, unless they work. Consul omits it.
+        "Writes" [skip_serializing_if = "Omit::is_empty"] writes: Option<Writes>,
+        /// The reason why writes fail. Consul omits it.
+        "WriteFailure" [skip_serializing_if = "Omit::is_empty"] write_failure: Option<String>,
+    }
+}
+
+object! {
+    /// The health of one server.
+    ServerHealth / ServerHealthJson<'a> {
+        /// The ID.
+        "ID" id: String => Uuid,
+        /// The name of the node.
+        "Name" name: String => &'a str,
+        /// The address of the server port.
+        "Address" address: String => SocketAddr,
+        /// The gossip status, such as `alive`.
+        "SerfStatus" serf_status: String => &'a str,
+        /// The release. Always empty in Lictor.
+        "Version" version: String => &'a str,
+        /// Whether the server is the leader.
+        "Leader" leader: bool,
+        /// The time since the last contact with the leader, such as `12ms`.
+        "LastContact" last_contact: String,
+        /// The term of the server's last log entry.
+        "LastTerm" last_term: u64,
+        /// The index of the server's last log entry.
+        "LastIndex" last_index: u64,
+        /// Whether the server is healthy.
+        "Healthy" healthy: bool,
+        /// Whether the server votes.
+        "Voter" voter: bool,
+        /// The time at which `healthy` last changed, in RFC 3339 format.
+        "StableSince" stable_since: String,
+        /// The reason why the server is unhealthy. Consul omits it.
+        "Problem" [skip_serializing_if = "Omit::is_empty"] problem: Option<String>,
+    }
+}
+
+object! {
+    /// The encryption keys of one gossip pool.
+    Keyring / KeyringJson<'a> {
+        /// Whether this is the WAN pool.
+        "WAN" wan: bool,
+        /// The datacenter.
+        "Datacenter" datacenter: String => &'a str,
+        /// The errors of nodes that did not report their keys, by node.
+        "Messages" [skip_serializing_if = "Omit::is_empty"]
+        messages: BTreeMap<String, String> => &'a BTreeMap<String, String>,
+        /// The number of nodes that have each key.
+        "Keys" keys: BTreeMap<String, usize> => &'a BTreeMap<String, usize>,
+        /// The number of nodes in the pool.
+        "NumNodes" nodes: usize,
+    }
+}

@@ -1,0 +1,364 @@
+//! The client's settings, and untyped requests and responses.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use http::header::{AUTHORIZATION, CONTENT_LENGTH};
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::error::{Error, Result};
+use crate::race::race;
+use crate::transport::{Body, Transport};
+
+/// The default timeout of a request. It covers the time for which an agent waits for a leader.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The default limit for a response that is read into memory.
+const MAX_RESPONSE_BYTES: usize = 1 << 30;
+
+/// The characters that are escaped in a query parameter.
+const QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+/// The characters that are escaped in a path.
+const PATH: &AsciiSet = &QUERY
+    .remove(b'$')
+    .remove(b'&')
+    .remove(b'+')
+    .remove(b',')
+    .remove(b'/')
+    .remove(b':')
+    .remove(b';')
+    .remove(b'=')
+    .remove(b'@');
+
+/// A client of one agent. Clones are cheap and share the transport.
+#[derive(Clone)]
+pub struct Client {
+    transport: Arc<dyn Transport>,
+    settings: Arc<Settings>,
+}
+
+#[derive(Clone)]
+struct Settings {
+    token: Option<String>,
+    /// The value of the `Authorization` header.
+    authorization: Option<String>,
+    datacenter: Option<String>,
+    stale_reads: bool,
+    timeout: Option<Duration>,
+    max_response_bytes: usize,
+}
+
+impl Client {
+    /// Creates a client of the agent at `host:port`, `http://host:port` or `unix:///path`.
+    ///
+    /// The client connects on its first request, which also reports an invalid address. Requests need a tokio runtime.
+    #[cfg(feature = "hyper")]
+    #[must_use]
+    pub fn new(address: &str) -> Self {
+        Self::with_transport(crate::http_transport::HttpTransport::new(address))
+    }
+
+    /// Creates a client that uses `transport`.
+    pub fn with_transport(transport: impl Transport) -> Self {
+        let settings = Settings {
+            token: None,
+            authorization: None,
+            datacenter: None,
+            stale_reads: false,
+            timeout: Some(TIMEOUT),
+            max_response_bytes: MAX_RESPONSE_BYTES,
+        };
+        Self { transport: Arc::new(transport), settings: Arc::new(settings) }
+    }
+
+    fn change(mut self, change: impl FnOnce(&mut Settings)) -> Self {
+        change(Arc::make_mut(&mut self.settings));
+        self
+    }
+
+    /// Sets the ACL token. An empty token selects the agent's default token.
+    #[must_use]
+    pub fn with_token(self, token: impl Into<String>) -> Self {
+        self.change(|settings| settings.token = Some(token.into()).filter(|token| !token.is_empty()))
+    }
+
+    /// Sets the credentials for a proxy that requires HTTP basic authentication.
+    #[must_use]
+    pub fn with_basic_auth(self, user: &str, password: &str) -> Self {
+        let value = format!("Basic {}", STANDARD.encode(format!("{user}:{password}")));
+        self.change(|settings| settings.authorization = Some(value))
+    }
+
+    /// Sets the datacenter of all requests. An empty name selects the agent's own.
+    #[must_use]
+    pub fn with_datacenter(self, datacenter: impl Into<String>) -> Self {
+        self.change(|settings| settings.datacenter = Some(datacenter.into()).filter(|name| !name.is_empty()))
+    }
+
+    /// Sets whether any server may answer reads by default. Locks and semaphores ignore this setting.
+    #[must_use]
+    pub fn with_stale_reads(self, stale: bool) -> Self {
+        self.change(|settings| settings.stale_reads = stale)
+    }
+
+    /// Sets the timeout of a request, 30 seconds by default. A blocking query adds its wait time. `None` waits forever.
+    #[must_use]
+    pub fn with_timeout(self, timeout: Option<Duration>) -> Self {
+        self.change(|settings| settings.timeout = timeout)
+    }
+
+    /// Sets the limit for a response that is read into memory, 1 GiB by default.
+    #[must_use]
+    pub fn with_max_response_bytes(self, limit: usize) -> Self {
+        self.change(|settings| settings.max_response_bytes = limit)
+    }
+
+    /// Returns the datacenter of all requests, or `None` for the agent's own.
+    #[must_use]
+    pub fn datacenter(&self) -> Option<&str> {
+        self.settings.datacenter.as_deref()
+    }
+
+    /// Returns whether any server may answer reads by default.
+    #[must_use]
+    pub fn has_stale_reads(&self) -> bool {
+        self.settings.stale_reads
+    }
+
+    /// Returns the time on the transport's monotonic clock.
+    #[must_use]
+    pub fn now(&self) -> Duration {
+        self.transport.now()
+    }
+
+    /// Waits on the transport's clock. Code that sleeps this way runs unchanged in the simulator.
+    pub async fn sleep(&self, duration: Duration) {
+        self.transport.sleep(duration).await;
+    }
+
+    /// Runs `future` for at most `duration` on the transport's clock. Returns `None` if the time runs out.
+    pub async fn timeout<T>(&self, duration: Duration, future: impl Future<Output = T>) -> Option<T> {
+        let expired = async {
+            self.sleep(duration).await;
+            None
+        };
+        race(async { Some(future.await) }, expired).await
+    }
+
+    /// Runs `task` in the background on the transport's executor.
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.transport.spawn(Box::pin(task));
+    }
+
+    /// Starts a request to any endpoint. `path` is relative to `/v1/` and not yet percent-encoded.
+    pub fn request(&self, method: Method, path: impl Into<String>) -> Request {
+        let (path, timeout) = (path.into(), self.settings.timeout);
+        Request { client: self.clone(), method, path, params: Vec::new(), body: Bytes::new(), timeout }
+    }
+
+    pub(crate) fn put(&self, path: impl Into<String>) -> Request {
+        self.request(Method::PUT, path)
+    }
+}
+
+/// Omits the credentials.
+impl fmt::Debug for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Client").field("datacenter", &self.settings.datacenter).finish_non_exhaustive()
+    }
+}
+
+/// An untyped request, for endpoints and parameters that have no method of their own.
+#[derive(Clone, Debug)]
+#[must_use = "a request does nothing until it is sent"]
+pub struct Request {
+    pub(crate) client: Client,
+    method: Method,
+    path: String,
+    params: Vec<(String, String)>,
+    body: Bytes,
+    timeout: Option<Duration>,
+}
+
+impl Request {
+    /// Adds a query parameter.
+    pub fn param(mut self, name: &str, value: impl fmt::Display) -> Self {
+        self.params.push((name.to_owned(), value.to_string()));
+        self
+    }
+
+    /// Adds a query parameter unless its value is empty.
+    pub(crate) fn param_unless_empty(self, name: &str, value: &str) -> Self {
+        if value.is_empty() { self } else { self.param(name, value) }
+    }
+
+    /// Sets the body.
+    pub fn body(self, body: impl Into<Bytes>) -> Self {
+        Self { body: body.into(), ..self }
+    }
+
+    /// Sets the body to the JSON encoding of `value`.
+    ///
+    /// # Panics
+    /// If `value` cannot be encoded, such as a map whose keys are not strings.
+    pub fn json(self, value: &impl Serialize) -> Self {
+        self.body(serde_json::to_vec(value).expect("the request body can be encoded as JSON"))
+    }
+
+    /// Extends the timeout by the time for which the agent may block.
+    pub fn may_block(self, wait: Duration) -> Self {
+        Self { timeout: self.timeout.map(|timeout| timeout.saturating_add(wait)), ..self }
+    }
+
+    /// Sends the request and reads the response into memory. An error status is not an error here.
+    pub async fn send(mut self) -> Result<Response> {
+        let response = self.limited(self.exchange()).await?;
+        // The agent redirects a path with empty segments to the path without them.
+        if response.status == StatusCode::MOVED_PERMANENTLY && self.method == Method::GET && self.path.contains("//") {
+            while self.path.contains("//") {
+                self.path = self.path.replace("//", "/");
+            }
+            return self.limited(self.exchange()).await;
+        }
+        Ok(response)
+    }
+
+    /// Sends the request and returns the response with its body unread. The timeout applies only to the head.
+    pub async fn stream(self) -> Result<http::Response<Body>> {
+        self.limited(self.open()).await
+    }
+
+    /// Sends the request with a streamed body and without a timeout. `length` is the body's size, if it is known.
+    pub async fn upload(self, body: Body, length: Option<u64>) -> Result<Response> {
+        let mut request = self.build(body)?;
+        if let Some(length) = length {
+            request.headers_mut().insert(CONTENT_LENGTH, length.into());
+        }
+        self.read(self.client.transport.upload(request).await?).await
+    }
+
+    /// Sends the request and decodes the JSON of a successful response.
+    pub(crate) async fn decoded<T: DeserializeOwned>(self) -> Result<T> {
+        self.send().await?.json()
+    }
+
+    /// Sends the request and discards the body of a successful response.
+    pub(crate) async fn done(self) -> Result<()> {
+        self.send().await?.ok().map(drop)
+    }
+
+    /// Sends the request and returns the body of a successful response as a stream.
+    pub(crate) async fn download(self) -> Result<Body> {
+        self.limited(async {
+            let response = self.open().await?;
+            match response.status() {
+                StatusCode::OK => Ok(response.into_body()),
+                _ => Err(self.read(response).await?.into_error()),
+            }
+        })
+        .await
+    }
+
+    async fn open(&self) -> Result<http::Response<Body>> {
+        Ok(self.client.transport.send(self.build(self.body.clone())?).await?)
+    }
+
+    async fn exchange(&self) -> Result<Response> {
+        self.read(self.open().await?).await
+    }
+
+    async fn read(&self, response: http::Response<Body>) -> Result<Response> {
+        let (head, body) = response.into_parts();
+        let body = body.collect(self.client.settings.max_response_bytes).await?;
+        Ok(Response { status: head.status, headers: head.headers, body })
+    }
+
+    async fn limited<T>(&self, exchange: impl Future<Output = Result<T>>) -> Result<T> {
+        match self.timeout {
+            Some(limit) => self.client.timeout(limit, exchange).await.unwrap_or(Err(Error::Timeout(limit))),
+            None => exchange.await,
+        }
+    }
+
+    /// Returns the percent-encoded path and query.
+    fn target(&self) -> String {
+        let mut target = format!("/v1/{}", utf8_percent_encode(&self.path, PATH));
+        let params = self.params.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        for (position, (name, value)) in params.chain(self.client.datacenter().map(|name| ("dc", name))).enumerate() {
+            target.push(if position == 0 { '?' } else { '&' });
+            target.extend(utf8_percent_encode(name, QUERY).chain(["="]).chain(utf8_percent_encode(value, QUERY)));
+        }
+        target
+    }
+
+    fn build<B>(&self, body: B) -> Result<http::Request<B>> {
+        let target = self.target();
+        let request = http::Request::builder().method(&self.method).uri(&target).body(body);
+        let mut request = request.map_err(|error| Error::Invalid(format!("invalid request to {target}: {error}")))?;
+        let Settings { token, authorization, .. } = &*self.client.settings;
+        for (name, value) in [(http::HeaderName::from_static("x-consul-token"), token), (AUTHORIZATION, authorization)]
+        {
+            let Some(value) = value else { continue };
+            // The authorization is base64, so only the token can be invalid.
+            let mut value = HeaderValue::from_str(value)
+                .map_err(|_| Error::Invalid("the token has characters that are not allowed in a header".to_owned()))?;
+            value.set_sensitive(true);
+            request.headers_mut().insert(name, value);
+        }
+        Ok(request)
+    }
+}
+
+/// An untyped response.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Response {
+    /// The status code.
+    pub status: StatusCode,
+    /// The headers.
+    pub headers: HeaderMap,
+    /// The body.
+    pub body: Bytes,
+}
+
+impl Response {
+    /// Returns the value of `X-Consul-Index`.
+    #[must_use]
+    pub fn index(&self) -> Option<u64> {
+        self.header("x-consul-index")
+    }
+
+    pub(crate) fn header<T: std::str::FromStr>(&self, name: &str) -> Option<T> {
+        self.headers.get(name)?.to_str().ok()?.parse().ok()
+    }
+
+    /// Returns the body if the status is 200, and otherwise [`Error::Status`].
+    pub fn ok(self) -> Result<Bytes> {
+        if self.status == StatusCode::OK { Ok(self.body) } else { Err(self.into_error()) }
+    }
+
+    /// Decodes the body if the status is 200, and otherwise returns [`Error::Status`].
+    pub fn json<T: DeserializeOwned>(self) -> Result<T> {
+        decode(&self.ok()?)
+    }
+
+    /// Like [`json`](Self::json), but also decodes a JSON object that comes with the status `also`.
+    pub(crate) fn json_despite<T: DeserializeOwned>(self, also: StatusCode) -> Result<T> {
+        if self.status == also && self.body.starts_with(b"{") { decode(&self.body) } else { self.json() }
+    }
+
+    pub(crate) fn into_error(self) -> Error {
+        Error::Status { status: self.status, text: String::from_utf8_lossy(&self.body).trim_end().to_owned() }
+    }
+}
+
+/// Decodes a JSON body.
+pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
+    serde_json::from_slice(body).map_err(|error| Error::Decode(error.to_string()))
+}

@@ -1,0 +1,267 @@
+//! The agent itself: its membership, and its own services and checks.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use http::Method;
+use lictor_api::types::{AgentInfo, Check, Member, Reloaded, Service};
+use lictor_core::duration;
+use serde::Serialize;
+use serde_json::json;
+
+use crate::client::decode;
+use crate::error::Result;
+use crate::query::Query;
+use crate::transport::Body;
+
+group! {
+    /// The endpoints below `/v1/agent`.
+    Agent, agent
+}
+
+/// A gossip pool.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Pool {
+    /// The agents of one datacenter.
+    Lan,
+    /// The servers of all datacenters.
+    Wan,
+}
+
+/// The status of a check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Status {
+    /// The check succeeds.
+    Passing,
+    /// The check reports a problem, but its service is still usable.
+    Warning,
+    /// The check fails.
+    Critical,
+}
+
+impl Agent<'_> {
+    /// Reads the agent's settings and statistics.
+    pub fn info(self) -> Query<AgentInfo> {
+        self.0.query("agent/self")
+    }
+
+    /// Lists the members of a gossip pool.
+    pub fn members(self, pool: Pool) -> Query<Vec<Member>> {
+        let query = self.0.query_all("agent/members");
+        if pool == Pool::Wan { query.param("wan", 1) } else { query }
+    }
+
+    /// Lists the agent's service instances by ID.
+    pub fn services(self) -> Query<BTreeMap<String, Service>> {
+        self.0.query_all("agent/services")
+    }
+
+    /// Lists the agent's checks by ID.
+    pub fn checks(self) -> Query<BTreeMap<String, Check>> {
+        self.0.query_all("agent/checks")
+    }
+
+    /// Registers or replaces a service instance.
+    pub async fn register_service(self, service: &NewService) -> Result<()> {
+        self.0.put("agent/service/register").json(service).done().await
+    }
+
+    /// Removes a service instance with its checks.
+    pub async fn deregister_service(self, id: &str) -> Result<()> {
+        self.0.put(format!("agent/service/deregister/{id}")).done().await
+    }
+
+    /// Registers or replaces a check.
+    pub async fn register_check(self, check: &NewCheck) -> Result<()> {
+        self.0.put("agent/check/register").json(check).done().await
+    }
+
+    /// Removes a check.
+    pub async fn deregister_check(self, id: &str) -> Result<()> {
+        self.0.put(format!("agent/check/deregister/{id}")).done().await
+    }
+
+    /// Sets the status and output of a TTL check, and restarts its TTL.
+    pub async fn update_check(self, id: &str, status: Status, output: &str) -> Result<()> {
+        let body = json!({ "Status": status, "Output": output });
+        self.0.put(format!("agent/check/update/{id}")).json(&body).done().await
+    }
+
+    /// Enables or disables maintenance mode for the node. `reason` may be empty.
+    pub async fn node_maintenance(self, enable: bool, reason: &str) -> Result<()> {
+        self.maintenance("agent/maintenance".to_owned(), enable, reason).await
+    }
+
+    /// Enables or disables maintenance mode for a service instance. `reason` may be empty.
+    pub async fn service_maintenance(self, id: &str, enable: bool, reason: &str) -> Result<()> {
+        self.maintenance(format!("agent/service/maintenance/{id}"), enable, reason).await
+    }
+
+    async fn maintenance(self, path: String, enable: bool, reason: &str) -> Result<()> {
+        self.0.put(path).param("enable", enable).param_unless_empty("reason", reason).done().await
+    }
+
+    /// Joins a gossip pool through the member at `address`.
+    pub async fn join(self, pool: Pool, address: &str) -> Result<()> {
+        let request = self.0.put(format!("agent/join/{address}"));
+        (if pool == Pool::Wan { request.param("wan", 1) } else { request }).done().await
+    }
+
+    /// Makes the agent leave the cluster and shut down.
+    pub async fn leave(self) -> Result<()> {
+        self.0.put("agent/leave").done().await
+    }
+
+    /// Marks a failed member as left. `prune` also removes it from the member list.
+    pub async fn force_leave(self, node: &str, prune: bool) -> Result<()> {
+        let request = self.0.put(format!("agent/force-leave/{node}"));
+        (if prune { request.param("prune", "") } else { request }).done().await
+    }
+
+    /// Reloads the agent's configuration files.
+    pub async fn reload(self) -> Result<Reloaded> {
+        let body = self.0.put("agent/reload").send().await?.ok()?;
+        // The body is empty if all settings were applied.
+        if body.trim_ascii().is_empty() { Ok(Reloaded::default()) } else { decode(&body) }
+    }
+
+    /// Streams the agent's log at a level such as `info` or `debug`.
+    pub async fn monitor(self, level: &str) -> Result<Body> {
+        self.0.request(Method::GET, "agent/monitor").param("loglevel", level).download().await
+    }
+}
+
+impl Query<Vec<Member>> {
+    /// Includes the tags that only Lictor has, such as the protocol versions.
+    pub fn all_tags(self) -> Self {
+        self.param("all-tags", 1)
+    }
+}
+
+/// A service instance to register with the agent.
+#[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "PascalCase")]
+#[must_use]
+pub struct NewService {
+    name: String,
+    #[serde(rename = "ID")]
+    id: String,
+    address: String,
+    port: u16,
+    tags: Vec<String>,
+    meta: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    checks: Vec<NewCheck>,
+}
+
+impl NewService {
+    /// Creates an instance of the service `name`, which is also its default ID.
+    pub fn new(name: impl Into<String>, port: u16) -> Self {
+        Self { name: name.into(), port, ..Self::default() }
+    }
+
+    /// Sets the ID, which must be unique on the node.
+    pub fn id(self, id: impl Into<String>) -> Self {
+        Self { id: id.into(), ..self }
+    }
+
+    /// Sets the address. The default is the node's address.
+    pub fn address(self, address: impl Into<String>) -> Self {
+        Self { address: address.into(), ..self }
+    }
+
+    /// Adds a tag.
+    pub fn tag(mut self, tag: impl Into<String>) -> Self {
+        self.tags.push(tag.into());
+        self
+    }
+
+    /// Adds metadata.
+    pub fn meta(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
+        self.meta.insert(key.into(), value.into());
+        self
+    }
+
+    /// Adds a check.
+    pub fn check(mut self, mut check: NewCheck) -> Self {
+        // Inside a service, the field for the check's ID has another name.
+        check.check_id = check.id.take();
+        check.service_id = None;
+        self.checks.push(check);
+        self
+    }
+}
+
+/// A check to register with the agent. It starts as critical.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+#[must_use]
+pub struct NewCheck {
+    name: String,
+    #[serde(rename = "ID", skip_serializing_if = "Option::is_none")]
+    id: Option<String>,
+    #[serde(rename = "CheckID", skip_serializing_if = "Option::is_none")]
+    check_id: Option<String>,
+    #[serde(rename = "ServiceID", skip_serializing_if = "Option::is_none")]
+    service_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    status: Option<Status>,
+    /// The fields that depend on the type of the check.
+    #[serde(flatten)]
+    fields: BTreeMap<&'static str, String>,
+}
+
+impl NewCheck {
+    fn new(id: &str) -> Self {
+        let (name, id) = (id.to_owned(), Some(id.to_owned()));
+        Self { name, id, check_id: None, service_id: None, status: None, fields: BTreeMap::new() }
+    }
+
+    fn with(mut self, field: &'static str, value: String) -> Self {
+        self.fields.insert(field, value);
+        self
+    }
+
+    /// Creates a check that becomes critical unless [`Agent::update_check`] is called within `ttl`.
+    pub fn ttl(id: &str, ttl: Duration) -> Self {
+        Self::new(id).with("TTL", duration::format(ttl))
+    }
+
+    /// Creates a check that requests `url` at every `interval`.
+    pub fn http(id: &str, url: &str, interval: Duration) -> Self {
+        Self::new(id).with("HTTP", url.to_owned()).with("Interval", duration::format(interval))
+    }
+
+    /// Creates a check that connects to `address` at every `interval`.
+    pub fn tcp(id: &str, address: &str, interval: Duration) -> Self {
+        Self::new(id).with("TCP", address.to_owned()).with("Interval", duration::format(interval))
+    }
+
+    /// Sets the display name. The default is the ID.
+    pub fn name(self, name: impl Into<String>) -> Self {
+        Self { name: name.into(), ..self }
+    }
+
+    /// Binds the check to a registered service instance instead of the node.
+    pub fn service(self, id: impl Into<String>) -> Self {
+        Self { service_id: Some(id.into()), ..self }
+    }
+
+    /// Sets the initial status.
+    pub fn status(self, status: Status) -> Self {
+        Self { status: Some(status), ..self }
+    }
+
+    /// Sets the timeout of one run.
+    pub fn timeout(self, timeout: Duration) -> Self {
+        self.with("Timeout", duration::format(timeout))
+    }
+
+    /// Deregisters the service instance once the check has been critical for this long.
+    pub fn deregister_after(self, critical_for: Duration) -> Self {
+        self.with("DeregisterCriticalServiceAfter", duration::format(critical_for))
+    }
+}

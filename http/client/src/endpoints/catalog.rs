@@ -1,0 +1,129 @@
+//! The catalog, and the network coordinates of its nodes.
+
+use std::collections::BTreeMap;
+
+use lictor_api::types::{CatalogService, Check, DatacenterCoordinates, Node, NodeCoordinate, NodeServices, Service};
+use serde::Serialize;
+use serde_json::json;
+
+use crate::error::Result;
+use crate::query::{Changes, Query};
+
+group! {
+    /// The endpoints below `/v1/catalog` and `/v1/coordinate`.
+    Catalog, catalog
+}
+
+impl Catalog<'_> {
+    /// Lists the datacenters, the nearest first.
+    pub fn datacenters(self) -> Query<Vec<String>> {
+        self.0.query_all("catalog/datacenters")
+    }
+
+    /// Lists the nodes.
+    pub fn nodes(self) -> Query<Vec<Node>> {
+        self.0.query_all("catalog/nodes").changes(Changes::Content)
+    }
+
+    /// Reads one node with its service instances.
+    pub fn node(self, name: &str) -> Query<Option<NodeServices>> {
+        self.0.query(format!("catalog/node/{name}")).changes(Changes::Content)
+    }
+
+    /// Lists the names of the services, each with the tags of its instances.
+    pub fn services(self) -> Query<BTreeMap<String, Vec<String>>> {
+        self.0.query_with("catalog/services", |response| {
+            let services: Option<BTreeMap<String, Option<Vec<String>>>> = response.json()?;
+            Ok(services.into_iter().flatten().map(|(name, tags)| (name, tags.unwrap_or_default())).collect())
+        })
+    }
+
+    /// Lists the instances of one service, whatever their health.
+    pub fn service(self, name: &str) -> Query<Vec<CatalogService>> {
+        self.0.query_all(format!("catalog/service/{name}")).changes(Changes::Content)
+    }
+
+    /// Lists the LAN coordinates of the nodes.
+    pub fn coordinates(self) -> Query<Vec<NodeCoordinate>> {
+        self.0.query_all("coordinate/nodes")
+    }
+
+    /// Lists the WAN coordinates of the servers of all datacenters.
+    pub fn wan_coordinates(self) -> Query<Vec<DatacenterCoordinates>> {
+        self.0.query_all("coordinate/datacenters")
+    }
+
+    /// Registers or updates a node that has no agent. Use [`Client::agent`](crate::Client::agent) for other nodes.
+    pub async fn register(self, registration: &Registration) -> Result<()> {
+        self.0.put("catalog/register").json(registration).done().await
+    }
+
+    /// Removes a node with its service instances and checks.
+    pub async fn deregister_node(self, node: &str) -> Result<()> {
+        self.0.put("catalog/deregister").json(&json!({ "Node": node })).done().await
+    }
+
+    /// Removes a service instance with its checks.
+    pub async fn deregister_service(self, node: &str, id: &str) -> Result<()> {
+        self.deregister(node, "ServiceID", id).await
+    }
+
+    /// Removes a check.
+    pub async fn deregister_check(self, node: &str, id: &str) -> Result<()> {
+        self.deregister(node, "CheckID", id).await
+    }
+
+    async fn deregister(self, node: &str, field: &str, id: &str) -> Result<()> {
+        if id.is_empty() {
+            // The agent would remove the whole node.
+            return Err(crate::error::Error::Invalid(format!("the {field} to deregister is empty")));
+        }
+        self.0.put("catalog/deregister").json(&json!({ "Node": node, field: id })).done().await
+    }
+}
+
+impl Query<Vec<CatalogService>> {
+    /// Keeps only the instances that have this tag. Can be repeated.
+    pub fn tag(self, tag: &str) -> Self {
+        self.param("tag", tag)
+    }
+}
+
+/// A node to register in the catalog, optionally with a service instance and checks.
+#[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "PascalCase")]
+#[must_use]
+pub struct Registration {
+    node: String,
+    address: String,
+    node_meta: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    service: Option<Service>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    checks: Vec<Check>,
+}
+
+impl Registration {
+    /// Creates the registration of a node.
+    pub fn new(node: impl Into<String>, address: impl Into<String>) -> Self {
+        Self { node: node.into(), address: address.into(), ..Self::default() }
+    }
+
+    /// Adds metadata to the node.
+    pub fn meta(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
+        self.node_meta.insert(key.into(), value.into());
+        self
+    }
+
+    /// Sets the service instance.
+    pub fn service(self, service: Service) -> Self {
+        Self { service: Some(service), ..self }
+    }
+
+    /// Adds a check to the node.
+    pub fn check(mut self, mut check: Check) -> Self {
+        check.node.clone_from(&self.node);
+        self.checks.push(check);
+        self
+    }
+}

@@ -1,0 +1,110 @@
+//! Cluster operation: Raft, autopilot, the gossip keyring and snapshots.
+
+use bytes::Bytes;
+use http::{Method, StatusCode};
+use lictor_api::types::{Autopilot, ClusterHealth, Keyring, RaftConfiguration};
+use serde_json::json;
+
+use crate::error::Result;
+use crate::query::Query;
+use crate::transport::Body;
+
+group! {
+    /// The endpoints below `/v1/operator`, `/v1/status` and `/v1/snapshot`.
+    Operator, operator
+}
+
+impl Operator<'_> {
+    /// Reads the leader's address, or `None` if there is no leader.
+    pub fn leader(self) -> Query<Option<String>> {
+        self.0.query_with("status/leader", |response| Ok(Some(response.json::<String>()?).filter(|at| !at.is_empty())))
+    }
+
+    /// Lists the addresses of the voters.
+    pub fn peers(self) -> Query<Vec<String>> {
+        self.0.query_all("status/peers")
+    }
+
+    /// Reads the Raft configuration.
+    pub fn raft_configuration(self) -> Query<RaftConfiguration> {
+        self.0.query("operator/raft/configuration")
+    }
+
+    /// Removes the peer with this ID from the Raft configuration.
+    pub async fn remove_peer_by_id(self, id: &str) -> Result<()> {
+        self.0.request(Method::DELETE, "operator/raft/peer").param("id", id).done().await
+    }
+
+    /// Removes the peer with this address from the Raft configuration.
+    pub async fn remove_peer_by_address(self, address: &str) -> Result<()> {
+        self.0.request(Method::DELETE, "operator/raft/peer").param("address", address).done().await
+    }
+
+    /// Transfers leadership to the peer with this ID, or to any suitable peer.
+    pub async fn transfer_leader(self, id: Option<&str>) -> Result<()> {
+        let request = self.0.request(Method::POST, "operator/raft/transfer-leader");
+        request.param_unless_empty("id", id.unwrap_or_default()).done().await
+    }
+
+    /// Reads the autopilot settings.
+    pub fn autopilot(self) -> Query<Autopilot> {
+        self.0.query("operator/autopilot/configuration")
+    }
+
+    /// Replaces the autopilot settings if the stored ones have the same `modify_index`. Returns whether it did.
+    pub async fn set_autopilot(self, settings: &Autopilot) -> Result<bool> {
+        let request = self.0.put("operator/autopilot/configuration");
+        request.param("cas", settings.modify_index).json(settings).decoded().await
+    }
+
+    /// Reads the health of the servers. An unhealthy cluster is not an error.
+    pub fn health(self) -> Query<ClusterHealth> {
+        // The agent reports an unhealthy cluster with the status 429.
+        self.0.query_with("operator/autopilot/health", |response| response.json_despite(StatusCode::TOO_MANY_REQUESTS))
+    }
+
+    /// Lists the gossip encryption keys of each pool.
+    pub fn keyrings(self) -> Query<Vec<Keyring>> {
+        self.0.query_all("operator/keyring")
+    }
+
+    /// Installs a gossip encryption key on all members.
+    pub async fn install_key(self, key: &str) -> Result<()> {
+        self.change_keyring(Method::POST, key).await
+    }
+
+    /// Makes an installed key the one that encrypts.
+    pub async fn use_key(self, key: &str) -> Result<()> {
+        self.change_keyring(Method::PUT, key).await
+    }
+
+    /// Removes a key from all members.
+    pub async fn remove_key(self, key: &str) -> Result<()> {
+        self.change_keyring(Method::DELETE, key).await
+    }
+
+    async fn change_keyring(self, method: Method, key: &str) -> Result<()> {
+        self.0.request(method, "operator/keyring").json(&json!({ "Key": key })).done().await
+    }
+
+    /// Downloads a snapshot archive.
+    pub async fn save_snapshot(self) -> Result<Body> {
+        self.0.query::<()>("snapshot").to_request().download().await
+    }
+
+    /// Replaces the cluster's state by a snapshot archive. `length` is the archive's size, if it is known.
+    ///
+    /// Returns the agent's description of the data that it could not import from a snapshot of Consul, if any.
+    pub async fn restore_snapshot(self, archive: Body, length: Option<u64>) -> Result<Option<String>> {
+        let mut request = self.0.put("snapshot");
+        // The index lets Lictor refuse a delayed duplicate of this restore. Every token may make this read. If the read
+        // fails, the upload reports the cause.
+        if let Ok(seen) = self.0.sessions().get(&uuid::Uuid::nil().to_string()).to_request().send().await
+            && let Some(index) = seen.index()
+        {
+            request = request.param("generation", index);
+        }
+        let skipped: Bytes = request.upload(archive, length).await?.ok()?;
+        Ok((!skipped.is_empty()).then(|| String::from_utf8_lossy(&skipped).into_owned()))
+    }
+}

@@ -1,0 +1,89 @@
+//! The error of a request.
+
+use std::fmt::{self, Write as _};
+use std::time::Duration;
+
+use http::StatusCode;
+
+use crate::transport::{Failure, TransportError};
+
+/// The result of a request.
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// The reason why a request failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The transport could not complete the exchange.
+    #[error(transparent)]
+    Transport(#[from] TransportError),
+    /// The response did not arrive within this time.
+    #[error("no answer within {}", lictor_core::duration::format(*.0))]
+    Timeout(Duration),
+    /// The agent responded with an error status. The wording is that of Consul's client.
+    #[error("Unexpected response code: {}{}", status.as_u16(), Parenthesized(text))]
+    Status {
+        /// The status code.
+        status: StatusCode,
+        /// The agent's message.
+        text: String,
+    },
+    /// The response is not the expected JSON.
+    #[error("unreadable answer: {0}")]
+    Decode(String),
+    /// The request cannot be expressed in HTTP, and was not sent.
+    #[error("{0}")]
+    Invalid(String),
+}
+
+impl Error {
+    /// Returns whether a write that failed with this error may have been applied, or may still be applied later.
+    ///
+    /// If so, read the data before you retry, or use a write that is safe to repeat, such as check-and-set.
+    #[must_use]
+    pub fn may_have_been_applied(&self) -> bool {
+        match self {
+            Self::Transport(error) => error.failure() == Failure::Interrupted,
+            // A server reports a lost leadership or a failed forward as 500, although the entry may be in the log.
+            Self::Status { status, .. } => !status.is_client_error() && !status.is_redirection(),
+            Self::Timeout(_) | Self::Decode(_) => true,
+            Self::Invalid(_) => false,
+        }
+    }
+
+    /// Returns whether the same request may succeed later.
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
+        match self {
+            Self::Transport(error) => error.failure() != Failure::Rejected,
+            Self::Status { status, .. } => status.is_server_error() || *status == StatusCode::TOO_MANY_REQUESTS,
+            Self::Timeout(_) => true,
+            Self::Decode(_) | Self::Invalid(_) => false,
+        }
+    }
+
+    /// Returns the status code, if the agent responded with an error status.
+    #[must_use]
+    pub const fn status(&self) -> Option<StatusCode> {
+        match self {
+            Self::Status { status, .. } => Some(*status),
+            _ => None,
+        }
+    }
+}
+
+/// An agent's message in parentheses, with control characters escaped. An empty message displays as nothing.
+struct Parenthesized<'a>(&'a str);
+
+impl fmt::Display for Parenthesized<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        f.write_str(" (")?;
+        for c in self.0.chars() {
+            if c.is_control() && c != '\t' { write!(f, "{}", c.escape_default()) } else { f.write_char(c) }?;
+        }
+        f.write_str(")")
+    }
+}

@@ -1,0 +1,267 @@
+//! The transport for real networks: HTTP/1.1 with hyper, on tokio.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use std::{fmt, io};
+
+use bytes::Bytes;
+use futures_util::TryStreamExt as _;
+use http::header::{CONNECTION, HOST};
+use http::{HeaderValue, Method, Request, Response};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt as _, Full, StreamBody};
+use hyper::body::{Frame, Incoming};
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use crate::transport::{Body, BoxError, BoxFuture, Transport, TransportError};
+
+/// The default number of idle connections that are kept.
+const MAX_IDLE: usize = 8;
+/// How long an idle connection is reused. This is far below the idle timeouts of agents and proxies, because a write
+/// that meets a closing connection has an unknown outcome.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A byte stream to an agent.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for S {}
+
+type Connect = dyn Fn() -> BoxFuture<'static, io::Result<Box<dyn Stream>>> + Send + Sync;
+type Outgoing = UnsyncBoxBody<Bytes, TransportError>;
+
+/// A [`Transport`] over TCP, a Unix socket or any other stream. Clones share their connections.
+#[derive(Clone)]
+pub struct HttpTransport {
+    host: Arc<str>,
+    connect: Arc<Connect>,
+    pool: Pool,
+    origin: Instant,
+}
+
+/// The cause of a [`TransportError`] from an [`HttpTransport`].
+#[derive(Debug, thiserror::Error)]
+#[error("{context}: {cause}")]
+pub struct HttpError {
+    context: String,
+    cause: BoxError,
+}
+
+impl HttpError {
+    /// Returns the underlying error: the connector's [`io::Error`], or a [`hyper::Error`].
+    #[must_use]
+    pub fn into_cause(self) -> BoxError {
+        self.cause
+    }
+}
+
+impl HttpTransport {
+    /// Creates a transport to `host:port`, `http://host:port` or `unix:///path`. The default port is 8500.
+    #[must_use]
+    pub fn new(address: &str) -> Self {
+        let authority = match address.split_once("://") {
+            None => address,
+            Some(("http", authority)) => authority.trim_end_matches('/'),
+            #[cfg(unix)]
+            Some(("unix", path)) => {
+                let path = path.to_owned();
+                return Self::with_connector("localhost", move || tokio::net::UnixStream::connect(path.clone()));
+            }
+            Some((scheme, _)) => {
+                let message = format!("the scheme {scheme} needs HttpTransport::with_connector");
+                let refuse = move || std::future::ready(Err::<TcpStream, _>(invalid(&message)));
+                return Self::with_connector(address, refuse);
+            }
+        };
+        let has_port = authority.rsplit(']').next().is_some_and(|end| end.contains(':'));
+        let authority = if has_port { authority.to_owned() } else { format!("{authority}:8500") };
+        Self::with_connector(&authority.clone(), move || {
+            let connecting = TcpStream::connect(authority.clone());
+            async {
+                let stream = connecting.await?;
+                stream.set_nodelay(true)?;
+                Ok(stream)
+            }
+        })
+    }
+
+    /// Creates a transport that calls `connect` for each new connection. Use it for TLS or an in-process stream.
+    ///
+    /// `host` is the value of the `Host` header. An error of the kind [`io::ErrorKind::InvalidInput`] or
+    /// [`io::ErrorKind::InvalidData`], which rustls uses for a failed handshake, counts as permanent.
+    ///
+    /// ```
+    /// # use lictor_client::{Client, HttpTransport};
+    /// let transport = HttpTransport::with_connector("agent.example:8501", || async {
+    ///     let stream = tokio::net::TcpStream::connect("agent.example:8501").await?;
+    ///     // Wrap the stream with tokio-rustls here.
+    ///     Ok(stream)
+    /// });
+    /// let client = Client::with_transport(transport);
+    /// ```
+    pub fn with_connector<F, S>(host: &str, connect: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = io::Result<S>> + Send + 'static,
+        S: Stream,
+    {
+        let connect = move || -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
+            let connecting = connect();
+            Box::pin(async { Ok(Box::new(connecting.await?) as Box<dyn Stream>) })
+        };
+        Self { host: host.into(), connect: Arc::new(connect), pool: Pool::new(MAX_IDLE), origin: Instant::now() }
+    }
+
+    /// Sets how many idle connections are kept for reuse, 8 by default. With 0, each request has its own connection.
+    #[must_use]
+    pub fn max_idle_connections(self, limit: usize) -> Self {
+        Self { pool: Pool::new(limit), ..self }
+    }
+
+    fn error(&self, doing: &str, cause: impl Into<BoxError>) -> HttpError {
+        HttpError { context: format!("{doing} {}", self.host), cause: cause.into() }
+    }
+
+    async fn connect(&self) -> Result<Connection, TransportError> {
+        let stream = (self.connect)().await.map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData => {
+                TransportError::rejected(self.error("cannot connect to", error))
+            }
+            _ => TransportError::unreachable(self.error("cannot connect to", error)),
+        })?;
+        let handshake = http1::handshake(TokioIo::new(stream)).await;
+        let (sender, connection) =
+            handshake.map_err(|error| TransportError::unreachable(self.error("cannot connect to", error)))?;
+        let mut task = JoinSet::new();
+        task.spawn(connection);
+        Ok(Connection { sender, _task: task })
+    }
+
+    fn interrupted(&self, error: hyper::Error) -> TransportError {
+        TransportError::interrupted(self.error("lost the connection to", error))
+    }
+
+    fn add_headers<B>(&self, request: &mut Request<B>) -> Result<(), TransportError> {
+        let host = HeaderValue::from_str(&self.host);
+        let host = host.map_err(|error| TransportError::rejected(self.error("invalid address", error)))?;
+        request.headers_mut().insert(HOST, host);
+        if self.pool.limit == 0 {
+            request.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        Ok(())
+    }
+
+    async fn send_on_new_connection(&self, request: Request<Outgoing>) -> Result<Response<Body>, TransportError> {
+        let mut connection = self.connect().await?;
+        let response = connection.sender.send_request(request).await.map_err(|error| self.interrupted(error))?;
+        Ok(self.with_body(response, connection))
+    }
+
+    /// Converts the response's body, which returns the connection to the pool once it has been read.
+    fn with_body(&self, response: Response<Incoming>, connection: Connection) -> Response<Body> {
+        let next = |(mut body, connection, this): (Incoming, Connection, Self)| async move {
+            while let Some(frame) = body.frame().await {
+                if let Ok(chunk) = frame.map_err(|error| this.interrupted(error))?.into_data() {
+                    return Ok(Some((chunk, (body, connection, this))));
+                }
+            }
+            this.pool.put(connection);
+            Ok(None)
+        };
+        response.map(|body| Body::from_stream(futures_util::stream::try_unfold((body, connection, self.clone()), next)))
+    }
+}
+
+impl Transport for HttpTransport {
+    fn send(&self, mut request: Request<Bytes>) -> BoxFuture<'_, Result<Response<Body>, TransportError>> {
+        let outgoing = |body| Full::new(body).map_err(|never| match never {}).boxed_unsync();
+        Box::pin(async move {
+            self.add_headers(&mut request)?;
+            if let Some(mut connection) = self.pool.take() {
+                match connection.sender.try_send_request(request.clone().map(outgoing)).await {
+                    Ok(response) => return Ok(self.with_body(response, connection)),
+                    // The agent may have closed the idle connection. Only a read or an unsent write is safe to repeat.
+                    Err(error) if error.message().is_some() || request.method() == Method::GET => {}
+                    Err(error) => return Err(self.interrupted(error.into_error())),
+                }
+            }
+            self.send_on_new_connection(request.map(outgoing)).await
+        })
+    }
+
+    fn upload(&self, mut request: Request<Body>) -> BoxFuture<'_, Result<Response<Body>, TransportError>> {
+        Box::pin(async move {
+            self.add_headers(&mut request)?;
+            let request = request.map(|body| {
+                let frames: std::pin::Pin<Box<dyn futures_util::Stream<Item = _> + Send>> =
+                    Box::pin(body.into_stream().map_ok(Frame::data));
+                UnsyncBoxBody::new(StreamBody::new(frames))
+            });
+            self.send_on_new_connection(request).await
+        })
+    }
+
+    fn now(&self) -> Duration {
+        self.origin.elapsed()
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(tokio::time::sleep(duration))
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        tokio::spawn(task);
+    }
+}
+
+impl fmt::Debug for HttpTransport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HttpTransport").field("host", &self.host).finish_non_exhaustive()
+    }
+}
+
+fn invalid(message: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, message)
+}
+
+/// An open connection. Dropping it closes the stream.
+struct Connection {
+    sender: SendRequest<Outgoing>,
+    _task: JoinSet<hyper::Result<()>>,
+}
+
+/// Idle connections, each with the time of its last use.
+#[derive(Clone)]
+struct Pool {
+    idle: Arc<Mutex<Vec<(Connection, Instant)>>>,
+    limit: usize,
+}
+
+impl Pool {
+    fn new(limit: usize) -> Self {
+        Self { idle: Arc::default(), limit }
+    }
+
+    /// Locks the pool and drops the connections that are closed or too old.
+    fn usable(&self) -> MutexGuard<'_, Vec<(Connection, Instant)>> {
+        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        idle.retain(|(connection, used)| !connection.sender.is_closed() && used.elapsed() < IDLE_TIMEOUT);
+        idle
+    }
+
+    fn take(&self) -> Option<Connection> {
+        let mut idle = self.usable();
+        let position = idle.iter().rposition(|(connection, _)| connection.sender.is_ready())?;
+        Some(idle.remove(position).0)
+    }
+
+    fn put(&self, connection: Connection) {
+        let mut idle = self.usable();
+        if idle.len() < self.limit {
+            idle.push((connection, Instant::now()));
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! A lock: a key that one session at a time can acquire.
+
+use std::future::pending;
+use std::time::Duration;
+
+use lictor_api::types::Entry;
+
+use super::error::{LockError, LockKind};
+use super::guard::{Guard, Holdable, Sequencer};
+use super::options::{LockOptions, PAUSE, lock_client, while_holding, while_waiting};
+use super::retries::Retries;
+use super::tenure::Tenure;
+use crate::client::Client;
+use crate::endpoints::kv::Put;
+use crate::error::Error;
+use crate::race::race;
+
+/// The flags that mark a key as a lock.
+pub const LOCK_FLAGS: u64 = 0x2ddc_cbc0_58a5_0c18;
+
+/// A distributed lock on one key. See the [module documentation](crate::lock) for its guarantees.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct Lock {
+    client: Client,
+    key: String,
+    options: LockOptions,
+}
+
+/// The state that one attempt to acquire the lock passes to the next.
+#[derive(Debug, Default)]
+struct Attempts {
+    /// The index to block on, or 0.
+    index: u64,
+    /// Whether the lock was free but could not be acquired.
+    refused: bool,
+    /// Whether a request may have acquired the lock.
+    may_hold: bool,
+}
+
+impl Client {
+    /// Returns the lock on `key`. The key must not be used for anything else.
+    pub fn lock(&self, key: impl Into<String>) -> Lock {
+        Lock { client: lock_client(self), key: key.into(), options: LockOptions::default() }
+    }
+}
+
+impl Lock {
+    /// Replaces the options.
+    pub fn with(self, options: LockOptions) -> Self {
+        Self { options, ..self }
+    }
+
+    /// Returns the key.
+    #[must_use]
+    pub fn key(&self) -> &str {
+        &self.key
+    }
+
+    /// Waits until the lock is acquired.
+    ///
+    /// Dropping the future leaves a session behind until its TTL ends, and that session may hold the lock. To give up
+    /// cleanly, use [`acquire_until`](Self::acquire_until) or [`acquire_within`](Self::acquire_within).
+    pub async fn acquire(&self) -> Result<Guard, LockError> {
+        Ok(self.acquire_until(pending()).await?.expect("the wait is never cancelled"))
+    }
+
+    /// Waits until the lock is acquired. Returns `None` after `timeout`.
+    pub async fn acquire_within(&self, timeout: Duration) -> Result<Option<Guard>, LockError> {
+        self.acquire_until(self.client.sleep(timeout)).await
+    }
+
+    /// Waits until the lock is acquired. Returns `None` if `cancelled` completes first.
+    pub async fn acquire_until(&self, cancelled: impl Future<Output = ()>) -> Result<Option<Guard>, LockError> {
+        let wait = |session: String| async move { self.wait(&session, cancelled).await };
+        let held = Tenure::begin(&self.client, &self.options, wait).await?;
+        Ok(held.map(|(tenure, token)| Guard::spawn(&self.client, self.clone(), tenure, self.key.clone(), Some(token))))
+    }
+
+    /// Waits until a session that you manage has acquired the lock. Returns `None` if `cancelled` completes first.
+    pub async fn wait(
+        &self,
+        session: &str,
+        cancelled: impl Future<Output = ()>,
+    ) -> Result<Option<Sequencer>, LockError> {
+        let mut attempts = Attempts::default();
+        let acquiring = async {
+            let mut retries = Retries::new(&self.client, self.options.retries);
+            loop {
+                match self.attempt(session, &mut attempts).await {
+                    Ok(Some(sequencer)) => return Ok(Some(sequencer)),
+                    Ok(None) => retries.reset(),
+                    Err(error) => {
+                        (attempts.index, attempts.refused) = (0, false);
+                        retries.after(error).await?;
+                    }
+                }
+            }
+        };
+        let cancelled = async {
+            cancelled.await;
+            Ok(None)
+        };
+        let acquired = race(acquiring, cancelled).await;
+        if matches!(acquired, Ok(None)) && attempts.may_hold {
+            // If the end of the session released the lock, others would have to wait for the lock delay.
+            let _ = self.put().release(session).await;
+        }
+        acquired
+    }
+
+    /// Blocks until the key's index exceeds `index`. Returns whether `session` holds the lock, and the key's index.
+    pub async fn holds(&self, session: &str, index: u64) -> Result<(bool, u64), Error> {
+        let read = while_holding(self.client.kv().get(&self.key), index).indexed().await?;
+        Ok((read.value.is_some_and(|entry| entry.is_held_by(session)), read.index))
+    }
+
+    /// Releases the lock if a session that you manage holds it.
+    pub async fn release(&self, session: &str) -> Result<(), LockError> {
+        let mut retries = Retries::new(&self.client, self.options.retries);
+        while let Err(error) = self.put().release(session).await {
+            retries.after(LockError::Write { doing: "release lock", error }).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the key. Fails with [`LockError::InUse`] if the lock is held.
+    pub async fn clean_up(&self) -> Result<(), LockError> {
+        let Some(entry) = self.read(0).await?.0 else { return Ok(()) };
+        if entry.session.is_some() {
+            return Err(LockError::InUse(LockKind::Lock));
+        }
+        let removed = self.client.kv().delete(&self.key).cas(entry.modify_index).await;
+        if removed.map_err(LockError::writing("remove lock"))? { Ok(()) } else { Err(LockError::InUse(LockKind::Lock)) }
+    }
+
+    fn put(&self) -> Put {
+        self.client.kv().put(&self.key, &self.options.value).flags(LOCK_FLAGS)
+    }
+
+    /// Reads the key after `index`, and checks that it is a lock.
+    async fn read(&self, index: u64) -> Result<(Option<Entry>, u64), LockError> {
+        let read = while_waiting(self.client.kv().get(&self.key), index).indexed().await;
+        let read = read.map_err(LockError::reading(LockKind::Lock))?;
+        if read.value.as_ref().is_some_and(|entry| entry.flags != LOCK_FLAGS) {
+            return Err(LockError::Conflict(LockKind::Lock));
+        }
+        Ok((read.value, read.index))
+    }
+
+    /// Returns the sequencer if a quorum confirms that the session holds the lock.
+    async fn confirm(&self, session: &str) -> Result<Option<Sequencer>, LockError> {
+        let entry = self.client.kv().get(&self.key).consistent().await.map_err(LockError::reading(LockKind::Lock))?;
+        Ok(entry.filter(|entry| entry.is_held_by(session)).map(|entry| Sequencer {
+            key: entry.key,
+            session: session.to_owned(),
+            lock_index: entry.lock_index,
+            index: entry.modify_index,
+        }))
+    }
+
+    /// Makes one attempt to acquire the lock.
+    async fn attempt(&self, session: &str, attempts: &mut Attempts) -> Result<Option<Sequencer>, LockError> {
+        let (entry, index) = self.read(attempts.index).await?;
+        let was_refused = std::mem::take(&mut attempts.refused);
+        attempts.index = 0;
+        match entry.and_then(|entry| entry.session) {
+            // An earlier attempt succeeded, but its response was lost.
+            Some(holder) if holder == session => return self.confirm(session).await,
+            Some(_) => {
+                attempts.index = index;
+                return Ok(None);
+            }
+            // The lock delay applies, and no index changes when it ends.
+            None if was_refused => self.client.sleep(PAUSE).await,
+            None => {}
+        }
+        attempts.may_hold = true;
+        if self.put().acquire(session).await.map_err(LockError::writing("acquire lock"))? {
+            return self.confirm(session).await;
+        }
+        (attempts.may_hold, attempts.refused) = (false, true);
+        Ok(None)
+    }
+}
+
+impl Holdable for Lock {
+    async fn holds(&self, session: &str, index: u64) -> Result<(bool, u64), Error> {
+        self.holds(session, index).await
+    }
+
+    async fn release(&self, session: &str) -> Result<(), LockError> {
+        self.release(session).await
+    }
+}

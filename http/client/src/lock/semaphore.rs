@@ -1,0 +1,247 @@
+//! A semaphore: a record of a limited number of holders, and one key for each contender.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::pending;
+use std::time::Duration;
+
+use lictor_api::types::Entry;
+use serde::{Deserialize, Serialize};
+
+use super::error::{LockError, LockKind};
+use super::guard::{Guard, Holdable};
+use super::options::{LockOptions, lock_client, while_holding, while_waiting};
+use super::retries::Retries;
+use super::tenure::Tenure;
+use super::{KEY, below};
+use crate::client::Client;
+use crate::error::Error;
+use crate::race::race;
+
+/// The flags that mark a key as part of a semaphore.
+pub const SEMAPHORE_FLAGS: u64 = 0xe0f6_9a2b_aa41_4de0;
+
+/// A distributed semaphore on a key prefix. See the [module documentation](crate::lock) for its guarantees.
+///
+/// The lock delay does not apply: a slot is free as soon as its holder's session has ended.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct Semaphore {
+    client: Client,
+    /// The prefix, which ends with a slash unless it is empty.
+    prefix: String,
+    limit: u64,
+    options: LockOptions,
+}
+
+/// The record as it is stored.
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Record {
+    limit: u64,
+    /// The holders by session. The values have no meaning.
+    holders: Option<BTreeMap<String, bool>>,
+}
+
+/// The record without the holders whose session has ended.
+struct LiveRecord {
+    /// The record's `ModifyIndex`, or 0 if there is no record.
+    modify_index: u64,
+    limit: u64,
+    holders: BTreeSet<String>,
+}
+
+impl Client {
+    /// Returns the semaphore on `prefix` with at most `limit` holders. All contenders must use the same limit.
+    pub fn semaphore(&self, prefix: &str, limit: u64) -> Semaphore {
+        let prefix = below(prefix, KEY).strip_suffix(KEY).unwrap_or_default().to_owned();
+        Semaphore { client: lock_client(self), prefix, limit, options: LockOptions::default() }
+    }
+}
+
+impl Semaphore {
+    /// Replaces the options.
+    pub fn with(self, options: LockOptions) -> Self {
+        Self { options, ..self }
+    }
+
+    /// Waits until a slot is acquired.
+    ///
+    /// Dropping the future leaves a session behind until its TTL ends, and that session may hold a slot. To give up
+    /// cleanly, use [`acquire_until`](Self::acquire_until) or [`acquire_within`](Self::acquire_within).
+    pub async fn acquire(&self) -> Result<Guard, LockError> {
+        Ok(self.acquire_until(pending()).await?.expect("the wait is never cancelled"))
+    }
+
+    /// Waits until a slot is acquired. Returns `None` after `timeout`.
+    pub async fn acquire_within(&self, timeout: Duration) -> Result<Option<Guard>, LockError> {
+        self.acquire_until(self.client.sleep(timeout)).await
+    }
+
+    /// Waits until a slot is acquired. Returns `None` if `cancelled` completes first.
+    pub async fn acquire_until(&self, cancelled: impl Future<Output = ()>) -> Result<Option<Guard>, LockError> {
+        let wait = |session: String| async move { self.wait(&session, cancelled).await.map(|held| held.then_some(())) };
+        let Some((tenure, ())) = Tenure::begin(&self.client, &self.options, wait).await? else { return Ok(None) };
+        let key = self.key(tenure.session());
+        Ok(Some(Guard::spawn(&self.client, self.clone(), tenure, key, None)))
+    }
+
+    /// Waits until a session that you manage has acquired a slot. Returns false if `cancelled` completes first.
+    pub async fn wait(&self, session: &str, cancelled: impl Future<Output = ()>) -> Result<bool, LockError> {
+        let mut is_contender = false;
+        let acquiring = async {
+            self.acquire_contender_key(session).await?;
+            is_contender = true;
+            let mut retries = Retries::new(&self.client, self.options.retries);
+            let mut index = 0;
+            loop {
+                match self.attempt(session, &mut index).await {
+                    Ok(true) => return Ok(true),
+                    Ok(false) => retries.reset(),
+                    Err(error) => {
+                        index = 0;
+                        retries.after(error).await?;
+                    }
+                }
+            }
+        };
+        let cancelled = async {
+            cancelled.await;
+            Ok(false)
+        };
+        let acquired = race(acquiring, cancelled).await;
+        if is_contender && !matches!(acquired, Ok(true)) {
+            // The contender's key would outlive its session. A failure leaves only that unused key behind.
+            let _ = self.release(session).await;
+        }
+        acquired
+    }
+
+    /// Blocks until the prefix's index exceeds `index`. Returns whether `session` holds a slot, and the prefix's index.
+    pub async fn holds(&self, session: &str, index: u64) -> Result<(bool, u64), Error> {
+        let read = while_holding(self.client.kv().list(&self.prefix), index).indexed().await?;
+        // An invalid record has no holders.
+        Ok((self.live_record(&read.value).is_ok_and(|record| record.holders.contains(session)), read.index))
+    }
+
+    /// Releases the slot of a session that you manage, and deletes its contender key.
+    pub async fn release(&self, session: &str) -> Result<(), LockError> {
+        let mut retries = Retries::new(&self.client, self.options.retries);
+        loop {
+            match self.remove_holder(session).await {
+                Ok(true) => break,
+                Ok(false) => {}
+                Err(error) => retries.after(error).await?,
+            }
+        }
+        let removed = self.client.kv().delete(&self.key(session)).await;
+        removed.map(drop).map_err(LockError::writing("remove contender entry"))
+    }
+
+    /// Deletes the record. Fails with [`LockError::InUse`] if a slot is held.
+    pub async fn clean_up(&self) -> Result<(), LockError> {
+        let (record, _) = self.read(0).await?;
+        if record.modify_index == 0 {
+            return Ok(());
+        }
+        if record.holders.is_empty() && self.remove(&record).await.map_err(LockError::writing("remove semaphore"))? {
+            return Ok(());
+        }
+        Err(LockError::InUse(LockKind::Semaphore))
+    }
+
+    fn key(&self, name: &str) -> String {
+        format!("{}{name}", self.prefix)
+    }
+
+    /// Reads the record after `index`. Returns it with the prefix's index.
+    async fn read(&self, index: u64) -> Result<(LiveRecord, u64), LockError> {
+        let read = while_waiting(self.client.kv().list(&self.prefix), index).indexed().await;
+        let read = read.map_err(LockError::reading(LockKind::Semaphore))?;
+        Ok((self.live_record(&read.value)?, read.index))
+    }
+
+    /// Finds the record among the entries, and drops the holders that have no contender key.
+    fn live_record(&self, entries: &[Entry]) -> Result<LiveRecord, LockError> {
+        let key = self.key(KEY);
+        let Some(entry) = entries.iter().find(|entry| entry.key == key) else {
+            return Ok(LiveRecord { modify_index: 0, limit: self.limit, holders: BTreeSet::new() });
+        };
+        if entry.flags != SEMAPHORE_FLAGS {
+            return Err(LockError::Conflict(LockKind::Semaphore));
+        }
+        let record = match entry.value.is_empty() {
+            true => Record { limit: self.limit, holders: None },
+            false => serde_json::from_slice(&entry.value).map_err(|error| LockError::Decoding(error.to_string()))?,
+        };
+        let alive: BTreeSet<&str> = entries.iter().filter_map(|entry| entry.session.as_deref()).collect();
+        let holders = record.holders.unwrap_or_default().into_keys().filter(|holder| alive.contains(&**holder));
+        Ok(LiveRecord { modify_index: entry.modify_index, limit: record.limit, holders: holders.collect() })
+    }
+
+    /// Writes the record unless it has changed. Returns whether it was written.
+    async fn write(&self, record: &LiveRecord) -> Result<bool, Error> {
+        let holders = record.holders.iter().map(|holder| (holder.clone(), true)).collect();
+        let value = serde_json::to_vec(&Record { limit: record.limit, holders: Some(holders) });
+        let put = self.client.kv().put(&self.key(KEY), value.expect("a record can be encoded as JSON"));
+        put.cas(record.modify_index).flags(SEMAPHORE_FLAGS).await
+    }
+
+    /// Deletes the record unless it has changed. Returns whether it was deleted.
+    async fn remove(&self, record: &LiveRecord) -> Result<bool, Error> {
+        self.client.kv().delete(&self.key(KEY)).cas(record.modify_index).await
+    }
+
+    /// Acquires the key that shows that the session is alive.
+    async fn acquire_contender_key(&self, session: &str) -> Result<(), LockError> {
+        let mut retries = Retries::new(&self.client, self.options.retries);
+        let put = self.client.kv().put(&self.key(session), &self.options.value).acquire(session).flags(SEMAPHORE_FLAGS);
+        loop {
+            match put.clone().await {
+                Ok(true) => return Ok(()),
+                Ok(false) => return Err(LockError::NoContender),
+                Err(error) => retries.after(LockError::Write { doing: "make contender entry", error }).await?,
+            }
+        }
+    }
+
+    /// Makes one attempt to become a holder, and sets the index for the next attempt.
+    async fn attempt(&self, session: &str, index: &mut u64) -> Result<bool, LockError> {
+        let (mut record, read_at) = self.read(*index).await?;
+        if record.limit != self.limit {
+            return Err(LockError::Limit { theirs: record.limit, ours: self.limit });
+        }
+        *index = 0;
+        if record.holders.contains(session) {
+            // An earlier attempt succeeded, but its response was lost.
+            return Ok(true);
+        }
+        if record.holders.len() as u64 >= record.limit {
+            *index = read_at;
+            return Ok(false);
+        }
+        record.holders.insert(session.to_owned());
+        self.write(&record).await.map_err(LockError::writing("update lock"))
+    }
+
+    /// Makes one attempt to remove a holder from the record. Returns false if the record changed meanwhile.
+    ///
+    /// The last holder deletes the record, so that nothing remains even without a cleanup.
+    async fn remove_holder(&self, session: &str) -> Result<bool, LockError> {
+        let (mut record, _) = self.read(0).await?;
+        if !record.holders.remove(session) {
+            return Ok(true);
+        }
+        let written = if record.holders.is_empty() { self.remove(&record).await } else { self.write(&record).await };
+        written.map_err(LockError::writing("update lock"))
+    }
+}
+
+impl Holdable for Semaphore {
+    async fn holds(&self, session: &str, index: u64) -> Result<(bool, u64), Error> {
+        self.holds(session, index).await
+    }
+
+    async fn release(&self, session: &str) -> Result<(), LockError> {
+        self.release(session).await
+    }
+}

@@ -1,0 +1,169 @@
+//! The life cycle of a contender's session: creation, renewal, detection of a loss, and destruction.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use super::error::LockError;
+use super::options::{LockOptions, PAUSE, lock_client};
+use super::retries::Retries;
+use crate::client::Client;
+use crate::endpoints::session::NewSession;
+use crate::race::race;
+
+/// The fraction of the TTL after which an unanswered renewal is retried.
+const RETRY_FRACTION: u32 = 4;
+
+/// The session of one contender, from the start of its wait to the release.
+///
+/// [`Guard`](crate::Guard) runs a tenure in a background task. Use this type directly to build another lock protocol, or
+/// to hold a lock without spawning.
+#[derive(Debug)]
+pub struct Tenure {
+    lease: Lease,
+    /// The index of the keys when they were last read.
+    seen: u64,
+    retries: Retries,
+}
+
+impl Tenure {
+    /// Creates a session and renews it while `wait` runs with the session's ID.
+    ///
+    /// `wait` returns `Some` once the session holds the lock. If it returns `None` or fails, the session is destroyed.
+    pub async fn begin<T, E, F>(
+        client: &Client,
+        options: &LockOptions,
+        wait: impl FnOnce(String) -> F,
+    ) -> Result<Option<(Self, T)>, E>
+    where
+        E: From<LockError>,
+        F: Future<Output = Result<Option<T>, E>>,
+    {
+        let mut lease = Lease::create(lock_client(client), options).await?;
+        let waited = race(wait(lease.id.clone()), async {
+            lease.keep_alive().await;
+            Err(LockError::SessionLost.into())
+        });
+        match waited.await {
+            Ok(Some(held)) => Ok(Some((Self { lease, seen: 0, retries: Retries::new(client, options.retries) }, held))),
+            other => {
+                lease.destroy().await;
+                other.map(|_| None)
+            }
+        }
+    }
+
+    /// Returns the ID of the session.
+    #[must_use]
+    pub fn session(&self) -> &str {
+        &self.lease.id
+    }
+
+    pub(super) fn expiry(&self) -> Expiry {
+        self.lease.expiry.clone()
+    }
+
+    /// Renews the session until the lock is lost or may be lost. The future can be dropped and created again.
+    ///
+    /// `holds` makes a blocking read after the given index. It returns whether the session holds the lock, and the new
+    /// index. `is_transient` decides which of its errors are retried.
+    pub async fn lost<E, F>(&mut self, holds: impl Fn(u64) -> F, is_transient: impl Fn(&E) -> bool)
+    where
+        F: Future<Output = Result<(bool, u64), E>>,
+    {
+        let Self { lease, seen, retries } = self;
+        let watching = async {
+            loop {
+                match holds(*seen).await.map_err(|error| is_transient(&error)) {
+                    Ok((true, index)) => {
+                        retries.reset();
+                        *seen = if index < *seen { 0 } else { index };
+                    }
+                    Ok((false, _)) | Err(false) => return,
+                    Err(true) => {
+                        *seen = 0;
+                        if !retries.pause().await {
+                            return;
+                        }
+                    }
+                }
+            }
+        };
+        race(lease.keep_alive(), watching).await;
+    }
+
+    /// Destroys the session. If that fails, the session ends with its TTL.
+    pub async fn end(self) {
+        self.lease.destroy().await;
+    }
+}
+
+/// The time on the client's clock until which a session certainly outlives its TTL. Clones share the time.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Expiry(Arc<AtomicU64>);
+
+impl Expiry {
+    pub(super) fn get(&self) -> Duration {
+        Duration::from_nanos(self.0.load(Ordering::Relaxed))
+    }
+
+    fn set(&self, time: Duration) {
+        self.0.store(time.as_nanos().try_into().unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+}
+
+/// A session with a TTL.
+#[derive(Debug)]
+struct Lease {
+    client: Client,
+    id: String,
+    ttl: Duration,
+    /// One TTL after the last successful renewal was sent. The servers cannot have restarted the TTL before that.
+    expiry: Expiry,
+    /// The time of the next renewal.
+    due: Duration,
+}
+
+impl Lease {
+    async fn create(client: Client, options: &LockOptions) -> Result<Self, LockError> {
+        let mut session = NewSession::new(&options.name).ttl(options.ttl);
+        if let Some(delay) = options.lock_delay {
+            session = session.lock_delay(delay);
+        }
+        let sent = client.now();
+        let id = client.sessions().create(&session).await.map_err(LockError::Session)?;
+        let mut lease = Self { client, id, ttl: options.ttl, expiry: Expiry::default(), due: sent };
+        lease.renewed(sent);
+        Ok(lease)
+    }
+
+    fn renewed(&mut self, sent: Duration) {
+        self.expiry.set(sent.saturating_add(self.ttl));
+        self.due = sent.saturating_add(self.ttl / 2);
+    }
+
+    /// Renews the session until it has ended, or may have ended because no renewal succeeded for one TTL.
+    async fn keep_alive(&mut self) {
+        loop {
+            let end = self.expiry.get();
+            self.client.sleep(self.due.min(end).saturating_sub(self.client.now())).await;
+            let sent = self.client.now();
+            if sent >= end {
+                return;
+            }
+            let patience = (end - sent).min(self.ttl / RETRY_FRACTION);
+            match self.client.timeout(patience, self.client.sessions().renew(&self.id)).await {
+                // A guard may already have reported the loss, which is final.
+                Some(Ok(Some(_))) if self.client.now() >= end => return,
+                Some(Ok(Some(_))) => self.renewed(sent),
+                Some(Ok(None)) => return,
+                Some(Err(_)) | None => self.due = self.client.now() + PAUSE.min(self.ttl / RETRY_FRACTION),
+            }
+        }
+    }
+
+    async fn destroy(self) {
+        // After a failure, the session ends with its TTL.
+        let _ = self.client.sessions().destroy(&self.id).await;
+    }
+}

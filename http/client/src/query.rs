@@ -1,0 +1,226 @@
+//! Reads, with their consistency modes and blocking.
+
+use std::fmt;
+use std::time::Duration;
+
+use http::{Method, StatusCode};
+use lictor_core::duration;
+use serde::de::DeserializeOwned;
+
+use crate::client::{Client, Request, Response};
+use crate::error::Result;
+use crate::transport::BoxFuture;
+
+/// The longest time for which an agent blocks a query.
+const MAX_WAIT: Duration = Duration::from_secs(600);
+
+/// The consistency mode of a read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Consistency {
+    /// The leader answers under its lease.
+    #[default]
+    Default,
+    /// The leader answers after a quorum has confirmed its leadership.
+    Consistent,
+    /// Any server answers, even without a leader. The result may be outdated.
+    Stale,
+}
+
+/// The result of a read, with the index to block on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Indexed<T> {
+    /// The result.
+    pub value: T,
+    /// The value of `X-Consul-Index`, or 0 if the endpoint does not support blocking.
+    pub index: u64,
+    /// Whether the answering server knew a leader.
+    pub known_leader: bool,
+    /// The time since the answering server heard from the leader.
+    pub last_contact: Duration,
+}
+
+impl<T> Indexed<T> {
+    /// Decodes a response and takes the metadata from its headers.
+    pub(crate) fn decode(response: Response, decode: Decoder<T>) -> Result<Self> {
+        Ok(Self {
+            index: response.index().unwrap_or(0),
+            known_leader: response.header("x-consul-knownleader").unwrap_or(false),
+            last_contact: Duration::from_millis(response.header("x-consul-lastcontact").unwrap_or(0)),
+            value: decode(response)?,
+        })
+    }
+}
+
+/// A function that turns a response into the result of a query.
+pub(crate) type Decoder<T> = fn(Response) -> Result<T>;
+
+/// What counts as a change when a query is watched.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Changes {
+    /// Any difference in the body.
+    Body,
+    /// Any difference except in `CreateIndex` and `ModifyIndex`.
+    Content,
+    /// New events. Their indexes are hashes and have no order.
+    Events,
+}
+
+/// A read that has not been sent. Await it to get the result.
+///
+/// ```no_run
+/// # async fn example(client: lictor_client::Client) -> lictor_client::Result<()> {
+/// let entry = client.kv().get("config").consistent().await?;
+///
+/// // A blocking query returns when the result changes or the wait time ends.
+/// let first = client.kv().get("config").indexed().await?;
+/// let second = client.kv().get("config").after(first.index).await?;
+/// # Ok(())
+/// # }
+/// ```
+#[must_use = "a query does nothing until it is awaited"]
+pub struct Query<T> {
+    request: Request,
+    consistency: Consistency,
+    pub(crate) index: u64,
+    wait: Option<Duration>,
+    pub(crate) decode: Decoder<T>,
+    pub(crate) changes: Changes,
+}
+
+impl Client {
+    /// Starts a read of any endpoint that returns JSON. `path` is relative to `/v1/`.
+    pub fn query<T: DeserializeOwned>(&self, path: impl Into<String>) -> Query<T> {
+        self.query_with(path, Response::json)
+    }
+
+    pub(crate) fn query_with<T>(&self, path: impl Into<String>, decode: Decoder<T>) -> Query<T> {
+        let consistency = if self.has_stale_reads() { Consistency::Stale } else { Consistency::Default };
+        let request = self.request(Method::GET, path);
+        Query { request, consistency, index: 0, wait: None, decode, changes: Changes::Body }
+    }
+
+    /// Starts a read of a list or map, which older releases of Consul write as `null` if it is empty.
+    pub(crate) fn query_all<T: DeserializeOwned + Default>(&self, path: impl Into<String>) -> Query<T> {
+        self.query_with(path, |response| response.json().map(Option::unwrap_or_default))
+    }
+}
+
+/// Decodes a list. The status 404 and `null` yield an empty one.
+pub(crate) fn list_or_missing<T: DeserializeOwned>(response: Response) -> Result<Vec<T>> {
+    match response.status {
+        StatusCode::NOT_FOUND => Ok(Vec::new()),
+        _ => response.json().map(Option::unwrap_or_default),
+    }
+}
+
+/// Decodes the only element of a list, if there is one.
+pub(crate) fn first_or_missing<T: DeserializeOwned>(response: Response) -> Result<Option<T>> {
+    Ok(list_or_missing(response)?.into_iter().next())
+}
+
+impl<T> Query<T> {
+    /// Sets the consistency mode.
+    pub fn consistency(self, consistency: Consistency) -> Self {
+        Self { consistency, ..self }
+    }
+
+    /// Selects [`Consistency::Consistent`].
+    pub fn consistent(self) -> Self {
+        self.consistency(Consistency::Consistent)
+    }
+
+    /// Selects [`Consistency::Stale`].
+    pub fn stale(self) -> Self {
+        self.consistency(Consistency::Stale)
+    }
+
+    /// Blocks until the result's index exceeds `index` or the wait time ends. An index of 0 does not block.
+    pub fn after(self, index: u64) -> Self {
+        Self { index, ..self }
+    }
+
+    /// Sets how long a blocking query waits. The agent's default is 5 minutes, and its maximum is 10.
+    pub fn wait(self, wait: Duration) -> Self {
+        Self { wait: Some(wait), ..self }
+    }
+
+    /// Keeps only the results that match an expression in Consul's filter language.
+    pub fn filter(self, expression: &str) -> Self {
+        self.param("filter", expression)
+    }
+
+    /// Keeps only the results on nodes that have this metadata. Can be repeated.
+    pub fn node_meta(self, key: &str, value: &str) -> Self {
+        self.param("node-meta", format_args!("{key}:{value}"))
+    }
+
+    /// Sorts the results by their round-trip time from `node`. The name `_agent` means the agent's own node.
+    pub fn near(self, node: &str) -> Self {
+        self.param("near", node)
+    }
+
+    /// Adds any query parameter.
+    pub fn param(self, name: &str, value: impl fmt::Display) -> Self {
+        Self { request: self.request.param(name, value), ..self }
+    }
+
+    pub(crate) fn changes(self, changes: Changes) -> Self {
+        Self { changes, ..self }
+    }
+
+    /// Replaces the function that decodes the response.
+    pub(crate) fn decoded_by<U>(self, decode: Decoder<U>) -> Query<U> {
+        let Self { request, consistency, index, wait, changes, .. } = self;
+        Query { request, consistency, index, wait, decode, changes }
+    }
+
+    pub(crate) const fn client(&self) -> &Client {
+        &self.request.client
+    }
+
+    /// Sends the query and returns the result with its index.
+    pub async fn indexed(self) -> Result<Indexed<T>> {
+        Indexed::decode(self.to_request().send().await?, self.decode)
+    }
+
+    pub(crate) fn to_request(&self) -> Request {
+        let mut request = self.request.clone();
+        if self.index > 0 {
+            request = request.param("index", self.index);
+            if let Some(wait) = self.wait {
+                request = request.param("wait", duration::format(wait));
+            }
+            // A wait time of zero selects the agent's default. The agent adds up to a sixteenth as jitter.
+            let wait = self.wait.filter(|wait| !wait.is_zero()).unwrap_or(MAX_WAIT);
+            request = request.may_block(wait.saturating_add(wait / 16));
+        }
+        match self.consistency {
+            Consistency::Default => request,
+            Consistency::Consistent => request.param("consistent", ""),
+            Consistency::Stale => request.param("stale", ""),
+        }
+    }
+}
+
+impl<T: 'static> IntoFuture for Query<T> {
+    type Output = Result<T>;
+    type IntoFuture = BoxFuture<'static, Result<T>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move { (self.decode)(self.to_request().send().await?) })
+    }
+}
+
+impl<T> Clone for Query<T> {
+    fn clone(&self) -> Self {
+        Self { request: self.request.clone(), ..*self }
+    }
+}
+
+impl<T> fmt::Debug for Query<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Query").field(&self.to_request()).finish()
+    }
+}
