@@ -123,6 +123,8 @@ const GROUPS: [&str; 5] = ["disk", "peers", "rules", "services", "state"];
 /// Which modules of the engine each of them may use. `agent` alone knows all.
 const ARROWS: &[(&str, &[&str])] = &[
     ("hcl", &[]),
+    ("pattern", &[]),
+    ("spelling", &[]),
     ("acl", &["hcl"]),
     ("error", &[]),
     ("file", &[]),
@@ -131,18 +133,21 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("text_file", &[]),
     ("state_file", &["wire"]),
     ("keyring", &[]),
-    ("api", &["acl", "hcl", "error"]),
-    ("event", &["api", "wire"]),
+    ("api", &["acl", "hcl", "error", "pattern"]),
+    ("event", &["api", "pattern", "wire"]),
     ("rpc", &["api"]),
     ("layout", &["api", "error", "rpc"]),
     ("store", &["acl", "api", "layout"]),
     ("snapshot", &["api", "file", "store", "wire"]),
     ("dns", &["api"]),
-    ("prepared", &["api", "event", "store"]),
+    ("prepared", &["api", "pattern", "store"]),
     ("watch", &["api", "store"]),
     ("pool_view", &["api"]),
     ("server_info", &[]),
-    ("registrations", &["acl", "api", "config", "error", "file", "state_file", "check_run", "log_text", "wire"]),
+    (
+        "registrations",
+        &["acl", "api", "config", "error", "file", "state_file", "check_run", "log_text", "spelling", "wire"],
+    ),
     ("exec", &["api", "config", "error", "event", "rpc"]),
     ("wire", &["layout", "rpc"]),
     ("wal", &["file", "wire"]),
@@ -199,7 +204,16 @@ fn the_engines_modules_use_each_other_one_way() {
         for line in code.filter(|line| !line.trim_start().starts_with("//")) {
             for (at, _) in line.match_indices("crate::") {
                 let rest = &line[at + "crate::".len()..];
+                let below = GROUPS.iter().find_map(|group| rest.strip_prefix(group)?.strip_prefix("::"));
+                let is_flat = below.is_none() && module != "lib";
+                let rest = below.unwrap_or(rest);
                 let target: String = rest.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
+                let is_top_level = source.join(&target).exists() || source.join(format!("{target}.rs")).exists();
+                assert!(
+                    !is_flat || is_top_level || !allowed.contains_key(target.as_str()),
+                    "{} imports `{target}` by its public alias: name its folder",
+                    file.display()
+                );
                 if allowed.contains_key(target.as_str()) && target != module {
                     used.insert((module.clone(), target));
                 }

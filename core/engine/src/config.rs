@@ -4,19 +4,20 @@ use std::net::{IpAddr, SocketAddr};
 
 use uuid::Uuid;
 
-use crate::acl::Enforced;
 use crate::api::acl::AgentToken;
 use crate::api::agent::{Definitions, Settings};
 use crate::api::catalog::Meta;
 use crate::api::operator::Autopilot;
 use crate::api::{Error, txn};
+use crate::disk::wal;
 use crate::gossip;
 use crate::id::PeerId;
+use crate::peers::wire;
 use crate::protocol::Protocol;
 pub use crate::protocol::{BUILD_TAG, GOSSIP_TAG, PROTOCOL_TAG};
 use crate::raft::{self, Configuration};
+use crate::rules::acl::Enforced;
 use crate::time::{Duration, Instant};
-use crate::{wal, wire};
 
 /// The build that agents gossip (tag `build`): the release of Consul whose API they implement, as tools read and
 /// compare it.

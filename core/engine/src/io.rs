@@ -20,17 +20,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::api::{Call, Reply};
-pub use crate::check_run::{CheckResult, CheckRun};
-use crate::exec;
-pub use crate::file::{FileName, FileOp, Job, JobOutcome, Write};
+pub use crate::disk::file::{FileName, FileOp, Job, JobOutcome, Write};
 use crate::gossip::{Encryption, Received, Transmit};
 use crate::id::{CallId, CheckRunId, JobId, RunId, WriteSeq};
 pub use crate::notice::{Notice, PoolEvent, ServerEvent, SnapshotEvent};
-use crate::rpc::{Envelope, SentCall};
-use crate::store::Store;
+use crate::peers::rpc::{Envelope, SentCall};
+use crate::peers::wire::Malformed;
+pub use crate::services::check_run::{CheckResult, CheckRun};
+use crate::services::exec;
+use crate::state::store::Store;
+use crate::state::view::View;
 use crate::time::Duration;
-use crate::view::View;
-use crate::wire::Malformed;
 
 /// An event for an agent to handle.
 #[derive(Clone, Debug)]

@@ -16,6 +16,8 @@
 //! | [`io`] | its inputs and outputs |
 //! | [`config`] | its configuration |
 //! | [`notice`] | its notices for operators, tests and checkers |
+//! | [`recovery`] | its recovery from all its files |
+//! | [`protocol`] | versions of its messages and log entries |
 //!
 //! | the API | |
 //! |---|---|
@@ -39,14 +41,12 @@
 //! | [`wal`] | format, writer and recovery of the log |
 //! | [`snapshot`] | format of snapshots |
 //! | [`state_file`] | format of the small files beside the log |
-//! | [`recovery`] | recovery of a server from all its files |
 //! | [`file`](mod@file) | file operations, which the owner carries out |
 //!
 //! | other agents, in `peers/` | |
 //! |---|---|
 //! | [`rpc`] | messages between agents |
 //! | [`wire`] | frames of these messages |
-//! | [`protocol`] | versions of what agents say and write into the log |
 //! | [`server_info`] | servers, as their gossip tags describe them |
 //! | [`keyring`] | keys that encrypt gossip, as text and on the disk |
 //!
@@ -76,19 +76,19 @@ pub mod io;
 pub mod log_text;
 pub mod notice;
 mod peers;
+pub mod protocol;
+pub mod recovery;
 mod rules;
 mod services;
 pub mod spelling;
 mod state;
 pub mod text_file;
 
-// The folders are for readers. Code names each module from the root, inside the crate and outside.
-pub use disk::{file, recovery, state_file, wal};
-pub use peers::{keyring, protocol, rpc, server_info, wire};
-use peers::{layout, pool_view};
+// These are the public paths. Code inside the crate imports each module through its folder.
+pub use disk::{file, state_file, wal};
+pub use peers::{keyring, rpc, server_info, wire};
 pub use rules::{acl, hcl};
 pub use services::{check_run, dns, event, exec, registrations};
-use state::authorize;
 pub use state::{prepared, snapshot, store, view, watch};
 
 #[doc(no_inline)]

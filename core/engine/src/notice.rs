@@ -5,16 +5,16 @@ use std::net::{IpAddr, SocketAddr};
 
 use uuid::Uuid;
 
+use crate::disk::file::FileName;
 use crate::error::CommitFailure;
-use crate::exec;
-use crate::file::FileName;
 use crate::gossip;
 use crate::id::{Index, PeerId};
+use crate::peers::wire::Malformed;
 use crate::protocol::Protocol;
 use crate::raft;
-use crate::registrations;
+use crate::services::exec;
+use crate::services::registrations;
 use crate::time::Duration;
-use crate::wire::Malformed;
 
 /// A notice of an agent.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,16 +10,16 @@ use imbl::OrdMap;
 use super::action::Served;
 use super::context::Context;
 use super::file_tasks::WhenDurable;
-use crate::acl::{self, BadRules};
 use crate::api::acl::AgentToken;
 use crate::api::{Error, Reply, Response};
-use crate::authorize;
 use crate::config::DefaultPolicy;
-use crate::file::FileName;
+use crate::disk::file::FileName;
 use crate::id::{Index, Ticket};
 use crate::io::Notice;
-use crate::store::Store;
-use crate::store::acl::flaw_of;
+use crate::rules::acl::{self, BadRules};
+use crate::state::authorize;
+use crate::state::store::Store;
+use crate::state::store::acl::flaw_of;
 use crate::time::{Duration, Instant};
 
 /// The state file with the tokens that were given.

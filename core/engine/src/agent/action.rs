@@ -2,10 +2,10 @@
 
 use super::calls::tokens::Question;
 use crate::api::{Call, Reply};
-use crate::exec::PendingRequest;
 use crate::gossip::{Member, TimedEvent};
 use crate::id::{PeerId, Ticket};
 use crate::raft::Configuration;
+use crate::services::exec::PendingRequest;
 use crate::time::Instant;
 
 /// An effect on the open calls, on raft or on another machine.

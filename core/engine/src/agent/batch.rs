@@ -9,11 +9,11 @@ use crate::agent::services::events;
 use crate::api::{Error, Reply, Response, snapshot};
 use crate::id::Index;
 use crate::io::{Notice, Output, ServerEvent};
+use crate::peers::rpc::{Body, ForwardOutcome};
 use crate::raft::{Entry, Event, Payload};
 use crate::recovery::needed;
-use crate::rpc::{Body, ForwardOutcome};
-use crate::store::Command;
-use crate::store::kv::Sweeping;
+use crate::state::store::Command;
+use crate::state::store::kv::Sweeping;
 use crate::time::Duration;
 
 /// The pause between two sweeps of the store's backlog and of the log.

@@ -13,13 +13,14 @@ use bytes::Bytes;
 
 use super::action::{Action, InternalCall};
 use super::context::Context;
-use crate::acl::Authority;
 use crate::api::cached::{self, Answer, Freshness, Refresh};
 use crate::api::{Call, Consistency, Error, ReadOptions, Reply, Response};
 use crate::config::{Acl, DownPolicy};
 use crate::id::{Index, Ticket};
+use crate::peers::wire;
+use crate::rules::acl::Authority;
+use crate::state::authorize;
 use crate::time::{Deadlines, Duration, Instant};
-use crate::{authorize, wire};
 
 /// The limit on the encoded size of all copies and their requests.
 const MAX_BYTES: usize = 64 << 20;

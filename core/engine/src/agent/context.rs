@@ -11,17 +11,17 @@ use serde::de::DeserializeOwned;
 use super::action::Action;
 use super::file_tasks::{FileTasks, Purpose, WhenDurable};
 use crate::config::Config;
-use crate::file::{FileName, FileOp, Job};
+use crate::disk::file::{FileName, FileOp, Job};
+use crate::disk::state_file::{FOLDER, UNFINISHED, open, seal};
 use crate::id::PeerId;
 use crate::io::{Notice, Output, PoolEvent};
+use crate::peers::rpc::{Body, Envelope};
+use crate::peers::wire;
 use crate::protocol::Protocol;
 use crate::recovery::LOG_MARK;
-use crate::registrations::StateFileChange;
 use crate::rng::Rng;
-use crate::rpc::{Body, Envelope};
-use crate::state_file::{FOLDER, UNFINISHED, open, seal};
+use crate::services::registrations::StateFileChange;
 use crate::time::{Duration, Instant};
-use crate::wire;
 
 /// As in Consul, a query blocks up to a sixteenth longer, so that those that began together do not all return together.
 const JITTER_FRACTION: u32 = 16;

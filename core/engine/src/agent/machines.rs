@@ -8,14 +8,14 @@ use super::raft_view::RaftView;
 use super::storage::Receipt;
 use super::{Agent, access};
 use crate::api::{Error, Response};
-use crate::file::JobOutcome;
+use crate::disk::file::JobOutcome;
 use crate::gossip::Status;
 use crate::id::{JobId, PeerId};
 use crate::io::{Notice, ServerEvent};
+use crate::peers::server_info::ServerInfo;
 use crate::raft::ChangeError;
-use crate::server_info::ServerInfo;
-use crate::snapshot::Snapshot;
-use crate::store::StoreChange;
+use crate::state::snapshot::Snapshot;
+use crate::state::store::StoreChange;
 
 impl Agent {
     /// Performs all queued actions, and those that follow from them.

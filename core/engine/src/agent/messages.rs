@@ -8,11 +8,11 @@ use super::context::Origin;
 use super::raft_view::RaftView;
 use crate::id::PeerId;
 use crate::io::Notice;
+use crate::peers::rpc::{Body, Envelope, Forward, ForwardOutcome};
+use crate::peers::wire::Malformed;
 use crate::protocol::Protocol;
 use crate::raft::{Change, Entry, Message, MessageKind, Payload};
-use crate::rpc::{Body, Envelope, Forward, ForwardOutcome};
-use crate::store::Command;
-use crate::wire::Malformed;
+use crate::state::store::Command;
 
 impl Agent {
     /// Checks a message, records its sender, and dispatches it.

@@ -63,20 +63,20 @@ use uuid::Uuid;
 
 use crate::api::Error;
 use crate::config::Config;
-use crate::exec::Runner;
-use crate::exec::collector::Collector;
 use crate::gossip::Gossip;
 use crate::id::{CallId, PeerId, WriteSeq};
 use crate::io::{Input, Output};
+use crate::peers::rpc::Body;
 use crate::raft::{InitialState, Raft, Status};
 use crate::recovery::Recovered;
-use crate::registrations::Registrations;
 use crate::rng::Rng;
-use crate::rpc::Body;
-use crate::store::Store;
+use crate::services::exec::Runner;
+use crate::services::exec::collector::Collector;
+use crate::services::registrations::Registrations;
+use crate::state::store::Store;
+use crate::state::view::AgentStatistics;
+pub use crate::state::view::View;
 use crate::time::{Duration, Instant};
-use crate::view::AgentStatistics;
-pub use crate::view::View;
 pub use calls::activity::Operation;
 
 /// An agent: see [`crate::io`] for the contract with its owner.

@@ -9,12 +9,12 @@ use crate::api::operator::Health;
 use crate::error::CommitFailure;
 use crate::id::PeerId;
 use crate::io::{Notice, ServerEvent};
+use crate::peers::rpc::{Body, LeaderInfo};
 use crate::raft::{
     Change, ChangeError, Entry, Message, MessageKind, Position, Progress, SnapshotRequest, UnstableEntries,
 };
 use crate::recovery::needed;
-use crate::rpc::{Body, LeaderInfo};
-use crate::store::Command;
+use crate::state::store::Command;
 
 /// The approximate size of a change of raft's members in the log.
 const CHANGE_BYTES: usize = 1024;

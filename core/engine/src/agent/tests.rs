@@ -11,13 +11,13 @@ use super::Agent;
 use crate::api::catalog::{self, Node, Registration};
 use crate::api::{self, Call, Consistency, Error, ReadOptions, Reply, Response, kv, status};
 use crate::config::{self, Config, Limits};
+use crate::disk::wal;
 use crate::id::{CallId, Index, PeerId, Round, Term};
 use crate::io::{FileOp, Input, JobOutcome, Output};
+use crate::peers::rpc::{Body, Envelope, Forward, ForwardOutcome};
 use crate::raft::{Configuration, Message, MessageKind};
 use crate::recovery::Recovered;
-use crate::rpc::{Body, Envelope, Forward, ForwardOutcome};
 use crate::time::{Duration, Instant};
-use crate::wal;
 
 /// When something other than the gossip pool and what goes on beside it wants to be woken.
 fn next_but_pool(agent: &Agent) -> Option<Instant> {
@@ -104,7 +104,7 @@ impl Lone {
             from: PeerId::numbered(from),
             to: PeerId::numbered(1),
             address: "127.0.0.1:8300".parse().unwrap(),
-            cluster: crate::wire::cluster_tag("dc1"),
+            cluster: crate::peers::wire::cluster_tag("dc1"),
             body: Body::Forward(Forward { id, origin: from, term, run: 0, call: Call::new(request) }),
             knows: crate::protocol::Protocol::default(),
             reads: crate::protocol::Protocol::default(),
@@ -356,7 +356,7 @@ impl OneOfThree {
 
     fn hear_body(&mut self, from: u64, body: Body) {
         let (from, to) = (PeerId::numbered(from), PeerId::numbered(1));
-        let cluster = crate::wire::cluster_tag("dc1");
+        let cluster = crate::peers::wire::cluster_tag("dc1");
         self.agent.handle_input(
             self.now,
             Input::Message(Envelope {

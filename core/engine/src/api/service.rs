@@ -119,7 +119,7 @@ encoded!(ServiceDefinition { id, name, tags, address, port } flag { meta, checks
 mod tests {
     use super::*;
     use crate::id::Index;
-    use crate::wire;
+    use crate::peers::wire;
 
     #[test]
     fn service_without_details_is_encoded_as_in_version_1() {

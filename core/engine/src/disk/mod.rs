@@ -1,6 +1,5 @@
-//! The files of an agent: their formats, how they are written, and how they are read after a crash.
+//! The files of an agent: their formats, and how they are written and read.
 
 pub mod file;
-pub mod recovery;
 pub mod state_file;
 pub mod wal;

@@ -12,7 +12,7 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::wire;
+use crate::peers::wire;
 
 /// The directory of the state files.
 pub const FOLDER: &str = "agent/";

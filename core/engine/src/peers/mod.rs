@@ -3,7 +3,6 @@
 pub mod keyring;
 pub(crate) mod layout;
 pub(crate) mod pool_view;
-pub mod protocol;
 pub mod rpc;
 pub mod server_info;
 pub mod wire;

@@ -15,9 +15,9 @@ use bytes::Bytes;
 pub use lictor_base::codec::{decode, decode_prefix, encode, encode_into, size};
 
 use crate::id::Term;
-use crate::layout::{self, Layout as _, Writer, Written};
+use crate::peers::layout::{self, Layout as _, Writer, Written};
+use crate::peers::rpc::Envelope;
 use crate::protocol::Protocol;
-use crate::rpc::Envelope;
 
 /// The size of a frame's header.
 pub const HEADER_BYTES: usize = 16;

@@ -17,13 +17,13 @@ use crate::api::{
     Call, Consistency, Error, LONG, Read, ReadMeta, Reply, Request, Response, acl, agent, kv, operator, snapshot,
     status,
 };
-use crate::authorize;
 use crate::config::Config;
 use crate::id::Index;
-use crate::pool_view::{PoolView, Section};
+use crate::peers::pool_view::{PoolView, Section};
 use crate::raft::{Configuration, Position, Raft, SnapshotMeta, Status};
-use crate::registrations::Counts;
-use crate::store::{Store, StoreQuery};
+use crate::services::registrations::Counts;
+use crate::state::authorize;
+use crate::state::store::{Store, StoreQuery};
 use crate::time::{Duration, Instant};
 
 /// A read snapshot of the store, with what its server knew when it was taken. Cheap to clone; any thread may read from
@@ -253,7 +253,7 @@ impl View {
             configuration: Configuration::clone(configuration),
             configuration_index: *configuration_index,
         };
-        crate::snapshot::image(
+        crate::state::snapshot::image(
             &meta,
             authorize::exportable(&self.config, &self.store),
             self.config.snapshots.piece_bytes,

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::api::kv::{Key, Request};
 use crate::id::Ticket;
-use crate::store::{StoreChange, StoreQuery, Topic};
+use crate::state::store::{StoreChange, StoreQuery, Topic};
 
 /// The target of a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -172,8 +172,8 @@ mod tests {
     use super::*;
     use crate::api::{ReadOptions, catalog, health};
     use crate::id::SessionId;
-    use crate::store::SessionTopic;
-    use crate::store::catalog::{CatalogTopic, Name};
+    use crate::state::store::SessionTopic;
+    use crate::state::store::catalog::{CatalogTopic, Name};
 
     #[derive(Clone, Debug)]
     enum Step {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::ANY_SERVER;
 use crate::agent::raft_view::RaftView;
 use crate::id::{CallId, PeerId, Term};
-use crate::rpc::Forward;
+use crate::peers::rpc::Forward;
 
 /// The deduplication table.
 #[derive(Debug, Default)]

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use crate::api::prepared::{ExecutedQuery, Query, Request};
 use crate::api::{Read, ReadOptions, Reply, Request as AnyRequest, Response};
-use crate::prepared;
-use crate::store::Store;
+use crate::state::prepared;
+use crate::state::store::Store;
 use crate::time::Duration;
 
 /// The time after which the next datacenter is asked as well. DNS clients give up after 5 s, before an unreachable

@@ -4,7 +4,7 @@ use super::write::{check_query, check_session, check_token};
 use crate::api::snapshot::Step;
 use crate::api::{Error, Request, catalog, kv, snapshot};
 use crate::config::Limits;
-use crate::wire;
+use crate::peers::wire;
 
 /// The largest step of a restoration, which is one entry of the log.
 const PIECE_BYTES: usize = 1 << 20;

@@ -43,19 +43,19 @@ use resend::Attempt;
 use tokens::KnownTokens;
 
 use super::action::Served;
-use crate::acl::Authority;
 use crate::api::event::Event;
 use crate::api::refined::Refinement;
 use crate::api::{Call, Error, ReadOptions, Reply};
-use crate::authorize;
 use crate::error::Busy;
 use crate::id::{CallId, Index, InternalCallId, PeerId, Round, Term, Ticket};
 use crate::protocol::Protocol;
 use crate::raft::Position;
 use crate::rng::Rng;
-use crate::store::StoreChange;
+use crate::rules::acl::Authority;
+use crate::state::authorize;
+use crate::state::store::StoreChange;
+use crate::state::watch::{Interest, Watches};
 use crate::time::{Deadlines, Instant};
-use crate::watch::{Interest, Watches};
 
 /// The term by which a forwarded call says that its server need not lead.
 pub(super) const ANY_SERVER: Term = Term(0);

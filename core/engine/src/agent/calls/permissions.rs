@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::acl::Authority;
 use crate::api::Error;
 use crate::id::Ticket;
-use crate::store::acl::TokenTopic;
-use crate::store::{StoreChange, Topic};
+use crate::rules::acl::Authority;
+use crate::state::store::acl::TokenTopic;
+use crate::state::store::{StoreChange, Topic};
 use crate::time::{Deadlines, Instant};
 
 /// The waiting calls by the secrets of their tokens. Invariant: no group is empty.

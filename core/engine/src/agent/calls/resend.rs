@@ -8,10 +8,10 @@ use std::net::SocketAddr;
 use crate::api::{Error, Reply, Response};
 use crate::error::CommitFailure;
 use crate::id::{PeerId, Term};
-use crate::layout;
+use crate::peers::layout;
+use crate::peers::wire;
 use crate::protocol::Protocol;
 use crate::time::{Duration, Instant};
-use crate::wire;
 
 /// The first timeout of a forwarded call. It doubles with each resend.
 pub(crate) const RESEND_AFTER: Duration = Duration::from_millis(500);

@@ -5,7 +5,7 @@
 
 use crate::api::{ReadOptions, Request, kv};
 use crate::id::Index;
-use crate::store::{QueryResult, Store, StoreChange, StoreQuery};
+use crate::state::store::{QueryResult, Store, StoreChange, StoreQuery};
 
 /// The last such answer, as long as it holds.
 #[derive(Debug, Default)]

@@ -10,15 +10,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::token_cache::TokenCache;
-use crate::acl::Authority;
 use crate::api::acl::{ANONYMOUS, Request, Token};
 use crate::api::{Call, Consistency, Error, Read, ReadMeta, ReadOptions, Reply, Response};
 use crate::config::{Acl, Config, DownPolicy};
 use crate::id::Index;
-use crate::store::Store;
-use crate::store::acl::{ReplicaMark, authority_of};
+use crate::peers::wire;
+use crate::rules::acl::Authority;
+use crate::state::authorize;
+use crate::state::store::Store;
+use crate::state::store::acl::{ReplicaMark, authority_of};
 use crate::time::{Duration, Instant};
-use crate::{authorize, wire};
 
 /// The time for which a call waits for its token to be resolved.
 const WAIT: Duration = Duration::from_secs(3);

@@ -12,7 +12,7 @@ use crate::api::operator::{Autopilot as Settings, Health, Problem, ServerHealth}
 use crate::config::Config;
 use crate::id::{Index, PeerId, Round, Term};
 use crate::io::ServerEvent;
-use crate::pool_view::PoolView;
+use crate::peers::pool_view::PoolView;
 use crate::raft::{Change, Configuration, Progress, quorum};
 use crate::time::{Duration, Instant};
 

@@ -10,8 +10,8 @@ use crate::config::Config;
 use crate::id::Index;
 use crate::io::ServerEvent;
 use crate::protocol::Protocol;
-use crate::store::acl::Command as Change;
-use crate::store::{Command, Store};
+use crate::state::store::acl::Command as Change;
+use crate::state::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
 /// What is still missing is provided again after so long: the log may have had no room.
@@ -172,7 +172,7 @@ mod tests {
     #[test]
     fn a_restoration_may_have_taken_them_away() {
         use crate::api::snapshot::Step;
-        use crate::store::image::Encoder;
+        use crate::state::store::image::Encoder;
 
         let (mut store, mut task) = (Store::default(), BootstrapTokens::new(&config(Some("dc1"), None), at(0)));
         store.apply(store.index().next(), Command::Acl(Change::Set(token(ANONYMOUS, "own", Kind::Client))));

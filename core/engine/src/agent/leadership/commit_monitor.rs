@@ -10,7 +10,7 @@ use crate::config::Config;
 use crate::error::CommitFailure;
 use crate::id::{Index, PeerId};
 use crate::io::ServerEvent;
-use crate::pool_view::PoolView;
+use crate::peers::pool_view::PoolView;
 use crate::raft::{Progress, quorum};
 use crate::time::{Duration, Instant};
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::api::coordinate::NodeCoordinate;
 use crate::coordinate::Coordinate;
-use crate::store::Command;
+use crate::state::store::Command;
 use crate::time::{Duration, Instant};
 
 /// The interval between two batches.

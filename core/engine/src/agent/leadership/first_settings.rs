@@ -4,7 +4,7 @@
 use crate::api::operator::Autopilot;
 use crate::config::Config;
 use crate::id::Index;
-use crate::store::{Command, Store};
+use crate::state::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
 /// The retry interval, for when the log has no room.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::api::kv::Key;
 use crate::id::Index;
-use crate::store::{Command, Delay, Store};
+use crate::state::store::{Command, Delay, Store};
 use crate::time::{Duration, Instant};
 
 /// The most delays that one entry of the log removes.
@@ -82,8 +82,8 @@ mod tests {
     use crate::api::catalog::{Node, Registration};
     use crate::api::session::{Behavior, Session};
     use crate::id::SessionId;
-    use crate::store::kv;
-    use crate::store::txn::Op;
+    use crate::state::store::kv;
+    use crate::state::store::txn::Op;
 
     fn apply(store: &mut Store, command: impl Into<Command>) {
         store.apply(store.index().next(), command.into()).response.expect("it can be applied");

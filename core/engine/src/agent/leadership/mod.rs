@@ -34,7 +34,6 @@ use token_expiry::TokenExpiry;
 use upgrade::Upgrade;
 
 use super::context::Context;
-use crate::acl::Authority;
 use crate::agent::raft_view::RaftView;
 use crate::api::acl::Replication;
 use crate::api::coordinate::NodeCoordinate;
@@ -45,11 +44,12 @@ use crate::error::CommitFailure;
 use crate::gossip::{Gossip, Member, Status};
 use crate::id::{Index, PeerId, Term};
 use crate::io::{Notice, ServerEvent};
-use crate::pool_view::PoolView;
+use crate::peers::pool_view::PoolView;
+use crate::peers::server_info::ServerInfo;
 use crate::protocol::Protocol;
 use crate::raft::{Change, ChangeError, Position};
-use crate::server_info::ServerInfo;
-use crate::store::{Command, SessionTopic, Store, StoreChange, Topic};
+use crate::rules::acl::Authority;
+use crate::state::store::{Command, SessionTopic, Store, StoreChange, Topic};
 use crate::time::Instant;
 
 /// The known leader, and the leader's tasks if it is this server.

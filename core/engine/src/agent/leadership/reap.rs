@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::id::Index;
-use crate::store::{Command, Store};
+use crate::state::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
 /// Deletions are gathered into this many steps of their lifetime, so that one command reaps many.
@@ -60,7 +60,7 @@ impl Reaper {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::kv;
+    use crate::state::store::kv;
 
     fn delete(store: &mut Store, index: u64) {
         let put = kv::Command::Put { key: "a".into(), value: "1".into(), flags: 0, mode: kv::Mode::Set };

@@ -17,10 +17,10 @@ use crate::api::health::{CRITICAL, PASSING, SERF_ALIVE, SERF_CHECK_ID, SERF_CHEC
 use crate::config::Config;
 use crate::gossip::{Gossip, Member, Status};
 use crate::id::{Index, PeerId};
+use crate::peers::server_info::{ROLE, ServerInfo};
 use crate::protocol::Protocol;
 use crate::raft::Change;
-use crate::server_info::{ROLE, ServerInfo};
-use crate::store::{Command, Store};
+use crate::state::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
 /// The interval between two full passes.

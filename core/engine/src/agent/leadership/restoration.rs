@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use crate::api::snapshot::Step;
 use crate::id::Index;
-use crate::store::{Command, Store};
+use crate::state::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
 /// The longest pause between two steps.
@@ -46,7 +46,7 @@ impl Restoration {
 mod tests {
     use super::*;
 
-    use crate::store::image::Encoder;
+    use crate::state::store::image::Encoder;
 
     fn step(store: &mut Store, index: u64, id: u128, number: u32) {
         let mut pieces = Encoder::new(bytes::Bytes::new(), Store::default(), 100);

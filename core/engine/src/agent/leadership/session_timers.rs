@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use crate::api::session::Session;
 use crate::id::SessionId;
-use crate::store::{Command, Store};
+use crate::state::store::{Command, Store};
 use crate::time::{Deadlines, Duration, Instant};
 
 /// The retry interval for destroying an expired session, for when the log has no room.

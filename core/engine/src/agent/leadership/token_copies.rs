@@ -13,11 +13,12 @@ use crate::api::{Call, Error, ReadOptions, Reply, Response};
 use crate::config::Config;
 use crate::id::Index;
 use crate::io::ServerEvent;
+use crate::peers::wire;
 use crate::protocol::Protocol;
-use crate::store::acl::Command as Change;
-use crate::store::{Command, Store};
+use crate::state::authorize;
+use crate::state::store::acl::Command as Change;
+use crate::state::store::{Command, Store};
 use crate::time::{Duration, Instant};
-use crate::{authorize, wire};
 
 /// The longest time for which a request blocks.
 const LONGEST_BLOCK: Duration = Duration::from_secs(30);

@@ -1,7 +1,7 @@
 //! Removes tokens that have expired. They allow nothing from that moment on, whether or not there is a leader: see `authorize/`.
 
 use crate::config::Config;
-use crate::store::{Command, Store, acl};
+use crate::state::store::{Command, Store, acl};
 use crate::time::{Duration, Instant};
 
 /// Shortest time between two commands.
@@ -21,7 +21,7 @@ pub(super) struct TokenExpiry {
 impl TokenExpiry {
     /// Looks at the store after a batch. Copies of another datacenter's tokens go when the originals do.
     pub(super) fn observe(&mut self, now: Instant, config: &Config, store: &Store) {
-        let next = store.next_expiry().filter(|_| crate::authorize::keeps_tokens(config));
+        let next = store.next_expiry().filter(|_| crate::state::authorize::keeps_tokens(config));
         self.due = next.zip(config.time_of_day(now)).map(|(expires, time)| {
             let wait = expires.saturating_sub(time).min(LONGEST_SLEEP).max(self.not_before.since(now));
             (now + wait, time + wait)

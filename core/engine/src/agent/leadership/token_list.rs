@@ -8,8 +8,8 @@ use std::sync::Arc;
 use crate::agent::calls::write::is_storable;
 use crate::api::acl::{ANONYMOUS, Syntax, Token};
 use crate::protocol::Protocol;
-use crate::store::Store;
-use crate::store::acl::Command as Change;
+use crate::state::store::Store;
+use crate::state::store::acl::Command as Change;
 
 /// Returns the commands that turn the tokens of the store into the listed ones.
 pub(super) fn differences(store: &Store, wanted: &[Arc<Token>]) -> VecDeque<Change> {
@@ -51,7 +51,7 @@ fn fit(token: &Arc<Token>, version: Protocol) -> Option<Arc<Token>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::Command;
+    use crate::state::store::Command;
 
     /// Makes the store follow a list of secrets and rules, and returns the number of commands.
     fn follow(store: &mut Store, list: &[(&str, &str)]) -> usize {

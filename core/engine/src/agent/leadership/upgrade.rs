@@ -10,7 +10,7 @@ use crate::agent::raft_view::RaftView;
 use crate::config::Config;
 use crate::id::PeerId;
 use crate::protocol::Protocol;
-use crate::store::{Command, Store};
+use crate::state::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
 /// The retry interval, for when the log has no room.

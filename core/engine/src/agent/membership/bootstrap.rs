@@ -25,15 +25,15 @@ use crate::agent::action::Action;
 use crate::agent::context::Context;
 use crate::agent::file_tasks::WhenDurable;
 use crate::agent::raft_view::RaftView;
-use crate::file::{FileName, JobOutcome};
+use crate::disk::file::{FileName, JobOutcome};
+use crate::disk::state_file::{self, FOLDER};
 use crate::gossip::{Gossip, Status};
 use crate::id::{Index, PeerId};
 use crate::io::{Notice, ServerEvent};
+use crate::peers::rpc::{Body, BootstrapMessage};
+use crate::peers::server_info::ServerInfo;
 use crate::raft::Configuration;
 use crate::rng::Rng;
-use crate::rpc::{Body, BootstrapMessage};
-use crate::server_info::ServerInfo;
-use crate::state_file::{self, FOLDER};
 use crate::time::Instant;
 
 /// The state file that holds a promise.
@@ -389,10 +389,10 @@ mod tests {
     use crate::config::Config;
     use crate::id::{Index, Round, Term};
     use crate::io::Input;
+    use crate::peers::rpc::Envelope;
+    use crate::peers::wire;
     use crate::raft::{Message, MessageKind};
     use crate::recovery::Recovered;
-    use crate::rpc::Envelope;
-    use crate::wire;
 
     /// A proposal may be withdrawn again, and leaves a timer behind.
     #[test]

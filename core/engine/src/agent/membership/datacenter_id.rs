@@ -25,14 +25,14 @@ use crate::agent::context::Context;
 use crate::agent::file_tasks::WhenDurable;
 use crate::agent::raft_view::RaftView;
 use crate::config::{DATACENTER_ID_TAG, PROPOSED_DATACENTER_ID_TAG};
-use crate::file::{FileName, JobOutcome};
+use crate::disk::file::{FileName, JobOutcome};
+use crate::disk::state_file::{self, FOLDER};
 use crate::gossip::{Gossip, Status, Tags};
 use crate::id::PeerId;
 use crate::io::PoolEvent;
+use crate::peers::server_info::ServerInfo;
 use crate::raft::Configuration;
 use crate::rng::Rng;
-use crate::server_info::ServerInfo;
-use crate::state_file::{self, FOLDER};
 use crate::time::{Duration, Instant};
 
 /// The state file with our datacenter's ID.

@@ -21,12 +21,12 @@ use super::join::Pool;
 use crate::agent::context::Context;
 use crate::agent::file_tasks::WhenDurable;
 use crate::config::{DATACENTER_ID_TAG, IN_MEMORY_TAG};
-use crate::file::{FileName, JobOutcome};
+use crate::disk::file::{FileName, JobOutcome};
+use crate::disk::state_file::{self, FOLDER};
 use crate::gossip::{Gossip, Member, Name, Status};
 use crate::id::PeerId;
 use crate::io::PoolEvent;
-use crate::server_info::ServerInfo;
-use crate::state_file::{self, FOLDER};
+use crate::peers::server_info::ServerInfo;
 use crate::time::{Duration, Instant};
 
 /// The state file with the names that are bound.

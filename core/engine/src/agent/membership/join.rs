@@ -11,7 +11,7 @@ use crate::error::Busy;
 use crate::gossip::{Gossip, JoinError, Status};
 use crate::id::Ticket;
 use crate::io::{Notice, Output, PoolEvent};
-use crate::server_info::is_server;
+use crate::peers::server_info::is_server;
 use crate::time::{Deadlines, Duration, Instant};
 
 /// The most joins at a time that clients have asked for.

@@ -20,7 +20,7 @@ use crate::config::Config;
 use crate::error::Busy;
 use crate::gossip::{Gossip, KeyDecision, KeyOperation, KeyOutcome, KeyTerms, Name};
 use crate::id::Ticket;
-use crate::keyring;
+use crate::peers::keyring;
 use crate::time::{Duration, Instant};
 
 /// The longest time for an operation: up to four steps in our own pools, the same in other datacenters, and once more

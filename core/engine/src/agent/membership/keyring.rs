@@ -9,10 +9,10 @@ use super::join::Pool;
 use crate::agent::context::Context;
 use crate::agent::file_tasks::WhenDurable;
 use crate::config::Config;
-use crate::file::{FileName, JobOutcome};
+use crate::disk::file::{FileName, JobOutcome};
 use crate::gossip::{Encryption, Gossip, Keyring};
 use crate::io::{Notice, Output, PoolEvent};
-use crate::keyring::{self, LOCAL, REMOTE};
+use crate::peers::keyring::{self, LOCAL, REMOTE};
 use crate::time::{Duration, Instant};
 
 /// A keyring that found no room on the disk is written again after this.

@@ -55,15 +55,15 @@ use crate::agent::raft_view::RaftView;
 use crate::api::coordinate::{Datacenter, NodeCoordinate};
 use crate::api::{self, Error, Reply, Response, agent};
 use crate::config::Config;
-use crate::file::{FileName, JobOutcome};
+use crate::disk::file::{FileName, JobOutcome};
 use crate::gossip::{self, Event as GossipEvent, Gossip, JoinError, Received, Status, Transmit};
 use crate::id::{LamportTime, PeerId, Ticket};
 use crate::io::{Notice, Output, PoolEvent};
-use crate::pool_view::PoolView;
+use crate::peers::pool_view::PoolView;
+use crate::peers::rpc::BootstrapMessage;
+use crate::peers::server_info::ServerInfo;
 use crate::protocol::Protocol;
 use crate::rng::Rng;
-use crate::rpc::BootstrapMessage;
-use crate::server_info::ServerInfo;
 use crate::time::{Deadlines, Duration, Instant};
 
 /// The shortest interval between refreshes of the pool view while no member changes.

@@ -21,7 +21,7 @@ use super::{Due, Membership};
 use crate::agent::action::Action;
 use crate::agent::context::Context;
 use crate::agent::file_tasks::WhenDurable;
-use crate::file::{FileName, JobOutcome};
+use crate::disk::file::{FileName, JobOutcome};
 use crate::gossip::{Name, Status, Tags, TimedEvent};
 use crate::id::LamportTime;
 use crate::time::{Duration, Instant};
@@ -250,11 +250,11 @@ mod tests {
 
     #[test]
     fn members_are_those_of_version_1() {
-        crate::state_file::assert_same::<MembersFile>(include_str!("../../../samples/state-1/members.txt"));
+        crate::disk::state_file::assert_same::<MembersFile>(include_str!("../../../samples/state-1/members.txt"));
     }
 
     #[test]
     fn clocks_are_those_of_version_1() {
-        crate::state_file::assert_same::<ClocksFile>(include_str!("../../../samples/state-1/clocks.txt"));
+        crate::disk::state_file::assert_same::<ClocksFile>(include_str!("../../../samples/state-1/clocks.txt"));
     }
 }

@@ -18,9 +18,9 @@
 use std::net::SocketAddr;
 
 use crate::id::{PeerId, Term};
+use crate::peers::rpc::LeaderInfo;
+use crate::peers::server_info::ServerInfo;
 use crate::rng::Rng;
-use crate::rpc::LeaderInfo;
-use crate::server_info::ServerInfo;
 use crate::time::{Duration, Instant};
 
 /// The shortest interval between two shuffles. The longest is half as much again.

@@ -10,8 +10,8 @@ use crate::api::agent;
 use crate::config::Config;
 use crate::gossip::{self, Gossip};
 use crate::id::PeerId;
-use crate::pool_view::{PoolView, Section};
-use crate::server_info::{ServerInfo, protocol_of};
+use crate::peers::pool_view::{PoolView, Section};
+use crate::peers::server_info::{ServerInfo, protocol_of};
 
 /// Returns a member as clients see it.
 pub(super) fn member(member: &gossip::Member) -> agent::Member {

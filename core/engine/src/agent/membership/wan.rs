@@ -27,13 +27,13 @@ use crate::api::agent;
 use crate::api::coordinate::{Datacenter, NodeCoordinate};
 use crate::config::{Config, OTHER_DATACENTER_TAG, WAN_ADDRESS_TAG, WAN_PORT_TAG};
 use crate::coordinate::distance;
-use crate::file::FileName;
+use crate::disk::file::FileName;
+use crate::disk::state_file::{self, FOLDER};
 use crate::gossip::{Event as GossipEvent, Gossip, KeyOutcome, Member, Name, Received, Status};
 use crate::id::{PeerId, Ticket};
 use crate::io::{Output, PoolEvent};
+use crate::peers::server_info::ServerInfo;
 use crate::rng::Rng;
-use crate::server_info::ServerInfo;
-use crate::state_file::{self, FOLDER};
 use crate::time::{Duration, Instant};
 use uuid::Uuid;
 

@@ -7,12 +7,12 @@ use super::Services;
 use crate::agent::context::Context;
 use crate::api::event::{self as api, Event};
 use crate::api::{Error, Request, Response};
-use crate::event::buffer::Selection;
-use crate::event::{self, Audience, REMOTE_EXECUTION, Target};
 use crate::gossip::{FireError, Gossip, TimedEvent};
 use crate::id::LamportTime;
 use crate::io::Notice;
 use crate::rng::Rng;
+use crate::services::event::buffer::Selection;
+use crate::services::event::{self, Audience, REMOTE_EXECUTION, Target};
 
 /// The ID of the service that every server has.
 const CONSUL: &str = "consul";

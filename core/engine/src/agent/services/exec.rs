@@ -7,12 +7,12 @@ use crate::agent::action::{Action, InternalCall, Served};
 use crate::agent::context::Context;
 use crate::api::exec::{Inbox, Request as Collecting};
 use crate::api::{Call, Error, Response};
-use crate::exec::layout::JobPath;
-use crate::exec::{RunnerOutput, collector};
 use crate::id::{PeerId, Ticket};
 use crate::io::{Notice, Output};
+use crate::peers::rpc::{Body, ExecMessage};
 use crate::rng::Rng;
-use crate::rpc::{Body, ExecMessage};
+use crate::services::exec::layout::JobPath;
+use crate::services::exec::{RunnerOutput, collector};
 
 impl Services {
     /// Drains the outputs of the runner and the collector.

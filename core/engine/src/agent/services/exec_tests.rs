@@ -8,10 +8,10 @@ use super::*;
 use crate::agent::Agent;
 use crate::api::event::{Event, Request};
 use crate::config::{self, Config};
-use crate::exec::layout::{self, JobPath};
 use crate::id::{CallId, PeerId, SessionId};
 use crate::io::{FileOp, Input, Job, JobOutcome};
 use crate::recovery::Recovered;
+use crate::services::exec::layout::{self, JobPath};
 use crate::time::Instant;
 
 fn agent(files: &BTreeMap<String, Bytes>) -> Agent {

@@ -18,12 +18,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::config::Config;
-use crate::event;
-use crate::exec::Runner;
-use crate::exec::collector::Collector;
-use crate::file::FileName;
-use crate::registrations::Registrations;
+use crate::disk::file::FileName;
 use crate::rng::Rng;
+use crate::services::event;
+use crate::services::exec::Runner;
+use crate::services::exec::collector::Collector;
+use crate::services::registrations::Registrations;
 use crate::time::Instant;
 
 /// Everything that concerns the agent's own node.

@@ -8,15 +8,15 @@
 //! is the exception, as it cannot succeed with an ID that is taken.
 
 use super::Services;
-use crate::acl::{Access, Authority};
 use crate::api::agent::{self, CheckDefinition, LaterKinds, ServiceDefinition};
 use crate::api::health::{SERF_CHECK_ID, SERVER_SERVICE};
 use crate::api::{Error, Request};
-use crate::authorize::{lacks, rule};
 use crate::config::{ApiScripts, Config};
-use crate::registrations::{
+use crate::rules::acl::{Access, Authority};
+use crate::services::registrations::{
     NODE_MAINTENANCE, Registrations, SERVICE_MAINTENANCE, is_same_id, maintenance_id, runs_program,
 };
+use crate::state::authorize::{lacks, rule};
 
 /// The prefix of the IDs that are generated for the checks of a service.
 const SERVICE_CHECK: &str = "service:";

@@ -2,7 +2,6 @@
 
 use super::Services;
 use super::permissions::Target;
-use crate::acl::{Access, Authority};
 use crate::agent::action::{Action, InternalCall, Served};
 use crate::agent::context::Context;
 use crate::agent::file_tasks::WhenDurable;
@@ -11,7 +10,8 @@ use crate::api::{Call, Error, Reply, Response, agent, catalog};
 use crate::config::Config;
 use crate::id::Ticket;
 use crate::io::{Notice, Output};
-use crate::registrations::{
+use crate::rules::acl::{Access, Authority};
+use crate::services::registrations::{
     Counts, NODE_MAINTENANCE, RegistrationsOutput, StateFileChange, is_same_id, mark_unprivileged, runs_program,
 };
 use crate::time::Instant;

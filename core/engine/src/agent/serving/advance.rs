@@ -1,18 +1,18 @@
 //! The one way forward for a call. `next_step` decides and changes nothing; `advance` carries the step out.
 
 use super::resolution::{Relay, is_about_one_token};
-use crate::acl::Authority;
 use crate::agent::Agent;
 use crate::agent::calls::activity::Activity;
 use crate::agent::calls::target::Target;
 use crate::agent::calls::{Caller, OpenCall, Stage, limits};
 use crate::api::refined::Refinement;
 use crate::api::{Call, Consistency, Error, Kind, Reply, Request, Source};
-use crate::authorize;
 use crate::error::Busy;
 use crate::id::{Index, PeerId, Term, Ticket};
+use crate::rules::acl::Authority;
+use crate::state::authorize;
+use crate::state::view;
 use crate::time::{Duration, Instant};
-use crate::view;
 
 /// The next step of a call.
 enum Step {

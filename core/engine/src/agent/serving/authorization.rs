@@ -1,13 +1,13 @@
-//! The permissions of a caller, from the store or from a server that has the tokens. [`crate::authorize`] has the rules.
+//! The permissions of a caller, from the store or from a server that has the tokens. [`crate::state::authorize`] has the rules.
 
-use crate::acl::Authority;
 use crate::agent::Agent;
 use crate::agent::calls::{Caller, Stage, tokens};
 use crate::agent::services::events;
 use crate::api::{Call, Error, Reply, Request, Response, acl, event};
-use crate::authorize;
 use crate::config::Config;
 use crate::id::Ticket;
+use crate::rules::acl::Authority;
+use crate::state::authorize;
 
 impl Agent {
     /// Gives a call without a token the default one, or the agent's own if it is internal. Only the first agent does that.

@@ -1,15 +1,15 @@
 //! Cached reads: connects the open calls to the cache in `agent/cache.rs`.
 
 use super::authorization::caller_token;
-use crate::acl::Authority;
 use crate::agent::Agent;
 use crate::agent::cache::{Lookup, Outcome};
 use crate::agent::calls::Stage;
 use crate::api::refined::Refinement;
 use crate::api::{Call, Error, Request};
-use crate::authorize;
 use crate::id::Ticket;
-use crate::view::queries;
+use crate::rules::acl::Authority;
+use crate::state::authorize;
+use crate::state::view::queries;
 
 impl Agent {
     /// Returns the permissions with which a cached read is answered; `None` if a server must resolve the token first.

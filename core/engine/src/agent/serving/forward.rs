@@ -7,9 +7,9 @@ use crate::agent::calls::{ANY_SERVER, Caller, OpenCall, Stage};
 use crate::agent::membership::key_operations;
 use crate::api::{Call, Error, Request, keyring};
 use crate::id::{CallId, PeerId, Term, Ticket};
-use crate::layout;
+use crate::peers::layout;
+use crate::peers::rpc::{Body, Forward, ForwardOutcome};
 use crate::protocol::Protocol;
-use crate::rpc::{Body, Forward, ForwardOutcome};
 use crate::time::{Duration, Instant};
 
 impl Agent {

@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use crate::acl::Authority;
 use crate::agent::Agent;
 use crate::agent::action::{InternalCall, Served};
 use crate::agent::calls::{OpenCall, Stage};
 use crate::agent::services::events;
 use crate::agent::services::events::Listing;
 use crate::api::{Call, Request, Response, acl, agent, event};
-use crate::authorize;
 use crate::gossip::TimedEvent;
 use crate::id::Ticket;
+use crate::rules::acl::Authority;
+use crate::state::authorize;
+use crate::state::watch::Interest;
 use crate::time::{Duration, Instant};
-use crate::watch::Interest;
 
 /// The longest wait for the delivery of a fired event. There is none while the disk has no room for the event clock.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);

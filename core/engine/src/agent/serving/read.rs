@@ -3,18 +3,18 @@
 use std::sync::Arc;
 
 use super::authorization::caller_token;
-use crate::acl::Authority;
 use crate::agent::Agent;
 use crate::agent::action::{Action, InternalCall, Served};
 use crate::agent::calls::failover::{Failover, NEXT_DATACENTER_AFTER};
 use crate::agent::calls::{Caller, OpenCall, Stage};
 use crate::api::{Call, Error, Kind, Read, ReadMeta, Reply, Request, Response, Source, acl, kv, session, snapshot};
-use crate::authorize;
 use crate::id::{Index, Ticket};
-use crate::store::StoreQuery;
-use crate::view::read::{Evaluation, IfUnchanged, Reader, evaluate};
-use crate::view::{AgentStatistics, View, queries};
-use crate::watch::Interest;
+use crate::rules::acl::Authority;
+use crate::state::authorize;
+use crate::state::store::StoreQuery;
+use crate::state::view::read::{Evaluation, IfUnchanged, Reader, evaluate};
+use crate::state::view::{AgentStatistics, View, queries};
+use crate::state::watch::Interest;
 
 impl Agent {
     /// Answers an authorized request that writes nothing, or blocks it.

@@ -9,10 +9,10 @@ use crate::agent::calls::{Caller, OpenCall};
 use crate::agent::context::Context;
 use crate::api::acl::{self, Query};
 use crate::api::{Call, Consistency, Error, Read, ReadMeta, Reply, Request, Response};
-use crate::authorize;
 use crate::config::DownPolicy;
 use crate::id::Index;
-use crate::store::Store;
+use crate::state::authorize;
+use crate::state::store::Store;
 
 /// The treatment of a request about one token on a server of a secondary datacenter.
 pub(super) enum Relay {

@@ -11,7 +11,7 @@ use crate::agent::calls::target::Target;
 use crate::agent::calls::{ANY_SERVER, OpenCall, Stage};
 use crate::api::{Error, Request, Response, prepared};
 use crate::id::{CallId, PeerId, Ticket};
-use crate::rpc::{Body, ForwardOutcome, LeaderInfo, SentCall};
+use crate::peers::rpc::{Body, ForwardOutcome, LeaderInfo, SentCall};
 
 impl Agent {
     /// Handles the answer to a forwarded call.

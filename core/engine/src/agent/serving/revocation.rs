@@ -1,13 +1,13 @@
 //! Applies changes of tokens to the calls that are already waiting: blocking queries, event lists, streams and output of jobs.
 
 use super::authorization::caller_token;
-use crate::acl::Authority;
 use crate::agent::Agent;
 use crate::agent::calls::Stage;
 use crate::api::{Error, Request};
-use crate::authorize;
 use crate::config::Acl;
 use crate::id::Ticket;
+use crate::rules::acl::Authority;
+use crate::state::authorize;
 use crate::time::{Duration, Instant};
 
 /// The shortest and the longest time between two rechecks of a token whose changes the store does not report.

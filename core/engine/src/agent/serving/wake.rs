@@ -8,9 +8,9 @@ use crate::agent::calls::tokens::{self, Question};
 use crate::agent::calls::{OpenCall, Stage};
 use crate::agent::file_tasks::{Purpose, WhenDurable};
 use crate::api::{Error, Reply, Request, Response, agent, operator};
-use crate::file::FileOp;
+use crate::disk::file::FileOp;
 use crate::id::Ticket;
-use crate::store::{StoreChange, StoreQuery};
+use crate::state::store::{StoreChange, StoreQuery};
 
 /// The most woken calls that one batch evaluates.
 const WOKEN_AT_ONCE: usize = 1024;

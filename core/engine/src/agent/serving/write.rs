@@ -2,18 +2,18 @@
 
 use std::net::SocketAddr;
 
-use crate::acl::Authority;
 use crate::agent::Agent;
 use crate::agent::access::RESET_FILE;
 use crate::agent::calls::write::Validated;
 use crate::agent::calls::{Caller, Stage, write};
 use crate::agent::leadership::Leadership;
 use crate::api::{Error, Request, Response, acl, coordinate, operator};
-use crate::authorize;
 use crate::error::Busy;
 use crate::id::{Index, PeerId, Ticket};
 use crate::io::Output;
 use crate::raft::{Change, ChangeError, Entry, Position};
+use crate::rules::acl::Authority;
+use crate::state::authorize;
 
 impl Agent {
     /// Carries out an authorized write on the leader.

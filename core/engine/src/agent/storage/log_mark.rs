@@ -8,12 +8,12 @@
 use bytes::Bytes;
 
 use crate::agent::context::Context;
-use crate::file::JobOutcome;
+use crate::disk::file::JobOutcome;
+use crate::disk::state_file::{self, FOLDER};
+use crate::disk::wal::Extent;
 use crate::id::WriteSeq;
 use crate::recovery::{LOG_MARK, LogMark, Recovered};
-use crate::state_file::{self, FOLDER};
 use crate::time::{Duration, Instant};
-use crate::wal::Extent;
 
 /// The time between the beginnings of two renewals. A mark is at most 100 ms behind, and its own sync takes some of
 /// that.

@@ -10,15 +10,15 @@ use snapshots::Snapshots;
 use super::context::Context;
 use super::file_tasks::SnapshotTask;
 use crate::agent::raft_view::RaftView;
-use crate::file::{FileOp, JobOutcome};
+use crate::disk::file::{FileOp, JobOutcome};
+use crate::disk::wal::Writer;
 use crate::id::{JobId, WriteSeq};
 use crate::io::{Notice, Output};
 use crate::protocol::Protocol;
 use crate::raft::{Entry, UnstableEntries};
 use crate::recovery::{PEERS, Recovered, needed};
-use crate::snapshot::Snapshot;
+use crate::state::snapshot::Snapshot;
 use crate::time::Instant;
-use crate::wal::Writer;
 
 /// The log's writer, and snapshots.
 #[derive(Debug)]

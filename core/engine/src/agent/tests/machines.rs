@@ -18,7 +18,7 @@ use crate::protocol::Protocol;
 use crate::raft::{Configuration, Position, Progress, SnapshotMeta};
 use crate::recovery::Recovered;
 use crate::rng::Rng;
-use crate::store::Store;
+use crate::state::store::Store;
 use crate::time::{Duration, Instant};
 
 /// Returns the context of the first of two servers, and both as raft's members.
@@ -99,7 +99,7 @@ fn maintenance_is_not_answered_before_it_is_written() {
     let mut services = Services::new(&cx.config, &BTreeMap::new(), Rng::seeded(1), cx.now);
     let request = agent::Request::NodeMaintenance { enable: true, reason: String::new() };
     assert_eq!(
-        services.serve_registrations(&mut cx, Ticket(1), ("", &crate::acl::Authority::everything()), request),
+        services.serve_registrations(&mut cx, Ticket(1), ("", &crate::rules::acl::Authority::everything()), request),
         Served::Later(None)
     );
     assert!(writes_files(&mut cx));

@@ -8,14 +8,14 @@ use super::{Agent, Lone, heartbeat};
 use crate::config::{Config, Snapshots};
 use crate::id::{Index, PeerId, Term};
 use crate::io::{FileOp, Input, Job, JobOutcome, Output};
+use crate::peers::rpc::{Body, Envelope};
+use crate::peers::wire;
 use crate::protocol::Protocol;
 use crate::raft::{Configuration, Entry, Message, MessageKind, Payload, Piece, Position, SnapshotMeta};
 use crate::recovery::Recovered;
-use crate::rpc::{Body, Envelope};
-use crate::snapshot::{self, Decoder, Encoder};
-use crate::store::{self, Command, Store};
+use crate::state::snapshot::{self, Decoder, Encoder};
+use crate::state::store::{self, Command, Store};
 use crate::time::{Duration, Instant};
-use crate::wire;
 
 /// A server whose log is durable at once, and whose jobs are done when the test says so.
 struct Server {

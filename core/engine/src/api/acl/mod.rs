@@ -21,8 +21,8 @@ pub use replication::{Cursor, Page, RecordKey};
 pub use requests::{AgentToken, Change, Query, TokenSpec};
 
 use super::ReadOptions;
-pub use crate::acl::Syntax;
 use crate::id::Index;
+pub use crate::rules::acl::Syntax;
 use crate::time::Duration;
 
 /// The ID of the token that applies to calls without one.

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{Syntax, Token};
-use crate::hcl::quote;
 use crate::id::Index;
+use crate::rules::hcl::quote;
 use crate::time::Duration;
 
 /// The ID of the policy that allows everything. It is always there.

@@ -1,6 +1,6 @@
 //! The damage of a log that cannot be trusted, in words for the operator.
 
-use crate::file::FileName;
+use crate::disk::file::FileName;
 use crate::id::{Index, Term, WriteSeq};
 use crate::raft::Position;
 

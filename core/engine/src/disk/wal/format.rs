@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::file::FileName;
+use crate::disk::file::FileName;
 use crate::id::WriteSeq;
+use crate::peers::wire;
 use crate::protocol::Protocol;
 use crate::raft::{Entry, HardState, Position};
-use crate::wire;
 
 /// The directory of the segments, below the data directory.
 pub const DIRECTORY: &str = "raft";

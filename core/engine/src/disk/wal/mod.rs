@@ -92,7 +92,7 @@ pub use writer::Writer;
 
 use serde::{Deserialize, Serialize};
 
-use crate::file::FileOp;
+use crate::disk::file::FileOp;
 use crate::id::{Index, WriteSeq};
 use crate::protocol::Protocol;
 use crate::raft::{Entry, HardState, Position};
@@ -219,7 +219,7 @@ impl Segment {
         Self { number, first_seq, used: 0, reserved, last_index: Index(0), protocol: Protocol::default() }
     }
 
-    fn name(&self) -> crate::file::FileName {
+    fn name(&self) -> crate::disk::file::FileName {
         segment_name(self.number)
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::format::{self, FrameHeader, HEADER_BYTES, SegmentHeader, Slot};
 use super::replay::{Fit, Replay};
 use super::{Corrupt, LogEnd, LogState, OldSegment, Problem, Recovered, Segment};
-use crate::file::{FileName, FileOp};
+use crate::disk::file::{FileName, FileOp};
 use crate::id::{Index, WriteSeq};
 use crate::protocol::Protocol;
 use crate::raft::{Payload, Position};
@@ -316,9 +316,9 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+    use crate::disk::wal::{Options, Writer, segment_name};
     use crate::id::Term;
     use crate::raft::{Entry, HardState, Payload};
-    use crate::wal::{Options, Writer, segment_name};
 
     type Files = BTreeMap<FileName, Vec<u8>>;
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::format::{self, FrameHeader, HEADER_BYTES, Preface, SegmentHeader};
 use super::preallocation::{Options, PreallocationPolicy};
 use super::{Extent, LogEnd, LogState, OldSegment, Recovered, Segment};
-use crate::file::{FileName, FileOp, Write};
+use crate::disk::file::{FileName, FileOp, Write};
 use crate::id::{Index, WriteSeq};
 use crate::protocol::Protocol;
 use crate::raft::{Entry, HardState, Position};

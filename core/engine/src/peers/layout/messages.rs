@@ -2,11 +2,11 @@
 
 use super::{Invalid, Layout, Reader, Writer, enums, structs};
 use crate::id::{CallId, Index, LamportTime, PeerId, Round, RunId, SessionId, Term};
-use crate::protocol::Protocol;
-use crate::raft::{Configuration, Entry, Message, MessageKind, Payload, Piece, Position, Server};
-use crate::rpc::{
+use crate::peers::rpc::{
     Body, BootstrapMessage, Envelope, ExecMessage, Forward, ForwardOutcome, LeaderInfo, OutputAck, OutputSource,
 };
+use crate::protocol::Protocol;
+use crate::raft::{Configuration, Entry, Message, MessageKind, Payload, Piece, Position, Server};
 
 impl Layout for Envelope {
     fn write(&self, out: &mut Writer) {

@@ -170,15 +170,15 @@ pub(crate) fn read<T: Layout>(bytes: &[u8], version: Protocol) -> Result<T, Inva
 /// Implements [`Layout`] for structures: their fields, and behind each version those that it has added.
 macro_rules! structs {
     ($($type:ty { $($field:tt),* $(,)? $(; $version:ident: $($later:ident),+)* })+) => {$(
-        impl $crate::layout::Layout for $type {
-            fn write(&self, out: &mut $crate::layout::Writer) {
-                $($crate::layout::Layout::write(&self.$field, out);)*
+        impl $crate::peers::layout::Layout for $type {
+            fn write(&self, out: &mut $crate::peers::layout::Writer) {
+                $($crate::peers::layout::Layout::write(&self.$field, out);)*
                 $($(out.later($crate::protocol::Protocol::$version, &self.$later);)+)*
             }
 
-            fn read(input: &mut $crate::layout::Reader<'_>) -> Result<Self, $crate::layout::Invalid> {
+            fn read(input: &mut $crate::peers::layout::Reader<'_>) -> Result<Self, $crate::peers::layout::Invalid> {
                 Ok(Self {
-                    $($field: $crate::layout::Layout::read(input)?,)*
+                    $($field: $crate::peers::layout::Layout::read(input)?,)*
                     $($($later: input.later($crate::protocol::Protocol::$version)?,)+)*
                 })
             }
@@ -193,9 +193,9 @@ macro_rules! enums {
         $($number:literal $variant:ident $({ $($field:ident),+ })? $(($($item:ident),+))?),* $(,)?
         $(; $version:ident: $($later:literal $new:ident $({ $($new_field:ident),+ })? $(($($new_item:ident),+))?),+)*
     } $(=> local($($local:ident),+))?)+) => {$(
-        impl $crate::layout::Layout for $type {
-            fn write(&self, out: &mut $crate::layout::Writer) {
-                use $crate::layout::Layout;
+        impl $crate::peers::layout::Layout for $type {
+            fn write(&self, out: &mut $crate::peers::layout::Writer) {
+                use $crate::peers::layout::Layout;
                 match self {
                     $($(Self::$local(..) => out.local_variant(),)+)?
                     $(Self::$variant $({ $($field),+ })? $(($($item),+))? => {
@@ -213,8 +213,8 @@ macro_rules! enums {
                 }
             }
 
-            fn read(input: &mut $crate::layout::Reader<'_>) -> Result<Self, $crate::layout::Invalid> {
-                use $crate::layout::Layout;
+            fn read(input: &mut $crate::peers::layout::Reader<'_>) -> Result<Self, $crate::peers::layout::Invalid> {
+                use $crate::peers::layout::Layout;
                 Ok(match <u32 as Layout>::read(input)? {
                     $($number => {
                         $($(let $field = Layout::read(input)?;)+)?
@@ -226,7 +226,7 @@ macro_rules! enums {
                         $($(let $new_item = Layout::read(input)?;)+)?
                         Self::$new $({ $($new_field),+ })? $(($($new_item),+))?
                     })+)*
-                    _ => return Err($crate::layout::Invalid),
+                    _ => return Err($crate::peers::layout::Invalid),
                 })
             }
         }

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use lictor_samples::{assert_same, each_variant};
 
 use super::*;
-use crate::rpc::Envelope;
-use crate::store::Command;
-use crate::wire::{Frame, HEADER_BYTES, decode_body, encode_frame};
+use crate::peers::rpc::Envelope;
+use crate::peers::wire::{Frame, HEADER_BYTES, decode_body, encode_frame};
+use crate::state::store::Command;
 
 const FRAMES_7: &str = include_str!("../../../samples/frames-7.txt");
 const FRAMES_8: &str = include_str!("../../../samples/frames-8.txt");

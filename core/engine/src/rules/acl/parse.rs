@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::policy::{Access, Policy, Prefixes};
 use super::words::has_unknown;
-use crate::hcl::{self, Tree};
+use crate::rules::hcl::{self, Tree};
 
 /// An error in rules: a sentence that names the position.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -6,7 +6,7 @@ use std::fmt;
 use std::ops::Bound;
 
 use super::parse::Syntax;
-use crate::hcl;
+use crate::rules::hcl;
 
 /// The access that a rule grants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

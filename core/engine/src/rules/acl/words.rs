@@ -6,7 +6,7 @@
 
 use super::parse::{BadRules, PREFIX, Syntax, tree_of};
 use super::policy::Policy;
-use crate::hcl::{self, Tree};
+use crate::rules::hcl::{self, Tree};
 
 /// Rules for everything at once.
 const WHOLE: [&str; 4] = ["acl", "exec", "keyring", "operator"];

@@ -6,9 +6,9 @@
 
 use regex::bytes::Regex;
 
-use super::pattern;
 use crate::api::event::Event;
 use crate::api::{Error, EventFilter};
+use crate::rules::pattern;
 
 /// The properties of an agent that filters match.
 #[derive(Clone, Copy, Debug)]

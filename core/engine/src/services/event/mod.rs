@@ -17,7 +17,7 @@ pub use filter::{Audience, Target};
 
 use crate::api::event::Event;
 use crate::gossip::{TimedEvent, UserEvent};
-use crate::wire;
+use crate::peers::wire;
 
 /// The prefix of user events' names in the pool, which distinguishes them from any other event. It counts against the
 /// size of an event, as in Serf.

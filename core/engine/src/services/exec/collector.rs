@@ -25,7 +25,7 @@ use crate::api::Error;
 use crate::api::exec::{Piece, Progress};
 use crate::error::Busy;
 use crate::id::{PeerId, RunId, Ticket};
-use crate::rpc::{MAX_PIECE_BYTES, OutputAck, OutputSource};
+use crate::peers::rpc::{MAX_PIECE_BYTES, OutputAck, OutputSource};
 use crate::time::{Duration, Instant};
 
 /// Limit of open inboxes.

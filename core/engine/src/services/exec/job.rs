@@ -22,7 +22,7 @@ use super::{JobEvent, PendingRequest, RequestKind, RunnerOutput, child};
 use crate::api::{Consistency, Error, ReadOptions, Reply, Response, kv};
 use crate::config;
 use crate::id::{Index, RunId};
-use crate::rpc::{OutputAck, OutputSource};
+use crate::peers::rpc::{OutputAck, OutputSource};
 use crate::time::{Duration, Instant};
 
 /// Time between SIGTERM and SIGKILL.

@@ -51,7 +51,7 @@ pub use event::{JobEvent, Loss};
 use crate::api::{Reply, kv};
 use crate::config;
 use crate::id::{PeerId, RunId};
-use crate::rpc;
+use crate::peers::rpc;
 use crate::time::Instant;
 use job::{Job, JobContext};
 use layout::JobPath;

@@ -20,7 +20,7 @@ use super::rate_limiter::RateLimiter;
 use super::stream::{NumberedPiece, OutputStream};
 use crate::api::exec::Inbox;
 use crate::config;
-use crate::rpc::{ExecMessage, OutputAck, OutputSource};
+use crate::peers::rpc::{ExecMessage, OutputAck, OutputSource};
 use crate::time::{Duration, Instant};
 
 /// Limit of output that waits on this agent for the servers: sixteen pieces, as with Consul.

@@ -8,9 +8,9 @@ use uuid::Uuid;
 
 use super::*;
 use crate::api::exec::{Piece, Progress};
-use crate::exec::collector::{Collector, CollectorOutput};
-use crate::exec::layout::JobPath;
 use crate::id::{PeerId, RunId, SessionId, Ticket};
+use crate::services::exec::collector::{Collector, CollectorOutput};
+use crate::services::exec::layout::JobPath;
 
 const ID: Uuid = Uuid::from_u128(1);
 /// Small, so that the window is sometimes full.

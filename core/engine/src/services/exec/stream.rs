@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::collector::MAX_PIECES;
 use crate::api::exec::Inbox;
-use crate::rpc::{ExecMessage, MAX_PIECE_BYTES, OutputAck, OutputSource};
+use crate::peers::rpc::{ExecMessage, MAX_PIECE_BYTES, OutputAck, OutputSource};
 use crate::time::{Duration, Instant};
 
 /// Interval at which pieces are sent again that have not arrived. If all have, the sender asks for an acknowledgement.

@@ -1,8 +1,8 @@
 //! Status and output of a check, as they follow from the result of a run. The output is in Consul's words.
 
 use crate::api::health::{CRITICAL, PASSING, WARNING};
-use crate::check_run::{CheckKind, CheckResult};
 use crate::log_text::redact;
+use crate::services::check_run::{CheckKind, CheckResult};
 use crate::time::Duration;
 
 /// Returns the status and the output for a result. `limit` is that of the output's text.
@@ -107,7 +107,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::check_run::{Command, OUTPUT_BYTES};
+    use crate::services::check_run::{Command, OUTPUT_BYTES};
 
     fn http() -> CheckKind {
         CheckKind::Http {

@@ -12,8 +12,8 @@ use super::{RegistrationEvent, Registrations, RegistrationsOutput};
 use crate::api::catalog::{self, Check, Deregistration, Node, Registration, Service};
 use crate::api::health::{self, SERF_CHECK_ID, SERVER_SERVICE};
 use crate::api::{Error, ReadOptions, Reply, Request, Response};
+use crate::peers::wire;
 use crate::time::Instant;
-use crate::wire;
 
 impl Registrations {
     /// Makes all requests that are possible now.

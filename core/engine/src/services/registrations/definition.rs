@@ -16,10 +16,10 @@ use crate::api::Error;
 use crate::api::agent::{CheckDefinition, CheckOptions, Definitions, LaterKinds, ServiceDefinition};
 use crate::api::catalog::{Meta, Service, ServiceAddress, Weights};
 use crate::api::health::{CRITICAL, PASSING, WARNING};
-use crate::check_run::{CheckKind, Command, Connection, OUTPUT_BYTES};
 use crate::config::{self, ApiScripts};
+use crate::peers::wire;
+use crate::services::check_run::{CheckKind, Command, Connection, OUTPUT_BYTES};
 use crate::time::Duration;
-use crate::wire;
 
 /// Timeout of HTTP and TCP checks, unless their interval is shorter.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);

@@ -5,9 +5,9 @@ use std::fmt;
 use super::check_status::truncate;
 use crate::api::Error;
 use crate::api::health::PASSING;
-use crate::file::FileName;
+use crate::disk::file::FileName;
+use crate::disk::state_file::Unreadable;
 use crate::log_text::redact;
-use crate::state_file::Unreadable;
 use crate::time::Duration;
 
 /// The most bytes of a check's output that the text of an event has.

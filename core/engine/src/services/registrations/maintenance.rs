@@ -8,7 +8,7 @@ use super::repeats::Repeats;
 use super::{RegistrationEvent, Registrations};
 use crate::api::health::CRITICAL;
 use crate::api::{Error, catalog};
-use crate::check_run::OUTPUT_BYTES;
+use crate::services::check_run::OUTPUT_BYTES;
 use crate::time::Instant;
 
 /// ID of the check that exists while the node is in maintenance mode.

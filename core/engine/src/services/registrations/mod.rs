@@ -64,11 +64,11 @@ pub use registry::{Counts, Origin};
 
 use crate::api;
 use crate::api::catalog::{Check, Node, Service};
-use crate::check_run::CheckRun;
 use crate::config::{self, Config};
-use crate::file::FileName;
+use crate::disk::file::FileName;
 use crate::id::CheckRunId;
 use crate::rng::Rng;
+use crate::services::check_run::CheckRun;
 use crate::time::{Duration, Instant};
 use other_nodes::OtherNodes;
 use registry::Registry;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::api::agent::{CheckDefinition, LaterKinds, ServiceDefinition};
-use crate::state_file::seal;
+use crate::disk::state_file::seal;
 use crate::time::Duration;
 
 pub(super) const SERVICES: &str = "services/";
@@ -88,7 +88,7 @@ pub(super) fn delete(folder: &str, id: &str) -> StateFileChange {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state_file::assert_same;
+    use crate::disk::state_file::assert_same;
 
     #[test]
     fn file_names_are_unique_and_stable() {

@@ -15,8 +15,8 @@ use super::{RegistrationEvent, Registrations, RegistrationsOutput, maintenance};
 use crate::api::Error;
 use crate::api::agent::{CheckDefinition, Definitions, LaterKinds, ServiceDefinition};
 use crate::api::health::CRITICAL;
-use crate::file::FileName;
-use crate::state_file;
+use crate::disk::file::FileName;
+use crate::disk::state_file;
 use crate::time::Instant;
 
 impl Registrations {

@@ -7,8 +7,8 @@ use super::sync::Item;
 use super::{RegistrationEvent, Registrations, RegistrationsOutput, check_status};
 use crate::api::Error;
 use crate::api::health::CRITICAL;
-use crate::check_run::{CheckResult, CheckRun};
 use crate::id::CheckRunId;
+use crate::services::check_run::{CheckResult, CheckRun};
 use crate::time::{Duration, Instant};
 
 /// Limit of state files in one batch.

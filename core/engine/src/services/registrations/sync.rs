@@ -16,10 +16,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::acl::without_case;
 use crate::api::Error;
 use crate::api::catalog::{Check, NodeServices};
 use crate::rng::Rng;
+use crate::rules::acl::without_case;
 use crate::time::{Duration, Instant};
 
 /// Pause after a failure (Consul's `syncRetryIntv`); a random time of up to the same length is added.

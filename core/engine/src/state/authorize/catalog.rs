@@ -10,11 +10,11 @@
 //! Consul 0.7 has no rules for nodes, so without `acl_enforce_version_8` only services are guarded.
 
 use super::need::rule;
-use crate::acl::Authority;
 use crate::api::catalog::{Check, Deregistration, Node, Registration, Service};
 use crate::api::txn::{CatalogVerb, Record};
-use crate::store::Store;
-use crate::store::catalog::Name;
+use crate::rules::acl::Authority;
+use crate::state::store::Store;
+use crate::state::store::catalog::Name;
 
 /// The result of a permission check. The error is the rule that the caller lacks.
 pub(super) type Verdict = Result<(), String>;

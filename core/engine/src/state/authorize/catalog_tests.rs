@@ -1,13 +1,13 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::acl::{Enforced, Policy};
 use crate::api::ReadOptions;
 use crate::api::txn::{self, CatalogOp};
-use crate::authorize::denied_ops;
 use crate::id::Index;
 use crate::protocol::Protocol;
-use crate::store::Command;
+use crate::rules::acl::{Enforced, Policy};
+use crate::state::authorize::denied_ops;
+use crate::state::store::Command;
 
 const WEB: &str = r#"service "web" { policy = "write" }"#;
 const NODE: &str = r#"node "own" { policy = "write" }"#;
@@ -148,7 +148,7 @@ fn node_id_gives_no_access_to_another_node() {
     let mut store = store();
     let twin = Node { name: "a".to_owned(), ..node("other") };
     let set = CatalogOp { verb: CatalogVerb::Set, record: Record::Node(Arc::new(twin)) };
-    store.apply(Index(9), Command::Txn(vec![crate::store::txn::Op::Catalog(set)]));
+    store.apply(Index(9), Command::Txn(vec![crate::state::store::txn::Op::Catalog(set)]));
     let by_id = Record::Node(Arc::new(Node { name: String::new(), ..node("other") }));
     let authority = token(&[r#"node "a" { policy = "write" }"#]);
     assert!(Judge::new(&authority, &store).operate(&CatalogVerb::Delete, &by_id).is_err());

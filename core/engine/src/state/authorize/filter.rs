@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use super::need::governed_by;
 use super::{denied_ops, lacks, merge};
-use crate::acl::{Access, Authority};
 use crate::api::acl::Records;
 use crate::api::catalog::{Check, Meta, Node, Service};
 use crate::api::prepared::{self, Queries, Query};
@@ -14,9 +13,10 @@ use crate::api::refined::Refinement;
 use crate::api::txn::{OpResult, Outcome, Record};
 use crate::api::{Error, Read, Request, Response, catalog, health, kv, session};
 use crate::id::Index;
-use crate::prepared::REDACTED;
-use crate::store::txn::prepare;
-use crate::store::{QueryResult, Store};
+use crate::rules::acl::{Access, Authority};
+use crate::state::prepared::REDACTED;
+use crate::state::store::txn::prepare;
+use crate::state::store::{QueryResult, Store};
 
 /// Removes from an answer to `request` what the caller may not read.
 ///

@@ -1,13 +1,13 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::acl::{Access, Policy};
 use crate::api::catalog::{Check, Filter, Instance, Node, NodeServices, Registration, Service};
 use crate::api::kv::Entry;
 use crate::api::prepared::Template;
 use crate::api::txn::{self, KvOp, Op, OpError, OpResult, Verb};
 use crate::api::{self, Read, ReadOptions, Response, kv};
-use crate::store::{Command, StoreQuery, kv as stored};
+use crate::rules::acl::{Access, Policy};
+use crate::state::store::{Command, StoreQuery, kv as stored};
 
 /// May read keys below `pub/`, write those below `own/`, see the service `web`, and see queries whose names begin with `prod-`.
 fn somebody() -> Authority {

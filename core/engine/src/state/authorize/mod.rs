@@ -23,12 +23,12 @@ pub(crate) use filter::{
 pub(crate) use need::{Need, rule};
 pub(crate) use txn::{denied_ops, merge};
 
-use crate::acl::{Access, Authority, Policy};
 use crate::api::acl::{self, Permission};
 use crate::api::{Call, Error, Reply, Request, Response};
 use crate::config::{Acl, Config, DefaultPolicy, DownPolicy};
-use crate::store::Store;
-use crate::store::acl::Scope;
+use crate::rules::acl::{Access, Authority, Policy};
+use crate::state::store::Store;
+use crate::state::store::acl::Scope;
 use crate::time::{Duration, Instant};
 
 /// Authorizes a request, and returns the caller's permissions.

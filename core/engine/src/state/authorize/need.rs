@@ -1,7 +1,6 @@
 //! The permission that each request needs.
 
 use super::catalog::{Judge, Verdict, require};
-use crate::acl::{Access, Authority};
 use crate::api::acl::Permission;
 use crate::api::catalog::{Deregistration, Registration};
 use crate::api::{
@@ -9,10 +8,11 @@ use crate::api::{
     status, txn,
 };
 use crate::config::Acl;
-use crate::exec::layout::JobPath;
 use crate::id::SessionId;
-use crate::store::Store;
-use crate::store::prepared::parse;
+use crate::rules::acl::{Access, Authority};
+use crate::services::exec::layout::JobPath;
+use crate::state::store::Store;
+use crate::state::store::prepared::parse;
 
 /// The permission that a request needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

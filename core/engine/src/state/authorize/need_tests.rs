@@ -4,7 +4,6 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use super::*;
-use crate::acl::{Enforced, Policy};
 use crate::api::catalog::{Deregistration, Filter, Meta, Node, Registration, Service};
 use crate::api::event::Event;
 use crate::api::operator::Autopilot;
@@ -14,8 +13,9 @@ use crate::api::{
 };
 use crate::api::{status, txn};
 use crate::id::{Index, PeerId, SessionId};
-use crate::store::Command;
-use crate::store::prepared::Command as Change;
+use crate::rules::acl::{Enforced, Policy};
+use crate::state::store::Command;
+use crate::state::store::prepared::Command as Change;
 
 fn read() -> ReadOptions {
     ReadOptions::default()
@@ -380,7 +380,7 @@ fn the_master_token_is_for_its_agent_however_that_is_written() {
     let mut config =
         crate::config::Config::new(crate::id::PeerId::numbered(1), "Web1", "127.0.0.1:8300".parse().unwrap());
     config.acl.agent_master_token = Some("master".to_owned());
-    config.acl.enforced = crate::acl::Enforced { version_8: true, key_list: false };
+    config.acl.enforced = crate::rules::acl::Enforced { version_8: true, key_list: false };
     let authority = super::agent_master(&config, "master").unwrap();
     assert_eq!((authority.agent_access("Web1"), authority.agent_access("web2")), (Access::Write, Access::Deny));
     assert!(authority.may_read_node("db") && !authority.may_write_node("Web1"));

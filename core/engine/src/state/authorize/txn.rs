@@ -2,11 +2,11 @@
 
 use super::catalog::{Judge, nodes_named_by, or_else, sees_whole_node};
 use super::filter::may_read_record;
-use crate::acl::Authority;
 use crate::api::Error;
 use crate::api::txn::{self, CatalogOp, CatalogVerb, KvOp, Op, OpError, Record, Verb};
-use crate::store::Store;
-use crate::store::catalog::{Name, complete_record};
+use crate::rules::acl::Authority;
+use crate::state::store::Store;
+use crate::state::store::catalog::{Name, complete_record};
 
 /// Returns the errors of the operations that the caller may not carry out. The errors do not depend on whether an unreadable key or row
 /// exists.

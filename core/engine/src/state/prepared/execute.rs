@@ -10,7 +10,7 @@ use crate::api::prepared::{ExecutedQuery, Failover, Query, Service, THIS_CLIENT}
 use crate::api::{Error, Read, ReadOptions, Response};
 use crate::coordinate::distance;
 use crate::rng::Rng;
-use crate::store::Store;
+use crate::state::store::Store;
 use crate::time::Duration;
 
 /// The number of instances at the front among which one on the very node to sort by is looked for and moved to the

@@ -10,8 +10,8 @@ use crate::api::coordinate::NodeCoordinate;
 use crate::api::health::WARNING;
 use crate::api::prepared::{self, Template};
 use crate::coordinate::Coordinate;
-use crate::store::Command;
-use crate::store::prepared::Command as Change;
+use crate::state::store::Command;
+use crate::state::store::prepared::Command as Change;
 
 /// Enters an instance of `web` on a node, with a check in this state.
 fn register(store: &mut Store, node: &str, tags: &[&str], status: &str) {

@@ -16,8 +16,8 @@ use std::sync::Arc;
 use crate::api::Error;
 use crate::api::prepared::Query;
 use crate::duration;
-use crate::store::Store;
-use crate::store::prepared::parse;
+use crate::state::store::Store;
+use crate::state::store::prepared::parse;
 
 /// The placeholder of a redacted token. No token has this ID.
 pub(crate) const REDACTED: &str = "<hidden>";

@@ -7,7 +7,7 @@
 //! itself.
 
 use crate::api::prepared::Query;
-use crate::event::pattern;
+use crate::rules::pattern;
 
 /// The only type of template.
 const NAME_PREFIX_MATCH: &str = "name_prefix_match";

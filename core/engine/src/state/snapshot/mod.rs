@@ -27,12 +27,12 @@
 use bytes::Bytes;
 
 use crate::api::snapshot::Image;
-use crate::file::FileName;
+use crate::disk::file::FileName;
 use crate::id::{Index, Term};
+use crate::peers::wire;
 use crate::protocol::Protocol;
 use crate::raft::{Position, SnapshotMeta};
-use crate::store::{Store, image};
-use crate::wire;
+use crate::state::store::{Store, image};
 
 /// The file of a snapshot that is being written.
 pub const UNFINISHED: &str = "raft/snapshot.new";

@@ -12,7 +12,7 @@ use crate::api::operator::Autopilot;
 use crate::api::prepared::Query;
 use crate::api::session::Session;
 use crate::id::Index;
-use crate::layout;
+use crate::peers::layout;
 use crate::protocol::Protocol;
 
 /// The reason why values are not the contents of a store.
@@ -153,7 +153,7 @@ mod tests {
 
     use super::*;
     use crate::api::catalog::{HealthCheckDefinition, Registration};
-    use crate::store::Command;
+    use crate::state::store::Command;
 
     fn entry(key: &'static str, index: u64) -> Entry {
         let (create_index, modify_index) = (Index(index), Index(index));

@@ -9,7 +9,7 @@ use super::*;
 use crate::api::kv::Request;
 use crate::api::session::Behavior;
 use crate::api::{Read, Response};
-use crate::store::{QueryResult, Store};
+use crate::state::store::{QueryResult, Store};
 use crate::time::Duration;
 
 const A: SessionId = SessionId(Uuid::from_u128(0xa));
@@ -82,7 +82,7 @@ fn locks_that_end_together_are_released_in_steps() {
     }
     let created = get(&store, "locks/7").index;
     let end = store.index().next();
-    let applied = store.apply(end, crate::store::Command::DestroySession { id: A, expired: true });
+    let applied = store.apply(end, crate::state::store::Command::DestroySession { id: A, expired: true });
     assert!(applied.touched.contains(&StoreChange::Tree(key("locks/"))), "one change stands for all keys");
     let is_released = |store: &Store| {
         let Response::KvEntries(Read { value: entries, .. }) = store.kv.list(b"locks/").1 else {

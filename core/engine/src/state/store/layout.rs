@@ -4,7 +4,7 @@
 //! which is the number of no variant, and its version.
 
 use super::{Command, acl, kv, prepared, txn, v1};
-use crate::layout::{self, Invalid, Layout as _, Writer, Written, enums, structs};
+use crate::peers::layout::{self, Invalid, Layout as _, Writer, Written, enums, structs};
 use crate::protocol::Protocol;
 
 /// What stands before a command that needs more than the base. Its version follows in one byte.

@@ -8,8 +8,8 @@ use super::*;
 use crate::api::prepared::{Service, Template};
 use crate::api::session::Session;
 use crate::api::{Read, ReadOptions, Response};
-use crate::store::Command as StoreCommand;
-use crate::store::image::{Decoder, Encoder};
+use crate::state::store::Command as StoreCommand;
+use crate::state::store::image::{Decoder, Encoder};
 
 const S: SessionId = SessionId(Uuid::from_u128(0x5e));
 

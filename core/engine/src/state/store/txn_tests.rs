@@ -14,7 +14,7 @@ use crate::api::kv::Entry;
 use crate::api::kv::Request;
 use crate::api::session::Session;
 use crate::api::{Read, ReadOptions, Response};
-use crate::store::Command;
+use crate::state::store::Command;
 use crate::time::Duration;
 
 const A: SessionId = SessionId(Uuid::from_u128(0xa));

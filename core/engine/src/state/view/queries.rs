@@ -2,16 +2,16 @@
 //! datacenters.
 
 use super::{View, is_certain};
-use crate::acl::Authority;
 use crate::api::catalog::Filter;
 use crate::api::prepared::{Query, Request, THIS_CLIENT};
 use crate::api::{Call, Error, Read, ReadMeta, ReadOptions, Reply, Request as AnyRequest, Response, health};
-use crate::authorize;
 use crate::config::Config;
 use crate::id::Index;
-use crate::prepared::{self, Asking};
 use crate::rng::Rng;
-use crate::store::{Store, StoreQuery};
+use crate::rules::acl::Authority;
+use crate::state::authorize;
+use crate::state::prepared::{self, Asking};
+use crate::state::store::{Store, StoreQuery};
 use crate::time::Instant;
 
 impl View {

@@ -1,11 +1,11 @@
 //! The evaluation of a read of the store's tables. A published view and the agent both call [`evaluate`].
 
-use crate::acl::Authority;
 use crate::api::refined::Refinement;
 use crate::api::{ReadMeta, Reply, Request};
-use crate::authorize;
 use crate::id::Index;
-use crate::store::{QueryResult, Store, StoreQuery};
+use crate::rules::acl::Authority;
+use crate::state::authorize;
+use crate::state::store::{QueryResult, Store, StoreQuery};
 
 /// The treatment of a blocking query whose result has not changed.
 #[derive(Clone, Copy, Debug)]

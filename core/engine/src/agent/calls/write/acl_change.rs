@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use uuid::Uuid;
 
-use crate::acl::Policy;
 use crate::api::Error;
 use crate::api::acl::{Change, Grants, ServiceIdentity, TokenSpec};
 use crate::config::Limits;
 use crate::duration;
+use crate::rules::acl::Policy;
 use crate::time::Duration;
 
 /// IDs below this one are kept for what is built in.

@@ -6,7 +6,7 @@
 
 use crate::id::{Index, Term};
 use crate::raft::{Entry, Payload};
-use crate::store::{Command, Store};
+use crate::state::store::{Command, Store};
 
 /// A copy of the store that is ahead of the real one. It exists only while narrow tokens write to the catalog.
 #[derive(Debug, Default)]

@@ -17,7 +17,6 @@ pub(super) use session::check_session;
 pub(super) use token::check_token;
 pub(in crate::agent) use token::is_storable;
 
-use crate::acl::Authority;
 use crate::agent::leadership::lock_delays::LockDelays;
 use crate::api::kv::Key;
 use crate::api::{
@@ -26,9 +25,10 @@ use crate::api::{
 };
 use crate::config::Limits;
 use crate::id::{Index, SessionId};
-use crate::store::catalog::complete;
-use crate::store::kv::{Command as Kv, Mode};
-use crate::store::{Command, Store};
+use crate::rules::acl::Authority;
+use crate::state::store::catalog::complete;
+use crate::state::store::kv::{Command as Kv, Mode};
+use crate::state::store::{Command, Store};
 use crate::time::{Duration, Instant};
 
 /// A valid write.

@@ -4,9 +4,9 @@ use super::WriteValidator;
 use crate::api::Error;
 use crate::api::prepared::{Query, Request};
 use crate::id::parse_uuid;
-use crate::prepared;
-use crate::store::Command;
-use crate::store::prepared::{Command as Change, no_query, parse};
+use crate::state::prepared;
+use crate::state::store::Command;
+use crate::state::store::prepared::{Command as Change, no_query, parse};
 
 /// Refuses the ID of a query that is none, wherever the request would run.
 pub(crate) fn check_query(request: &Request) -> Result<(), Error> {

@@ -5,7 +5,7 @@ use crate::api::Error;
 use crate::api::health::SERF_CHECK_ID;
 use crate::api::session::{Behavior, MAX_LOCK_DELAY, NewSession, Request, Session};
 use crate::id::{Index, SessionId};
-use crate::store::Command;
+use crate::state::store::Command;
 
 impl WriteValidator<'_> {
     /// Returns the command for a write of sessions.

@@ -3,13 +3,13 @@
 use uuid::Uuid;
 
 use super::{WriteValidator, acl_change};
-use crate::acl::{MAX_RULES_BYTES, Policy};
 use crate::api::Error;
 use crate::api::acl::{self, ANONYMOUS, Kind, NewToken, Request, Token, is_built_in};
 use crate::id::Index;
-use crate::store::Command;
-use crate::store::acl::{Command as Change, Stamp};
-use crate::wire;
+use crate::peers::wire;
+use crate::rules::acl::{MAX_RULES_BYTES, Policy};
+use crate::state::store::Command;
+use crate::state::store::acl::{Command as Change, Stamp};
 
 /// The most bytes that a token may be of: its rules, and as much as anybody needs for its ID and its name.
 const TOKEN_BYTES: usize = MAX_RULES_BYTES + (4 << 10);
@@ -112,10 +112,10 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::acl::Authority;
     use crate::agent::leadership::lock_delays::LockDelays;
     use crate::config::Limits;
-    use crate::store::Store;
+    use crate::rules::acl::Authority;
+    use crate::state::store::Store;
     use crate::time::Instant;
 
     fn validated(request: &Request) -> Result<Command, Error> {

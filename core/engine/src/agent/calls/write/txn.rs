@@ -3,8 +3,8 @@
 use super::{Validated, WriteValidator};
 use crate::api::Response;
 use crate::api::txn::{Outcome, Request};
-use crate::authorize;
-use crate::store::{Command, txn};
+use crate::state::authorize;
+use crate::state::store::{Command, txn};
 
 impl WriteValidator<'_> {
     /// Validates a transaction that writes. If operations are invalid or denied, the answer lists them.

@@ -24,14 +24,14 @@ use crate::agent::context::Context;
 use crate::agent::file_tasks::{Purpose, SnapshotTask};
 use crate::agent::raft_view::RaftView;
 use crate::api::{Error, snapshot};
-use crate::file::{FileOp, JobOutcome};
+use crate::disk::file::{FileOp, JobOutcome};
+use crate::disk::wal::Writer;
 use crate::id::{JobId, PeerId, WriteSeq};
 use crate::io::{Notice, SnapshotEvent};
 use crate::raft::{Piece, Position, SnapshotMeta};
-use crate::snapshot::{Encoder, RECEIVED, Snapshot, UNFINISHED, file_name};
-use crate::store::Store;
+use crate::state::snapshot::{Encoder, RECEIVED, Snapshot, UNFINISHED, file_name};
+use crate::state::store::Store;
 use crate::time::{Duration, Instant};
-use crate::wal::Writer;
 
 /// The pause after the disk had no room for a snapshot.
 const NO_ROOM_PAUSE: Duration = Duration::from_secs(5);
@@ -133,7 +133,7 @@ impl Snapshots {
     ) -> Result<snapshot::Piece, Error> {
         if self.downloads.begins(id, number) {
             let meta = meta();
-            let store = crate::authorize::exportable(&cx.config, store);
+            let store = crate::state::authorize::exportable(&cx.config, store);
             let encoder = Encoder::new(&meta, store, cx.config.snapshots.piece_bytes);
             let gone = self.downloads.begin(cx.now, id, &meta, encoder)?;
             self.obsolete.extend(gone);

@@ -1,10 +1,10 @@
 //! A snapshot of our own store on its way to the disk, and the snapshots that are there.
 
-use crate::file::FileOp;
+use crate::disk::file::FileOp;
 use crate::id::Index;
 use crate::raft::{Position, SnapshotMeta};
-use crate::snapshot::{self, Encoder};
-use crate::store::Store;
+use crate::state::snapshot::{self, Encoder};
+use crate::state::store::Store;
 
 /// Writes a clone of the store, a piece at a time, into a draft that gets its name once all pieces are on the disk.
 #[derive(Debug)]

@@ -3,12 +3,12 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use crate::file::FileOp;
+use crate::disk::file::FileOp;
 use crate::id::{JobId, PeerId, Term};
 use crate::protocol::Protocol;
 use crate::raft::{Piece, Position};
-use crate::snapshot::{self, Damaged, Decoder, Snapshot};
-use crate::store::image;
+use crate::state::snapshot::{self, Damaged, Decoder, Snapshot};
+use crate::state::store::image;
 
 /// The most pieces that wait for one that is missing, …
 const MAX_EARLY: usize = 64;

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use crate::agent::raft_view::RaftView;
 use crate::id::PeerId;
 use crate::raft::{Position, SnapshotMeta};
-use crate::snapshot::Encoder;
-use crate::store::Store;
+use crate::state::snapshot::Encoder;
+use crate::state::store::Store;
 use crate::time::Duration;
 
 /// One snapshot for one follower. It is a clone of the store, read piece by piece: nothing of it is on our disk.

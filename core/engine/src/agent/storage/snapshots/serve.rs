@@ -10,8 +10,8 @@ use crate::api::{Error, snapshot};
 use crate::error::Busy;
 use crate::id::{Index, Term};
 use crate::raft::SnapshotMeta;
-use crate::snapshot::Encoder;
-use crate::store::Store;
+use crate::state::snapshot::Encoder;
+use crate::state::store::Store;
 use crate::time::{Duration, Instant};
 
 /// The most downloads at a time.

@@ -6,7 +6,7 @@
 
 use super::{Coordinator, CoordinatorEvent, Outcome, Output, Phase, Purpose, RETRY_INTERVAL, RequestError};
 use crate::api::Response;
-use crate::exec::layout::JobPath;
+use crate::services::exec::layout::JobPath;
 use crate::time::{Duration, Instant};
 
 /// Limit for the whole cleanup. What is left then goes when the session's TTL expires.

@@ -16,7 +16,7 @@ use crate::api::catalog::{self, Filter};
 use crate::api::health::{self, PASSING, SERF_CHECK_ID};
 use crate::api::{ReadOptions, Request, Response};
 use crate::config::EXEC_TAG;
-use crate::event::{Audience, Target};
+use crate::services::event::{Audience, Target};
 
 /// Limit of open requests.
 const WINDOW: usize = 16;

@@ -43,8 +43,8 @@ use crate::api::exec::Inbox;
 use crate::api::kv::PutMode;
 use crate::api::session::{Behavior, NewSession, Ttl};
 use crate::api::{self, Consistency, ReadOptions, Request, Response};
-use crate::exec::layout::{CommandSpec, EVENT, JobPath, Spec};
 use crate::id::{Index, SessionId};
+use crate::services::exec::layout::{CommandSpec, EVENT, JobPath, Spec};
 use crate::time::{Duration, Instant};
 
 use cleanup::Cleanup;

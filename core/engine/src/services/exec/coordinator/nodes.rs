@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::event::CoordinatorEvent;
 use crate::api::exec::{Piece, Progress};
-use crate::exec::layout::{JobKey, JobPath, decode_exit};
+use crate::services::exec::layout::{JobKey, JobPath, decode_exit};
 use crate::time::Instant;
 
 /// Limit of keys that are read at a time.
@@ -184,7 +184,7 @@ impl Nodes {
             }
             KeyToRead::Exit { .. } => {
                 // Any other value is no success.
-                node.exit = Exit::Read(decode_exit(value).unwrap_or(crate::exec::layout::NOT_RUN));
+                node.exit = Exit::Read(decode_exit(value).unwrap_or(crate::services::exec::layout::NOT_RUN));
             }
         }
         self.take_events(name)

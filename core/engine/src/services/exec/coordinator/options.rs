@@ -2,8 +2,8 @@
 
 use crate::api::event::Event;
 use crate::api::{Error, EventFilter};
-use crate::event::Audience;
-use crate::exec::layout::{CommandSpec, DEFAULT_PREFIX};
+use crate::services::event::Audience;
+use crate::services::exec::layout::{CommandSpec, DEFAULT_PREFIX};
 use crate::time::Duration;
 
 /// Default of [`Options::wait`].

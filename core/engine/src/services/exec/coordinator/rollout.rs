@@ -117,7 +117,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::event::pattern;
+    use crate::rules::pattern;
 
     fn names(number: usize) -> Vec<String> {
         (0..number).map(|n| format!("node-{n:03}")).collect()

@@ -12,8 +12,8 @@ use crate::api::kv::{Entry, Request as Kv};
 use crate::api::session::{Request as Session, Session as Row};
 use crate::api::{Call, Read, ReadMeta, agent, catalog, event, health};
 use crate::config::EXEC_TAG;
-use crate::event::{Audience, Target};
-use crate::exec::layout::encode_exit;
+use crate::services::event::{Audience, Target};
+use crate::services::exec::layout::encode_exit;
 
 mod direct;
 mod expected;

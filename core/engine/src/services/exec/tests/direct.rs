@@ -1,7 +1,7 @@
 //! Tests of output on the direct stream.
 
 use super::*;
-use crate::exec::output_sender::DIRECT_CREDIT;
+use crate::services::exec::output_sender::DIRECT_CREDIT;
 
 /// Returns a harness whose job uses the direct stream after so many bytes.
 fn collected(direct_after: u64) -> Harness {

@@ -11,7 +11,7 @@ use crate::api::acl::{
 use crate::api::{Error, Read, ReadMeta, Reply, Response};
 use crate::id::Index;
 use crate::protocol::Protocol;
-use crate::store::{Applied, Store};
+use crate::state::store::{Applied, Store};
 use crate::time::Duration;
 
 /// Most tokens that one command removes.

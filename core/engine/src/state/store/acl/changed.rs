@@ -2,7 +2,7 @@
 
 use crate::api::acl::Link;
 use crate::id::Index;
-use crate::store::Store;
+use crate::state::store::Store;
 
 impl Store {
     /// Returns the index of the last update of a token, or of one of its policies or roles. Returns 0 if none of them was ever updated,

@@ -15,9 +15,9 @@ use super::Tokens;
 use crate::api::acl::{Cursor, Page, Policy, RecordKey, Role, Token, TokenDetails};
 use crate::api::{Error, Read, Response};
 use crate::id::Index;
-use crate::layout::{Layout, Writer};
+use crate::peers::layout::{Layout, Writer};
 use crate::protocol::Protocol;
-use crate::store::{QueryResult, Store};
+use crate::state::store::{QueryResult, Store};
 
 /// The limits of a page. It exceeds them by one record, or by the changes of one log entry, at most.
 const PAGE_ROWS: usize = 1024;
@@ -153,7 +153,7 @@ impl Tokens {
         let roles = self.roles.after(role.as_ref()).map(Record::Role);
         policies
             .chain(roles)
-            .chain(crate::store::table::after(&self.rows, token).map(|(_, row)| Record::Token(&row.token)))
+            .chain(crate::state::store::table::after(&self.rows, token).map(|(_, row)| Record::Token(&row.token)))
     }
 
     /// Returns the page that continues at `start`, for a request with the cursor `from`.

@@ -42,11 +42,11 @@ pub(crate) use rules::{Scope, authority_of, flaw_of};
 use super::Store;
 use super::table::after;
 use super::tombstone::Tombstones;
-use crate::acl::Authority;
 use crate::api::Error;
 use crate::api::acl::{ANONYMOUS, GLOBAL_MANAGEMENT, Kind, Policy, RecordKey, Role, Token, is_built_in};
 use crate::id::Index;
 use crate::protocol::Protocol;
+use crate::rules::acl::Authority;
 use crate::time::Duration;
 
 /// The tokens by their secrets, with their policies and roles. Invariants:

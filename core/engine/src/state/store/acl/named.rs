@@ -10,8 +10,8 @@ use super::rules::Parsed;
 use crate::api::Error;
 use crate::api::acl::{GLOBAL_MANAGEMENT, Link, Policy, Role};
 use crate::id::Index;
-use crate::layout::Layout;
-use crate::store::table::after;
+use crate::peers::layout::Layout;
+use crate::state::store::table::after;
 
 /// A policy or a role.
 pub(in crate::state::store) trait Named: Layout + Clone + 'static {

@@ -2,10 +2,10 @@
 
 use super::tests::{apply, destroy, restore, set, store, through_image};
 use super::*;
-use crate::acl::Access;
 use crate::api::Reply;
 use crate::api::acl::{Change, GLOBAL_MANAGEMENT, Grants, RuleSet, TokenSpec};
-use crate::store::Command as AnyCommand;
+use crate::rules::acl::Access;
+use crate::state::store::Command as AnyCommand;
 
 fn upgraded(mut store: Store) -> Store {
     store.apply(store.index().next(), AnyCommand::Upgrade { to: Protocol::V9 });

@@ -8,7 +8,7 @@ use super::Tokens;
 use crate::api::acl::{GLOBAL_MANAGEMENT, Grants, Kind, Link, Query, Records, Request, Role, Token};
 use crate::api::{Read, Response};
 use crate::id::Index;
-use crate::store::{QueryResult, Store, StoreChange, Topic};
+use crate::state::store::{QueryResult, Store, StoreChange, Topic};
 
 /// The part of access control that a query reads.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

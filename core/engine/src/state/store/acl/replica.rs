@@ -7,7 +7,7 @@ use super::feed::{Record, portable};
 use super::{TokenTopic, Tokens};
 use crate::api::acl::{ANONYMOUS, Cursor, Page, RecordKey, Token};
 use crate::id::Index;
-use crate::store::Store;
+use crate::state::store::Store;
 
 /// The most records that one page of a full copy deletes. The next page continues after them.
 const SWEPT_AT_ONCE: usize = 2048;

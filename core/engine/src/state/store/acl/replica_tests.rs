@@ -11,8 +11,8 @@ use crate::api::acl::{ANONYMOUS, Change, Grants, Page, Policy, Request, Role, Ru
 use crate::api::snapshot::Step;
 use crate::id::Index;
 use crate::protocol::Protocol;
-use crate::store::image::{Decoder, Encoder};
-use crate::store::{self, Store};
+use crate::state::store::image::{Decoder, Encoder};
+use crate::state::store::{self, Store};
 
 fn apply(store: &mut Store, command: store::Command) {
     store.apply(store.index().next(), command);

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
 use super::Tokens;
-use crate::acl::{Authority, BadRules, Holder, MAX_RULES_BYTES, Policy, Syntax};
 use crate::api::Error;
 use crate::api::acl::{Grants, Kind, Link, RuleSet, Token, TokenDetails};
+use crate::rules::acl::{Authority, BadRules, Holder, MAX_RULES_BYTES, Policy, Syntax};
 
 static EVERYTHING: LazyLock<RuleSet> = LazyLock::new(|| RuleSet::for_everything("write"));
 

@@ -4,8 +4,8 @@ use super::*;
 use crate::api::acl::Request;
 use crate::api::snapshot::Step;
 use crate::api::{Read, ReadOptions, Response};
-use crate::store::image::{Decoder, Encoder};
-use crate::store::{Applied, Command as AnyCommand, StoreChange, image};
+use crate::state::store::image::{Decoder, Encoder};
+use crate::state::store::{Applied, Command as AnyCommand, StoreChange, image};
 use uuid::Uuid;
 
 fn token(id: &str, rules: &str) -> Token {

@@ -9,7 +9,7 @@ use super::{Catalog, CatalogTopic, Name, Path};
 use crate::api::catalog::{Check, HealthCheckDefinition, Node, Service, ServiceDetails};
 use crate::api::coordinate::NodeCoordinate;
 use crate::id::Index;
-use crate::store::table::after;
+use crate::state::store::table::after;
 
 const WRITTEN: &str = "a part of the catalog was written at an index that cannot be";
 const ORDER: &str = "parts of the catalog do not come in their order";

@@ -7,7 +7,7 @@ use imbl::{OrdMap, OrdSet};
 
 use super::topic::CatalogTopic;
 use crate::id::Index;
-use crate::store::table::after;
+use crate::state::store::table::after;
 
 /// The modify indexes of all topics. Invariants:
 ///
@@ -88,7 +88,7 @@ impl ModifyIndexes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::catalog::Name;
+    use crate::state::store::catalog::Name;
 
     fn web(n: u8) -> CatalogTopic {
         CatalogTopic::Service(Name::of(&format!("web{n}")))

@@ -13,7 +13,7 @@ use crate::api::health::{self, PASSING};
 use crate::api::{Read, Response};
 use crate::coordinate::distance;
 use crate::id::Index;
-use crate::store::StoreQuery;
+use crate::state::store::StoreQuery;
 use crate::time::Duration;
 
 impl Catalog {

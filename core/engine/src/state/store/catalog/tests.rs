@@ -5,7 +5,7 @@ use crate::api::coordinate::NodeCoordinate;
 use crate::api::{Error, Read, ReadOptions, Response, health};
 use crate::coordinate::Coordinate;
 use crate::id::Index;
-use crate::store::{Command, QueryResult, Store};
+use crate::state::store::{Command, QueryResult, Store};
 
 fn node(name: &str, address: &str) -> Node {
     Node { name: name.to_owned(), address: address.to_owned(), ..Node::default() }

@@ -4,8 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::super::StoreQuery;
-use crate::acl::without_case;
 use crate::api::{catalog, coordinate, health};
+use crate::rules::acl::without_case;
 
 /// The name of a node or service, or an ID, compared without regard to case.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -5,8 +5,8 @@ use crate::api::session::Session;
 use crate::api::txn::{self, CatalogOp, CatalogVerb, KvOp, Outcome, Record, Verb};
 use crate::api::{Response, health};
 use crate::id::{Index, SessionId};
-use crate::store::txn::prepare;
-use crate::store::{Command, Store, StoreChange};
+use crate::state::store::txn::prepare;
+use crate::state::store::{Command, Store, StoreChange};
 
 const HOLDER: SessionId = SessionId(Uuid::from_u128(0xa));
 
@@ -37,7 +37,7 @@ fn key(verb: Verb, key: &str, session: &str) -> txn::Op {
 }
 
 fn transact(store: &mut Store, ops: &[txn::Op]) -> (Outcome, Vec<StoreChange>) {
-    let mode = |session| crate::store::kv::Mode::Lock { session, judged_at: Index(u64::MAX) };
+    let mode = |session| crate::state::store::kv::Mode::Lock { session, judged_at: Index(u64::MAX) };
     let ops = prepare(ops, |_, session| Some(mode(session))).expect("it goes into the log");
     let applied = store.apply(store.index().next(), Command::Txn(ops));
     let Ok(Response::Txn(outcome)) = applied.response else { panic!("a transaction has an outcome") };

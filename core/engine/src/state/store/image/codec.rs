@@ -18,10 +18,10 @@ use crate::api::session::{Behavior, CheckLists, Session, Ttl};
 use crate::coordinate::{Coordinate, DIMENSIONS};
 use crate::id::{Index, SessionId};
 use crate::protocol::Protocol;
-use crate::store::Delay;
-use crate::store::acl::Replica;
-use crate::store::catalog::CatalogTopic;
-use crate::store::rows::Fields;
+use crate::state::store::Delay;
+use crate::state::store::acl::Replica;
+use crate::state::store::catalog::CatalogTopic;
+use crate::state::store::rows::Fields;
 use crate::time::Duration;
 
 /// The reason why bytes are no row.

@@ -13,11 +13,11 @@ use crate::api::operator::Autopilot;
 use crate::api::session::Session;
 use crate::id::Index;
 use crate::protocol::Protocol;
-use crate::store::acl::Tokens;
-use crate::store::catalog::{Catalog, Name};
-use crate::store::prepared::Queries;
-use crate::store::restore::Staging;
-use crate::store::{Delay, Store, kv};
+use crate::state::store::acl::Tokens;
+use crate::state::store::catalog::{Catalog, Name};
+use crate::state::store::prepared::Queries;
+use crate::state::store::restore::Staging;
+use crate::state::store::{Delay, Store, kv};
 
 /// A decoder that builds the store along the way. Buffers one piece at most; a clone copies that buffer.
 #[derive(Clone)]

@@ -11,10 +11,10 @@ use super::row::Row;
 use crate::api::kv::Key;
 use crate::id::{Index, SessionId};
 use crate::protocol::Protocol;
-use crate::store::Store;
-use crate::store::acl::RECORD_TOMBSTONE;
-use crate::store::catalog::{CatalogTopic, Name};
-use crate::store::kv::Sweeping;
+use crate::state::store::Store;
+use crate::state::store::acl::RECORD_TOMBSTONE;
+use crate::state::store::catalog::{CatalogTopic, Name};
+use crate::state::store::kv::Sweeping;
 
 /// So many rows are settled before each piece.
 const SWEPT_ROWS: usize = 4096;

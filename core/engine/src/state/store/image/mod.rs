@@ -174,7 +174,7 @@ mod tests {
     use crate::api::snapshot::Step;
     use crate::api::{Error, Response};
     use crate::id::{Index, SessionId};
-    use crate::store::{Command, Store, kv};
+    use crate::state::store::{Command, Store, kv};
     use crate::time::Duration;
 
     const A: SessionId = SessionId(Uuid::from_u128(0xa));

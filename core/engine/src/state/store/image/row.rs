@@ -13,10 +13,10 @@ use crate::api::prepared::Query;
 use crate::api::session::Session;
 use crate::id::Index;
 use crate::protocol::Protocol;
-use crate::store::Delay;
-use crate::store::acl::Replica;
-use crate::store::catalog::CatalogTopic;
-use crate::store::rows::Fields;
+use crate::state::store::Delay;
+use crate::state::store::acl::Replica;
+use crate::state::store::catalog::CatalogTopic;
+use crate::state::store::rows::Fields;
 
 /// Defines all rows: the number of each kind, and its fields in the order of their encoding.
 macro_rules! rows {

@@ -8,8 +8,8 @@ use crate::api::session::{Behavior, Ttl};
 use crate::coordinate::Coordinate;
 use crate::id::SessionId;
 use crate::protocol::Protocol;
-use crate::store::catalog::Name;
-use crate::store::image::frame;
+use crate::state::store::catalog::Name;
+use crate::state::store::image::frame;
 
 const V7: Protocol = Protocol::V7;
 use crate::time::Duration;

@@ -44,15 +44,15 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::config::Config;
-use crate::file::{FileName, FileOp};
+use crate::disk::file::{FileName, FileOp};
+use crate::disk::state_file::{self, FOLDER};
+use crate::disk::wal;
 use crate::id::{PeerId, WriteSeq};
-use crate::keyring;
+use crate::peers::keyring;
 use crate::protocol::Protocol;
 use crate::raft::{Configuration, Entry, Payload, Position};
-use crate::snapshot::{self, Snapshot};
-use crate::state_file::{self, FOLDER};
-use crate::store::Command;
-use crate::wal;
+use crate::state::snapshot::{self, Snapshot};
+use crate::state::store::Command;
 use set_aside::BroughtBack;
 use snapshots::SnapshotScan;
 

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 
 use super::*;
+use crate::disk::wal::{Writer, segment_name};
 use crate::id::{Index, Term};
 use crate::raft::HardState;
 use crate::time::Instant;
-use crate::wal::{Writer, segment_name};
 
 #[derive(Clone, Default)]
 struct Disk(BTreeMap<String, Vec<u8>>);
@@ -186,9 +186,9 @@ fn a_mark_that_cannot_be_read_is_no_crash() {
                 configuration: Configuration::new(members),
                 configuration_index: Index(1),
             };
-            let mut store = crate::store::Store::default();
+            let mut store = crate::state::store::Store::default();
             store.note_applied(Index(1));
-            let mut encoder = crate::snapshot::Encoder::new(&meta, store, 1 << 20);
+            let mut encoder = crate::state::snapshot::Encoder::new(&meta, store, 1 << 20);
             let bytes = std::iter::from_fn(|| encoder.next_piece()).flatten().collect();
             disk.0.insert(snapshot::file_name(meta.position), bytes);
         }

@@ -17,9 +17,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::file::FileName;
-use crate::state_file::{self, FOLDER, Unreadable};
-use crate::wal::Extent;
+use crate::disk::file::FileName;
+use crate::disk::state_file::{self, FOLDER, Unreadable};
+use crate::disk::wal::Extent;
 
 /// The name of the state file, below [`FOLDER`].
 pub const LOG_MARK: &str = "log";
@@ -51,6 +51,6 @@ mod tests {
 
     #[test]
     fn mark_is_that_of_version_1() {
-        state_file::assert_same::<LogMark>(include_str!("../../../samples/state-1/log.txt"));
+        state_file::assert_same::<LogMark>(include_str!("../../samples/state-1/log.txt"));
     }
 }

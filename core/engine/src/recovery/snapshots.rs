@@ -2,10 +2,10 @@
 
 use super::failure::SnapshotProblem;
 use super::{Failure, Files, Recovered, remove};
+use crate::disk::wal;
 use crate::id::Index;
 use crate::raft::Position;
-use crate::snapshot::{self, Decoder, Snapshot};
-use crate::wal;
+use crate::state::snapshot::{self, Decoder, Snapshot};
 
 /// The number of snapshots that remain on disk.
 const KEPT: usize = 2;

@@ -10,11 +10,11 @@ use super::log_mark::{LOG_MARK, LogMark};
 use super::{
     Failure, FileNames, Files, PEERS, Recovered, is_blank, peers, read_rest, read_state_file, remove, snapshots,
 };
-use crate::file::{FileName, FileOp};
+use crate::disk::file::{FileName, FileOp};
+use crate::disk::state_file::{self, FOLDER};
+use crate::disk::wal::{self, Extent};
 use crate::id::PeerId;
 use crate::raft::Position;
-use crate::state_file::{self, FOLDER};
-use crate::wal::{self, Extent};
 
 /// What the files of a log that was set aside begin with.
 const SET_ASIDE: &str = "raft/lost-";
@@ -33,7 +33,7 @@ pub(super) fn is_set_aside(name: &str) -> bool {
 /// Returns the name that a file had before it was set aside; `None` if it had none.
 fn former_name(name: &str) -> Option<FileName> {
     let former = format!("raft/{}", name.strip_prefix(SET_ASIDE)?);
-    (wal::segment_number(&former).is_some() || crate::snapshot::position_of(&former).is_some()).then_some(former)
+    (wal::segment_number(&former).is_some() || crate::state::snapshot::position_of(&former).is_some()).then_some(former)
 }
 
 /// Sets aside what is left of a log that has lost its end, after a failure that says that the server [can join
@@ -61,7 +61,9 @@ pub fn set_log_aside<F: Files>(files: &mut F) -> Result<Recovered, F::Error> {
     };
     // The newest first: if this is interrupted, what is left is a shorter log, and it begins anew.
     recovered.repairs.extend(names.segments.into_iter().rev().map(|number| aside(wal::segment_name(number))));
-    recovered.repairs.extend(names.snapshots.into_iter().map(|position| aside(crate::snapshot::file_name(position))));
+    recovered
+        .repairs
+        .extend(names.snapshots.into_iter().map(|position| aside(crate::state::snapshot::file_name(position))));
     // It names servers by IDs that they had.
     recovered.repairs.extend(remove(names.has_peers.then(|| PEERS.to_owned()).into_iter().collect()));
     recovered.repairs.push(FileOp::Write { file: LOST_INFO.to_owned(), offset: 0, bytes: info(rest).into() });

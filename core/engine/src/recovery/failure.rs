@@ -1,12 +1,12 @@
 //! The reasons why a server cannot start from its files, in words for the operator.
 
 use super::LogMark;
-use crate::file::FileName;
+use crate::disk::file::FileName;
+use crate::disk::state_file::Unreadable;
+use crate::disk::wal::{Corrupt, Extent, Problem, segment_name};
 use crate::id::Index;
 use crate::raft::Position;
-use crate::snapshot::Damaged;
-use crate::state_file::Unreadable;
-use crate::wal::{Corrupt, Extent, Problem, segment_name};
+use crate::state::snapshot::Damaged;
 
 const ADVICE: &str = "If the other servers of the cluster are healthy, move the whole data directory away and let this \
     server join again and copy their data; a single server needs a backup.";
