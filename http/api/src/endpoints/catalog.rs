@@ -50,18 +50,18 @@ pub(crate) fn datacenters(form: Form<'_>) -> Parsing {
     form.call_here(Request::Datacenters, Shape::Json)
 }
 
-/// Parses a question for all nodes.
+/// Parses a request for all nodes.
 pub(crate) fn all_nodes(form: Form<'_>) -> Parsing {
     form.call(Request::Nodes { read: form.params.read_options()?, filter: filter(form.params) }, Shape::Read)
 }
 
-/// Parses a question for the names of all services.
+/// Parses a request for the names of all services.
 pub(crate) fn services(form: Form<'_>) -> Parsing {
     let node_meta = filter(form.params).node_meta;
     form.call(Request::Services { read: form.params.read_options()?, node_meta }, Shape::Read)
 }
 
-/// Parses a question for the instances of a service.
+/// Parses a request for the instances of a service.
 pub(crate) fn instances_of(form: Form<'_>) -> Parsing {
     let request = Request::Service {
         read: form.params.read_options()?,
@@ -72,13 +72,13 @@ pub(crate) fn instances_of(form: Form<'_>) -> Parsing {
     form.call(request, Shape::Read)
 }
 
-/// Parses a question for a node with its services.
+/// Parses a request for a node and its services, keyed by ID.
 pub(crate) fn node(form: Form<'_>) -> Parsing {
     let read = form.params.read_options()?;
     form.call(Request::Node { name: required(form.name, "Missing node name")?, read }, Shape::Read)
 }
 
-/// Parses a request for a node with its services in a list.
+/// Parses a request for a node and its services, as a list.
 pub(crate) fn node_services(form: Form<'_>) -> Parsing {
     form.check_method()?;
     let shape = Shape::Own(|reply, target| {

@@ -1,6 +1,6 @@
-//! JSON of nodes, services and checks, for all endpoints that return them. It borrows from the agent's response, which
-//! may hold thousands of them. The order of fields is Consul's. Fields of later Consul releases that carry no
-//! information here are present for the clients that expect them.
+//! JSON of nodes, services and checks, for all endpoints that return them. The types borrow from the agent's response, which may hold
+//! thousands of records. Fields are in Consul's order. Fields of later Consul releases that carry no information in Lictor are included for
+//! clients that expect them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ impl From<&Service> for WeightsJson {
     }
 }
 
-/// Address at which a service is reached from elsewhere.
+/// Tagged address of a service: an alternative address, for example for the WAN.
 #[derive(Clone, Copy, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct AddressJson<'a> {
@@ -40,7 +40,7 @@ pub(crate) fn tagged_addresses(service: &Service) -> Option<BTreeMap<&str, Addre
     Some(all.collect::<BTreeMap<_, _>>()).filter(|all| !all.is_empty())
 }
 
-/// Node.
+/// Node, as JSON.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct NodeJson<'n> {
@@ -57,7 +57,7 @@ pub(crate) struct NodeJson<'n> {
 }
 
 impl<'n> NodeJson<'n> {
-    /// Converts a node of `datacenter`, which is empty if it is unknown.
+    /// Converts a node. `datacenter` is empty if the node's datacenter is unknown.
     pub(crate) fn new(node: &'n Node, datacenter: &'n str) -> Self {
         Self {
             id: &node.id,
@@ -109,7 +109,7 @@ impl<'s> From<&'s Service> for ServiceJson<'s> {
     }
 }
 
-/// Check.
+/// Check, as JSON.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct CheckJson<'c> {
@@ -152,7 +152,7 @@ impl<'c> From<&'c Check> for CheckJson<'c> {
     }
 }
 
-/// Definition of a check that others run. What is unset is left out.
+/// Definition of a check that an external monitor runs. Unset fields are omitted.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct DefinitionJson<'d> {
@@ -202,7 +202,7 @@ impl<'d> From<&'d HealthCheckDefinition> for DefinitionJson<'d> {
     }
 }
 
-/// List of checks, and the service that they come with.
+/// List of checks, with the service that they are returned with, if any.
 pub(crate) struct ChecksJson<'c>(pub(crate) &'c [Arc<Check>], pub(crate) Option<&'c Service>);
 
 impl Serialize for ChecksJson<'_> {

@@ -8,17 +8,17 @@ use serde::{Serialize, Serializer};
 use crate::form::{Form, Parsing, Shape, decoded};
 use crate::response::{self, Refusal};
 
-/// Parses a question for the coordinates of all datacenters' servers.
+/// Parses a request for the coordinates of the servers in all datacenters.
 pub(crate) fn of_datacenters(form: Form<'_>) -> Parsing {
     form.call_here(Request::Datacenters, Shape::Json)
 }
 
-/// Parses a question for the coordinates of all nodes.
+/// Parses a request for the coordinates of all nodes.
 pub(crate) fn of_nodes(form: Form<'_>) -> Parsing {
     form.call(Request::Nodes { read: form.params.read_options()? }, Shape::Read)
 }
 
-/// Parses a request for the coordinate of one node, which a filter selects from all.
+/// Parses a request for the coordinate of one node. The call reads all coordinates, and a filter selects the node.
 pub(crate) fn of_node(form: Form<'_>) -> Parsing {
     form.check_method()?;
     let shape = Shape::Own(|reply, _| match reply {
@@ -28,7 +28,7 @@ pub(crate) fn of_node(form: Form<'_>) -> Parsing {
     form.call(Request::Nodes { read: form.params.read_options()? }, shape)
 }
 
-/// Parses the coordinate of a node that has no agent.
+/// Parses a coordinate update for a node that has no agent.
 pub(crate) fn update(form: Form<'_>) -> Parsing {
     form.check_method()?;
     let (node, segment, coordinate) = decoded(&form.body()?, |fields| {
@@ -70,7 +70,7 @@ impl From<&Coordinate> for CoordinateJson {
     }
 }
 
-/// Number that is written without a decimal point if it is whole.
+/// Number that is serialized without a decimal point if it is an integer.
 struct Seconds(f64);
 
 impl Serialize for Seconds {

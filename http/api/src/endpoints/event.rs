@@ -11,7 +11,7 @@ use crate::params::Params;
 /// Version of the event format.
 const VERSION: u32 = 1;
 
-/// Parses an event to send. The body is its payload.
+/// Parses a request to fire an event. The body is the event's payload.
 pub(crate) fn fire(form: Form<'_>) -> Parsing {
     form.check_method()?;
     let event = Event {
@@ -25,7 +25,7 @@ pub(crate) fn fire(form: Form<'_>) -> Parsing {
     form.call(Request::Fire(event), Shape::Json)
 }
 
-/// Parses a question for the latest events.
+/// Parses a request for the most recent events.
 pub(crate) fn latest(form: Form<'_>) -> Parsing {
     let (wait, index) = form.params.waiting()?;
     let request = Request::List {

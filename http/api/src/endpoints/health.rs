@@ -7,32 +7,32 @@ use crate::endpoints::catalog::filter;
 use crate::endpoints::catalog_json::{ChecksJson, NodeJson, ServiceJson};
 use crate::form::{Form, Parsing, Shape, required, text};
 
-/// Parses a question for the checks of a node.
+/// Parses a request for the checks of a node.
 pub(crate) fn node(form: Form<'_>) -> Parsing {
     let read = form.params.read_options()?;
     form.call(Request::Node { name: required(form.name, "Missing node name")?, read }, Shape::Read)
 }
 
-/// Parses a question for the checks of a service.
+/// Parses a request for the checks of a service.
 pub(crate) fn checks(form: Form<'_>) -> Parsing {
     let (read, filter) = (form.params.read_options()?, filter(form.params));
     form.call(Request::Checks { service: required(form.name, "Missing service name")?, filter, read }, Shape::Read)
 }
 
-/// Parses a question for the instances of a service.
+/// Parses a request for the instances of a service.
 pub(crate) fn service(form: Form<'_>) -> Parsing {
     let request = Request::Service {
         read: form.params.read_options()?,
         name: required(form.name, "Missing service name")?,
         tag: form.params.first("tag").map(text),
-        // Its being there counts, as with every mode of a read: `?passing=false` is passing.
+        // Only the presence of the parameter matters, as with the other read flags: `?passing=false` also enables the filter.
         passing: form.params.has("passing"),
         filter: filter(form.params),
     };
     form.call(request, Shape::Read)
 }
 
-/// Parses a question for the checks in a state.
+/// Parses a request for the checks in a given state.
 pub(crate) fn state(form: Form<'_>) -> Parsing {
     let (read, filter) = (form.params.read_options()?, filter(form.params));
     form.call(Request::State { state: required(form.name, "Missing check state")?, filter, read }, Shape::Read)
@@ -43,7 +43,7 @@ pub(crate) fn instances<'i>(instances: &'i [Instance], datacenter: &'i str) -> V
     instances.iter().map(|instance| InstanceJson::new(instance, datacenter)).collect()
 }
 
-/// Service instance with its node and the checks of both.
+/// Service instance with its node, and the checks of the instance and of the node.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct InstanceJson<'i> {
@@ -61,7 +61,7 @@ impl<'i> InstanceJson<'i> {
         }
     }
 
-    /// Returns the instance with `null` for no checks, as prepared queries show it.
+    /// Makes an empty check list serialize as `null`, as in the results of prepared queries.
     pub(crate) fn without_empty_list(self) -> Self {
         Self { checks: self.checks.filter(|checks| !checks.0.is_empty()), ..self }
     }

@@ -12,7 +12,7 @@ use crate::endpoints::operator::decoded;
 use crate::form::{Form, Parsing, Shape};
 use crate::response::{self, Refusal};
 
-/// Parses a request about the keys. As in Consul, those of all datacenters are meant, whichever is named.
+/// Parses a keyring request. As in Consul, the request applies to all datacenters, regardless of `?dc`.
 pub(crate) fn parse(form: Form<'_>) -> Parsing {
     form.check_method()?;
     let request = request(form.method, &form.body()?)?;
@@ -27,7 +27,7 @@ pub(crate) fn parse(form: Form<'_>) -> Parsing {
     form.call_here(request, shape)
 }
 
-/// Returns the request for a method that this endpoint has. All but GET name a key in the body.
+/// Returns the request for a method that this endpoint allows. Every method except GET takes a key in the body.
 fn request(method: &Method, body: &[u8]) -> Result<Request, Refusal> {
     if *method == Method::GET {
         return Ok(Request::List);
@@ -46,7 +46,7 @@ fn request(method: &Method, body: &[u8]) -> Result<Request, Refusal> {
     })
 }
 
-/// Returns the refusal for an error. One for a token without the permission has Consul's text and status.
+/// Returns the refusal for an error. Permission errors have Consul's text and status.
 fn refusal(request_reads: bool, error: &Error) -> Refusal {
     let denied = if request_reads { "Reading keyring denied by ACLs" } else { "Modifying keyring denied due to ACLs" };
     let text = match error {
@@ -64,7 +64,7 @@ pub(crate) struct RingJson<'r> {
     wan: bool,
     #[serde(rename = "Datacenter")]
     datacenter: &'r str,
-    /// Nodes that did not tell their keys, and why: as in later releases of Consul.
+    /// Error messages of the nodes that did not report their keys, as in later Consul releases.
     #[serde(rename = "Messages", skip_serializing_if = "BTreeMap::is_empty")]
     messages: &'r BTreeMap<String, String>,
     #[serde(rename = "Keys")]
@@ -80,8 +80,8 @@ impl<'r> From<&'r Ring> for RingJson<'r> {
     }
 }
 
-/// Returns the body for the result of a request, or an error that lists what went wrong in each pool and on each node. A list
-/// of keys is none if some nodes are missing: while one has failed, people want to see the others' keys.
+/// Returns the response body, or an error that lists the failures of each pool and node. A key listing succeeds even if some nodes did not
+/// respond, because operators need to see the remaining nodes' keys while a node is down.
 pub(crate) fn results(rings: &[Ring]) -> Result<Vec<RingJson<'_>>, Refusal> {
     let mut errors = Vec::new();
     for ring in rings {

@@ -12,8 +12,8 @@ use crate::form::{Form, Parsing, Shape, text};
 use crate::json_writer::Base64;
 use crate::response::{self, HttpResponse, Refusal, Target};
 
-/// Parses a request for a key, for all that begin with it, or for their names. Here and below, the order of the checks is
-/// Consul's, and determines the error when several things are wrong.
+/// Parses a request for one entry, for all entries with a prefix, or for their keys. Here and below, the request is validated in Consul's
+/// order, which determines the error if the request has several problems.
 pub(crate) fn read(form: Form<'_>) -> Parsing {
     let read = form.params.read_options()?;
     form.check_method()?;
@@ -65,7 +65,7 @@ fn require_key(form: Form<'_>) -> Result<(), Refusal> {
     if form.name.is_empty() { Err(Refusal::bad_request("Missing key name")) } else { Ok(()) }
 }
 
-/// Returns the value of a key alone.
+/// Returns the response to `?raw`: only the value of the entry.
 fn raw(reply: &Reply, target: Target<'_>) -> Option<HttpResponse> {
     let Ok(Response::KvEntries(read)) = reply else { return None };
     read.value.first().map(|entry| response::raw(&read.meta, entry.value.clone(), target.room))
@@ -79,7 +79,7 @@ pub(crate) fn entries(read: &Read<Entries>, target: Target<'_>) -> HttpResponse 
     }
 }
 
-/// Returns an empty list for a root without keys. Any other folder without keys is not found.
+/// Returns an empty list if the root has no keys. Any other prefix without keys yields status 404.
 fn root_keys(reply: &Reply, target: Target<'_>) -> Option<HttpResponse> {
     let Ok(Response::KvKeys(read)) = reply else { return None };
     read.value.is_empty().then(|| response::read(&read.meta, &[(); 0], target))
@@ -139,7 +139,7 @@ impl Serialize for Session {
     }
 }
 
-/// Converts a key to text. JSON has no bytes: as in Go, each byte that is not UTF-8 becomes U+FFFD.
+/// Converts a key to text, because JSON has no byte strings. As in Go, each byte that is not valid UTF-8 becomes U+FFFD.
 fn key_text(key: &[u8]) -> Cow<'_, str> {
     if let Ok(text) = std::str::from_utf8(key) {
         return Cow::Borrowed(text);

@@ -1,4 +1,5 @@
-//! The service mesh, namespaces, partitions and peering: refused by the answers by which clients recognize a Consul without them.
+//! The service mesh, namespaces, partitions and peering, which Lictor does not support. The responses are those of a Consul without these
+//! features, so that clients recognize them.
 
 use http::{HeaderMap, HeaderName, Method, StatusCode};
 use lictor_core::api::catalog::{Filter, Request};
@@ -10,13 +11,13 @@ use crate::response::{self, Refusal};
 
 const NO_PEERING: &str = "peering must be enabled to use this endpoint";
 
-/// The parameter and the header that name a part of an enterprise's cluster, and what such parts are called.
+/// The query parameter, header and display name of each Consul Enterprise scope.
 static SCOPES: [(&str, HeaderName, &str); 2] = [
     ("ns", HeaderName::from_static("x-consul-namespace"), "Namespaces"),
     ("partition", HeaderName::from_static("x-consul-partition"), "Partitions"),
 ];
 
-/// Refuses a request that is meant for a namespace, a partition or a peer: it must not act on this cluster's own data.
+/// Rejects a request for another namespace, partition or peer, because it must not act on this cluster's own data.
 pub(crate) fn check_scope(params: &Params<'_>, headers: &HeaderMap) -> Result<(), Refusal> {
     let is_other = |name: &[u8]| !matches!(name, b"" | b"default");
     for (param, header, what) in &SCOPES {
@@ -39,7 +40,7 @@ pub(crate) fn peering(_: Form<'_>) -> Parsing {
     Err(Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, NO_PEERING).into())
 }
 
-/// Parses a read of the configuration entries of the mesh, which finds none.
+/// Parses a request for the mesh's configuration entries. Reads find nothing, and other methods are rejected.
 pub(crate) fn mesh_configuration(form: Form<'_>) -> Parsing {
     if form.method != Method::GET {
         return mesh(form);
@@ -52,13 +53,13 @@ pub(crate) fn mesh_configuration(form: Form<'_>) -> Parsing {
     mesh_instances(form)
 }
 
-/// Parses a request for the instances of a service that are in the mesh. It blocks as one for all instances does, and finds none.
+/// Parses a request for the mesh instances of a service. The request blocks like a request for all instances, and returns an empty list.
 pub(crate) fn mesh_instances(form: Form<'_>) -> Parsing {
     let (name, read) = service_and_options(form)?;
     form.call(Request::Service { name, tag: None, filter: Filter::default(), read }, EMPTY_LIST)
 }
 
-/// The same for `/v1/health`, where a filter has other fields.
+/// Parses the `/v1/health` variant of `mesh_instances`, whose `?filter` has different fields.
 pub(crate) fn mesh_health(form: Form<'_>) -> Parsing {
     let (name, read) = service_and_options(form)?;
     form.call(health::Request::Service { name, tag: None, passing: false, filter: Filter::default(), read }, EMPTY_LIST)

@@ -16,7 +16,7 @@ use crate::response::{self, HttpResponse, Refusal, Target};
 use lictor_core::api::{Read, Response};
 use lictor_core::duration;
 
-/// Version of the raft protocol in Consul's numbering: the one in which servers have IDs of their own.
+/// Raft protocol version in Consul's numbering. In version 3, servers have their own IDs.
 const RAFT_PROTOCOL: &str = "3";
 /// Name shown for a server whose node is unknown.
 const UNKNOWN: &str = "(unknown)";
@@ -44,20 +44,20 @@ pub(crate) fn autopilot(form: Form<'_>) -> Parsing {
     form.call(Request::AutopilotConfiguration { read: form.params.read_at_once()? }, Shape::Json)
 }
 
-/// Parses a change of the autopilot settings, which the body holds.
+/// Parses an update of the autopilot settings, which are in the body.
 pub(crate) fn set_autopilot(form: Form<'_>) -> Parsing {
     let malformed = |refusal: Refusal| Refusal::bad_request(format!("Error parsing cas value: {}", refusal.text));
     let cas = form.params.number("cas").map_err(malformed)?.map(Index);
     form.call(Request::SetAutopilotConfiguration { settings: settings(&form.body()?)?, cas }, Shape::Json)
 }
 
-/// Parses a question for the health of the servers.
+/// Parses a request for the health of the servers.
 pub(crate) fn health(form: Form<'_>) -> Parsing {
     form.check_method()?;
     form.call(Request::AutopilotHealth, Shape::Json)
 }
 
-/// Parses a request for the health of the servers in the form of Consul 1.9, which has status 200 whatever it says.
+/// Parses a request for the health of the servers in the format of Consul 1.9. The status is 200 even if servers are unhealthy.
 pub(crate) fn state(form: Form<'_>) -> Parsing {
     form.check_method()?;
     let shape = Shape::Own(|reply, target| {
@@ -132,7 +132,7 @@ fn transfer_target(params: &Params<'_>) -> Result<Option<PeerId>, Refusal> {
     Ok(Some(PeerId(id)))
 }
 
-/// Reads autopilot settings from a body. Absent ones have their defaults, and names match in any case.
+/// Decodes autopilot settings from a body. Absent settings have their defaults. Field names are case-insensitive.
 fn settings(body: &[u8]) -> Result<Autopilot, Refusal> {
     let refuse = |why: String| Refusal::new(StatusCode::BAD_REQUEST, format!("Error parsing autopilot config: {why}"));
     let fields: Map<String, Value> = decoded(body).map_err(refuse)?;
@@ -153,7 +153,7 @@ fn settings(body: &[u8]) -> Result<Autopilot, Refusal> {
                 settings.server_stabilization_time = span(value).ok_or_else(|| unfit("a duration such as \"10s\""))?;
             }
             "minquorum" if *value != 0 => return Err(unfit("0: to keep dead servers, switch CleanupDeadServers off")),
-            // Clients send these settings of Consul Enterprise along with their defaults.
+            // Clients send these Consul Enterprise settings with their default values, so the defaults are accepted.
             "redundancyzonetag" | "upgradeversiontag" if *value != "" => {
                 return Err(unfit("empty, as all servers are treated alike"));
             }
@@ -257,7 +257,7 @@ pub(crate) struct HealthJson<'h> {
     healthy: bool,
     failure_tolerance: usize,
     servers: Vec<ServerHealthJson<'h>>,
-    /// Consul has neither this field nor the next, so both are absent while writes work.
+    /// Consul has neither this field nor the next, so both are omitted while writes succeed.
     #[serde(skip_serializing_if = "Option::is_none")]
     writes: Option<Writes>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -272,7 +272,7 @@ struct ServerHealthJson<'h> {
     name: &'h str,
     address: SocketAddr,
     serf_status: &'static str,
-    /// Empty: servers do not exchange their release.
+    /// Always empty, because servers do not report their version here.
     version: &'static str,
     leader: bool,
     last_contact: String,
@@ -286,7 +286,7 @@ struct ServerHealthJson<'h> {
 }
 
 impl<'h> HealthJson<'h> {
-    /// Converts the health at `now`.
+    /// Converts the health report. `now` is the wall-clock time from which `StableSince` is computed.
     pub(crate) fn new(health: &'h Health, now: SystemTime) -> Self {
         let servers = health.servers.iter().map(|server| ServerHealthJson::new(server, now)).collect();
         Self {

@@ -43,7 +43,7 @@ pub(crate) fn execute(form: Form<'_>) -> Parsing {
     form.call(request, Shape::Json)
 }
 
-/// Parses a question which query a name would execute.
+/// Parses a request for the query that a name resolves to.
 pub(crate) fn explain(form: Form<'_>) -> Parsing {
     let read = form.params.read_at_once()?;
     form.call(Request::Explain { name: id(form), agent: String::new(), read }, Shape::Json)
@@ -62,13 +62,13 @@ pub(crate) fn delete(form: Form<'_>) -> Parsing {
     form.call(Request::Delete { id: id(form) }, Shape::Empty)
 }
 
-/// Returns the ID or name of a query, which may contain slashes, without the operation behind it.
+/// Returns the query's ID or name, which may contain slashes, without the `/execute` or `/explain` suffix.
 fn id(form: Form<'_>) -> String {
     let name = form.name;
     text(name.strip_suffix(b"/execute").or_else(|| name.strip_suffix(b"/explain")).unwrap_or(name))
 }
 
-/// Reads `?limit`. A negative one means no limit.
+/// Reads `?limit`. Returns 0, which means no limit, if the parameter is absent or negative.
 fn limit(params: &Params<'_>) -> Result<usize, Refusal> {
     let Some(text) = params.text("limit") else { return Ok(0) };
     let digits = text.strip_prefix(['+', '-']).unwrap_or(&text);

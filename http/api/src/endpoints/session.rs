@@ -15,7 +15,7 @@ use crate::fields::Fields;
 use crate::form::{Form, Parsing, Shape, decoded, required};
 use crate::response::Refusal;
 
-/// Limit in nanoseconds below which a lock delay is in seconds, as Consul reads it, whether it is a number or a string.
+/// Threshold in nanoseconds. As in Consul, a smaller lock delay is interpreted as seconds, whether it is given as a number or a string.
 const SECONDS_BELOW: u64 = 1000;
 
 /// Parses a request for a new session.
@@ -72,8 +72,8 @@ fn new_session(body: &Bytes) -> Result<NewSession, Refusal> {
     Ok(NewSession { ttl: self::ttl(ttl)?, ..new_session })
 }
 
-/// Reads the checks that a session depends on; `None` for the usual one. Later releases name those of the node and those of
-/// services apart.
+/// Reads the checks that a session depends on; `None` selects the default check. Later Consul releases list node checks and service checks
+/// separately.
 fn checks(fields: &Fields<'_>) -> (Option<Vec<String>>, Option<CheckLists>) {
     let (mut older, node) = (fields.check_ids("Checks"), fields.check_ids("NodeChecks"));
     let service = fields.objects("ServiceChecks", |check| check.check_id("ID"));
@@ -156,7 +156,7 @@ impl<'s> From<&'s Session> for SessionJson<'s> {
             behavior: session.behavior,
             ttl: &session.ttl.text,
             create_index: session.create_index.0,
-            // It never changes.
+            // A session is never modified.
             modify_index: session.create_index.0,
         }
     }

@@ -1,4 +1,4 @@
-//! `/v1/status/*`: raft from this agent's view.
+//! `/v1/status/*`: the raft leader and peers, as this agent sees them.
 
 use std::net::SocketAddr;
 
@@ -8,7 +8,8 @@ use lictor_core::api::status::Request;
 use crate::form::{Form, Parsing, Shape};
 use crate::response;
 
-/// Parses a question for the leader. A datacenter that nobody knows has none: to clients of Consul 0.7 this question never fails.
+/// Parses a request for the leader. An unknown datacenter yields an empty address, because clients of Consul 0.7 expect this request never
+/// to fail.
 pub(crate) fn ask_leader(form: Form<'_>) -> Parsing {
     let shape = Shape::Own(|reply, target| {
         matches!(reply, Err(Error::NoPathToDatacenter)).then(|| response::json(&leader(None), target))
@@ -16,7 +17,7 @@ pub(crate) fn ask_leader(form: Form<'_>) -> Parsing {
     form.call(Request::Leader, shape)
 }
 
-/// Parses a question for the servers that take part in raft.
+/// Parses a request for the servers that take part in raft.
 pub(crate) fn ask_peers(form: Form<'_>) -> Parsing {
     form.call(Request::Peers, Shape::Json)
 }

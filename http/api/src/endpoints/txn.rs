@@ -32,7 +32,7 @@ pub(crate) fn apply(form: Form<'_>) -> Parsing {
     form.call(request, Shape::Json)
 }
 
-/// Decodes the operations of a body. Consul checks all values before anything else.
+/// Decodes the operations in a body. As in Consul, all KV values are validated first.
 fn ops(body: &Value) -> Result<Vec<Op>, String> {
     let Value::Array(raw) = body else { return Err(format!("unexpected raw type: {}", as_flag(body))) };
     let values = raw.iter().map(value_of).collect::<Result<Vec<Bytes>, String>>()?;
@@ -42,7 +42,7 @@ fn ops(body: &Value) -> Result<Vec<Op>, String> {
         match op {
             Some(Op::Kv(op)) => ops.push(Op::Kv(KvOp { value, ..op })),
             Some(op) => ops.push(op),
-            // An empty one is left out.
+            // An empty operation is skipped.
             None => {
                 if let Some((kind, _)) = raw.as_object().and_then(|op| op.iter().find(|(_, op)| !op.is_null())) {
                     return Err(format!("unknown type of operation {kind:?}"));
@@ -53,7 +53,7 @@ fn ops(body: &Value) -> Result<Vec<Op>, String> {
     Ok(ops)
 }
 
-/// Reads an operation of any type; `None` if there is none that is known. Of several, the first in this order counts.
+/// Reads an operation. Returns `None` if the object has no known operation type. If it has several, the first in the order below is used.
 fn op(fields: &Fields<'_>) -> Option<Op> {
     let on_key = || fields.object("KV", kv_op).map(Op::Kv);
     let on_node = || fields.object("Node", |op| catalog_op(op, Record::Node(node(op).into())));
@@ -153,7 +153,7 @@ fn decoded(text: &str) -> Result<Bytes, usize> {
 /// Returns the offset at which Go stops decoding.
 fn fault(text: &[u8]) -> usize {
     let mut signs = text.iter().enumerate().filter(|(_, byte)| !matches!(byte, b'\r' | b'\n'));
-    // How many signs of a group of four came before.
+    // Number of characters already read in the current group of four.
     let mut before = 0;
     while let Some((at, sign)) = signs.next() {
         match sign {
@@ -174,7 +174,7 @@ fn fault(text: &[u8]) -> usize {
     text.len() - before
 }
 
-/// Formats a value as Go formats one with the verb for booleans. Consul's error has it so.
+/// Formats a value as Go's `%t` verb does, to match Consul's error message.
 fn as_flag(value: &Value) -> String {
     match value {
         Value::Null => "%!t(<nil>)".to_owned(),

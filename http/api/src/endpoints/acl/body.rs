@@ -1,4 +1,4 @@
-//! Tokens, policies and roles in the bodies of requests. A field that is unknown is refused: it may be meant to restrict something.
+//! Decoding of tokens, policies and roles from request bodies. Unknown fields are rejected, because they may be intended as restrictions.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -14,26 +14,26 @@ use crate::fields::{self, Fields};
 use crate::go_json;
 use crate::response::Refusal;
 
-/// Fields of all three. Clients write back what they have read.
+/// Fields accepted for tokens, policies and roles alike. Clients send back the fields that they have read.
 const COMMON: &[&str] = &["Description", "Hash", "CreateIndex", "ModifyIndex", "Namespace", "Partition"];
 
-/// The length of a time with nanoseconds and a zone. A longer one is shown in the usual form.
+/// Length of a timestamp with nanoseconds and a zone offset. A longer `ExpirationTime` is returned in canonical form, not as written.
 const LONGEST_TIME: usize = "2006-01-02T15:04:05.999999999+07:00".len();
 
 /// Fields of tokens and roles.
 const GRANTS: &[&str] = &["Policies", "ServiceIdentities", "NodeIdentities", "TemplatedPolicies"];
 
-/// Returns the refusal of a malformed request, in Consul's words.
+/// Returns the refusal for a malformed request, in Consul's wording.
 pub(super) fn bad(why: impl std::fmt::Display) -> Refusal {
     Refusal::bad_request(format!("Bad request: {why}"))
 }
 
-/// Returns the refusal of a request that is well formed and wrong.
+/// Returns the refusal for a request that is well-formed but invalid.
 pub(super) fn invalid(why: impl Into<String>) -> Refusal {
     Refusal::of(&Error::Invalid(why.into()))
 }
 
-/// Parses an ID; nil if there is none.
+/// Parses an ID. Returns the nil UUID if `text` is empty.
 pub(super) fn id(text: &str, what: &str) -> Result<Uuid, Refusal> {
     match Uuid::try_parse(text) {
         _ if text.is_empty() => Ok(Uuid::nil()),
@@ -42,7 +42,7 @@ pub(super) fn id(text: &str, what: &str) -> Result<Uuid, Refusal> {
     }
 }
 
-/// Reads the body of a request about `what`.
+/// Decodes a request body with `read`. `what` names the record type in error messages.
 pub(super) fn decoded<T>(
     body: &Bytes,
     what: &str,
@@ -135,7 +135,7 @@ fn grants(fields: &Fields<'_>) -> Result<Grants, Refusal> {
     Ok(Grants { policies: links("Policies")?, roles: links("Roles")?, services, nodes })
 }
 
-/// Parses a time of RFC 3339 in any zone. `humantime` knows UTC alone.
+/// Parses an RFC 3339 timestamp with any zone offset. `humantime` supports only UTC.
 pub(super) fn time(text: &str) -> Option<Duration> {
     let utc = |text: &str| humantime::parse_rfc3339(text).ok()?.duration_since(UNIX_EPOCH).ok();
     if text.ends_with('Z') {

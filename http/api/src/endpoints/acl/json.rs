@@ -1,4 +1,4 @@
-//! Tokens, policies and roles in Consul's JSON. Lists have neither secrets nor rules.
+//! Tokens, policies and roles in Consul's JSON. List responses omit secrets and rules.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -12,7 +12,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::response::{self, HttpResponse, Target};
 
-/// The last second that RFC 3339 has.
+/// The last second that RFC 3339 can represent.
 const LAST_TIME: Duration = Duration::from_secs(253_402_300_799);
 
 /// Returns the response to a request about one record.
@@ -32,7 +32,7 @@ pub(super) fn one(reply: &Reply, target: Target<'_>) -> Option<HttpResponse> {
     Some(response)
 }
 
-/// Returns a list of records.
+/// Converts records to the JSON of a list response.
 pub(crate) fn list(records: &Records) -> Vec<Value> {
     match records {
         Records::Tokens(tokens) => tokens.iter().map(|one| token(one, false)).collect(),
@@ -46,7 +46,7 @@ fn token(token: &Token, is_whole: bool) -> Value {
     let mut json = json!({ "Description": token.name, "Local": details.local_to.is_some() });
     add_grants(&mut json, &details.grants);
     seal(&mut json, &token.rules, token.create_index, token.modify_index);
-    // A clone has the spelling of its source, and another accessor.
+    // A cloned token inherits the spelling of its source, but has a different accessor ID.
     let Spelling { accessor: written, expires: written_time, .. } = &details.spelling;
     let is_written = written.parse() == Ok(token.accessor());
     json["AccessorID"] = if is_written { json!(written) } else { json!(token.accessor()) };
@@ -109,7 +109,7 @@ fn add_list<T>(json: &mut Value, name: &str, items: &[T], convert: impl Fn(&T) -
     }
 }
 
-/// Adds the hash of the fields so far and of the rules, and the indexes.
+/// Adds the indexes, and a hash of `rules` and of the fields already in `json`.
 fn seal(json: &mut Value, rules: &str, created: Index, modified: Index) {
     json["Hash"] = STANDARD.encode(Sha256::new().chain_update(json.to_string()).chain_update(rules).finalize()).into();
     json["CreateIndex"] = created.0.into();

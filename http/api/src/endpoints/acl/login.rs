@@ -1,4 +1,4 @@
-//! Auth methods, binding rules, `login` and `logout`. There are no auth methods, and none can be made.
+//! Auth methods, binding rules, `login` and `logout`. Lictor has no auth methods, and rejects requests to create them.
 
 use http::{Method, StatusCode};
 use lictor_core::api::acl::{Permission, Query, Request};
@@ -10,7 +10,8 @@ use super::records::admit;
 use crate::form::{Form, Parsing, Shape};
 use crate::response::{self, HttpResponse, Refusal};
 
-/// Parses a request for all auth methods or binding rules. It has the permission, the index and the waiting of one for policies.
+/// Parses a request to list auth methods or binding rules. The list is empty, with the permission, index and blocking behavior of the
+/// policy list.
 pub(crate) fn list(form: Form<'_>) -> Parsing {
     let shape = Shape::Own(|reply, target| match reply {
         Ok(Response::AclRecords(read)) => Some(response::read(&read.meta, &[(); 0], target)),

@@ -1,4 +1,4 @@
-//! `/v1/acl/*`: tokens, policies and roles. This file has the routes of Consul 0.7, which name a token by its secret.
+//! `/v1/acl/*`: tokens, policies and roles. This file has the routes of Consul 0.7, which identify a token by its secret.
 
 mod body;
 pub(crate) mod json;
@@ -35,7 +35,7 @@ pub(crate) fn update(form: Form<'_>) -> Parsing {
     set(datacenter, new_token)
 }
 
-/// Returns a call that writes a token. Rules that would count as absent are refused here, as all servers take what is proposed to them.
+/// Returns a call that writes a token. Rules that would be ignored are rejected here, because every server applies a proposal as it is.
 fn set(datacenter: &str, new_token: NewToken) -> Parsing {
     if Kind::parse(&new_token.kind) == Some(Kind::Client) {
         Policy::check_words(&new_token.rules).map_err(|BadRules(why)| Refusal::bad_request(why))?;
@@ -49,7 +49,7 @@ pub(crate) fn destroy(form: Form<'_>) -> Parsing {
     call(datacenter, Request::Destroy { id: id(form)? }, Shape::Json)
 }
 
-/// Parses a request for a token with the rules of another one.
+/// Parses a request to create a token with the rules of an existing token.
 pub(crate) fn clone(form: Form<'_>) -> Parsing {
     let datacenter = datacenter(form)?;
     form.check_method()?;
@@ -65,19 +65,19 @@ pub(crate) fn list(form: Form<'_>) -> Parsing {
     call(datacenter(form)?, Request::List { read: form.params.read_options()? }, Shape::Read)
 }
 
-/// Parses a question how far the tokens of another datacenter are copied.
+/// Parses a request for the status of token replication from another datacenter.
 pub(crate) fn replication(form: Form<'_>) -> Parsing {
     datacenter(form)?;
     form.params.read_options()?;
     form.call(Request::Replication, Shape::Json)
 }
 
-/// Returns the datacenter that stores the tokens. Without access control there is none, and every request is refused.
+/// Returns the datacenter that stores the tokens. Fails if ACLs are disabled, so that every ACL request is rejected.
 pub(crate) fn datacenter(form: Form<'_>) -> Result<&str, Refusal> {
     form.acl_datacenter.ok_or_else(|| Refusal::of(&Error::AclDisabled))
 }
 
-/// Returns a call to the datacenter that stores the tokens, whichever the parameters name.
+/// Returns a call to the datacenter that stores the tokens, regardless of `?dc`.
 fn call(datacenter: &str, request: Request, shape: Shape) -> Parsing {
     Ok(Parsed::Call(ApiCall { request: request.into(), datacenter: Some(datacenter.to_owned()), shape }))
 }

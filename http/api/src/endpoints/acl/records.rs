@@ -1,4 +1,4 @@
-//! Routes of tokens, policies and roles, as Consul has had them since its release 1.4.
+//! The token, policy and role routes that Consul introduced in release 1.4.
 
 use http::StatusCode;
 use lictor_core::acl::{self, BadRules, Syntax};
@@ -50,7 +50,7 @@ pub(crate) fn own_token(form: Form<'_>) -> Parsing {
 
 pub(crate) fn tokens(form: Form<'_>) -> Parsing {
     query(form, Shape::Read, || {
-        // No token comes from a login, and none is linked to the nil role.
+        // No token is created by a login, so `?authmethod` must match nothing. Filtering by the nil role achieves that.
         let none = form.params.text("authmethod").map(|_| Uuid::nil());
         if form.params.text("servicename").is_some() {
             return Err(bad("tokens can be listed by policy and by role, not by servicename"));
@@ -100,20 +100,20 @@ pub(crate) fn roles(form: Form<'_>) -> Parsing {
     query(form, Shape::Read, || Ok(Query::Roles { policy: filter(form, "policy")? }))
 }
 
-/// Parses a request to write the rules in its body as those of a policy.
+/// Parses a request to translate the token rules in its body to policy syntax.
 pub(crate) fn translate(form: Form<'_>) -> Parsing {
     admit(form)?;
     Ok(Parsed::Server(Some(Permission::ReadAcl), ServerTask::TranslateRules))
 }
 
-/// Returns the response to [`ServerTask::TranslateRules`]: the rules of a token in `body`, written as those of a policy.
+/// Returns the response to [`ServerTask::TranslateRules`]: the token rules in `body`, translated to policy syntax.
 #[must_use]
 pub fn translate_rules(body: &[u8]) -> response::HttpResponse {
     let rules = text(body);
     translated(acl::Policy::check_words(&rules).and_then(|()| acl::translate(&rules, Syntax::TOKEN)))
 }
 
-/// Parses a request to write the rules of a token as those of a policy.
+/// Parses a request to translate the rules of a stored token to policy syntax.
 pub(crate) fn translate_token(form: Form<'_>) -> Parsing {
     let shape = Shape::Own(|reply, target| match reply {
         Ok(Response::AclRecords(Read { meta, value: Records::Tokens(found) })) if !found.is_empty() => {
@@ -133,7 +133,7 @@ fn translated(rules: Result<String, BadRules>) -> response::HttpResponse {
     rules.map_or_else(|why| bad(why).into_response(), |rules| response::plain(StatusCode::OK, rules))
 }
 
-/// Refuses a wrong method, and everything without access control. Returns the datacenter that keeps the tokens.
+/// Returns the datacenter that stores the tokens. Fails if the method is not allowed or ACLs are disabled.
 pub(super) fn admit(form: Form<'_>) -> Result<&str, Refusal> {
     form.check_method()?;
     datacenter(form)
@@ -147,13 +147,13 @@ fn query(form: Form<'_>, shape: Shape, parse: impl FnOnce() -> Result<Query, Ref
     call(admit(form)?, Request::Query { query: parse()?, read: form.params.read_options()? }, shape)
 }
 
-/// Reads a token. A local one belongs to the datacenter that the request names.
+/// Decodes a token from the body. A local token belongs to the datacenter that the request names.
 fn token(form: Form<'_>) -> Result<TokenSpec, Unparsed> {
     let token = decoded(&form.body()?, "Token", body::token)?;
     Ok(TokenSpec { local_to: token.local_to.map(|own| form.params.datacenter().unwrap_or(own)), ..token })
 }
 
-/// Reads a text from a body that may be empty.
+/// Reads a string field from the body. An empty body yields an empty string.
 fn optional_field(form: Form<'_>, name: &str) -> Result<String, Unparsed> {
     let body = form.body()?;
     Ok(if body.is_empty() { String::new() } else { decoded(&body, "Token", |fields| Ok(fields.text(name)))? })
@@ -176,7 +176,7 @@ fn link(form: Form<'_>, what: &str) -> Result<Link, Refusal> {
     }
 }
 
-/// Returns the ID of the policy or role that is written; nil for a new one.
+/// Returns the ID of the policy or role to write, or the nil UUID to create one.
 fn written_id(form: Form<'_>, in_body: Uuid, what: &str) -> Result<Uuid, Refusal> {
     let small = what.to_ascii_lowercase();
     match form.name {

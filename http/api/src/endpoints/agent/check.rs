@@ -17,7 +17,7 @@ pub(crate) fn list(form: Form<'_>) -> Parsing {
     form.call_here(Request::Checks, Shape::Json)
 }
 
-/// Parses a registration of a check. The request's token counts before that of the definition.
+/// Parses a check registration. The request's token takes precedence over the token in the definition.
 pub(crate) fn register(form: Form<'_>) -> Parsing {
     let read = |value: &Value| {
         let definition = definition::check(value)?;
@@ -47,13 +47,13 @@ pub(crate) fn fail(form: Form<'_>) -> Parsing {
     set(form, CRITICAL)
 }
 
-/// Returns the call that sets a check's status. `?note` is its output.
+/// Returns the call that sets a check's status, with `?note` as the check's output.
 fn set(form: Form<'_>, status: &str) -> Parsing {
     let (id, output) = (text(form.name), form.params.text("note").unwrap_or_default().into_owned());
     form.call_here(Request::UpdateCheck { id, status: status.to_owned(), output }, Shape::Empty)
 }
 
-/// Parses a status and an output of any length.
+/// Parses a check update. The status and the output are in the body, which allows longer output than `?note`.
 pub(crate) fn update(form: Form<'_>) -> Parsing {
     form.check_method()?;
     let (status, output) = decoded(&form.body()?, |fields| (fields.text("Status"), fields.text("Output")))?;

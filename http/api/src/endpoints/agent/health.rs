@@ -1,4 +1,4 @@
-//! `/v1/agent/health/service/*`: the health of the agent's own services, for load balancers. The status code tells it, too.
+//! `/v1/agent/health/service/*`: the health of the agent's own services, for load balancers. The status code also reflects the health.
 
 use http::header::ACCEPT;
 use http::{HeaderValue, StatusCode};
@@ -72,17 +72,17 @@ fn respond<const BY_NAME: bool, const AS_WORD: bool>(reply: &Reply, target: Targ
 }
 
 fn instance(service: &Service, checks: &[Check], datacenter: &str) -> Value {
-    // A check without an ID stands for one that the caller may not read.
+    // A check without an ID is a placeholder for a check that the caller may not read.
     let shown = checks.iter().filter(|check| !check.id.is_empty()).map(|check| {
         let mut json = CheckJson::from(check);
-        // As in Consul, where this route alone names no type.
+        // Consul leaves the type empty on this route only.
         json.kind = "";
         json
     });
     json!({ "AggregatedStatus": worst(checks.iter()), "Service": LocalServiceJson::new(service, datacenter), "Checks": shown.collect::<Vec<_>>() })
 }
 
-/// Returns the one word that stands for all these checks.
+/// Returns the aggregated status of the checks: the worst of `maintenance`, `critical`, `warning` and `passing`.
 fn worst<'c>(checks: impl Iterator<Item = &'c Check>) -> &'static str {
     const WORST_FIRST: [&str; 3] = [MAINTENANCE, CRITICAL, WARNING];
     let rank = |check: &Check| WORST_FIRST.iter().position(|word| check.status == *word || check.kind == *word);

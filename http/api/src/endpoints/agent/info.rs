@@ -22,7 +22,7 @@ pub(crate) fn agent_info(info: &AgentInfo, options: &Options) -> Value {
     let mut debug = debug_config(&info.config, options);
     debug["SerfAdvertiseAddrLAN"] = format!("tcp://{}", SocketAddr::new(info.member.address, info.member.port)).into();
     let mut config = config(&info.config, &options.tls);
-    // A reload may have changed these.
+    // A reload may have changed these settings.
     for key in ["VerifyIncoming", "VerifyOutgoing"] {
         config[key] = debug[key].clone();
     }
@@ -37,7 +37,7 @@ pub(crate) fn agent_info(info: &AgentInfo, options: &Options) -> Value {
     })
 }
 
-/// Returns the release of Consul whose API is served. Clients decide by it what they may ask for.
+/// Returns the Consul version whose API is served. Clients use it to decide which features they can use.
 fn api_version() -> &'static str {
     COMPATIBLE_BUILD.split_once(':').map_or(COMPATIBLE_BUILD, |(version, _)| version)
 }
@@ -46,11 +46,12 @@ fn primary_datacenter(settings: &Settings) -> &str {
     if settings.acl_datacenter.is_empty() { &settings.datacenter } else { &settings.acl_datacenter }
 }
 
-/// Returns the configuration as Consul has shown it since its release 1.0.
+/// Returns the `DebugConfig` section, which Consul introduced in release 1.0.
 fn debug_config(settings: &Settings, options: &Options) -> Value {
-    /// What a client can count on without a setting. It is Consul's limit; here it may have more while others need none.
+    /// Connections that a client can rely on if no limit is configured. This is Consul's limit; Lictor allows more if there is spare
+    /// capacity.
     const CONNECTIONS: usize = 200;
-    // Consul turns the expectation of one server into bootstrap mode.
+    // Consul converts `bootstrap_expect = 1` to bootstrap mode.
     let is_alone = settings.bootstrap_expect == 1;
     let mut json = json!({
         "ACLsEnabled": !settings.acl_datacenter.is_empty(),

@@ -12,7 +12,7 @@ pub(super) const PROTOCOL: (u8, u8, u8) = (1, 5, 2);
 /// Versions of Consul's messages within serf: lowest, highest and current.
 const DELEGATE: (u8, u8, u8) = (2, 4, 4);
 
-/// Returns whether Consul's members have a tag of this name, too. All about IDs of datacenters begins in the same way.
+/// Returns whether Consul's members also have this tag. All tags related to datacenter IDs share one prefix.
 fn is_consuls(tag: &str) -> bool {
     ![EXEC_TAG, IN_MEMORY_TAG].contains(&tag) && !tag.starts_with(DATACENTER_ID_TAG) && !tag.starts_with(BUILD_TAG)
 }
@@ -35,7 +35,7 @@ pub(crate) struct MemberJson<'m> {
 }
 
 impl<'m> MemberJson<'m> {
-    /// Converts a member, with all tags or with those that Consul's have too.
+    /// Converts a member. Tags specific to Lictor are omitted unless `all_tags` is set.
     pub(super) fn new(member: &'m Member, all_tags: bool) -> Self {
         let tags = member.tags.iter().filter(|(name, _)| all_tags || is_consuls(name));
         Self {
@@ -54,7 +54,7 @@ impl<'m> MemberJson<'m> {
     }
 }
 
-/// Converts members to JSON, with all tags or with those that Consul's have too.
+/// Converts members to JSON. Tags specific to Lictor are omitted unless `all_tags` is set.
 pub(crate) fn members(members: &[Member], all_tags: bool) -> Vec<MemberJson<'_>> {
     members.iter().map(|member| MemberJson::new(member, all_tags)).collect()
 }

@@ -1,5 +1,5 @@
-//! `/v1/agent/*`: the agent that receives the request, whatever datacenter the parameters name. Reads, and some writes, accept
-//! every method: older and newer clients disagree about it.
+//! `/v1/agent/*`: requests to the receiving agent, regardless of `?dc`. Reads and some writes accept any method, because older and newer
+//! clients use different methods.
 
 pub(crate) mod check;
 pub(crate) mod health;
@@ -47,7 +47,7 @@ pub(crate) fn join(form: Form<'_>) -> Parsing {
     form.call_here(Request::Join { addresses: vec![text(form.name)], wan: wan(form) }, Shape::Empty)
 }
 
-/// Reads `?wan`. Any text will do, but there must be one.
+/// Returns whether `?wan` has a non-empty value. The value itself is ignored.
 fn wan(form: Form<'_>) -> bool {
     form.params.text("wan").is_some()
 }
@@ -61,7 +61,7 @@ pub(crate) fn leave(form: Form<'_>) -> Parsing {
     form.call_here(Request::Leave, Shape::Empty)
 }
 
-/// Parses a request that gives the agent another token.
+/// Parses a request to replace one of the agent's tokens.
 pub(crate) fn set_token(form: Form<'_>) -> Parsing {
     form.check_method()?;
     acl::datacenter(form)?;
@@ -78,7 +78,7 @@ pub(crate) fn set_token(form: Form<'_>) -> Parsing {
     form.call_here(Request::SetToken { which, secret }, Shape::Empty)
 }
 
-/// Parses a request that begins or ends maintenance of the node.
+/// Parses a request to enable or disable maintenance mode for the node.
 pub(crate) fn maintain(form: Form<'_>) -> Parsing {
     form.check_method()?;
     let (enable, reason) = maintenance(form)?;

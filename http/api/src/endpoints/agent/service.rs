@@ -19,7 +19,7 @@ pub(crate) fn list(form: Form<'_>) -> Parsing {
     form.call_here(Request::Services, Shape::Json)
 }
 
-/// Parses a request for one service. With `?hash` it waits until the service has another.
+/// Parses a request for one service. With `?hash`, the request blocks until the service's content hash differs.
 pub(crate) fn read(form: Form<'_>) -> Parsing {
     form.check_method()?;
     let shape = Shape::Own(|reply, target| match reply {
@@ -42,7 +42,7 @@ pub(crate) fn read(form: Form<'_>) -> Parsing {
     form.call_here(Request::Service { id: text(form.name), known, wait: form.params.waiting()?.0 }, shape)
 }
 
-/// Parses a registration of a service. The request's token counts before that of the definition.
+/// Parses a service registration. The request's token takes precedence over the token in the definition.
 pub(crate) fn register(form: Form<'_>) -> Parsing {
     let read = |value: &Value| {
         let definition = definition::service(value)?;
@@ -62,7 +62,7 @@ pub(crate) fn deregister(form: Form<'_>) -> Parsing {
     form.call_here(Request::DeregisterService { id: text(form.name) }, Shape::Empty)
 }
 
-/// Parses a request that begins or ends maintenance of a service.
+/// Parses a request to enable or disable maintenance mode for a service.
 pub(crate) fn maintain(form: Form<'_>) -> Parsing {
     form.check_method()?;
     let id = required(form.name, "Missing service ID")?;
@@ -70,7 +70,7 @@ pub(crate) fn maintain(form: Form<'_>) -> Parsing {
     form.call_here(Request::ServiceMaintenance { id, enable, reason }, Shape::Empty)
 }
 
-/// JSON object of the agent's services by ID, with its datacenter.
+/// JSON object of the agent's services by ID. The second field is the agent's datacenter.
 pub(crate) struct ServicesJson<'s>(pub(crate) &'s [Service], pub(crate) &'s str);
 
 impl Serialize for ServicesJson<'_> {
@@ -79,7 +79,7 @@ impl Serialize for ServicesJson<'_> {
     }
 }
 
-/// Service of the agent.
+/// Service registered with the agent, as JSON.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct LocalServiceJson<'s> {

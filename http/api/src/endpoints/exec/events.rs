@@ -3,14 +3,14 @@
 use lictor_core::exec::coordinator::{CoordinatorEvent, Lines, Outcome, Summary};
 use serde_json::{Value, json};
 
-/// Converter of coordinator events to JSON objects. Each object has an `Event`; its other fields depend on that.
+/// Converter of coordinator events to JSON objects. Each object has an `Event` field, which determines its other fields.
 #[derive(Debug, Default)]
 pub struct EventWriter {
     lines: Lines,
 }
 
 impl EventWriter {
-    /// Returns the objects for an event, in order. There is none for output that completes no line.
+    /// Returns the objects for an event, in order. Output that does not complete a line yields no object.
     pub fn write(&mut self, event: &CoordinatorEvent) -> Vec<Value> {
         match event {
             CoordinatorEvent::Expected { nodes, certain } => {

@@ -13,7 +13,7 @@ use crate::form::decoded;
 use crate::params::Params;
 use crate::response::Refusal;
 
-/// Limit of a command, and of each filter, in the list of jobs, in bytes.
+/// Maximum length of the command and of each filter in the job list, in bytes.
 const DESCRIPTION_BYTES: usize = 1024;
 
 /// Fields of the body.
@@ -90,7 +90,7 @@ fn job_fields(fields: &Fields<'_>) -> JobFields {
     }
 }
 
-/// Describes a job for the list of jobs. A script is given by its length alone.
+/// Describes a job for the job list. For a script, only the length is included.
 pub fn describe(command: &CommandSpec, options: &Options) -> Value {
     let mut description = json!({
         "Node": shortened(&options.node),

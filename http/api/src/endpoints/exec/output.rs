@@ -1,9 +1,9 @@
-//! `/v1/exec/output/<session>`: output that a job's nodes send straight to this agent instead of through the store, for
-//! the client that coordinates the job.
+//! `/v1/exec/output/<session>`: job output that nodes send directly to this agent instead of through the KV store. The client that
+//! coordinates the job reads it here.
 //!
-//! `PUT` opens an output stream and returns its address, for the job; `POST` acknowledges output and blocks until there
-//! is more; `DELETE` closes the stream. All take `?prefix=`, the prefix of the job's keys: a token that may read those
-//! keys may read the output.
+//! `PUT` opens an output stream and returns its address, to be included in the job. `POST` acknowledges output and blocks until more
+//! arrives. `DELETE` closes the stream. All three take `?prefix=`, the prefix of the job's keys. A token that may read those keys may read
+//! the output.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -22,7 +22,7 @@ pub(crate) fn open(form: Form<'_>) -> Parsing {
     form.call_here(Request::Open { prefix, session }, Shape::Json)
 }
 
-/// Parses an acknowledgement, which also asks for more.
+/// Parses a request that acknowledges output and waits for more.
 pub(crate) fn collect(form: Form<'_>) -> Parsing {
     let (prefix, session) = job(form)?;
     let (wait, _) = form.params.waiting()?;
@@ -65,7 +65,7 @@ impl From<Inbox> for InboxJson {
     }
 }
 
-/// Piece of output, as JSON.
+/// Chunk of output, as JSON.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct PieceJson<'p> {
@@ -74,7 +74,7 @@ pub(crate) struct PieceJson<'p> {
     output: String,
 }
 
-/// Converts pieces of output to JSON.
+/// Converts chunks of output to JSON.
 pub(crate) fn pieces(pieces: &[Piece]) -> Vec<PieceJson<'_>> {
     let json = pieces.iter().map(|Piece { node, number, output }| {
         let output = STANDARD.encode(output);
