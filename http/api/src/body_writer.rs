@@ -1,4 +1,4 @@
-//! Writes response bodies. A long body is written in chunks, each of which takes memory from a [`Budget`] until it has been sent.
+//! Writes response bodies. A long body is written in chunks, each of which holds memory from a [`Budget`] until it has been sent.
 
 use std::{fmt, io};
 
@@ -14,15 +14,15 @@ pub type Lease = Box<dyn Send + Sync>;
 
 /// A source of memory for long bodies.
 pub trait Budget: fmt::Debug {
-    /// Takes memory for one chunk. Returns `None` if there is none.
+    /// Reserves memory for one chunk. Returns `None` if the budget is exhausted.
     fn take(&self) -> Option<Lease>;
 }
 
-/// The memory that the body of a response may take.
+/// The memory limit for a response body.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub enum Room<'m> {
-    /// Any amount, in one buffer.
+    /// No limit. The body is written to a single buffer.
     #[default]
     Any,
     /// One chunk. A longer body is not written.
@@ -36,7 +36,7 @@ pub enum Room<'m> {
 pub enum LongBody {
     /// The chunks of the body.
     Written(Vec<Bytes>),
-    /// There was no room for the body. The number is its length in bytes, if that is known.
+    /// The body exceeded the available memory. The value is the body's length in bytes, if known.
     NoRoom(Option<usize>),
 }
 
@@ -56,12 +56,12 @@ impl AsRef<[u8]> for Chunk {
 pub(crate) struct BodyWriter<'m> {
     room: Room<'m>,
     chunk: Vec<u8>,
-    /// Most bytes of the chunk.
+    /// Maximum length of the current chunk, in bytes.
     limit: usize,
-    /// Memory of the chunk, if it is counted.
+    /// Lease for the current chunk, if its memory comes from a budget.
     held: Option<Lease>,
     chunks: Vec<Bytes>,
-    /// Length of what had no room: it is only counted from then on.
+    /// Length of the body so far, once the budget is exhausted. From then on, writes are counted and discarded.
     counted: Option<usize>,
     is_cut: bool,
 }
@@ -71,14 +71,14 @@ impl<'m> BodyWriter<'m> {
         let (limit, capacity) = match room {
             Room::Any => (usize::MAX, 256),
             Room::OneChunk => (CHUNK_BYTES, 256),
-            // Each chunk takes its memory first.
+            // Start without capacity, because each chunk must obtain a lease before it is allocated.
             Room::Shared(_) => (0, 0),
         };
         let chunk = Vec::with_capacity(capacity);
         Self { room, chunk, limit, held: None, chunks: Vec::new(), counted: None, is_cut: false }
     }
 
-    /// Returns a response with the body. A long one stands in the extensions.
+    /// Returns a response with the body. A long body is stored in the response's extensions.
     pub(crate) fn into_response(mut self) -> HttpResponse {
         if self.is_cut || self.counted.is_some() {
             return with_long_body(LongBody::NoRoom(self.counted));
@@ -90,7 +90,7 @@ impl<'m> BodyWriter<'m> {
         with_long_body(LongBody::Written(self.chunks))
     }
 
-    /// Completes the chunk.
+    /// Completes the current chunk and appends it to `chunks`.
     fn seal(&mut self) {
         if let Some(held) = self.held.take() {
             let bytes = std::mem::take(&mut self.chunk);
@@ -98,7 +98,7 @@ impl<'m> BodyWriter<'m> {
         }
     }
 
-    /// Writes what does not fit into the chunk.
+    /// Writes all of `bytes`, which do not fit into the current chunk.
     #[cold]
     fn write_all_beyond(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
@@ -107,7 +107,7 @@ impl<'m> BodyWriter<'m> {
         Ok(())
     }
 
-    /// Begins another chunk, if there is room for it.
+    /// Fills the current chunk, or starts a new one if the budget allows. Otherwise only counts the bytes. Fails if there is no budget.
     #[cold]
     fn write_beyond(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if let Some(counted) = &mut self.counted {
@@ -147,7 +147,7 @@ impl io::Write for BodyWriter<'_> {
         Ok(bytes.len())
     }
 
-    /// JSON comes in parts of a few bytes, for which a call would cost more than the copy.
+    /// Copies `bytes` inline. JSON is written a few bytes at a time, so a function call would cost more than the copy.
     #[inline]
     fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         if bytes.len() > self.limit - self.chunk.len() {

@@ -31,7 +31,7 @@ pub(crate) fn freshness(headers: &HeaderMap) -> Result<Freshness, Refusal> {
     Ok(freshness)
 }
 
-/// Sets `X-Cache` and `Age`. `age` is `None` if the answer did not come from the cache.
+/// Sets `X-Cache` and `Age`. `age` is `None` if the response did not come from the cache.
 pub(crate) fn set_headers(headers: &mut HeaderMap, age: Option<Duration>) {
     headers.insert("x-cache", HeaderValue::from_static(if age.is_some() { "HIT" } else { "MISS" }));
     if let Some(age) = age {

@@ -1,9 +1,9 @@
-//! Keeps web pages out.
+//! Protects the API against cross-origin requests from web pages.
 //!
-//! A browser sends requests for pages from anywhere, and reaches whatever its user reaches: agents on the same machine, and
-//! those in the same network. So a page could change services and keys by scripts, forms and images, and read everything by
-//! a name of its own that leads to an agent (DNS rebinding). Programs are never refused here: only what browsers add to
-//! their requests counts.
+//! A browser sends requests on behalf of any page, and can reach every agent that its user can reach: on the same machine or on the same
+//! network. A page could therefore change services and keys through scripts, forms and images (cross-site request forgery). It could also
+//! read everything through a host name that it controls and that resolves to an agent (DNS rebinding). The checks rely only on headers that
+//! browsers add, so that other clients are not affected.
 
 use std::net::IpAddr;
 
@@ -12,33 +12,33 @@ use http::header::{ACCEPT_LANGUAGE, HOST, HeaderMap, HeaderName, ORIGIN, REFERER
 use http::uri::Authority;
 use lictor_core::api::{Request, acl, event, keyring, operator, status};
 
-/// Says whose page has made a browser send a request. Browsers add it where they trust the connection.
+/// Header that gives the relation between the requesting page and the target. Browsers send it only to trustworthy origins.
 const SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// Says what a browser does with the answer.
+/// Header that says how the browser will use the response.
 const DESTINATION: HeaderName = HeaderName::from_static("sec-fetch-dest");
 
-/// Headers of browsers. Few programs send any of them.
+/// Headers that browsers send. Few other clients send any of them.
 static OF_BROWSERS: [HeaderName; 4] = [SITE, ORIGIN, REFERER, ACCEPT_LANGUAGE];
 
-/// What a request tells about a page behind it.
+/// Origin of a request, as far as its headers reveal it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sender {
-    /// A program, or a browser whose user has typed the address.
+    /// A client that is not a browser, a browser whose user typed the address, or one of this agent's own pages.
     User,
-    /// A browser that does not tell whether its user wanted this, or says that a page of another site did. It may read, as no
-    /// such page sees the answer.
+    /// A browser that does not show that its user intended the request, or whose `Origin` or `Referer` is another site. It may read,
+    /// because a page of another site cannot see the response.
     Browser,
-    /// A browser that follows a link from another site's page, which does not see the answer. It may open the web UI.
+    /// A browser that follows a link on another site's page, which cannot see the response. It may open the web UI.
     Link,
-    /// Another site's page.
+    /// A page of another site.
     Page,
-    /// A page that may have given this agent a name of its own.
+    /// A browser that addresses this agent by an unknown host name, which may indicate DNS rebinding.
     ForeignName,
 }
 
-/// Returns what a request tells about a page behind it. `names` are those by which browsers may call this agent, besides
-/// its addresses.
+/// Classifies the origin of a request by its headers. `names` are the host names that browsers may use for this agent, in addition to IP
+/// addresses and `localhost`.
 pub(crate) fn sender(headers: &HeaderMap, names: &[String]) -> Sender {
     if !headers.keys().any(|name| OF_BROWSERS.contains(name)) {
         return Sender::User;
@@ -67,7 +67,7 @@ pub(crate) fn sender(headers: &HeaderMap, names: &[String]) -> Sender {
     if is_foreign_page || is_browser && !is_wanted { Sender::Browser } else { Sender::User }
 }
 
-/// Returns whether a request changes something. Several endpoints take a GET for that, as Consul's did.
+/// Returns whether a request changes state. The method is not sufficient, because several endpoints accept GET for writes, as Consul's did.
 pub(crate) fn changes_something(request: &Request) -> bool {
     let reads = match request {
         Request::Agent(request) => request.is_read(),

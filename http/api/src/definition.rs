@@ -1,5 +1,5 @@
-//! Definitions of services and checks, in requests to the agent and in its configuration files alike. Names may be
-//! written `ServiceID` or `service_id`, durations as Go's strings or in nanoseconds.
+//! Service and check definitions, both in requests to the agent and in its configuration files. Field names may be written as `ServiceID`
+//! or `service_id`, and durations as Go duration strings or in nanoseconds.
 //!
 //! This module parses them. The engine validates them, in [`lictor_core::registrations::validation`].
 
@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::fields::{self, Fault, Fields};
 pub use lictor_core::registrations::validation::{judge_check, judge_service};
 
-/// Reads the weights and tagged addresses of a service. A weight that is missing beside the other is `missing`.
+/// Reads the weights and tagged addresses of a service. `missing` is the default for a field that a `Weights` object omits.
 pub(crate) fn details(fields: &Fields<'_>, missing: i64) -> Option<Box<ServiceDetails>> {
     let weights = fields.object("Weights", |fields| {
         let weight = |name| if fields.has(name) { fields.number(name) } else { missing };
@@ -23,18 +23,19 @@ pub(crate) fn details(fields: &Fields<'_>, missing: i64) -> Option<Box<ServiceDe
     ServiceDetails::of(weights.unwrap_or_default(), fields.objects_by_name("TaggedAddresses", address))
 }
 
-/// Reads a service with its checks: those of `Checks`, then that of `Check`.
+/// Reads a service with its checks: first those in `Checks`, then the one in `Check`.
 ///
 /// # Errors
-/// If a value has the wrong type, a duration is invalid or there is no such check, with the names of the service and the key.
+/// Fails if a value has the wrong type, a duration is invalid, or a check is not supported. The error names the key. An error about a
+/// duration also names the service.
 pub fn service(value: &Value) -> Result<ServiceDefinition, String> {
-    // Consul 0.7 names the checks of a service itself, and ignores an `ID`; later releases take `CheckID` and `Name`.
+    // Consul 0.7 generates the IDs and names of a service's checks, and ignores `ID`. Later releases accept `CheckID` and `Name`.
     let is_named = |fields: &Fields<'_>| fields.has("CheckID") || !fields.has("ID");
     let check = |fields: &Fields<'_>| if is_named(fields) { named_check(fields) } else { unnamed_check(fields) };
     service_with(value, 0, check).map_err(|why| named("service", value, &why, false))
 }
 
-/// Reads a service in a configuration file, which may be `one_of_many`. Its checks may have an `id` and a `name`.
+/// Reads a service from a configuration file. Its checks may have an `id` and a `name`. With `one_of_many`, every error names the service.
 ///
 /// # Errors
 /// As [`service`].
@@ -42,7 +43,7 @@ pub fn service_in_file(value: &Value, one_of_many: bool) -> Result<ServiceDefini
     service_with(value, 1, named_check).map_err(|why| named("service", value, &why, one_of_many))
 }
 
-/// Reads a service. A weight that is missing beside the other is `missing_weight`.
+/// Reads a service. `missing_weight` is the default for a field that a `Weights` object omits.
 fn service_with(
     value: &Value,
     missing_weight: i64,
@@ -66,8 +67,8 @@ fn service_with(
     })
 }
 
-/// Returns an error with the name of the definition that it is about, if it has one. Where all values of the wrong type are listed with their
-/// keys, as Consul does it, only a definition that is `one_of_many` needs that.
+/// Formats an error, prefixed with the definition's ID or name if it has one. Consul's list of type errors already names the keys, so it
+/// gets the prefix only if the definition is `one_of_many`.
 fn named(what: &str, value: &Value, why: &Fault, one_of_many: bool) -> String {
     if why.is_list() && !one_of_many {
         return why.to_string();
@@ -90,7 +91,7 @@ pub fn check(value: &Value) -> Result<CheckDefinition, String> {
     check_in_file(value, false)
 }
 
-/// Reads a check in a configuration file, which may be `one_of_many`.
+/// Reads a check from a configuration file. With `one_of_many`, every error names the check.
 ///
 /// # Errors
 /// As [`service`].
@@ -103,7 +104,7 @@ pub fn check_in_file(value: &Value, one_of_many: bool) -> Result<CheckDefinition
     read.map_err(|why| named("check", value, &why, one_of_many))
 }
 
-/// Reads a check with its names.
+/// Reads a check, including its ID and name.
 fn named_check(fields: &Fields<'_>) -> CheckDefinition {
     CheckDefinition {
         name: fields.text("Name"),
@@ -112,7 +113,7 @@ fn named_check(fields: &Fields<'_>) -> CheckDefinition {
     }
 }
 
-/// Reads the tags. Files may have a single one, as `tag`.
+/// Reads the tags. Configuration files may give a single tag as `tag`.
 fn tags(fields: &Fields<'_>) -> Option<Vec<String>> {
     if fields.has("Tags") || !fields.has("Tag") {
         return fields.texts("Tags");
@@ -120,16 +121,16 @@ fn tags(fields: &Fields<'_>) -> Option<Vec<String>> {
     Some(vec![fields.text("Tag")])
 }
 
-/// Kinds of checks of later releases that Lictor does not run.
+/// Check types of later Consul releases that Lictor does not run.
 const OTHER_KINDS: [&str; 1] = ["OSService"];
 
-/// Reads everything of a check but its names.
+/// Reads all fields of a check except its ID and name.
 fn unnamed_check(fields: &Fields<'_>) -> CheckDefinition {
     for kind in OTHER_KINDS.into_iter().filter(|kind| !fields.text(kind).is_empty()) {
         fields.refuse(format!("there are no {kind} checks in this release"));
     }
     let mut check = CheckDefinition {
-        // Of several invalid durations, the first in this order is reported.
+        // If several durations are invalid, the first in this order is reported.
         ttl: at_least(fields.nanos("TTL")),
         interval: at_least(fields.nanos("Interval")),
         timeout: positive(fields.nanos("Timeout")),
@@ -162,7 +163,7 @@ fn unnamed_check(fields: &Fields<'_>) -> CheckDefinition {
     check
 }
 
-/// Reads the options of a check that have no field of their own.
+/// Reads the check options that have no dedicated field in `CheckDefinition`. `is_run` is false for TTL and alias checks.
 fn options(fields: &Fields<'_>, is_run: bool) -> CheckOptions {
     let number = |name: &str| {
         u64::try_from(fields.number(name)).unwrap_or_else(|_| {
@@ -191,7 +192,7 @@ fn options(fields: &Fields<'_>, is_run: bool) -> CheckOptions {
     options
 }
 
-/// Converts an interval or a TTL. A negative one becomes the shortest duration, because zero means that none is set.
+/// Converts an interval or a TTL. A negative value becomes 1 ns, because zero means unset.
 fn at_least(nanos: i64) -> Duration {
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(1))
 }

@@ -1,6 +1,6 @@
-//! Lenient decoding of request bodies, by Consul's rules: names match in any case and with underscores between their
-//! words, unknown names are ignored, and `null` counts as absent. Every value must have the right type. All errors are
-//! collected and reported together, in Consul's wording.
+//! Lenient decoding of request bodies, by Consul's rules: field names match case-insensitively and may contain underscores, unknown fields
+//! are ignored, and `null` counts as absent. Every value must have the right type. All errors are collected and reported together, in
+//! Consul's wording.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ pub(crate) fn object<T>(value: &Value, read: impl FnOnce(&Fields<'_>) -> T) -> R
     object_with_places(value, read).map_err(|fault| fault.text)
 }
 
-/// Reads an object as [`object`] does. An error about a duration comes with its place, which Consul does not name.
+/// Reads an object as [`object`] does. An error about a duration also has the field's path, which Consul does not report.
 pub(crate) fn object_with_places<T>(value: &Value, read: impl FnOnce(&Fields<'_>) -> T) -> Result<T, Fault> {
     let empty = Map::new();
     let map = match value {
@@ -48,17 +48,17 @@ pub(crate) fn objects<T>(value: &Value, read: impl Fn(&Fields<'_>) -> T) -> Resu
     Ok(all)
 }
 
-/// Error of a whole object.
+/// Error from decoding an object.
 #[derive(Debug)]
 pub(crate) struct Fault {
-    /// Keys that lead to the value, as they are written; empty if the text has them.
+    /// Path of the invalid value, with the keys as the input spells them. Empty if `text` already names the keys.
     place: String,
     /// The error in Consul's wording.
     text: String,
 }
 
 impl Fault {
-    /// Returns whether it lists all values of the wrong type.
+    /// Returns whether the error has no separate path, as is the case for Consul's list of type errors.
     pub(crate) fn is_list(&self) -> bool {
         self.place.is_empty()
     }
@@ -80,7 +80,7 @@ impl fmt::Display for Fault {
 /// Errors found while decoding.
 #[derive(Debug, Default)]
 struct Faults {
-    /// First invalid duration. Consul checks durations before everything else, and reports nothing else then.
+    /// First invalid duration or unknown field, which is reported alone. Consul checks durations first, and stops at an invalid one.
     first: RefCell<Option<Fault>>,
     others: RefCell<Vec<String>>,
 }
@@ -108,18 +108,18 @@ pub(crate) struct Fields<'v> {
     map: &'v Map<String, Value>,
     /// Path of the object within the outermost one; empty for the outermost.
     path: String,
-    /// The same with the keys as they are written.
+    /// The same path, with the keys as the input spells them.
     written: String,
     faults: &'v Faults,
 }
 
 impl Fields<'_> {
-    /// Refuses the whole body for this reason.
+    /// Records an error, which makes decoding of the whole body fail.
     pub(crate) fn refuse(&self, reason: String) {
         self.faults.add(reason);
     }
 
-    /// Refuses the whole body if the object has another field than these, in any case.
+    /// Makes decoding of the whole body fail if the object has a field that is not in `known`. Names are compared case-insensitively.
     pub(crate) fn only(&self, known: &[&[&str]]) {
         let is_known = |key: &str| known.iter().copied().flatten().any(|name| name.eq_ignore_ascii_case(key));
         if let Some(key) = self.map.keys().find(|key| !is_known(key)) {
@@ -142,12 +142,12 @@ impl Fields<'_> {
         self.text_of("string", name)
     }
 
-    /// Reads a check ID, which is a string type of its own in Consul's errors.
+    /// Reads a check ID, which has its own type name in Consul's errors.
     pub(crate) fn check_id(&self, name: &str) -> String {
         self.text_of("types.CheckID", name)
     }
 
-    /// Reads a string whose type Consul's errors call `wanted`.
+    /// Reads a string. `wanted` is the type name to use in errors, as in Consul.
     pub(crate) fn text_of(&self, wanted: &str, name: &str) -> String {
         match self.value(name) {
             None => String::new(),
@@ -155,7 +155,7 @@ impl Fields<'_> {
         }
     }
 
-    /// Reads an integer, with decimals cut off; 0 if absent.
+    /// Reads an integer, truncating any fraction; 0 if absent.
     pub(crate) fn number(&self, name: &str) -> i64 {
         match self.value(name) {
             None => 0,
@@ -166,7 +166,7 @@ impl Fields<'_> {
         }
     }
 
-    /// Reads an unsigned integer, with decimals cut off; 0 if absent.
+    /// Reads an unsigned integer, truncating any fraction; 0 if absent.
     pub(crate) fn unsigned(&self, name: &str) -> u64 {
         let Some(value) = self.value(name) else { return 0 };
         let path = self.path_of(name);
@@ -184,7 +184,7 @@ impl Fields<'_> {
         }
     }
 
-    /// Reads a value as serde does; the default if it is absent.
+    /// Deserializes a value with serde; the default if absent.
     pub(crate) fn any<T: serde::de::DeserializeOwned + Default>(&self, name: &str) -> T {
         let read = self.value(name).map(T::deserialize).transpose();
         read.map_err(|why| self.refuse(format!("'{}': {why}", self.path_of(name)))).ok().flatten().unwrap_or_default()
@@ -282,7 +282,7 @@ impl Fields<'_> {
         self.entry(name).map(|(_, value)| value).filter(|value| !value.is_null())
     }
 
-    /// Returns a field with its key. An exact match of the name takes precedence, then one in another case, then one with
+    /// Returns a field's key and value. An exact match takes precedence, then a case-insensitive match, then a match that also ignores
     /// underscores.
     fn entry(&self, name: &str) -> Option<(&String, &Value)> {
         let in_any_case = || self.map.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
@@ -349,7 +349,7 @@ impl Fields<'_> {
     }
 }
 
-/// Converts a number to an integer, with decimals cut off.
+/// Converts a number to an integer, truncating any fraction.
 fn whole(value: &Value) -> Option<i64> {
     value.as_i64().or_else(|| value.as_f64().map(|float| float as i64))
 }

@@ -1,4 +1,4 @@
-//! The input and output of the endpoints' parsers: a route, a request's form, and the call that it asks for.
+//! The input and output types of the endpoint parsers: a route, a request (`Form`), and the resulting call.
 
 use std::cell::Cell;
 use std::mem::discriminant;
@@ -16,23 +16,23 @@ use crate::{fields, go_json};
 /// All routes, grouped by subject.
 pub(crate) type Table = &'static [(&'static str, &'static [Route])];
 
-/// Row of the table: methods on a path.
+/// Row of the route table: a path and its methods.
 #[derive(Debug)]
 pub struct Route {
-    /// Separated by commas.
+    /// HTTP methods, separated by `, `.
     pub(crate) methods: &'static str,
-    /// Path below `/v1/`. A name follows if it ends with a slash.
+    /// Path below `/v1/`. If the path ends with a slash, a name follows it.
     pub(crate) path: &'static str,
-    /// The name, as readers see it, and what follows it.
+    /// Placeholder for the name as the documentation shows it, with any suffix, such as `<name>/execute`.
     pub(crate) name: &'static str,
     pub(crate) parse: fn(Form<'_>) -> Parsing,
-    /// Parameters besides `token` and `pretty`.
+    /// Query parameters other than `token` and `pretty`, separated by spaces.
     pub(crate) params: &'static str,
-    /// What a token needs.
+    /// Permissions that the token needs, for the documentation.
     pub(crate) needs: &'static str,
-    /// Page that explains the route.
+    /// Documentation page that explains the route, relative to `docs/`.
     pub(crate) page: &'static str,
-    /// What the route does, for readers.
+    /// Description of the route, for the documentation.
     pub(crate) summary: &'static str,
 }
 
@@ -43,22 +43,22 @@ impl Route {
         self.path
     }
 
-    /// Returns the name at the end of a path; `None` if the path is another one.
+    /// Returns the name at the end of `path`, or `None` if `path` does not match this route.
     pub(crate) fn name_in<'p>(&self, path: &'p [u8]) -> Option<&'p [u8]> {
         path.strip_prefix(self.path.as_bytes()).filter(|name| name.is_empty() || self.path.ends_with('/'))
     }
 
-    /// Returns what follows the name, such as `/execute`.
+    /// Returns the suffix after the name, such as `/execute`.
     pub(crate) fn behind_name(&self) -> &'static str {
         self.name.split_once('>').map_or("", |(_, end)| end)
     }
 
-    /// Returns whether the row is for a method.
+    /// Returns whether this row lists `method`.
     pub(crate) fn has(&self, method: &Method) -> bool {
         self.methods.split(", ").any(|own| own == method.as_str())
     }
 
-    /// Returns all methods of the route's path.
+    /// Returns the methods of all rows with this path, for the `Allow` header.
     pub(crate) fn allowed(&self, table: Table) -> String {
         let of_path = table.iter().flat_map(|(_, routes)| *routes).filter(|route| route.path == self.path);
         let mut methods: Vec<_> = of_path.map(|route| route.methods).collect();
@@ -67,13 +67,13 @@ impl Route {
     }
 }
 
-/// Request, as parsers see it.
+/// HTTP request, as the endpoint parsers receive it.
 #[derive(Clone, Copy)]
 pub(crate) struct Form<'f> {
     pub(crate) route: &'static Route,
     pub(crate) table: Table,
     pub(crate) method: &'f Method,
-    /// Name at the end of the path. It may have slashes, or be empty.
+    /// Name at the end of the path. It may contain slashes or be empty.
     pub(crate) name: &'f [u8],
     pub(crate) params: &'f Params<'f>,
     pub(crate) headers: &'f HeaderMap,
@@ -83,12 +83,12 @@ pub(crate) struct Form<'f> {
     pub(crate) acl_datacenter: Option<&'f str>,
     /// Body, if it has been read.
     pub(crate) body: &'f Cell<Option<Bytes>>,
-    /// The receiver of remarks on registrations, for the log.
+    /// Callback that logs warnings about a registration.
     pub(crate) remark: &'f dyn Fn(Vec<String>),
 }
 
 impl Form<'_> {
-    /// Refuses a method that no route of the path has.
+    /// Fails with status 405 if the matched route does not list the request's method.
     pub(crate) fn check_method(&self) -> Result<(), Refusal> {
         if self.route.has(self.method) {
             Ok(())
@@ -97,18 +97,18 @@ impl Form<'_> {
         }
     }
 
-    /// Takes the body. If it has not been read yet, parsing ends here and begins anew with the body: what can be refused
-    /// without it comes first.
+    /// Takes the body. If the body has not been read yet, parsing stops here and restarts once it has. Parsers should therefore first run
+    /// the checks that do not need the body.
     pub(crate) fn body(&self) -> Result<Bytes, Unparsed> {
         self.body.take().ok_or(Unparsed::NeedsBody)
     }
 
-    /// Returns a call to the datacenter that the parameters name.
+    /// Returns a call to the datacenter that `?dc` names.
     pub(crate) fn call(&self, request: impl Into<api::Request>, shape: Shape) -> Parsing {
         Ok(Parsed::Call(ApiCall { request: request.into(), datacenter: self.params.datacenter(), shape }))
     }
 
-    /// Returns a call to the agent itself, whatever datacenter the parameters name.
+    /// Returns a call to the local agent, regardless of `?dc`.
     pub(crate) fn call_here(&self, request: impl Into<api::Request>, shape: Shape) -> Parsing {
         Ok(Parsed::Call(ApiCall { request: request.into(), datacenter: None, shape }))
     }
@@ -123,11 +123,11 @@ pub(crate) type Parsing = Result<Parsed, Unparsed>;
 pub enum Parsed {
     /// A call to the agent.
     Call(ApiCall),
-    /// A request that the server handles itself, if the token has this permission.
+    /// A request that the server handles itself, after checking that the token has the permission, if one is given.
     Server(Option<Permission>, ServerTask),
 }
 
-/// A request that needs a stream, a file or the process, so that one call to the agent cannot answer it.
+/// A request that needs a stream, a file or access to the process, and so cannot be served by a single call to the agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerTask {
     /// `GET /v1/agent/host`.
@@ -152,7 +152,7 @@ pub enum ServerTask {
     TranslateRules,
 }
 
-/// The reason why a request is not parsed.
+/// The reason why parsing stopped.
 #[derive(Debug)]
 pub enum Unparsed {
     /// The body must be read first.
@@ -183,18 +183,18 @@ pub struct ApiCall {
 pub(crate) enum Shape {
     /// JSON body.
     Json,
-    /// JSON body of members, with the tags that Consul's do not have.
+    /// JSON list of members, including the tags that are specific to Lictor.
     AllTags,
     /// JSON body with the headers of a read, which are present even if the read fails.
     Read,
     /// Status without a body.
     Empty,
-    /// What a function of the endpoint makes of the reply. Where that is nothing, a JSON body.
+    /// Response built by an endpoint-specific function. If the function returns `None`, the response is the same as for `Json`.
     Own(fn(&Reply, Target<'_>) -> Option<HttpResponse>),
 }
 
 impl PartialEq for Shape {
-    /// Compares functions by address. If one has several, equal questions are answered apart.
+    /// Compares functions by address. A function may have several addresses; equal `Question`s are then merely not coalesced.
     fn eq(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Own(one), Self::Own(other)) => fn_addr_eq(*one, *other),
@@ -208,7 +208,7 @@ pub(crate) fn decoded<T>(body: &Bytes, read: impl FnOnce(&fields::Fields<'_>) ->
     parsed(body, |value| fields::object(value, read))
 }
 
-/// Decodes a body with a function that also reads values from configuration files.
+/// Decodes a body with `read`, which takes a JSON value so that it can also be used for configuration files.
 pub(crate) fn parsed<T>(
     body: &Bytes,
     read: impl FnOnce(&serde_json::Value) -> Result<T, String>,
@@ -222,7 +222,7 @@ pub fn text(name: &[u8]) -> String {
     String::from_utf8_lossy(name).into_owned()
 }
 
-/// Converts a segment of a path to text, and refuses an empty one.
+/// Converts a path segment to text. Fails with status 400 and the message `or` if the segment is empty.
 pub(crate) fn required(name: &[u8], or: &'static str) -> Result<String, Refusal> {
     if name.is_empty() { Err(Refusal::bad_request(or)) } else { Ok(text(name)) }
 }

@@ -1,5 +1,5 @@
-//! JSON parser that behaves like Go's decoder: it reads the first value and ignores the rest, replaces bytes that are
-//! not UTF-8, and reports errors in Go's wording, which clients show to people.
+//! JSON parser that behaves like Go's decoder: it reads the first value and ignores the rest, replaces invalid UTF-8, and reports errors in
+//! Go's wording, which clients show to users.
 
 use lictor_core::hcl::{Level, TooDeep};
 use serde_json::{Map, Number, Value};
@@ -13,7 +13,7 @@ pub fn go_boolean(text: &str) -> Option<bool> {
 /// Parses the first value of `text`.
 ///
 /// # Errors
-/// If there is no valid value: a sentence without a full stop, or `EOF` for an empty text.
+/// Fails if `text` does not begin with a valid value. The error is Go's message, or `EOF` if `text` is empty or only whitespace.
 pub fn value(text: &[u8]) -> Result<Value, String> {
     let mut reader = Reader { text, at: 0 };
     if reader.peek().is_none() {
@@ -141,7 +141,7 @@ impl Reader<'_> {
             }
             self.digits("in exponent of numeric literal")?;
         }
-        // All of it is ASCII.
+        // The number consists of ASCII characters only, so the conversion cannot fail.
         let text = std::str::from_utf8(&self.text[start..self.at]).unwrap_or_default();
         let whole = text.parse::<i64>().ok().map(Number::from).or_else(|| text.parse::<u64>().ok().map(Number::from));
         let number = whole.or_else(|| text.parse().ok().and_then(Number::from_f64));
@@ -224,7 +224,7 @@ impl Reader<'_> {
                 text.push(whole);
                 return Ok(());
             }
-            // The second one stands for itself.
+            // The two units are not a surrogate pair. Rewind, so that the second escape is parsed on its own.
             self.at = rest;
         }
         text.push(char::from_u32(u32::from(unit)).unwrap_or(char::REPLACEMENT_CHARACTER));

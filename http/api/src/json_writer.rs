@@ -8,8 +8,8 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use serde_json::ser::{CharEscape, CompactFormatter, Formatter, PrettyFormatter, Serializer};
 
-/// Writes `value`; with `pretty` indented and with a final newline. Only the output can fail: no answer has a map with keys that
-/// are no strings.
+/// Writes `value`. With `pretty`, the JSON is indented and ends with a newline. Fails only if `out` fails: serialization itself cannot
+/// fail, because no response has a map with non-string keys.
 pub(crate) fn write(value: &impl Serialize, pretty: bool, out: &mut impl io::Write) -> io::Result<()> {
     let written = if pretty {
         let inner = PrettyFormatter::with_indent(b"    ");
@@ -81,7 +81,7 @@ impl<F: Formatter> Formatter for Escaping<F> {
     #[inline]
     fn write_string_fragment<W: ?Sized + io::Write>(&mut self, writer: &mut W, fragment: &str) -> io::Result<()> {
         let bytes = fragment.as_bytes();
-        // Without an early end, the compiler looks at many bytes at once.
+        // A fold without an early exit lets the compiler vectorize the scan.
         let may_need_escape = bytes.iter().fold(false, |may, byte| may | matches!(byte, b'<' | b'>' | b'&' | 0xe2));
         if may_need_escape { write_escaped(writer, bytes) } else { writer.write_all(bytes) }
     }

@@ -15,8 +15,8 @@ use lictor_core::duration;
 /// Name and value.
 type Pair<'q> = (Cow<'q, [u8]>, Cow<'q, [u8]>);
 
-/// Decoded parameters of a query string, in order. If a parameter occurs twice, the first one counts. A pair with a
-/// malformed escape is skipped, as in Go.
+/// Decoded parameters of a query string, in order. If a parameter occurs twice, the first value is used. A pair with a malformed escape is
+/// skipped, as in Go.
 #[derive(Debug, Default)]
 pub struct Params<'q> {
     pairs: Vec<Pair<'q>>,
@@ -32,7 +32,7 @@ impl<'q> Params<'q> {
         Self { pairs: pairs.collect() }
     }
 
-    /// Returns whether the parameter is present, whatever its value: `?pretty=false` means pretty.
+    /// Returns whether the parameter is present, regardless of its value: `?pretty=false` also enables pretty output.
     pub fn has(&self, name: &str) -> bool {
         self.first(name).is_some()
     }
@@ -52,12 +52,12 @@ impl<'q> Params<'q> {
         self.first(name).filter(|value| !value.is_empty()).map(String::from_utf8_lossy)
     }
 
-    /// Returns an optional number, and refuses a malformed one.
+    /// Returns a parameter as a number, or `None` if it is absent. Fails if the number is malformed.
     pub fn number(&self, name: &str) -> Result<Option<u64>, Refusal> {
         self.first(name).map(parse_number).transpose()
     }
 
-    /// Refuses a request with more than one of `names`.
+    /// Fails if more than one of the parameters in `names` is present.
     pub fn exclusive(&self, names: &[&str]) -> Result<(), Refusal> {
         if names.iter().filter(|name| self.has(name)).count() < 2 {
             return Ok(());
@@ -70,7 +70,7 @@ impl<'q> Params<'q> {
         Layout { pretty: self.has("pretty") }
     }
 
-    /// Reads consistency, `index` and `wait`, which belong to every read. Errors have Consul's precedence.
+    /// Reads the consistency mode, `wait` and `index`, which every read accepts. They are validated in the same order as in Consul.
     pub fn read_options(&self) -> Result<ReadOptions, Refusal> {
         if self.pairs.is_empty() {
             return Ok(ReadOptions::default());
@@ -83,22 +83,22 @@ impl<'q> Params<'q> {
         self.read_options().map(|read| ReadOptions { consistency: read.consistency, ..ReadOptions::default() })
     }
 
-    /// Reads `wait` and `index` alone, for blocking requests without a consistency mode.
+    /// Reads only `wait` and `index`, for blocking requests without a consistency mode.
     pub fn waiting(&self) -> Result<(Option<Duration>, Index), Refusal> {
         Ok((self.wait()?, self.index()?))
     }
 
-    /// Returns the target datacenter; `None` for the agent's own. Datacenters are named in lower case.
+    /// Returns the target datacenter in lowercase, or `None` for the agent's own. Datacenter names are always lowercase.
     pub fn datacenter(&self) -> Option<String> {
         self.text("dc").map(|name| name.to_ascii_lowercase())
     }
 
-    /// Returns the ACL token. One in the query takes precedence over one in the header.
+    /// Returns the ACL token. A token in the query takes precedence over a token in the header.
     pub fn token<'t>(&'t self, header: Option<&'t str>) -> Option<Cow<'t, str>> {
         self.text("token").or(header.filter(|token| !token.is_empty()).map(Cow::Borrowed))
     }
 
-    /// Makes the call for `request`, to the datacenter and with the token that the parameters name.
+    /// Builds the call for `request`, with the datacenter and the token from the parameters or the header.
     pub fn call(&self, request: impl Into<Request>, header_token: Option<&str>) -> Call {
         Call {
             datacenter: self.datacenter(),
@@ -151,7 +151,7 @@ fn digits(text: &[u8]) -> Result<u64, NotANumber> {
         .ok_or(NotANumber::Range)
 }
 
-/// Parses a number. The error is the internal one with which Consul passes on the failure of Go's parser.
+/// Parses a number. Fails with status 500 and the message of Go's parser, as Consul does.
 fn parse_number(text: &[u8]) -> Result<u64, Refusal> {
     digits(text).map_err(|why| {
         let why = match why {

@@ -1,4 +1,4 @@
-//! Paths as Go's request multiplexer treats them: decoded once, and cleaned by a redirect.
+//! Path handling that matches Go's request multiplexer: a path is decoded once, and a non-canonical path is redirected.
 
 use std::borrow::Cow;
 
@@ -20,7 +20,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'=')
     .remove(b'@');
 
-/// Decodes percent-encoding once. Returns `None` if an escape is malformed. A plus stays a plus.
+/// Decodes percent-encoding once. Returns `None` if an escape is malformed. `+` is not decoded as a space.
 pub fn decode(raw: &str) -> Option<Cow<'_, [u8]>> {
     let bytes = raw.as_bytes();
     let Some(first) = bytes.iter().position(|b| *b == b'%') else {

@@ -1,11 +1,11 @@
-//! The table of routes for readers, which `docs/reference/http.md` has below its introduction.
+//! Generates the route tables that follow the introduction in `docs/reference/http.md`.
 
 use std::fmt::Write as _;
 
 use crate::form::Route;
 use crate::routes::SUBJECTS;
 
-/// Prints all routes as Markdown: a table for each subject.
+/// Returns all routes as Markdown, with one table for each subject.
 #[must_use]
 pub fn reference() -> String {
     let mut tables = String::new();
@@ -38,7 +38,7 @@ mod tests {
 
     use super::*;
 
-    /// Line of the page behind which the tables stand.
+    /// Line in the page after which the generated tables begin.
     const MARK: &str = "<!-- From http/api/src/routes.rs, by LICTOR_WRITE=1 cargo test -p lictor-api reference -->\n";
 
     #[test]

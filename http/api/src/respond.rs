@@ -1,4 +1,4 @@
-//! Converts the agent's replies to HTTP responses: one `match` over all of them.
+//! Converts the agent's replies to HTTP responses, in one exhaustive `match`.
 
 use http::StatusCode;
 use lictor_core::api::{ReadMeta, Reply, Response};
@@ -95,7 +95,7 @@ pub(crate) fn respond(reply: &Reply, shape: Shape, target: Target<'_>, options: 
             }
             response
         }
-        // Images and single services are shown by their endpoints, and the other responses are for agents only.
+        // Snapshots and single services are rendered by their own endpoints. The other responses are internal to agents.
         Response::LocalHealth(_)
         | Response::Cached(_)
         | Response::Refetched(_)

@@ -22,7 +22,7 @@ const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
 const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
 const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
 
-/// The mark of a response whose status tells the health of a service, and no failure of the agent.
+/// Header that marks a response whose status code reports the health of a service, not a failure of the agent.
 pub const HEALTH_REASON: HeaderName = HeaderName::from_static("x-consul-reason");
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
@@ -30,14 +30,14 @@ const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const BINARY: HeaderValue = HeaderValue::from_static("application/octet-stream");
 const HTML: HeaderValue = HeaderValue::from_static("text/html; charset=utf-8");
 
-/// Invalid request, which is answered without a call to the agent.
+/// Rejection of an invalid request, which needs no call to the agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
     /// The status code.
     pub status: StatusCode,
     /// The body.
     pub text: Cow<'static, str>,
-    /// Value of the `Allow` header for a wrong method.
+    /// Value of the `Allow` header, if the method is not allowed.
     allowed: Option<String>,
 }
 
@@ -52,12 +52,12 @@ impl Refusal {
         Self::new(StatusCode::BAD_REQUEST, text)
     }
 
-    /// Makes a refusal of the core's error, where the agent need not be called.
+    /// Returns the refusal for a core error that is detected without calling the agent.
     pub fn of(error: &Error) -> Self {
         Self::new(status_of(error), error.to_string())
     }
 
-    /// Makes a refusal of a method that the endpoint does not have.
+    /// Returns the refusal for a method that the endpoint does not allow.
     pub fn wrong_method(method: &Method, allowed: String) -> Self {
         let text = format!("method {method} not allowed here: use one of {allowed}");
         Self { allowed: Some(allowed), ..Self::new(StatusCode::METHOD_NOT_ALLOWED, text) }
@@ -80,19 +80,19 @@ pub struct Layout {
     pub(crate) pretty: bool,
 }
 
-/// Layout of a successful response, and the room for its body.
+/// Context for rendering a successful response: its layout, memory limit, datacenter and clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Target<'m> {
     pub(crate) layout: Layout,
     pub(crate) room: Room<'m>,
     /// Datacenter of the reply; empty if it is unknown.
     pub(crate) datacenter: &'m str,
-    /// The source of the time of day; `None` stands for the Unix epoch.
+    /// The wall clock. With `None`, the time is the Unix epoch.
     pub(crate) clock: Option<fn() -> SystemTime>,
 }
 
 impl<'m> Target<'m> {
-    /// Returns the default layout, with this room for the body.
+    /// Returns a target with the default layout and with `room` as the body's memory limit.
     #[must_use]
     pub fn within(room: Room<'m>) -> Self {
         Self { room, ..Self::default() }
@@ -113,7 +113,7 @@ impl From<Layout> for Target<'_> {
 fn status_of(error: &Error) -> StatusCode {
     match error {
         Error::BadDefinition(_) | Error::BadCheckStatus(_) | Error::NoServiceNamed => StatusCode::BAD_REQUEST,
-        // Consul has no such limit. It answers rules that are malformed with 500.
+        // Consul has no nesting limit, so there is no status to match. Other malformed rules get 500, as in Consul.
         Error::BadRules(why) if why.contains(&TooDeep.to_string()) => StatusCode::BAD_REQUEST,
         Error::ServiceNotRegistered(_)
         | Error::NoSuchSession(_)
@@ -161,11 +161,11 @@ pub fn failed<B: From<Bytes>>(error: &Error) -> http::Response<B> {
     response
 }
 
-/// Reason of a failure, for the log.
+/// Cause of a failure, stored in the response's extensions for the log.
 #[derive(Clone, Debug)]
 pub struct Reason(pub Error);
 
-/// Returns the response to a failed read, whose headers say that nothing is known.
+/// Returns the response to a failed read. Its read headers report index 0 and no known leader.
 pub(crate) fn failed_read(error: &Error) -> HttpResponse {
     let mut response = failed(error);
     set_meta(&mut response, &ReadMeta::default());
@@ -176,14 +176,14 @@ pub(crate) fn failed_read(error: &Error) -> HttpResponse {
 pub fn json<'m>(value: &impl Serialize, target: impl Into<Target<'m>>) -> HttpResponse {
     let Target { layout, room, .. } = target.into();
     let mut output = BodyWriter::new(room);
-    // The response says if there was no room.
+    // The error can be ignored: `into_response` records that the body did not fit.
     let _ = json_writer::write(value, layout.pretty, &mut output);
     let mut response = output.into_response();
     response.headers_mut().insert(CONTENT_TYPE, JSON);
     response
 }
 
-/// Returns the response to a read: JSON with the headers of a read.
+/// Returns the response to a read: JSON with the index, known-leader and last-contact headers.
 pub(crate) fn read(meta: &ReadMeta, value: &impl Serialize, target: Target<'_>) -> HttpResponse {
     let mut response = json(value, target);
     set_meta(&mut response, meta);
@@ -202,7 +202,7 @@ pub fn empty() -> HttpResponse {
     HttpResponse::new(Bytes::new())
 }
 
-/// Returns the response to a read that found nothing. It has no body: clients look at the index alone.
+/// Returns the 404 response to a read that found nothing. It has no body, because clients use only the index.
 pub(crate) fn nothing(meta: &ReadMeta) -> HttpResponse {
     let mut response = HttpResponse::new(Bytes::new());
     *response.status_mut() = StatusCode::NOT_FOUND;
@@ -210,15 +210,15 @@ pub(crate) fn nothing(meta: &ReadMeta) -> HttpResponse {
     response
 }
 
-/// Returns a stored value as it is. Its content type is either text or binary: a browser must not render a stored value
-/// as a page.
+/// Returns a stored value unchanged. The content type is either plain text or binary, because a browser must not render a stored value as a
+/// page.
 pub(crate) fn raw(meta: &ReadMeta, value: Bytes, room: Room<'_>) -> HttpResponse {
     let kind = if is_text(&value) { TEXT } else { BINARY };
     let mut response = if value.len() <= CHUNK_BYTES {
         HttpResponse::new(value)
     } else {
         let mut output = BodyWriter::new(room);
-        // The response says if there was no room.
+        // The error can be ignored: `into_response` records that the body did not fit.
         let _ = output.write_all(&value);
         output.into_response()
     };
@@ -228,13 +228,13 @@ pub(crate) fn raw(meta: &ReadMeta, value: Bytes, room: Room<'_>) -> HttpResponse
     response
 }
 
-/// Sets the headers of a read.
+/// Sets the index, known-leader and last-contact headers of a read.
 pub fn set_meta<B>(response: &mut http::Response<B>, meta: &ReadMeta) {
     response.headers_mut().insert(INDEX, HeaderValue::from(meta.index.0));
     set_contact(response, meta);
 }
 
-/// Sets the headers of a read without an index to block on.
+/// Sets the known-leader and last-contact headers, but no index to block on.
 pub(crate) fn set_contact<B>(response: &mut http::Response<B>, meta: &ReadMeta) {
     let headers = response.headers_mut();
     headers.insert(KNOWN_LEADER, HeaderValue::from_static(if meta.known_leader { "true" } else { "false" }));
@@ -242,8 +242,7 @@ pub(crate) fn set_contact<B>(response: &mut http::Response<B>, meta: &ReadMeta) 
     headers.insert(LAST_CONTACT, HeaderValue::from(contact));
 }
 
-/// Metadata of a read within its body, for the endpoints that have it there. The index is 0, because such reads never
-/// block.
+/// Read metadata, for the endpoints that return it in the body. The index is 0, because these reads never block.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct MetaJson {
@@ -260,8 +259,8 @@ impl From<&ReadMeta> for MetaJson {
     }
 }
 
-/// Returns whether the beginning looks like text, by the rule of the WHATWG's "MIME Sniffing": no control characters
-/// but those that occur in text.
+/// Returns whether the first 512 bytes look like text by the WHATWG "MIME Sniffing" rule: they contain no control characters other than
+/// those that are common in text.
 fn is_text(value: &[u8]) -> bool {
     let control = |b: &u8| matches!(b, 0x00..=0x08 | 0x0b | 0x0e..=0x1a | 0x1c..=0x1f);
     !value[..value.len().min(512)].iter().any(control)
@@ -298,7 +297,7 @@ pub(crate) fn moved(method: &Method, to: &[u8], query: &str) -> HttpResponse {
     if *method == Method::GET {
         headers.insert(CONTENT_TYPE, HTML);
     }
-    // An encoded path and a query that came in a request line hold nothing that a header may not.
+    // The conversion cannot fail: an encoded path and a query from a request line contain only bytes that are valid in a header.
     if let Ok(location) = HeaderValue::try_from(location) {
         headers.insert(LOCATION, location);
     }

@@ -1,4 +1,4 @@
-//! Table of all routes. Requests are dispatched by it, and `docs/reference/http.md` is printed from it.
+//! The route table. It drives request dispatch, and `docs/reference/http.md` is generated from it.
 
 use http::Method;
 
@@ -10,7 +10,7 @@ use crate::endpoints::{
 };
 use crate::form::{Form, Parsing, Route, Table};
 
-/// Makes a row. `path` is a template: it may end with a name in angle brackets, and what follows that.
+/// Builds a route. `path` is a template that may end with a placeholder in angle brackets and an optional suffix.
 const fn row(
     methods: &'static str,
     path: &'static str,
@@ -28,8 +28,8 @@ const fn row(
     Route { methods, path, name, parse, params, needs, page, summary }
 }
 
-/// All routes by subject, the most frequent first. Rows of one path stand together. A request by another method goes to the first of
-/// them, whose parser refuses it or, as Consul does for many, takes it.
+/// All routes by subject, the most frequently used first. Rows with the same path must be adjacent. A request whose method matches none of
+/// them goes to the first row, whose parser either rejects the method or accepts it, as Consul does for many routes.
 #[rustfmt::skip]
 pub(crate) static SUBJECTS: Table = &[
     ("Keys", &[
@@ -331,11 +331,11 @@ pub(crate) static SUBJECTS: Table = &[
     ]),
 ];
 
-/// Where a path leads.
+/// Result of a route lookup.
 pub(crate) enum Found<'p> {
-    /// To a route, with the name at the path's end.
+    /// The matching route, and the name at the end of the path.
     Route(&'static Route, &'p [u8]),
-    /// To a path below `/v1/` that ends with a slash, before a name.
+    /// A redirect to this path below `/v1/`. The request lacked the trailing slash that precedes the name.
     Moved(&'static str),
     Nothing,
 }
@@ -414,7 +414,7 @@ pub(crate) mod tests {
         }
     }
 
-    /// Finds a path, as text: `route|name`, or the path to which it redirects.
+    /// Looks up a path. Returns `route|name`, the redirect target, or an empty string if nothing matches.
     fn found(method: &str, path: &str) -> String {
         match find(&method.parse().unwrap(), path.as_bytes()) {
             Found::Route(route, name) => format!("{}{}|{}", route.path, route.name, String::from_utf8_lossy(name)),

@@ -1,7 +1,7 @@
 //! Fields of Consul's objects that Lictor does not store.
 //!
-//! A request that sets one of them is refused, because dropping the field would change what the object means. Clients send
-//! many of them with a zero value, which is ignored, like fields that Consul does not know either.
+//! A request that sets one of these fields is rejected, because dropping the field would change the object's meaning. Clients send many of
+//! them with a zero value. Zero values are ignored, as are fields that Consul does not know either.
 
 use lictor_core::registrations::validation::{is_mesh_kind, is_set};
 use serde_json::Value;
@@ -24,7 +24,7 @@ const OF_DEFINITION: [&str; 9] = [
     "UDP",
 ];
 
-/// Refuses an object that names another namespace, partition or cluster.
+/// Rejects an object that names another namespace, partition or peer cluster.
 pub(crate) fn refuse_scope(fields: &Fields<'_>) {
     let is_other = |value: &Value| is_set(value) && *value != "default";
     for name in ["Namespace", "Partition", "PeerName"] {
@@ -34,7 +34,7 @@ pub(crate) fn refuse_scope(fields: &Fields<'_>) {
     }
 }
 
-/// Refuses a service for the catalog that has a field which is not stored.
+/// Rejects a catalog service that sets an unsupported field.
 pub(crate) fn refuse_service(fields: &Fields<'_>) {
     refuse_scope(fields);
     if fields.value("Kind").is_some_and(is_mesh_kind) {
@@ -43,7 +43,7 @@ pub(crate) fn refuse_service(fields: &Fields<'_>) {
     refuse_any(fields, &OF_SERVICE);
 }
 
-/// Refuses the definition of a check for the catalog that has a field which is not stored.
+/// Rejects the definition of a catalog check that sets an unsupported field.
 pub(crate) fn refuse_definition(fields: &Fields<'_>) {
     refuse_any(fields, &OF_DEFINITION);
 }

@@ -1,4 +1,4 @@
-//! The front end over real sockets, with a mock backend.
+//! Tests of the HTTP front end over real sockets, with a mock backend.
 
 mod acl;
 mod agent;
@@ -24,7 +24,7 @@ use lictor_core::api::kv::{self, PutMode};
 use lictor_core::api::{Call, Error, Read, ReadMeta, Reply, Request, Response};
 use lictor_core::id::Index;
 
-/// Answers every read with the same entry.
+/// Mock backend that returns the same entry for every call.
 async fn one_entry(_: Call) -> Reply {
     let entry = kv::Entry {
         key: Bytes::from_static(b"zip"),
@@ -39,7 +39,7 @@ async fn one_entry(_: Call) -> Reply {
     Ok(Response::KvEntries(Read { meta, value: vec![Arc::new(entry)] }))
 }
 
-/// Records all calls and answers them with success.
+/// Creates a mock backend that records all calls and returns success.
 fn recorder() -> (Arc<Mutex<Vec<Call>>>, impl Fn(Call) -> Ready<Reply> + Send + Sync) {
     let calls = Arc::new(Mutex::new(Vec::new()));
     let record = calls.clone();
@@ -171,7 +171,7 @@ async fn continue_is_sent_only_for_acceptable_bodies() {
 
 type Waiter = Pin<Box<dyn Future<Output = Reply> + Send>>;
 
-/// Counts the waiting calls and never answers them.
+/// Creates a mock backend that never replies, and a counter of its pending calls.
 fn blocker() -> (Arc<AtomicUsize>, impl Fn(Call) -> Waiter + Send + Sync) {
     struct Waiting(Arc<AtomicUsize>);
     impl Drop for Waiting {
@@ -263,7 +263,7 @@ async fn connections_beyond_the_limit_of_an_address_are_refused_with_a_reason() 
     for client in &mut open {
         assert_eq!(client.get("/").await.status, 200);
     }
-    // More than are told at the same time.
+    // Use more connections than the server can send rejections to concurrently.
     for _ in 0..40 {
         let refused = server.client().get("/v1/kv/zip").await;
         assert_eq!((refused.status, refused.header("connection")), (429, Some("close")));

@@ -13,7 +13,7 @@ use crate::client::Server;
 /// Calls received by an agent, with their tokens.
 type Calls = Arc<Mutex<Vec<(api::Request, Option<String>)>>>;
 
-/// Makes an agent that allows everything to the token `good` and records all calls.
+/// Creates a mock agent that grants every permission to the token `good` and records all calls.
 fn agent() -> (Calls, impl Fn(Call) -> Ready<Reply> + Send + Sync) {
     let calls = Calls::default();
     let recorded = calls.clone();

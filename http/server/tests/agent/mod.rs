@@ -28,7 +28,7 @@ async fn call_of(method: &str, target: &str, body: &str) -> Call {
 }
 
 async fn asks(method: &str, target: &str, request: Request) {
-    // A call without any token would be the agent's owner's.
+    // The token is empty rather than `None`, because a call without a token would count as coming from the agent's owner.
     let expected = Call { token: Some(String::new()), ..Call::new(request) };
     assert_eq!(call_of(method, target, "").await, expected, "{target}");
 }
@@ -250,7 +250,7 @@ async fn a_reload_goes_to_the_process() {
     assert_eq!(bare.client().get("/v1/agent/monitor").await.status, 501);
 }
 
-/// Counter of its own drops.
+/// Guard that decrements the number of open log streams when it is dropped.
 struct Listening(Arc<AtomicUsize>);
 
 impl Drop for Listening {

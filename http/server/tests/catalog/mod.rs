@@ -15,7 +15,7 @@ use lictor_http::Options;
 use crate::client::{Answer, Server};
 use crate::recorder;
 
-/// Returns the response to a request that the backend answers with `reply`, and the call.
+/// Sends a request to a backend that returns `reply`. Returns the HTTP response, and the call that the backend received, if any.
 async fn respond(reply: Reply, method: &str, target: &str, body: &str) -> (Answer, Option<Call>) {
     let received = Arc::new(Mutex::new(None));
     let recorded = received.clone();

@@ -1,4 +1,4 @@
-//! HTTP client that sends exact bytes, and a server for it.
+//! Test HTTP client that sends exact bytes, and the server that it connects to.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -107,7 +107,7 @@ impl Client {
         self.request("GET", target, b"").await
     }
 
-    /// Reads status and head of the next response; `None` if the connection was closed.
+    /// Reads the status and head of the next response; `None` if the connection was closed.
     pub(crate) async fn read_head(&mut self) -> Option<(u16, String)> {
         loop {
             if let Some(end) = self.unread.windows(4).position(|w| w == b"\r\n\r\n") {
@@ -161,7 +161,7 @@ impl Client {
         Some(self.unread.drain(..length + 2).take(length).collect())
     }
 
-    /// Reads whatever has arrived; `None` if the connection was closed.
+    /// Discards the data that has arrived and returns its length; `None` if the connection was closed.
     pub(crate) async fn read_some(&mut self) -> Option<usize> {
         self.fill().await?;
         Some(std::mem::take(&mut self.unread).len())
@@ -172,7 +172,7 @@ impl Client {
         timeout(span, self.fill()).await.is_err()
     }
 
-    /// Says that nothing more will be written.
+    /// Shuts down the write half of the connection.
     pub(crate) async fn close_half(&mut self) {
         self.stream.shutdown().await.expect("the connection is open");
     }

@@ -80,7 +80,7 @@ async fn requests_have_their_paths_and_parameters() {
         ("GET", "/v1/query/a/b/explain", Request::Explain { name: name(), agent: String::new(), read: options(0) }),
     ];
     for (method, target, _) in &cases {
-        // The recorder's answer fits none of the reads' forms, and that is shown all the same.
+        // The recorder's reply has the wrong type for the reads, but the server still renders it.
         client.request(method, target, BODY.as_bytes()).await;
     }
     let expected = cases.map(|(_, _, request)| Call::new(request));

@@ -19,7 +19,7 @@ use crate::client::{self, Server};
 /// Restore steps received by a cluster.
 type Steps = Arc<Mutex<Vec<(Uuid, Step)>>>;
 
-/// Makes a cluster with this state that records restore steps and refuses the one with the number `refuse`.
+/// Creates a mock cluster whose state is `image`. It records restore steps and fails step number `refuse`, counted from 1 (0 for none).
 fn cluster(image: Image, refuse: usize) -> (Steps, impl Fn(Call) -> Ready<Reply> + Send + Sync) {
     let steps = Steps::default();
     let noted = steps.clone();
@@ -42,7 +42,7 @@ fn cluster(image: Image, refuse: usize) -> (Steps, impl Fn(Call) -> Ready<Reply>
     (steps, call)
 }
 
-/// Makes an image that begins like a server's, followed by `more`.
+/// Creates an image that begins with the first chunk of a real server's snapshot, followed by `more`.
 fn image(more: Vec<Bytes>) -> Image {
     let position = Position { index: Index(0), term: Term(0) };
     let meta = SnapshotMeta { position, configuration: Configuration::default(), configuration_index: Index(0) };
@@ -154,16 +154,16 @@ async fn an_archive_may_not_be_too_large() {
     assert!(steps.lock().unwrap().is_empty());
 }
 
-/// Counters of an image's pieces.
+/// Counters for an image's chunks.
 #[derive(Default)]
 struct Counts {
-    /// Pieces that were produced.
+    /// Number of chunks produced.
     made: AtomicUsize,
-    /// Iterators over the pieces that were dropped.
+    /// Number of chunk iterators dropped.
     ended: AtomicUsize,
 }
 
-/// Iterator guard that counts its drop.
+/// Guard that increments `ended` when its iterator is dropped.
 struct Taken(Arc<Counts>);
 
 impl Drop for Taken {
@@ -172,7 +172,7 @@ impl Drop for Taken {
     }
 }
 
-/// Makes a state of 64 MiB with its counters.
+/// Creates a 64 MiB image and its counters.
 fn counted() -> (Arc<Counts>, Image) {
     let counts = Arc::new(Counts::default());
     let (counting, piece) = (counts.clone(), noise());
@@ -194,7 +194,7 @@ async fn slow_client_gets_its_snapshot_and_stalled_one_does_not() {
     let mut slow = server.client();
     slow.write(b"GET /v1/snapshot HTTP/1.1\r\nHost: x\r\n\r\n").await;
     assert_eq!(slow.read_head().await.unwrap().0, 200);
-    // They are taken once for their length and once to be sent; how many can be under way the system's buffers say.
+    // The chunks are iterated twice: to compute the length, and to send them. Socket buffers determine how many can be in flight.
     client::until(|| counts.ended.load(Ordering::SeqCst) == 2).await;
     let under_way = counts.made.load(Ordering::SeqCst) - 64;
     assert!(under_way < 48, "{under_way} pieces were made ahead of who takes them");

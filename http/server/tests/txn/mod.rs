@@ -27,7 +27,7 @@ fn result(value: &'static [u8]) -> OpResult {
     OpResult::Kv { entry: Arc::new(entry), with_value: !value.is_empty() }
 }
 
-/// Returns status, content type, known-leader header and body for an outcome.
+/// Returns the status, content type, known-leader header and body of the response for an outcome.
 async fn respond(outcome: Outcome) -> (u16, String, Option<String>, String) {
     let server = Server::start(move |_| ready(Ok(Response::Txn(outcome.clone()))));
     let answer = server.client().request("PUT", "/v1/txn", b"[]").await;
