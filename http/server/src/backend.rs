@@ -5,11 +5,11 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use lictor_core::api::{Call, Reply};
 
-/// Function that answers calls. It is boxed so that everything behind it, warp and hyper included, is compiled once and
-/// not anew for each function.
+/// The function that handles calls. It is boxed so that the server, including warp and hyper, is compiled once instead of once for each
+/// function type.
 pub(crate) type Backend = Arc<dyn Fn(Call) -> BoxFuture<'static, Reply> + Send + Sync>;
 
-/// Boxes the function that answers calls.
+/// Boxes the function that handles calls.
 pub(crate) fn backend<F, Fut>(call: F) -> Backend
 where
     F: Fn(Call) -> Fut + Send + Sync + 'static,

@@ -1,4 +1,4 @@
-//! The client at the other end of a connection: where it is, and whether it reads what it asked for.
+//! Per-connection state: the client's address, its requests in progress, and the timeouts for stalled and half-closed connections.
 
 use std::fmt;
 use std::io;
@@ -15,26 +15,26 @@ use tokio::time::{Sleep, sleep};
 
 use crate::request_line::RequestLines;
 
-/// A client, as far as its connection tells.
+/// The state of one client connection.
 #[derive(Debug)]
 pub(crate) struct Client {
-    /// Address, or path of the unix socket, for the log.
+    /// The client's address or the path of the Unix socket, for the log.
     name: String,
-    /// Address of another machine, or of this one.
+    /// The client's IP address; `None` for Unix sockets and in-process connections.
     pub(crate) ip: Option<IpAddr>,
     /// Whether the client is on this machine.
     pub(crate) is_local: bool,
-    /// Whether it is sent an answer that takes much memory until it is read.
+    /// Whether a large response was sent on this connection. Such a response holds memory until the client reads it.
     is_sent_much: AtomicBool,
-    /// Whether it has closed its half of the connection.
+    /// Whether the client has closed its half of the connection.
     has_closed: AtomicBool,
-    /// Number of requests that are not yet answered in full.
+    /// The number of requests whose response is not yet complete.
     open: Arc<AtomicUsize>,
-    /// Number of requests that have come.
+    /// The number of requests received.
     requests: AtomicUsize,
 }
 
-/// A request that is being answered.
+/// A guard that counts a request as in progress until it is dropped.
 pub(crate) struct Served(Arc<AtomicUsize>);
 
 impl Drop for Served {
@@ -44,13 +44,13 @@ impl Drop for Served {
 }
 
 impl Served {
-    /// Returns a body at whose end the request is answered in full.
+    /// Wraps a response body, so that the request counts as in progress until the body is dropped.
     pub(crate) fn until_the_end_of<B>(self, body: B) -> ServedBody<B> {
         ServedBody { body, _served: self }
     }
 }
 
-/// Body of an answer.
+/// A response body that keeps its request counted as in progress.
 pub(crate) struct ServedBody<B> {
     body: B,
     _served: Served,
@@ -77,7 +77,7 @@ impl<B: Body + Unpin> Body for ServedBody<B> {
 }
 
 impl Client {
-    /// Returns whether the client has closed its half of the connection. It may still wait for its answer.
+    /// Returns whether the client has closed its half of the connection. The client may still be waiting for its response.
     pub(crate) fn has_closed(&self) -> bool {
         self.has_closed.load(Ordering::Relaxed)
     }
@@ -94,19 +94,19 @@ impl Client {
         Self::new(from.to_string(), Some(ip), is_local)
     }
 
-    /// Returns the client of a unix socket.
+    /// Returns the client of a Unix socket or of an in-process connection.
     pub(crate) fn of_unix(path: String) -> Self {
         Self::new(path, None, true)
     }
 
-    /// Notes that a request is being answered, until the result is dropped.
+    /// Counts a request as in progress until the returned guard is dropped.
     pub(crate) fn served(&self) -> Served {
         self.open.fetch_add(1, Ordering::Relaxed);
         self.requests.fetch_add(1, Ordering::Relaxed);
         Served(Arc::clone(&self.open))
     }
 
-    /// Notes that a large answer is on its way: from now on the client must read.
+    /// Records that a large response is being sent. This enables the write timeout for the rest of the connection.
     pub(crate) fn note_large_answer(&self) {
         self.is_sent_much.store(true, Ordering::Relaxed);
     }
@@ -118,24 +118,24 @@ impl fmt::Display for Client {
     }
 }
 
-/// Time for the answer to a client that has closed its half of the connection. It may be one that waits, as Go's server
-/// lets it, or one that has gone: only the latter's blocked queries take longer, and they end then.
+/// The time allowed for a response after the client has closed its half of the connection. The client may still be waiting, which Go's
+/// server allows, or it may have disconnected. The blocking queries of a disconnected client are cancelled after this time.
 const HALF_CLOSED: Duration = Duration::from_secs(2);
 
-/// Most bytes of a body that are read at once. The HTTP library keeps a buffer of twice that for each connection, and of hundreds of
-/// kilobytes without a limit.
+/// The maximum number of body bytes per read. hyper keeps a buffer of twice this size for each connection. Without the limit, that buffer
+/// grows to hundreds of kilobytes.
 const READ_BYTES: usize = 16 << 10;
 
-/// A stream that fails once a client has left a large answer unread for too long, and that does not end at once while a
-/// request is answered. URLs are escaped on the way.
+/// A wrapper around a client's stream. It fails a write if the client leaves a large response unread for too long, delays EOF while a
+/// request is in progress, and percent-encodes the URLs in request lines.
 pub(crate) struct Attended<S> {
     stream: S,
     client: Arc<Client>,
-    /// Longest time without reading.
+    /// The write timeout for large responses.
     stall: Duration,
-    /// Ends the connection if nothing could be written until then.
+    /// The timer that fails the connection if a write stays blocked.
     deadline: Option<Pin<Box<Sleep>>>,
-    /// Tells that the client has gone, if it has closed its half of the connection.
+    /// The timer that delays EOF after the client has closed its half of the connection.
     end: Option<Pin<Box<Sleep>>>,
     lines: RequestLines,
 }
@@ -145,7 +145,7 @@ impl<S> Attended<S> {
         Self { stream, client, stall, deadline: None, end: None, lines: RequestLines::default() }
     }
 
-    /// Passes on the result of a write, unless the client has not read for too long.
+    /// Returns the result of a write, or a timeout error if a large response has been blocked for too long.
     fn attend<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if written.is_ready() || !self.client.is_sent_much.load(Ordering::Relaxed) {
             self.deadline = None;

@@ -1,12 +1,12 @@
-//! Long answers: made once for all who ask for the same, and only while there is memory to keep them until they are read.
+//! Request coalescing: a long response is serialized once for all equal requests, and only if there is memory to buffer it.
 //!
-//! Most answers are short, and are converted where they arrive. The others are bound to these rules, so that a thousand clients
-//! that want a long list take no more memory than a few, and no time from those who want something small:
+//! Most responses are short and are serialized on the request's own task. Long responses follow the rules below, so that a thousand clients
+//! that request a long list use no more memory than a few, and do not delay small requests:
 //!
-//! - Equal questions have their turn one after the other. Whoever came before the agent was asked last has that answer. If the
-//!   agent gives the same rows again, their JSON is there already.
-//! - Who waits, for a turn or for memory, holds no answer meanwhile: the agent is asked again when there is room.
-//! - Long JSON is written on threads for that, of which at least one processor is kept free.
+//! - Equal requests are handled one at a time. A request that arrived before the latest call to the agent gets that call's response. If the
+//!   agent returns the same rows again, their JSON is reused.
+//! - A read that waits for its turn or for memory does not hold a reply. The agent is called again when the read can proceed.
+//! - Long JSON is serialized on blocking threads, which leave one processor free if there are several.
 
 use std::hash::{BuildHasher as _, Hash as _, Hasher as _, RandomState};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,20 +31,20 @@ use crate::client::Client;
 use crate::memory::{Memory, WAIT, busy};
 use crate::response::{self, HttpResponse};
 
-/// How long an answer is kept for others after its last use.
+/// How long a response stays cached after its last use.
 const KEPT: Duration = Duration::from_secs(1);
 
-/// Most lists that are known at the same time. Answers to further ones are made for each client.
+/// The maximum number of cached lists. Requests for further lists are not coalesced.
 const MAX_KNOWN: usize = 64;
 
-/// Most long replies of the agent that are held at the same time. Each takes about as much memory as its JSON, unless it
-/// consists of the store's own rows.
+/// The maximum number of long replies from the agent that are held at the same time. Each takes about as much memory as its JSON, unless it
+/// shares its rows with the store.
 const MAX_HELD: usize = 4;
 
-/// Attempts to write an answer that grows while memory for it is awaited.
+/// The maximum number of attempts to serialize a response, which may grow while the request waits for memory.
 const ATTEMPTS: usize = 4;
 
-/// Returns whether repeating a call has no effect except a newer answer.
+/// Returns whether a call can be repeated without side effects.
 fn is_repeatable(call: &Call) -> bool {
     match call.request.unwrapped() {
         Request::Agent(request) => request.is_read(),
@@ -66,7 +66,7 @@ fn stop_blocking(call: &mut Call) {
     }
 }
 
-/// Answers questions by way of the agent.
+/// Sends requests to the agent, and coalesces those with long responses.
 pub(crate) struct Lists {
     call: Backend,
     memory: Memory,
@@ -74,24 +74,24 @@ pub(crate) struct Lists {
     held: Arc<Semaphore>,
 }
 
-/// Lists for which somebody has asked a short time ago.
+/// The cache of recently requested lists.
 #[derive(Default)]
 struct Known {
     lists: Mutex<Vec<Arc<List>>>,
-    /// Whether there are any, which is seldom the case.
+    /// Whether `lists` is non-empty. It is usually empty, and this flag saves taking the lock.
     are_there: AtomicBool,
 }
 
 struct List {
     question: Question,
     used: Mutex<Instant>,
-    /// The answer. Whoever makes one has the lock.
+    /// The cached response. The task that builds a response holds this lock.
     latest: tokio::sync::Mutex<Option<Answer>>,
 }
 
-/// Long answer.
+/// A serialized long response.
 struct Answer {
-    /// A time before which the agent did not answer. Its answer holds for all who had asked by then.
+    /// A time no later than the call to the agent. The response is valid for every request that arrived earlier.
     asked: Instant,
     source: Source,
     status: StatusCode,
@@ -99,11 +99,11 @@ struct Answer {
     chunks: Vec<Bytes>,
 }
 
-/// What an answer was made of, as far as keeping that takes no memory.
+/// Identifies the data from which a response was serialized, where that takes no significant memory.
 enum Source {
-    /// The agent's reply without its metadata, which consists of the store's own rows.
+    /// The agent's reply without its metadata. The reply shares its rows with the store.
     Rows(Response),
-    /// A hash of keys and their modify indexes, and the index of their list, which a restored snapshot moves as well.
+    /// A hash of the keys and their modify indexes, and the index of the list, which also changes when a snapshot is restored.
     Entries(u64, Index),
     Unknown,
 }
@@ -135,22 +135,22 @@ impl Source {
     }
 }
 
-/// Result of an attempt to make an answer.
+/// The result of an attempt to build a response.
 enum Made {
-    /// The answer that was there holds, with other metadata.
+    /// The cached response is still valid, but needs this metadata.
     Same(Answer, ReadMeta),
     Long(Answer),
     Short(HttpResponse),
-    /// There is no memory for so many bytes. The reply is kept if the agent cannot be asked again.
+    /// There is no memory for this many bytes. The reply is kept if the call cannot be repeated.
     NoRoom(usize, Option<Reply>),
 }
 
 impl Answer {
-    /// Returns a response that sends the answer to one more client.
+    /// Returns an HTTP response for one client, which shares the cached chunks.
     fn send(&self, client: &Client) -> HttpResponse {
         client.note_large_answer();
         let length: usize = self.chunks.iter().map(Bytes::len).sum();
-        // Each chunk is let go once it is sent.
+        // The stream drops its reference to each chunk once the chunk is sent.
         let chunks = self.chunks.clone().into_iter().map(Ok::<Bytes, std::io::Error>);
         let mut response = warp::reply::stream(stream::iter(chunks)).into_response();
         *response.status_mut() = self.status;
@@ -194,7 +194,8 @@ impl Lists {
         Self { call, memory, known: Arc::default(), held: Arc::new(Semaphore::new(MAX_HELD)) }
     }
 
-    /// Asks the agent, and converts its reply. The future for a long response is boxed, so that other requests do not copy it.
+    /// Calls the agent and converts its reply to a response. The future for a long response is boxed, so that the futures of other requests
+    /// stay small.
     pub(crate) async fn answer(&self, mut question: Question, client: &Client) -> HttpResponse {
         let arrived = Instant::now();
         let call = if is_repeatable(&question.call) {
@@ -209,7 +210,7 @@ impl Lists {
         } else if matches!(question.call.request, Request::Cached(_)) {
             question.call.clone()
         } else {
-            // A write may be large, and the response does not depend on it.
+            // A write may be large and its response does not depend on the payload, so the call is moved instead of cloned.
             let call = std::mem::replace(&mut question.call, Call::new(status::Request::Leader));
             question.call.datacenter.clone_from(&call.datacenter);
             call
@@ -228,14 +229,14 @@ impl Lists {
         response
     }
 
-    /// Returns the list that other clients have just asked for, if it answers this question without a call of its own.
+    /// Returns the cached list and the headers for a request, if the request can be coalesced without its own call to the agent.
     fn find_shared(&self, question: &mut Question) -> Option<(Arc<List>, ReadHeaders)> {
         let headers = question.fixed_headers().filter(|_| !blocks(&question.call))?;
         stop_blocking(&mut question.call);
         Some((self.known.find(question)?, headers))
     }
 
-    /// Returns the list that a question is about. It is known from now on, until nobody has asked for it for a while.
+    /// Returns the list for a request, and caches it unless the cache is full. The list is evicted after `KEPT` without use.
     fn list_of(&self, question: Question) -> Arc<List> {
         if let Some(list) = self.known.find(&question) {
             return list;
@@ -261,7 +262,7 @@ impl Lists {
         list
     }
 
-    /// Answers a client that has asked for a long list at the time `arrived`, and whose `reply` is there already or not.
+    /// Returns the long response to a request that was received at `arrived`. `reply` is the agent's reply, if there already is one.
     async fn answer_long(
         &self,
         list: Arc<List>,
@@ -331,7 +332,7 @@ impl Lists {
         busy()
     }
 
-    /// Lets go of the answers that are kept for others who may come.
+    /// Frees memory by dropping the cached responses that are not locked.
     fn forget_unused(&self) {
         for list in &*self.known.lock() {
             if let Ok(mut latest) = list.latest.try_lock() {
@@ -341,7 +342,7 @@ impl Lists {
     }
 }
 
-/// Converts a reply where it has arrived, unless that takes long.
+/// Converts a reply on the current task. Returns `None` if the response is long.
 fn respond_at_once(question: &Question, reply: &Reply) -> Option<HttpResponse> {
     if reply.as_ref().is_ok_and(Response::is_long) {
         return None;
@@ -350,12 +351,12 @@ fn respond_at_once(question: &Question, reply: &Reply) -> Option<HttpResponse> {
     response.extensions().get::<LongBody>().is_none().then(|| response::of(response))
 }
 
-/// Attempt to make an answer.
+/// One attempt to build a long response.
 struct Attempt {
     list: Arc<List>,
     asked: Instant,
     reply: Reply,
-    /// The answer that was made before.
+    /// The previously cached response.
     before: Option<Answer>,
     held: OwnedSemaphorePermit,
 }
@@ -406,7 +407,7 @@ mod tests {
     use super::*;
     use crate::backend::backend;
 
-    /// Agent with a long list of nodes, which counts how often it is asked. It answers as long as there are permits.
+    /// A fake agent that returns a long list of nodes and counts its calls. It replies only while `may_answer` has a permit.
     struct Agent {
         lists: Lists,
         memory: Memory,
@@ -457,7 +458,7 @@ mod tests {
         agent.may_answer.forget_permits(1);
         let clients: Vec<Client> = (0..50).map(|_| client()).collect();
         let mut asking = Box::pin(join_all(clients.iter().map(|client| agent.lists.answer(question(0), client))));
-        // All have asked before the agent answers the first.
+        // All requests arrive before the agent replies to the first.
         std::future::poll_fn(|cx| {
             assert!(asking.as_mut().poll(cx).is_pending());
             std::task::Poll::Ready(())

@@ -1,5 +1,4 @@
-//! Room for connections: who gets a place, and what becomes of those who get none. They are told so with status 429, and counted in
-//! the log.
+//! Connection limits, in total and per client address. Connections over a limit are rejected with status 429 and counted in the log.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -18,43 +17,44 @@ use crate::client::Client;
 use crate::listener::{Accepted, BoxedStream, Handshake};
 use crate::options::Options;
 
-/// How long new connections wait for a place before they are refused. Clients that come and go need no longer.
+/// How long new connections wait for a slot before they are rejected. Short-lived connections free a slot within this time.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Most refused clients whose request is awaited, so that they see the reason. Others get it at once, and may miss it.
+/// The maximum number of rejected connections on which the server waits for the request, so that the client sees the response. Further
+/// plain TCP clients get the response immediately and may miss it. Other connections are just closed.
 const REFUSED_AT_ONCE: usize = 16;
 
-/// Time for a refused client to say what it wants, and to read the reason.
+/// The time that a rejected client has to send its request and read the response.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Room for the connections of all listeners. Clones share it.
+/// The connection slots of all listeners. Clones share the slots.
 #[derive(Clone)]
 pub(crate) struct Room {
     limit: usize,
     places: Arc<Semaphore>,
-    /// The number of places that are kept free, because a reload has lowered the limit.
+    /// The number of slots that are kept free because a reload has lowered the limit.
     withheld: Arc<AtomicUsize>,
     addresses: Addresses,
     per_address: AddressLimit,
-    /// Whether all places have been taken for so long that nobody waits for one any more.
+    /// Whether a wait for a slot has timed out. While this is set, new connections do not wait.
     is_full: Arc<AtomicBool>,
     refused: Arc<Semaphore>,
-    /// Number of clients that got no place.
+    /// The number of rejected connections.
     turned_away: Arc<AtomicU64>,
 }
 
-/// Counts of a server's connections, which follow them.
+/// A handle to the live connection counts of a server.
 #[derive(Clone)]
 pub struct Connections(pub(crate) Room);
 
 impl Connections {
-    /// Returns how many are open.
+    /// Returns the number of open connections.
     #[must_use]
     pub fn open(&self) -> usize {
         self.0.limit - self.0.places.available_permits()
     }
 
-    /// Returns how many may be open.
+    /// Returns the connection limit with which the server started.
     #[must_use]
     pub const fn limit(&self) -> usize {
         self.0.limit
@@ -67,7 +67,7 @@ impl Connections {
         self.0.per_address.set(per_client);
     }
 
-    /// Returns how many were refused since the start.
+    /// Returns the number of connections rejected since the server started.
     #[must_use]
     pub fn refused(&self) -> u64 {
         self.0.turned_away.load(Ordering::Relaxed)
@@ -80,18 +80,18 @@ impl fmt::Debug for Connections {
     }
 }
 
-/// Place of an open connection. Dropping it makes room for another one.
+/// The slot of an open connection. Dropping it frees the slot.
 pub(crate) struct Place {
     _place: OwnedSemaphorePermit,
     _of_address: Option<admission::Place>,
 }
 
-/// Reason why a client gets no place.
+/// The reason why a connection is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Full {
-    /// So many connections are open.
+    /// The total limit, which has this value, is reached.
     All(usize),
-    /// So many are open from the client's address.
+    /// The limit for the client's address, which has this value, is reached.
     Address(usize),
 }
 
@@ -107,10 +107,10 @@ impl fmt::Display for Full {
 }
 
 impl Full {
-    /// Returns the response in full, as there is no request that it answers.
+    /// Returns the raw HTTP response. A rejected connection is never passed to hyper.
     fn response(self) -> String {
         let text = match self {
-            // In Consul's words.
+            // This is Consul's text.
             Self::Address(_) => "Your IP is issuing too many concurrent connections, please rate limit your calls\n",
             Self::All(_) => "Too many connections are open: try again later\n",
         };
@@ -137,8 +137,8 @@ impl Room {
         }
     }
 
-    /// Waits for a place for the next connection, which [`enter`](Self::enter) takes. Once all have been taken for a while, it
-    /// returns at once, so that the next client is refused instead of left waiting.
+    /// Waits for a free slot, which [`enter`](Self::enter) then takes. After one wait has timed out, this returns immediately until a slot
+    /// is taken again, so that further clients are rejected instead of left waiting.
     pub(crate) async fn wait(&self) {
         if self.places.available_permits() > 0 || self.is_full.load(Ordering::Relaxed) {
             return;
@@ -147,7 +147,7 @@ impl Room {
         self.is_full.store(is_full, Ordering::Relaxed);
     }
 
-    /// Takes a place for a connection. Unix sockets have no address.
+    /// Takes a slot for a connection. `address` is `None` for Unix sockets.
     pub(crate) fn enter(&self, address: Option<IpAddr>) -> Result<Place, Full> {
         let place = Arc::clone(&self.places).try_acquire_owned().map_err(|_| Full::All(self.limit))?;
         let withheld = self.withheld.load(Ordering::Relaxed);
@@ -163,8 +163,8 @@ impl Room {
         Ok(Place { _place: place, _of_address: of_address })
     }
 
-    /// Returns a task that tells a client why it gets no place, and closes the connection; `None` if too many are being told, in
-    /// which case that has been done as far as it takes no time.
+    /// Returns a task that sends the 429 response and closes the connection. If too many such tasks are running, closes the connection and
+    /// returns `None`; on plain TCP it first attempts a non-blocking write of the response.
     pub(crate) fn refuse(
         &self,
         stream: Accepted,
@@ -175,7 +175,7 @@ impl Room {
         let response = why.response();
         let Ok(permit) = Arc::clone(&self.refused).try_acquire_owned() else {
             if let (Either::Left(stream), None) = (&stream, &handshake) {
-                // What is left unread would reset the connection. A new socket has room for the response.
+                // Closing with unread data would reset the connection. The response fits into the send buffer of a new socket.
                 let _ = rustix::io::read(stream, &mut [0; 4096]);
                 let _ = rustix::io::write(stream, response.as_bytes());
             }
@@ -189,7 +189,7 @@ impl Room {
     }
 }
 
-/// Answers the first request of a client, and reads what else it sends until it closes the connection.
+/// Responds to a client's first request, then discards its input until the client closes the connection.
 async fn tell(stream: Accepted, handshake: Option<Handshake>, response: &str) -> std::io::Result<()> {
     let mut stream: BoxedStream = match stream {
         Either::Left(stream) => Box::new(stream),
@@ -208,19 +208,19 @@ async fn tell(stream: Accepted, handshake: Option<Handshake>, response: &str) ->
     Ok(())
 }
 
-/// Lines of the log about the refused connections of one listener.
+/// The rate-limited log of one listener's rejected connections.
 #[derive(Default)]
 pub(crate) struct Refusals(Repeated<Instant>);
 
 impl Refusals {
-    /// Logs that a client was refused, or counts it if there was such a line a short time ago.
+    /// Logs a rejected connection, or only counts it if another one was logged recently.
     pub(crate) fn note(&mut self, client: &Client, why: Full) {
         if self.0.note(Instant::now()) {
             warn!("http: refused a connection from {client} with status 429: {why}");
         }
     }
 
-    /// Logs how many were counted, each time when that is due. Never returns; it may be dropped at any time.
+    /// Periodically logs the number of rejections that were only counted. Never returns, and is cancel safe.
     pub(crate) async fn report(&mut self) -> ! {
         loop {
             match self.0.due() {

@@ -14,12 +14,11 @@ use lictor_core::exec::coordinator::{Answer, Coordinator, CoordinatorEvent, Outc
 use lictor_core::time::Instant;
 use tokio::time::Instant as Clock;
 
-/// Timeout for reporting the last events of an interrupted job: its client may not read any more.
+/// The timeout for reporting the last events of an interrupted job, whose client may have stopped reading.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs a job to its end. `ask` answers each request; its future is dropped once the answer is no longer needed.
-/// `report` receives the events, one after another; the job goes on however long that takes. When `interrupted`
-/// completes, the job is cancelled and cleaned up.
+/// Runs a job to completion. `ask` handles each request; its future is dropped once the response is not needed. `report` receives the
+/// events one at a time; a slow `report` does not block the coordinator. When `interrupted` completes, the job is cancelled and cleaned up.
 pub async fn drive<F, Answering, G, Reporting>(
     mut coordinator: Coordinator,
     ask: F,
@@ -97,7 +96,7 @@ where
                 coordinator.told(now());
             }
             Some(answered) = requests.next(), if !requests.is_empty() => {
-                // Cancelled requests have no answer.
+                // Cancelled requests have no response.
                 if let Ok((id, answer)) = answered {
                     handles.retain(|(other, _)| *other != id);
                     coordinator.handle_answer(now(), id, answer);
@@ -125,7 +124,7 @@ mod tests {
 
     const SESSION: SessionId = SessionId(uuid::Uuid::from_u128(3));
 
-    /// Cluster in which one node has acknowledged the job and nothing more happens.
+    /// A fake cluster in which one node has acknowledged the job and nothing else happens.
     struct Cluster {
         renewed: Cell<usize>,
         destroyed: Cell<bool>,

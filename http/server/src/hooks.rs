@@ -1,4 +1,4 @@
-//! Hooks for requests that the process serves rather than the agent in it.
+//! Hooks for requests that are handled by the host process instead of the agent.
 
 use std::fmt;
 use std::future::Future;
@@ -16,7 +16,7 @@ use crate::served::{MetricsBody, MetricsFormat, Served};
 pub(crate) type Reloading = Pin<Box<dyn Future<Output = Result<Vec<String>, String>> + Send>>;
 /// Stream of log lines.
 pub(crate) type Lines = Pin<Box<dyn Stream<Item = Bytes> + Send>>;
-/// Metrics in the making; `None` if the agent stops meanwhile.
+/// A future that collects metrics. It returns `None` if the agent stops first.
 pub(crate) type Gathering = Pin<Box<dyn Future<Output = Option<MetricsBody>> + Send>>;
 
 type Reload = dyn Fn() -> Reloading + Send + Sync;
@@ -25,7 +25,7 @@ type Count = dyn Fn(&Served) + Send + Sync;
 type DebugConfig = dyn Fn() -> Map<String, Value> + Send + Sync;
 type Monitor = dyn Fn(Level) -> Lines + Send + Sync;
 
-/// Functions of the process that clients may call. Requests for a missing one are refused.
+/// Callbacks into the host process. A request that needs an unset hook is rejected.
 #[derive(Clone, Default)]
 pub struct Hooks {
     reload: Option<Arc<Reload>>,
@@ -37,8 +37,8 @@ pub struct Hooks {
 }
 
 impl Hooks {
-    /// Sets the function that reloads the configuration files for `/v1/agent/reload`. The client receives its error as
-    /// text. A reload runs to its end even if the client goes away.
+    /// Sets the function that reloads the configuration files for `/v1/agent/reload`. The client receives its error as text. A reload runs
+    /// to completion even if the client disconnects.
     #[must_use]
     pub fn on_reload<F, Fut>(self, reload: F) -> Self
     where
@@ -60,9 +60,9 @@ impl Hooks {
         self
     }
 
-    /// Sets the function that streams log lines from a level on to `/v1/agent/monitor`. Each piece is sent as it is, so
-    /// a line must include its newline. The stream is dropped when the client goes away; for a slow client it should
-    /// drop lines rather than buffer many.
+    /// Sets the function that streams log lines at or above a level to `/v1/agent/monitor`. Each chunk is sent unchanged, so a line must
+    /// include its newline. The stream is dropped when the client disconnects. If the client is slow, the stream should drop lines rather
+    /// than buffer many.
     #[must_use]
     pub fn on_monitor<F, S>(mut self, monitor: F) -> Self
     where
@@ -73,13 +73,13 @@ impl Hooks {
         self
     }
 
-    /// Sets the function that turns a piece of that stream into JSON, for `?logjson`.
+    /// Sets the function that converts a chunk of the log stream to JSON, for `?logjson`.
     #[must_use]
     pub fn on_json_line(self, convert: fn(&[u8]) -> Bytes) -> Self {
         Self { json_line: Some(convert), ..self }
     }
 
-    /// Sets the function that answers `/v1/agent/metrics`. It returns `None` if the agent stops meanwhile.
+    /// Sets the function that collects metrics for `/v1/agent/metrics`. The function returns `None` if the agent stops first.
     #[must_use]
     pub fn on_metrics<F, Fut>(self, gather: F) -> Self
     where
@@ -89,13 +89,13 @@ impl Hooks {
         Self { metrics: Some(Arc::new(move |format| Box::pin(gather(format)))), ..self }
     }
 
-    /// Sets the function that is told of each request, before its client gets the response.
+    /// Sets the function that is called for each request, before the response is sent.
     #[must_use]
     pub fn on_served(self, count: impl Fn(&Served) + Send + Sync + 'static) -> Self {
         Self { count: Some(Arc::new(count)), ..self }
     }
 
-    /// Sets the function that returns further keys for `DebugConfig` in `/v1/agent/self`: settings that only the process knows.
+    /// Sets the function that returns additional keys for `DebugConfig` in `/v1/agent/self`: settings that only the process knows.
     #[must_use]
     pub fn on_debug_config(self, keys: impl Fn() -> Map<String, Value> + Send + Sync + 'static) -> Self {
         Self { debug_config: Some(Arc::new(keys)), ..self }
@@ -122,7 +122,7 @@ impl Hooks {
 }
 
 impl lictor_api::Process for Hooks {
-    /// Returns facts about the process. The keys are those of Go's runtime: tokio's tasks count as goroutines.
+    /// Returns runtime statistics under the keys that Consul uses for Go's runtime. Tokio tasks are reported as goroutines.
     fn runtime(&self) -> Value {
         let tasks = tokio::runtime::Handle::try_current().map_or(0, |handle| handle.metrics().num_alive_tasks());
         let threads = tokio::runtime::Handle::try_current().map_or(0, |handle| handle.metrics().num_workers());

@@ -1,4 +1,4 @@
-//! Listeners: TCP and unix sockets, and pipes within the process, with or without a handshake such as that of TLS.
+//! Listeners for TCP, Unix sockets and in-process pipes, with an optional handshake such as TLS.
 
 use std::future::Future;
 use std::io;
@@ -17,27 +17,27 @@ use tracing::{info, warn};
 
 use crate::client::Client;
 
-/// Size of the buffer of a connection within the process.
+/// The buffer size of an in-process connection.
 const PIPE_BYTES: usize = 64 << 10;
 
-/// Length of the queue of connections that are not yet accepted.
+/// The length of the accept queue.
 const BACKLOG: u32 = 4096;
 
-/// Stream of bytes to and from a client.
+/// A bidirectional byte stream to a client.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-/// Any kind of stream.
+/// A type-erased stream.
 pub type BoxedStream = Box<dyn Stream>;
 
-/// Function with which each connection of a listener begins. It must have a timeout of its own.
+/// A function that runs at the start of each connection. It must enforce its own timeout.
 pub type Handshake = Arc<dyn Fn(BoxedStream) -> Pin<Box<dyn Future<Output = Secured> + Send>> + Send + Sync>;
 
-/// Result of a [`Handshake`]: the stream for HTTP, `None` if the client has gone, or the reason to refuse it, for the log.
+/// The result of a [`Handshake`]: the stream for HTTP, `None` if the client disconnected, or the reason for rejection, which is logged.
 pub type Secured = Result<Option<BoxedStream>, String>;
 
-/// Accepted stream. Plain TCP, which most clients use, is called directly.
+/// An accepted stream. Plain TCP, which most clients use, avoids dynamic dispatch.
 pub(crate) type Accepted = Either<TcpStream, BoxedStream>;
 
 /// Listener for HTTP.
@@ -48,13 +48,13 @@ pub struct Listener {
 
 enum Socket {
     Tcp(TcpListener),
-    /// The file is removed with the listener.
+    /// A Unix socket. Its file is removed when the listener is dropped.
     Unix(UnixListener, SocketFile),
-    /// Connections of this very process.
+    /// In-process connections.
     Within(Mutex<mpsc::Receiver<DuplexStream>>),
 }
 
-/// The way to a listener of the same process.
+/// A handle that opens connections to an in-process listener.
 #[derive(Clone, Debug)]
 pub struct Connector(mpsc::Sender<DuplexStream>);
 
@@ -62,7 +62,7 @@ impl Connector {
     /// Opens a connection.
     ///
     /// # Errors
-    /// If nobody listens any more.
+    /// Fails if the listener has been dropped.
     pub async fn connect(&self) -> io::Result<DuplexStream> {
         let (ours, theirs) = duplex(PIPE_BYTES);
         self.0.send(theirs).await.map_err(|_| io::ErrorKind::ConnectionRefused)?;
@@ -70,7 +70,7 @@ impl Connector {
     }
 }
 
-/// Returns a listener that only this process can reach, and the way to it.
+/// Returns an in-process listener and its connector.
 #[must_use]
 pub fn within_process() -> (Listener, Connector) {
     let (connector, accepted) = mpsc::channel(1);
@@ -110,8 +110,8 @@ impl Listener {
         match &self.socket {
             Socket::Tcp(listener) => {
                 let (stream, from) = listener.accept().await?;
-                // Without this, small answers wait for the client's delayed acknowledgement. If it fails, the
-                // connection is gone already, which serving it will show.
+                // Without `TCP_NODELAY`, small responses wait for the client's delayed ACK. A failure means that the connection is already
+                // closed, which shows when it is served.
                 let _ = stream.set_nodelay(true);
                 let to = stream.local_addr().ok().map(|to| to.ip());
                 Ok((Either::Left(stream), Client::of_tcp(from, to)))
@@ -122,7 +122,7 @@ impl Listener {
             }
             Socket::Within(accepted) => match accepted.lock().await.recv().await {
                 Some(stream) => Ok((Either::Right(Box::new(stream)), Client::of_unix("this process".to_owned()))),
-                // Nobody can connect any more.
+                // All connectors have been dropped.
                 None => std::future::pending().await,
             },
         }
@@ -132,7 +132,7 @@ impl Listener {
 /// Opens a TCP listener.
 ///
 /// # Errors
-/// If the address is in use or not one of this machine's. The message names it.
+/// Fails if the address is in use or does not belong to this machine. The message includes the address.
 pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let open = || {
         let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
@@ -143,7 +143,7 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     open().map_err(|error| io::Error::new(error.kind(), format!("cannot serve HTTP on {address}: {error}")))
 }
 
-/// Owner and mode of a socket file. What is not given stays as the system makes it.
+/// The owner and mode of a socket file. A field that is `None` keeps the system's default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SocketPermissions {
     /// User ID of the owner.
@@ -154,18 +154,18 @@ pub struct SocketPermissions {
     pub mode: Option<u32>,
 }
 
-/// Opens a listener on a unix socket. Must be called within a tokio runtime. The file of a process that has gone is
-/// replaced.
+/// Opens a listener on a Unix socket, replacing a stale socket file. Must be called within a tokio runtime.
 ///
 /// # Errors
-/// If another process listens there, the path is no socket, or the permissions cannot be set. The message names the path.
+/// Fails if another process listens on the path, the existing file is not a socket, or the permissions cannot be set. The message includes
+/// the path.
 pub fn listen_unix(path: &Path, permissions: SocketPermissions) -> io::Result<Listener> {
     let open = || {
         remove_stale(path)?;
         let socket = UnixSocket::new_stream()?;
         socket.bind(path)?;
         let file = SocketFile::new(path)?;
-        // Nobody can connect before `listen`, so the socket is never open to more users than it should be.
+        // Clients cannot connect before `listen`, so the socket is never reachable with the wrong permissions.
         if permissions.user.is_some() || permissions.group.is_some() {
             chown(path, permissions.user, permissions.group)?;
         }
@@ -179,7 +179,7 @@ pub fn listen_unix(path: &Path, permissions: SocketPermissions) -> io::Result<Li
     })
 }
 
-/// Removes the socket file of a process that has gone.
+/// Removes a socket file on which no process listens. Fails if the socket is in use or the file is not a socket.
 fn remove_stale(path: &Path) -> io::Result<()> {
     let found = match std::fs::symlink_metadata(path) {
         Ok(found) => found,
@@ -189,7 +189,7 @@ fn remove_stale(path: &Path) -> io::Result<()> {
     if !found.file_type().is_socket() {
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, "a file that is no socket has this name"));
     }
-    // The system answers at once. A connection that has to wait has found a listener, too.
+    // The kernel refuses a connection immediately, so a pending connection also means that there is a listener.
     match UnixStream::connect(path).now_or_never() {
         Some(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
             info!("http: replacing the socket {}, on which nobody listens", path.display());
@@ -200,7 +200,7 @@ fn remove_stale(path: &Path) -> io::Result<()> {
     }
 }
 
-/// File of a bound unix socket. Dropping it removes the file, unless another one has taken its place.
+/// The file of a bound Unix socket. Dropping this removes the file, unless another file has replaced it.
 #[derive(Debug)]
 struct SocketFile {
     path: PathBuf,

@@ -1,8 +1,8 @@
-//! Memory for what clients send and for what they have not read yet, over all connections.
+//! Memory limits for request bodies and unsent responses, shared by all connections.
 //!
-//! A body counts as far as it has arrived, whatever its headers announce. A piece of an answer counts until its last reader has been
-//! sent it. Bodies that come in one piece count for nothing, nor do answers of one piece: their number is bounded by that of the
-//! connections.
+//! A request body is charged as its bytes arrive, regardless of `Content-Length`. A response chunk is charged until it has been sent to
+//! every client that shares it. Bodies and responses that consist of one chunk are not charged, because the connection limit bounds their
+//! number.
 
 use std::cell::RefCell;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,20 +18,20 @@ use warp::http::header::{HeaderValue, RETRY_AFTER};
 
 use crate::response::{self, HttpResponse};
 
-/// Most memory for bodies, and for answers. With the buffers of their connections, bodies take up to 128 MiB.
+/// The memory limits for request bodies and for responses. Including connection buffers, request bodies take up to 128 MiB.
 const BODIES: usize = 112 << 20;
 const ANSWERS: usize = 96 << 20;
 
-/// The unit in which memory is counted, because a semaphore counts in 32 bits.
+/// The number of bytes per permit. A semaphore acquires at most `u32::MAX` permits at once, so it does not count single bytes.
 const UNIT: usize = 1 << 10;
 
-/// Most long answers that are converted at the same time.
+/// The maximum number of long responses that are serialized concurrently.
 const CONVERSIONS: usize = 4;
 
-/// Longest wait for memory.
+/// The timeout for a request that waits for memory.
 pub(crate) const WAIT: Duration = Duration::from_secs(10);
 
-/// Memory that all requests share.
+/// The memory pools that all requests share.
 #[derive(Clone, Debug)]
 pub(crate) struct Memory {
     bodies: Arc<Semaphore>,
@@ -39,7 +39,7 @@ pub(crate) struct Memory {
     conversions: Arc<Semaphore>,
 }
 
-/// The part that the body of one request takes. It is free again when this is dropped.
+/// The memory charged to one request body. It is released on drop.
 #[derive(Debug)]
 pub(crate) struct Share {
     bodies: Arc<Semaphore>,
@@ -68,7 +68,7 @@ impl Budget for SharedRoom {
 impl Memory {
     pub(crate) fn new() -> Self {
         let semaphore = |bytes| Arc::new(Semaphore::new(bytes / UNIT));
-        // One processor is left to those who ask for little.
+        // Leave one processor free for small requests.
         let processors = available_parallelism().map_or(1, usize::from);
         let conversions = processors.saturating_sub(1).clamp(1, CONVERSIONS);
         Self {
@@ -78,12 +78,12 @@ impl Memory {
         }
     }
 
-    /// Returns the share of a new request, which is empty.
+    /// Returns an empty share for a new request.
     pub(crate) fn share(&self) -> Share {
         Share { bodies: Arc::clone(&self.bodies), held: Mutex::default() }
     }
 
-    /// Does what may take long for an answer on another thread, and only a few such tasks at a time.
+    /// Runs a slow task, such as serializing a response, on a blocking thread. Only a few such tasks run concurrently.
     pub(crate) async fn convert<T: Send + 'static>(
         &self,
         task: impl FnOnce() -> T + Send + 'static,
@@ -91,7 +91,7 @@ impl Memory {
         self.convert_by(Instant::now() + WAIT, task).await
     }
 
-    /// Does so if it can begin until a deadline.
+    /// Like `convert`, with an explicit deadline. Fails with status 503 if the task cannot start by then, and with 500 if it panics.
     pub(crate) async fn convert_by<T: Send + 'static>(
         &self,
         deadline: Instant,
@@ -101,28 +101,28 @@ impl Memory {
             return Err(busy());
         };
         let done = spawn_blocking(move || {
-            // The task goes on if the client does not wait for it.
+            // The task holds the permit, because it keeps running if the client disconnects.
             let _converting = converting;
             task()
         });
         done.await.map_err(|_| response::plain(StatusCode::INTERNAL_SERVER_ERROR, "the answer cannot be converted"))
     }
 
-    /// Waits for memory for an answer of this length, which [`room`](Self::room) then takes. An answer that is larger than all of it
-    /// waits for all. Returns `None` if there is not enough in time.
+    /// Reserves memory for a response of `length` bytes, to be passed to [`room`](Self::room). A response that is larger than the pool
+    /// reserves the whole pool. Returns `None` if the deadline passes first.
     pub(crate) async fn reserve(&self, length: usize, deadline: Instant) -> Option<OwnedSemaphorePermit> {
-        // Each piece is counted in full.
+        // A partial chunk is charged as a full one.
         let units = (length.div_ceil(CHUNK_BYTES) * (CHUNK_BYTES / UNIT)).min(ANSWERS / UNIT) as u32;
         timeout_at(deadline, Arc::clone(&self.answers).acquire_many_owned(units)).await.ok()?.ok()
     }
 
-    /// Returns how much memory for answers is free.
+    /// Returns the number of free bytes in the response pool.
     #[cfg(test)]
     pub(crate) fn free_for_answers(&self) -> usize {
         self.answers.available_permits() * UNIT
     }
 
-    /// Returns the room for an answer: what was reserved for it, and what is free besides.
+    /// Returns the budget for a response: its reservation, plus any free memory in the pool.
     pub(crate) fn room(&self, reserved: Option<OwnedSemaphorePermit>) -> SharedRoom {
         let has_all = reserved.as_ref().is_some_and(|reserved| reserved.num_permits() >= ANSWERS / UNIT);
         SharedRoom { memory: Arc::clone(&self.answers), reserved: RefCell::new(reserved), has_all }
@@ -130,10 +130,10 @@ impl Memory {
 }
 
 impl Share {
-    /// Takes memory for a body that holds so many bytes of it.
+    /// Grows the share to a total of `bytes`.
     ///
     /// # Errors
-    /// If there is none for too long.
+    /// Fails with status 503 if the memory is not available within `WAIT`.
     pub(crate) async fn grow(&self, bytes: usize) -> Result<(), HttpResponse> {
         let held =
             self.held.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map_or(0, |held| held.num_permits());
@@ -153,7 +153,7 @@ impl Share {
     }
 }
 
-/// Returns the response to whom there is no memory for.
+/// Returns the 503 response to a request for which there is no memory.
 pub(crate) fn busy() -> HttpResponse {
     let text = "other clients take all memory for requests and answers: try again later";
     let mut response = response::plain(StatusCode::SERVICE_UNAVAILABLE, text);

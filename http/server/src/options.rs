@@ -8,40 +8,40 @@ use lictor_api::TlsSettings;
 /// Limits of the HTTP server, and the directory for data that does not fit into memory.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Limit of open connections over all listeners. Further ones wait for a moment, and are then refused.
+    /// The maximum number of open connections over all listeners. Further connections wait briefly and are then rejected.
     pub max_connections: usize,
-    /// Limit of open connections from one address. `None` leaves a quarter of all to others.
+    /// The maximum number of open connections from one address. With `None`, one address may use three quarters of the total.
     pub max_connections_per_client: Option<usize>,
     /// Timeout for a request's head, and for an idle connection. It is longer than common clients keep idle
     /// connections, so that the client closes first.
     pub header_timeout: Duration,
-    /// Timeout for a client that pauses within a request's body, or while it receives a large answer or a snapshot.
+    /// The timeout for a client that stalls while it sends a request body, or while it receives a large response or a snapshot.
     pub body_stall: Duration,
-    /// Limit of a value in bytes; see [`lictor_core::config::Limits::value_bytes`].
+    /// The maximum size of a value in bytes; see [`lictor_core::config::Limits::value_bytes`].
     pub value_bytes: usize,
-    /// Limit of a transaction's body in bytes, with values in base64; see [`lictor_core::config::Limits::txn_bytes`].
+    /// The maximum size of a transaction's body in bytes, with values in base64; see [`lictor_core::config::Limits::txn_bytes`].
     pub txn_bytes: usize,
-    /// Limit of a snapshot to restore in bytes, both compressed and uncompressed.
+    /// The maximum size in bytes of a snapshot to restore, both compressed and uncompressed.
     pub snapshot_bytes: u64,
     /// Datacenter of the agent, shown with each node; if empty, nodes are shown without one.
     pub datacenter: String,
     /// Datacenter whose servers store the ACL tokens; `None` without access control.
     pub acl_datacenter: Option<String>,
-    /// Host names by which browsers may reach the agent, and whose pages may use it, besides its addresses.
+    /// The host names that browsers may use for the agent in addition to its IP addresses. Pages from these hosts may call the API.
     pub allowed_hosts: Vec<String>,
     /// TLS settings that `/v1/agent/self` shows.
     pub tls: TlsSettings,
-    /// Headers that every response has.
+    /// Headers that are added to every response.
     pub response_headers: Vec<(String, String)>,
-    /// Whether clients on other machines may register checks that run programs.
+    /// Whether clients on other machines may register script checks.
     pub remote_scripts: bool,
-    /// Whether nodes of other datacenters are shown with the addresses that are known there (`translate_wan_addrs`).
+    /// Whether nodes of remote datacenters are shown with their WAN addresses (`translate_wan_addrs`).
     pub translates_addresses: bool,
     /// Whether clients may run commands on many nodes (`/v1/exec`).
     pub remote_exec: bool,
     /// Directory for snapshots that are not yet verified. It needs as much space as the archive.
     pub spool: PathBuf,
-    /// The web UI; `None` for none.
+    /// The options of the web UI; `None` disables the UI.
     pub ui: Option<UiOptions>,
 }
 
@@ -69,12 +69,12 @@ impl Default for Options {
     }
 }
 
-/// What the web UI knows of its agent.
+/// Information about the agent that the web UI displays.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UiOptions {
     /// Name of the agent's node.
     pub node: String,
-    /// Domain of the names in DNS.
+    /// The DNS domain.
     pub domain: String,
     /// Whether the agent is a server.
     pub is_server: bool,

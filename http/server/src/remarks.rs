@@ -1,4 +1,4 @@
-//! Remarks on what clients register. Each is logged once, as clients repeat their registrations.
+//! Warnings about clients' registrations. Each warning is logged only once, because clients repeat their registrations.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -6,18 +6,18 @@ use std::sync::{Mutex, PoisonError};
 use lictor_core::log_text::{redact, truncate};
 use tracing::warn;
 
-/// Most remarks that are logged.
+/// The maximum number of distinct warnings that are logged.
 const LOGGED: usize = 256;
 
-/// Most bytes of a remark that are logged and remembered.
+/// The maximum number of bytes of a warning that are logged and remembered.
 const REMARK_BYTES: usize = 512;
 
-/// Remarks that were logged.
+/// The warnings that have been logged.
 #[derive(Debug, Default)]
 pub(crate) struct Remarks(Mutex<BTreeSet<String>>);
 
 impl Remarks {
-    /// Logs the remarks that are new.
+    /// Logs each warning that has not been logged before.
     pub(crate) fn log(&self, remarks: Vec<String>) {
         for remark in remarks {
             if self.is_new(&remark) {
@@ -28,7 +28,7 @@ impl Remarks {
 
     fn is_new(&self, remark: &str) -> bool {
         let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // The name before it differs from service to service.
+        // Ignore the leading name, which differs from service to service.
         let what = remark.split_once("': ").map_or(remark, |(_, what)| what);
         logged.len() < LOGGED && logged.insert(truncate(what, REMARK_BYTES).into_owned())
     }

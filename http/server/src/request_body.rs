@@ -14,27 +14,27 @@ use warp::http::header::{CONNECTION, HeaderValue};
 use crate::memory::Share;
 use crate::response::{self, HttpResponse, Refusal};
 
-/// Multiple of the limit up to which a body that is too large is read and discarded. A client that is still sending
-/// when the connection closes may never see why it was refused.
+/// An oversized body is read and discarded up to this multiple of the limit. A client that is still sending when the connection closes may
+/// never see the error response.
 const DISCARD_FACTOR: u64 = 32;
 
-/// Limits of what is read and discarded after a response is there.
+/// The size and time limits for draining an unread body once the response is ready.
 const UNREAD_BYTES: usize = 256 << 10;
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Sizes of the blocks that keep the pieces of a body: each as large as all before, within these bounds.
+/// The bounds on the size of the blocks that buffer a body. Within them, a new block is at least as large as all earlier ones together.
 const SMALLEST_BLOCK: usize = 4 << 10;
 const LARGEST_BLOCK: usize = 64 << 10;
 
-/// Body that arrives piece by piece.
+/// A request body as a stream of chunks.
 pub(crate) type Body<'b> = Pin<&'b mut (dyn FusedStream<Item = Result<Bytes, warp::Error>> + Send + 'b)>;
 
 /// Limits for reading a body.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
-    /// Largest body in bytes.
+    /// The maximum body size in bytes.
     pub(crate) bytes: usize,
-    /// Timeout for the next piece.
+    /// The timeout for the next chunk.
     pub(crate) stall: Duration,
 }
 
@@ -87,23 +87,23 @@ pub(crate) async fn read(
     if total > limit { Err(too_large()) } else { Ok(arrived.joined()) }
 }
 
-/// Body as far as it has arrived. It grows with what comes, whatever was announced, and has no room to spare.
+/// The buffer for the part of a body received so far. It grows with the data instead of preallocating `Content-Length` bytes.
 #[derive(Default)]
 struct Arrived {
-    /// Most bodies come in one piece, which is kept as it is.
+    /// The first chunk, until a second one arrives. Most bodies have only one chunk, which is not copied.
     only: Bytes,
     blocks: Vec<BytesMut>,
 }
 
 impl Arrived {
-    /// Adds a piece when there is memory for it.
+    /// Appends a chunk, waiting for memory if necessary.
     async fn add(&mut self, piece: Bytes, memory: &Share) -> Result<(), HttpResponse> {
         if self.blocks.is_empty() {
             if self.only.is_empty() {
                 self.only = piece;
                 return Ok(());
             }
-            // It may hold on to more than itself: the buffer of its connection.
+            // Copy the first chunk too, because it may keep the connection's whole read buffer alive.
             let first = std::mem::take(&mut self.only);
             self.copy(first, memory).await?;
         }
@@ -132,7 +132,7 @@ impl Arrived {
             [block] => std::mem::take(block).freeze(),
             blocks => {
                 let mut all = BytesMut::with_capacity(blocks.iter().map(BytesMut::len).sum());
-                // Each block goes once it is copied.
+                // Free each block as soon as it is copied.
                 blocks.iter_mut().for_each(|block| all.extend_from_slice(&std::mem::take(block)));
                 all.freeze()
             }
@@ -140,8 +140,8 @@ impl Arrived {
     }
 }
 
-/// Reads what the handler of a request has left of its body, so that the connection can be used again. If that is too
-/// much, the response says that the connection closes: its client would else find out by losing the next request.
+/// Drains the part of a body that the handler did not read, so that the connection can be reused. If the body cannot be drained within the
+/// limits, adds `Connection: close` to the response; otherwise the client would lose its next request.
 pub(crate) async fn finish(mut body: Body<'_>, announced: Announced, mut response: HttpResponse) -> HttpResponse {
     let is_done = body.is_terminated();
     let mut left = UNREAD_BYTES;
@@ -154,7 +154,7 @@ pub(crate) async fn finish(mut body: Body<'_>, announced: Announced, mut respons
         }
         true
     };
-    // Reading it would ask the client for a body that nobody wants.
+    // Reading would send `100 Continue` and so request a body that is not needed.
     let is_unwanted = announced.expects_continue && announced.length != Some(0);
     let is_read = is_done || !is_unwanted && timeout(UNREAD_TIMEOUT, drain).await.unwrap_or(false);
     if !is_read {
@@ -168,7 +168,7 @@ pub(crate) fn stalled() -> Refusal {
 }
 
 pub(crate) fn broken(error: &warp::Error) -> Refusal {
-    // The cause says what was wrong; the outermost error only that there was one.
+    // Only the root cause describes the problem; the outer errors are generic.
     let mut cause: &dyn std::error::Error = error;
     while let Some(deeper) = cause.source() {
         cause = deeper;

@@ -1,9 +1,9 @@
-//! Request lines as Go's server takes them: with `<`, `#` and the like as they are in the URL. The HTTP library refuses these or
-//! cuts the URL there, so they are escaped before it sees them.
+//! Accepts request lines with unescaped characters such as `<` and `#` in the URL, as Go's server does. hyper rejects or truncates such
+//! URLs, so these characters are percent-encoded before hyper reads them.
 
 use tokio::io::ReadBuf;
 
-/// What a connection is reading while no request is answered.
+/// The position in the input relative to the request line, tracked while no request is in progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Place {
     #[default]
@@ -12,18 +12,18 @@ enum Place {
     Beyond,
 }
 
-/// Escapes URLs on their way from a client. Requests that are sent before others are answered are left as they are.
+/// Percent-encodes the URLs in a connection's input. Pipelined requests are left unchanged.
 #[derive(Debug, Default)]
 pub(crate) struct RequestLines {
     place: Place,
-    /// Number of requests that had come when the line began.
+    /// The number of requests that had been received when the current line began.
     requests: usize,
-    /// What has been escaped and not yet read.
+    /// Escaped bytes that have not been read yet.
     rest: Vec<u8>,
 }
 
 impl RequestLines {
-    /// Passes on what found no room before. Returns whether there was anything.
+    /// Copies escaped bytes that did not fit into an earlier buffer. Returns whether any were copied.
     pub(crate) fn read_rest(&mut self, buffer: &mut ReadBuf<'_>) -> bool {
         let length = self.rest.len().min(buffer.remaining());
         buffer.put_slice(&self.rest[..length]);
@@ -31,13 +31,13 @@ impl RequestLines {
         length > 0
     }
 
-    /// Escapes what has been read behind the first `before` bytes of a buffer, after this number of requests.
+    /// Escapes the request line in the bytes of `buffer` from offset `before`. `requests` is the number of requests received so far.
     pub(crate) fn escape(&mut self, buffer: &mut ReadBuf<'_>, before: usize, requests: usize) {
         if self.requests != requests {
             (self.requests, self.place) = (requests, Place::Start);
         }
         let read = &buffer.filled()[before..];
-        // What is left of a body is no line.
+        // A request line starts with an uppercase method. Anything else is the remainder of a body.
         if self.place == Place::Start && read.first().is_some_and(u8::is_ascii_uppercase) {
             self.place = Place::Line;
         }
@@ -75,7 +75,7 @@ const fn must_be_escaped(byte: &u8) -> bool {
 mod tests {
     use super::*;
 
-    /// Reads pieces, each after this number of requests, into a buffer of 24 bytes at a time.
+    /// Escapes chunks through a 24-byte buffer. Each chunk is paired with the number of requests received before it.
     fn read(pieces: &[(usize, &str)]) -> String {
         let (mut lines, mut all) = (RequestLines::default(), Vec::new());
         for (requests, piece) in pieces {

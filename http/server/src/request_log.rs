@@ -13,7 +13,7 @@ use crate::unknown_tokens::UnknownTokens;
 use lictor_api::params::Params;
 use lictor_api::path;
 
-/// The most bytes of a method, of a path and of an error that a line shows.
+/// The maximum number of bytes that are logged of a method, a path and an error.
 const METHOD_BYTES: usize = 16;
 const PATH_BYTES: usize = 256;
 const REASON_BYTES: usize = 512;
@@ -36,7 +36,7 @@ pub(crate) struct RequestLog {
 }
 
 impl RequestLog {
-    /// Logs a refusal or a server error, and at the debug level every request.
+    /// Logs responses with status 403 and server errors. At the debug level, logs every request.
     pub(crate) fn write(&self, request: Logged<'_>, response: &HttpResponse, elapsed: Duration) {
         let status = response.status();
         let has_failed = status.is_server_error() && !response.headers().contains_key(response::HEALTH_REASON);
@@ -71,10 +71,10 @@ impl RequestLog {
     }
 }
 
-/// Returns a path for the log, and the segment of it that was masked as a token, or else an empty text.
+/// Returns the redacted path for the log, and the segment that was masked as a token, which is empty if there is none.
 fn without_secrets(raw: &str, known: &[&str]) -> (String, String) {
     let Some(decoded) = path::decode(raw) else { return ("(malformed)".to_owned(), String::new()) };
-    // Escapes and dot segments would hide a route from the redaction.
+    // Percent-encoding and dot segments would hide a route from the redaction.
     let clean = path::clean(&decoded).unwrap_or_else(|| decoded.into_owned());
     let clean = String::from_utf8_lossy(&clean);
     let redacted = redact(&clean, known);

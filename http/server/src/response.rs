@@ -48,7 +48,7 @@ where
     response
 }
 
-/// Streams text without an end.
+/// Streams plain text of unbounded length.
 pub(crate) fn log<S>(chunks: S) -> HttpResponse
 where
     S: Stream<Item = io::Result<Bytes>> + Send + Sync + 'static,

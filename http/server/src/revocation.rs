@@ -9,10 +9,11 @@ use lictor_core::api::{Call, Error};
 use crate::backend::Backend;
 use crate::response::is_transient;
 
-/// The pause before the agent is asked again after it was too busy to hold the call.
+/// The delay before a retry after a transient error, such as an overloaded agent.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Returns a future that completes with the refusal once a token has lost a permission. It never completes without access control.
+/// Returns a future that completes with the error once `token` loses `permission`. It never completes if `backend` is `None`, which means
+/// that access control is disabled.
 pub(crate) fn revoked(
     backend: Option<Backend>,
     token: Option<String>,

@@ -9,53 +9,53 @@ use warp::http::{Method, StatusCode};
 
 use crate::response::{HttpResponse, Reason};
 
-/// Format of metrics that a client asks for.
+/// The metrics format that a client requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MetricsFormat {
-    /// JSON, as Consul's.
+    /// Consul's JSON format.
     Json,
     /// The text format of Prometheus.
     Prometheus,
 }
 
-/// Metrics for a client.
+/// The body of a metrics response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetricsBody {
     /// In [`MetricsFormat::Json`].
     Json(serde_json::Value),
     /// In [`MetricsFormat::Prometheus`].
     Prometheus(String),
-    /// None, as the format is switched off. The text says how to switch it on.
+    /// The requested format is disabled. The text explains how to enable it.
     Disabled(&'static str),
 }
 
-/// Request that has its response. Nothing in it is a client's own text, so that there is a limit to what is counted.
+/// A summary of a handled request. It contains no client-supplied text, so the cardinality of the metrics is bounded.
 #[derive(Clone, Copy, Debug)]
 pub struct Served {
-    /// Number of the endpoint, below [`Served::endpoints`]. Requests with one number have one method and path.
+    /// The index of the endpoint, less than [`Served::endpoints`]. Requests with the same index have the same method and path.
     pub endpoint: usize,
-    /// Method; `other` for one that the API does not use.
+    /// The method, or `other` for a method that the API does not use.
     pub method: &'static str,
-    /// Path of the route below `/v1/`, without a name at its end; `None` if no route takes the request.
+    /// The route's path below `/v1/`, without a trailing name; `None` if no route matches the request.
     pub path: Option<&'static str>,
     /// Status code of the response.
     pub status: u16,
-    /// Reason why the request was refused, if it is one of [`Served::REFUSALS`].
+    /// The reason why the request was rejected, if it is one of [`Served::REFUSALS`].
     pub refusal: Option<&'static str>,
-    /// Time from the request's head to the response's.
+    /// The time from receiving the request's head until the response's head was ready.
     pub duration: Duration,
-    /// End of that time.
+    /// The time at which the response's head was ready.
     pub end: Instant,
 }
 
 impl Served {
-    /// Reasons of refusals.
+    /// The reasons for which requests are rejected.
     pub const REFUSALS: [&str; 7] =
         ["denied", "unknown_token", "too_large", "overloaded", "no_leader", "disk_full", "not_upgraded"];
 
     const METHODS: [&str; 5] = ["GET", "PUT", "POST", "DELETE", "other"];
 
-    /// Returns the number of endpoints: each method on each route, and on none.
+    /// Returns the number of endpoints: one per method and route, plus one per method for unmatched requests.
     #[must_use]
     pub fn endpoints() -> usize {
         (1 + routes::all().count()) * Self::METHODS.len()
@@ -83,7 +83,7 @@ impl Served {
     }
 }
 
-/// Returns the reason of a refusal. The health of a service has the same status codes, and is none.
+/// Returns the reason why a request was rejected. Health endpoints also use status 429 and 503, but those are not rejections.
 fn refusal(response: &HttpResponse) -> Option<&'static str> {
     let reason = response.extensions().get::<Reason>().map(|reason| &reason.0);
     Some(match (reason, response.status().as_u16()) {

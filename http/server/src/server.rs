@@ -27,10 +27,10 @@ use crate::hooks::Hooks;
 use crate::listener::{Accepted, Handshake, Listener};
 use crate::options::Options;
 
-/// Pause after a failed accept, which most likely ran out of file descriptors.
+/// The delay after a failed accept. The most likely cause is that the process ran out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Most header fields of a request. The parser fills a table of this length for each one, which costs time.
+/// The maximum number of headers in a request. The parser initializes a table of this length for every request, which takes time.
 const MAX_HEADERS: usize = 1024;
 
 /// Running HTTP server. Dropping it closes all connections at once; see [`shutdown`](Self::shutdown).
@@ -43,8 +43,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// Serves HTTP on all `listeners`. `call` answers each call; its future is dropped if the client disconnects.
-    /// `hooks` serve the requests to the process. Must be called within a tokio runtime.
+    /// Serves HTTP on all `listeners`. `call` handles each call to the agent; its future is dropped if the client disconnects. `hooks`
+    /// handle the requests to the host process. Must be called within a tokio runtime.
     pub fn start<F, Fut>(listeners: Vec<impl Into<Listener>>, options: &Options, hooks: Hooks, call: F) -> Self
     where
         F: Fn(Call) -> Fut + Send + Sync + 'static,
@@ -62,7 +62,7 @@ impl Server {
             .timer(TokioTimer::new())
             .header_read_timeout(options.header_timeout)
             .max_headers(MAX_HEADERS)
-            // Header names as Consul writes them; people search for them with tools that mind the case.
+            // Capitalize header names as Consul does, because users search for them with case-sensitive tools.
             .title_case_headers(true);
         let builder = Arc::new(builder);
         let stall = options.body_stall;
@@ -105,13 +105,13 @@ impl Server {
         Self { stop, refused, connections: Connections(room), listeners: running }
     }
 
-    /// Returns how many requests were refused since the start, for want of rights or because of the page that they came from.
+    /// Returns the number of requests rejected with status 403 since the start, for a missing permission or a forbidden origin.
     #[must_use]
     pub fn refused(&self) -> u64 {
         self.refused.load(Ordering::Relaxed)
     }
 
-    /// Returns the counts of its connections.
+    /// Returns a handle to the server's connection counts.
     #[must_use]
     pub fn connections(&self) -> Connections {
         self.connections.clone()
@@ -126,12 +126,12 @@ impl Server {
                 while connections.join_next().await.is_some() {}
             }
         };
-        // Out of time, the future is dropped with the connections it was waiting for.
+        // On timeout the future is dropped, which closes the connections that it was waiting for.
         let _ = tokio::time::timeout(grace, finish).await;
     }
 }
 
-/// Accepts connections until the server stops. Returns those that are still open.
+/// Accepts connections until the server stops. Returns the tasks of the connections that are still open.
 async fn accept<C, Fut>(listener: Listener, room: Room, stop: watch::Receiver<bool>, connection: C) -> JoinSet<()>
 where
     C: Fn(Accepted, Arc<Client>, watch::Receiver<bool>) -> Fut + Clone + Send + 'static,
@@ -157,7 +157,7 @@ where
         match accepted {
             Ok((stream, client)) => {
                 let handshake = listener.handshake.clone();
-                // The agent's own connections take no descriptors, and nobody else's place.
+                // In-process connections use no file descriptors, so they do not count towards the limit.
                 let place = match listener.is_within_process() {
                     true => None,
                     false => match room.enter(client.ip) {
@@ -216,7 +216,7 @@ async fn secure(
     }
 }
 
-/// Waits until the server is to stop or has been dropped.
+/// Waits until the server is shut down or dropped.
 async fn stop_requested(mut stop: watch::Receiver<bool>) {
     let _ = stop.wait_for(|stop| *stop).await;
 }

@@ -1,4 +1,4 @@
-//! Requests with unknown tokens, counted by address: whoever guesses secrets shows in the log, and cannot fill it.
+//! Counts requests with unknown tokens by client address, so that attempts to guess a token appear in the log but cannot flood it.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -7,18 +7,18 @@ use std::time::Duration;
 
 use tracing::warn;
 
-/// Time for which requests are counted.
+/// The length of a counting period.
 const PERIOD: Duration = Duration::from_secs(60);
 
-/// Most addresses that are told apart.
+/// The maximum number of addresses that are counted separately.
 const ADDRESSES: usize = 32;
 
-/// Numbers of requests in the present period. Those without an address are from unix sockets, or from too many addresses.
+/// The request counts of the current period. The key `None` covers clients without an IP address and addresses over the limit.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct UnknownTokens(Arc<Mutex<BTreeMap<Option<IpAddr>, u64>>>);
 
 impl UnknownTokens {
-    /// Counts a request. Returns whether it is the first of its address in this period.
+    /// Counts a request. Returns whether it is the first from its address in this period.
     pub(crate) fn count(&self, from: Option<IpAddr>) -> bool {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if counts.is_empty() {
@@ -32,7 +32,7 @@ impl UnknownTokens {
         *counts.entry(from).and_modify(|count| *count += 1).or_insert(1) == 1
     }
 
-    /// Returns the numbers as text, and forgets them.
+    /// Returns the counts as text and resets them.
     fn end_period(&self) -> String {
         let counts = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
         let name = |from: Option<IpAddr>| from.map_or_else(|| "elsewhere".to_owned(), |from| from.to_string());

@@ -1,4 +1,4 @@
-//! `/v1/agent/host`: the machine, with the names of fields that Consul has.
+//! `/v1/agent/host`: information about the machine, with Consul's field names.
 
 use std::fs::read_to_string;
 use std::path::Path;
@@ -13,7 +13,7 @@ pub(super) async fn answer(exchange: Exchange<'_>) -> Result<HttpResponse, HttpR
     Ok(response::json(&exchange.context.memory.convert(describe).await?, exchange.params.layout()))
 }
 
-/// Returns what the system tells. What it does not is `null`, and named under `Errors`.
+/// Collects the host information. A value that cannot be read is `null` or empty, and failed reads are listed under `Errors`.
 fn describe() -> Value {
     let mut errors = Vec::new();
     let [memory, processors, uptime, name, kernel] =

@@ -1,7 +1,7 @@
-//! `/v1/exec`: jobs that this agent coordinates for its clients, and finished ones.
+//! `/v1/exec`: remote execution jobs that this agent coordinates for its clients.
 //!
-//! `PUT` starts a job and streams one JSON object per line until it ends. If the client disconnects, the job is
-//! cancelled. `GET` lists finished jobs.
+//! `PUT` starts a job and streams one JSON object per line until the job ends. If the client disconnects, the job is cancelled. `GET` lists
+//! finished jobs.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -26,11 +26,11 @@ use crate::exec::drive;
 use crate::response::{self, HttpResponse, Refusal};
 use lictor_api::exec::{self, EventWriter, outcome_json, outcome_name, summary_json};
 
-/// Limit of concurrent jobs.
+/// The maximum number of concurrent jobs.
 const MAX_JOBS: usize = 16;
-/// Limit of finished jobs that are kept for the list.
+/// The maximum number of finished jobs that are kept for the list.
 const FINISHED_JOBS: usize = 64;
-/// Lines that are buffered for a slow client. When the buffer is full, the job waits.
+/// The number of lines that are buffered for a slow client. When the buffer is full, the job waits.
 const BUFFERED_LINES: usize = 256;
 
 /// Running and finished jobs of this agent's clients.
@@ -83,7 +83,7 @@ pub(super) async fn start(mut exchange: Exchange<'_>, jobs: &Jobs) -> Result<Htt
     let (lines, receiver) = mpsc::channel(BUFFERED_LINES);
     let (ended, call) = (Arc::clone(&jobs.ended), Arc::clone(&exchange.context.call));
     tokio::spawn(async move {
-        // A client that has read the last line finds the job in the list of finished ones.
+        // Keep the stream open until the job is recorded, so that a client that has read to the end finds the job in the list.
         let keep_open = lines.clone();
         let job = run(coordinator, description, lines, call).await;
         let mut ended = ended.lock().unwrap_or_else(PoisonError::into_inner);
@@ -125,7 +125,7 @@ fn coordinator(command: CommandSpec, options: Options) -> Result<Coordinator, Re
     Coordinator::new(command, options).map_err(|error| Refusal::bad_request(error.to_string()))
 }
 
-/// Runs a job to its end and returns its description for the list.
+/// Runs a job to completion and returns its description for the list of finished jobs.
 async fn run(coordinator: Coordinator, mut job: Value, lines: mpsc::Sender<Bytes>, call: Backend) -> Value {
     job["Began"] = humantime::format_rfc3339_seconds(SystemTime::now()).to_string().into();
     let ask = |request| {
@@ -153,14 +153,14 @@ async fn run(coordinator: Coordinator, mut job: Value, lines: mpsc::Sender<Bytes
     job
 }
 
-/// Sends objects to the client. A disconnect is detected elsewhere.
+/// Sends JSON values to the client, one per line. Errors are ignored, because `run` detects a disconnect separately.
 async fn send(lines: mpsc::Sender<Bytes>, values: Vec<Value>) {
     for value in values {
         let _ = lines.send(format!("{value}\n").into()).await;
     }
 }
 
-/// Converts a reply to the coordinator's answer.
+/// Converts the agent's reply to the coordinator's `Answer`.
 fn answer_of(reply: Reply) -> Answer {
     reply.map_err(|error| RequestError { is_transient: response::is_transient(&error), text: error.to_string() })
 }
@@ -169,7 +169,7 @@ fn answer_of(reply: Reply) -> Answer {
 mod tests {
     use super::*;
 
-    /// `lictor exec` decides in the same way, from HTTP statuses.
+    /// `lictor exec` classifies errors in the same way, based on the HTTP status.
     #[test]
     fn transient_errors_are_retried() {
         let is_transient = |error| answer_of(Err(error)).unwrap_err().is_transient;

@@ -12,7 +12,7 @@ use crate::served::{MetricsBody, MetricsFormat};
 const PROMETHEUS: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
 
 pub(super) async fn answer(exchange: Exchange<'_>, format: MetricsFormat) -> Result<HttpResponse, HttpResponse> {
-    // Metrics are for those who may read the agent's statistics. Without any token, the call would be the owner's.
+    // Metrics need the same permission as the agent's statistics. A call with `token: None` would have the owner's privileges.
     let call = Call { token: Some(exchange.token().unwrap_or_default()), ..Call::new(Request::AgentInfo) };
     (exchange.context.call)(call).await.map_err(|error| response::failed(&error))?;
     let Some(gathering) = exchange.context.hooks.metrics(format) else {

@@ -1,4 +1,4 @@
-//! The endpoints that need a stream, a file or the process. [`lictor_api`] translates all others into one call.
+//! The endpoints that need a stream, a file or the host process. [`lictor_api`] translates every other request into a single call.
 
 mod host;
 mod jobs;
@@ -25,7 +25,7 @@ impl Endpoints {
         Self { snapshots, jobs: jobs::Jobs::new(options.remote_exec) }
     }
 
-    /// Carries out an authorized task.
+    /// Runs a task that has been authorized.
     pub(crate) async fn serve(
         &self,
         task: ServerTask,

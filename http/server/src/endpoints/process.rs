@@ -1,4 +1,4 @@
-//! `/v1/agent/reload` and `/v1/agent/monitor`, which the process serves rather than the agent in it.
+//! `/v1/agent/reload` and `/v1/agent/monitor`, which are handled by the host process instead of the agent.
 
 use std::io;
 use std::sync::{Mutex, PoisonError};
@@ -29,7 +29,7 @@ fn level(params: &Params<'_>) -> Result<Level, Refusal> {
     }
 }
 
-/// Reloads the configuration. A reload runs to its end even if the client disconnects.
+/// Reloads the configuration. A reload runs to completion even if the client disconnects.
 pub(super) async fn reload(exchange: Exchange<'_>) -> Result<HttpResponse, HttpResponse> {
     let Some(reloading) = exchange.context.hooks.reload() else { return Err(not_supported("reloads")) };
     match tokio::spawn(reloading).await {
@@ -40,7 +40,7 @@ pub(super) async fn reload(exchange: Exchange<'_>) -> Result<HttpResponse, HttpR
     }
 }
 
-/// Streams the log until the client closes the connection.
+/// Streams the log until the client closes the connection or its token loses the permission.
 pub(super) fn monitor(exchange: &Exchange<'_>) -> HttpResponse {
     let level = match level(exchange.params) {
         Ok(level) => level,

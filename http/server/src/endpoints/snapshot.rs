@@ -35,21 +35,21 @@ use fetch::fetch;
 use lictor_archive as archive;
 use lictor_archive::consul::{self, LeftOut};
 
-/// Limits of concurrent saves and restores.
+/// The maximum numbers of concurrent saves and restores.
 const SAVES: usize = 8;
 const RESTORES: usize = 4;
-/// Size of the pieces in the outgoing queue in bytes, and the queue's length.
+/// The size in bytes of the chunks in the outgoing queue, and the queue's length.
 const PIECE: usize = 64 << 10;
 const QUEUE: usize = 16;
 /// Length of the incoming queues, from the network to the disk and from the disk to the cluster.
 const INBOUND_QUEUE: usize = 4;
-/// Bytes beyond the limit that are read and discarded, so that the sender may see why its archive was refused.
+/// The number of bytes beyond the limit that are read and discarded, so that the client can see why its archive was rejected.
 const DISCARD_BYTES: u64 = 64 << 20;
 
 /// Limits for snapshots.
 #[derive(Clone, Debug)]
 pub(crate) struct Limits {
-    /// Limit of an archive, and of the state in it, in bytes.
+    /// The maximum size in bytes of an archive, and of the uncompressed state in it.
     pub(crate) bytes: u64,
     /// Timeout for a client that neither sends nor receives.
     pub(crate) stall: Duration,
@@ -104,7 +104,7 @@ pub(super) async fn receive_archive(exchange: Exchange<'_>, limits: &Limits) -> 
     // A template: every step replaces the request.
     let template = exchange.call(status::Request::Leader);
     if template.datacenter.is_some() {
-        // An unknown datacenter is refused before the archive is looked at. Of the status, servers always tell their own.
+        // Reject an unknown datacenter before reading the archive.
         let read = ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() };
         let known = Call { request: kv::Request::Get { key: "".into(), read }.into(), ..template.clone() };
         call(known).await.map_err(|error| response::failed(&error))?;
@@ -113,7 +113,7 @@ pub(super) async fn receive_archive(exchange: Exchange<'_>, limits: &Limits) -> 
     let _permit = limits.restore().map_err(Refusal::into_response)?;
     let client = Arc::clone(exchange.client);
     let file = spool(exchange.body, exchange.announced, limits).await?;
-    // A client that has closed its half of the connection cannot be told from one that has given up.
+    // A half-closed connection is indistinguishable from a client that has given up, so both abort the restore.
     let call: Backend = Arc::new(move |next: Call| match next.request {
         api::Request::Snapshot(Request::Restore { step: Step::Piece { .. } | Step::Finish { .. }, .. })
             if client.has_closed() =>
@@ -143,7 +143,7 @@ impl Drop for AbortOnDrop {
 
 /// Returns an index that is at least that of the last restore.
 async fn current_generation(template: &Call, call: &Backend) -> Result<Index, Error> {
-    // Every token may make this read.
+    // This read requires no permission.
     let request = session::Request::Info { id: Uuid::nil().to_string(), read: ReadOptions::default() }.into();
     match call(Call { request, ..template.clone() }).await? {
         Response::Sessions(read) => Ok(read.meta.index),
@@ -153,9 +153,9 @@ async fn current_generation(template: &Call, call: &Backend) -> Result<Index, Er
 
 /// State to be sent as an archive.
 enum State {
-    /// That of this server.
+    /// The state of this server.
     Own(Image),
-    /// That of another one, up to a log entry, with its size.
+    /// The state downloaded from another server into `file`: `size` bytes, up to the log entry with `index` and `term`.
     Fetched { index: Index, term: Term, size: u64, file: Arc<File> },
 }
 
@@ -181,12 +181,12 @@ fn send(read: Read<State>, limits: &Limits, permit: OwnedSemaphorePermit) -> Htt
         let written = state.write(&mut out).and_then(|()| out.end());
         if let Err(error) = written {
             warn!("http: a snapshot was not sent: {error}");
-            // If the client is gone, there is nobody to notify.
+            // This fails if the client has disconnected or stalled, in which case it cannot be notified.
             let _ = out.queue.try_send(Err(error));
         }
         drop(permit);
     });
-    // The queue ends with an explicit marker: without it the archive is truncated.
+    // `Ok(None)` marks the end. If the queue closes without this marker, the archive is truncated.
     let pieces = futures_util::stream::poll_fn(move |context| {
         queue.poll_recv(context).map(|next| match next {
             Some(Ok(Some(piece))) => Some(Ok(piece)),
@@ -198,7 +198,7 @@ fn send(read: Read<State>, limits: &Limits, permit: OwnedSemaphorePermit) -> Htt
     response::stream(&meta, "application/x-gzip", pieces)
 }
 
-/// Blocking writer into the queue of outgoing pieces.
+/// A blocking writer into the queue of outgoing chunks.
 struct Outbound {
     piece: BytesMut,
     queue: mpsc::Sender<io::Result<Option<Bytes>>>,
@@ -240,7 +240,7 @@ impl Write for Outbound {
     }
 }
 
-/// Spools an archive to an unnamed file, which is gone once it is closed.
+/// Spools an archive to an anonymous temporary file, which is deleted when it is closed.
 async fn spool(mut body: Body<'_>, announced: Announced, limits: &Limits) -> Result<File, HttpResponse> {
     let limit = limits.bytes;
     if announced.length.is_some_and(|length| length > limit.saturating_add(DISCARD_BYTES)) {
@@ -261,7 +261,7 @@ async fn spool(mut body: Body<'_>, announced: Announced, limits: &Limits) -> Res
         if total > limit.saturating_add(DISCARD_BYTES) {
             break;
         }
-        // A queue that is closed belongs to a file that failed, which says so below.
+        // A closed queue means that writing the file failed. That error is returned below.
         if total <= limit && sender.send(piece).await.is_err() {
             break;
         }
@@ -273,7 +273,8 @@ async fn spool(mut body: Body<'_>, announced: Announced, limits: &Limits) -> Res
     flatten(file.await).map_err(|error| not_kept(limits, &error))
 }
 
-/// Writes what is sent to an unnamed file. The file is returned once the sender is dropped.
+/// Spawns a task that writes the chunks from a channel to an anonymous temporary file. The task returns the file once the sender is
+/// dropped.
 fn keep(directory: PathBuf) -> (mpsc::Sender<Bytes>, JoinHandle<io::Result<File>>) {
     let (sender, mut queue) = mpsc::channel::<Bytes>(INBOUND_QUEUE);
     let file = spawn_blocking(move || {
@@ -287,13 +288,13 @@ fn keep(directory: PathBuf) -> (mpsc::Sender<Bytes>, JoinHandle<io::Result<File>
     (sender, file)
 }
 
-/// Returns the response to a client whose snapshot has no place on the disk.
+/// Returns the error response for a snapshot that cannot be spooled to disk.
 fn not_kept(limits: &Limits, error: &io::Error) -> HttpResponse {
     let text = format!("cannot keep the snapshot in {}: {error}", limits.spool.display());
     Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, text).into_response()
 }
 
-/// Returns the response to an archive that cannot be read.
+/// Returns the error response for an archive that is too large or cannot be read.
 fn refused(error: &archive::Error) -> HttpResponse {
     let status = match error {
         archive::Error::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
@@ -307,7 +308,7 @@ fn flatten<T>(ended: Result<io::Result<T>, tokio::task::JoinError>) -> io::Resul
     ended.unwrap_or_else(|error| Err(io::Error::other(error)))
 }
 
-/// Verifies a whole archive, then restores its state atomically. One of Consul is converted first.
+/// Verifies a whole archive, then restores its state atomically. A Consul archive is converted first.
 async fn restore_file(
     file: File,
     limits: &Limits,
@@ -351,14 +352,15 @@ async fn restore_file(
             response::plain(StatusCode::OK, left_out.to_string())
         }
         Err(response) => {
-            // If this fails as well, the cluster drops the pieces after a while.
+            // If the abort fails too, the cluster discards the chunks after a timeout.
             let _ = step(Step::Abort).await;
             response
         }
     }
 }
 
-/// Returns a verified archive of Lictor with its description, and what an archive of Consul has besides.
+/// Verifies an archive, after converting it if it is Consul's. Returns the metadata, the file in Lictor's format, and what the conversion
+/// omitted.
 fn verified(mut file: File, limit: u64, spool: &Path) -> Result<(archive::Meta, File, LeftOut), archive::Error> {
     let is_consuls = consul::is_one(BufReader::new(&file));
     file.rewind().map_err(archive::Error::Io)?;
@@ -396,7 +398,7 @@ async fn feed(
         step(Step::Piece { number, bytes }).await.map_err(failed)?;
         number += 1;
     }
-    // The file was verified, but disks can fail between one reading and the next.
+    // The file was verified, but a second read can still fail with a disk error.
     flatten(reading.await).map_err(archive::Error::Io).and_then(|read| read).map_err(|error| refused(&error))?;
     step(Step::Finish { pieces: number }).await.map_err(failed)?;
     Ok(())

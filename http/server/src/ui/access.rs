@@ -1,4 +1,4 @@
-//! Tokens, policies and roles. No secret is shown, whatever the visitor may read: people look at a screen together.
+//! The pages for tokens, policies and roles. They never show a secret, even if the user may read it, because screens get shared.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -13,10 +13,10 @@ use super::widgets::{
     Content, Paged, ROWS, Row, Search, clip, fact, heading, link, list, more, name, nothing, search_field, tags, time,
 };
 
-/// Most bytes of rules that are shown.
+/// The maximum number of bytes of rules that are shown.
 const RULES_BYTES: usize = 128 << 10;
 
-/// Any record, as a list shows it.
+/// A token, policy or role as shown in a list.
 struct Summary {
     records: Records,
     id: Uuid,
@@ -34,7 +34,7 @@ impl Summary {
     }
 }
 
-/// Returns the list of one kind of records, beside one of them.
+/// Renders the list of one kind of ACL record, with the `opened` record in the detail pane.
 pub(super) async fn page(reader: &Reader<'_>, records: Records, opened: Option<Uuid>) -> Result<Content, Failure> {
     let (place, search) = (reader.place, Search::of(reader.place));
     if !reader.visitor.ui.has_access_control {
@@ -69,7 +69,7 @@ pub(super) async fn page(reader: &Reader<'_>, records: Records, opened: Option<U
     Ok(beside.beside(records.name(), &list, opened.is_some()))
 }
 
-/// Returns what people call a token.
+/// Returns a token's display name: its name, or its accessor ID if it has no name.
 pub(super) fn name_of(token: &Token) -> String {
     if token.name.is_empty() { token.accessor().to_string() } else { token.name.clone() }
 }
@@ -92,7 +92,7 @@ const fn explanation(records: Records) -> &'static str {
     }
 }
 
-/// Returns records by name.
+/// Returns the summaries of the records, sorted by name.
 fn summaries(all: &acl::Records) -> Vec<Summary> {
     let linked = |grants: &Grants| {
         grants.policies.iter().chain(&grants.roles).map(|link| &*link.name).collect::<Vec<_>>().join(", ")
@@ -122,7 +122,7 @@ fn summaries(all: &acl::Records) -> Vec<Summary> {
     summaries
 }
 
-/// Returns one of `all` records, with those that link to it.
+/// Renders the record with `id`, and the tokens and roles that link to it.
 async fn record(reader: &Reader<'_>, all: &acl::Records, id: Uuid) -> Result<Content, Failure> {
     let place = reader.place;
     let (found, missing, users) = match all {

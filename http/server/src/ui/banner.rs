@@ -1,4 +1,4 @@
-//! The line on top of each page: whether writes work, and whether the next loss of a server stops them.
+//! The status banner at the top of each page. It shows whether writes work, and whether losing one more server would stop them.
 
 use std::net::SocketAddr;
 use std::time::SystemTime;
@@ -12,19 +12,19 @@ use super::place::Page;
 use super::reader::{Reader, Visitor};
 use super::widgets::{link, more, name, time};
 
-/// Most servers that the line names.
+/// The maximum number of servers that the banner names.
 const NAMED: usize = 3;
 
-/// Source of the banners for one request.
+/// Renders the banner, repeatedly if the request is a long poll.
 pub(super) struct Banner<'b> {
     visitor: Visitor<'b>,
-    /// Whether the token may ask autopilot, as far as is known. Each refusal would take the leader's time.
+    /// Whether to query autopilot. Cleared after the token is denied, because each denied call costs the leader time.
     may_ask_autopilot: bool,
-    /// Whether the last verdict was that writes have stopped, which must not look like a warning of that.
+    /// Whether the last verdict was that writes have stopped. An outage is styled differently from a warning about one.
     has_stopped: bool,
 }
 
-/// What the banner says.
+/// The banner's status and text.
 #[derive(Debug, PartialEq, Eq)]
 struct Verdict {
     status: Status,
@@ -54,7 +54,7 @@ impl<'b> Banner<'b> {
         }
     }
 
-    /// Returns the verdict, and the servers that are to blame.
+    /// Returns the verdict and a description of each unhealthy server.
     async fn judge(&mut self, reader: &Reader<'_>) -> (Verdict, Vec<Markup>) {
         self.has_stopped = false;
         let (finding, consequence) = match reader.leader().await {
@@ -97,12 +97,12 @@ fn by_autopilot(health: &Health) -> (Verdict, Vec<Markup>) {
     (verdict, culprits)
 }
 
-/// Names the voters that gossip has lost, which needs no `operator` rule. Gossip cannot tell whether writes work.
+/// Derives the verdict from the voters' gossip status, which needs no `operator` rule. Gossip cannot tell whether writes work.
 async fn by_gossip(reader: &Reader<'_>) -> (Verdict, Vec<Markup>) {
     let (voters, servers) = tokio::join!(reader.voters(), servers_in_pool(reader));
     let member_at = |address: &SocketAddr| {
         let there = servers.iter().filter(|server| raft_address(server) == Some(*address));
-        // A server may have taken the address of one that has failed.
+        // A new server may have reused the address of a failed one.
         there.min_by_key(|server| server.status != MemberStatus::Alive)
     };
     let members = voters.ok().and_then(|voters| voters.iter().map(member_at).collect::<Option<Vec<_>>>());
@@ -122,7 +122,7 @@ async fn by_gossip(reader: &Reader<'_>) -> (Verdict, Vec<Markup>) {
 }
 
 impl Verdict {
-    /// Words autopilot's verdict on a cluster in which `unhealthy` of all `servers` are not healthy.
+    /// Builds the verdict from autopilot's report on a cluster of `servers` servers, of which `unhealthy` are unhealthy.
     fn of(servers: usize, unhealthy: usize, writes: Writes, tolerance: usize) -> Self {
         let finding = match (servers, unhealthy) {
             (1, 0) => "There is one server.".to_owned(),
@@ -145,7 +145,7 @@ impl Verdict {
     }
 }
 
-/// Returns the servers in the agent's own pool, if the page is about that.
+/// Returns the servers in the agent's LAN gossip pool, or an empty list if the page is for a remote datacenter.
 async fn servers_in_pool(reader: &Reader<'_>) -> Vec<Member> {
     if !reader.visitor.is_local() {
         return Vec::new();
@@ -161,7 +161,7 @@ pub(super) fn is_server(member: &Member) -> bool {
     member.tags.get("role").is_some_and(|role| role == "consul")
 }
 
-/// Returns the address by which Raft knows a server.
+/// Returns a server's Raft address.
 pub(super) fn raft_address(server: &Member) -> Option<SocketAddr> {
     Some(SocketAddr::new(server.address, server.tags.get("port")?.parse().ok()?))
 }
@@ -170,7 +170,7 @@ fn server_name(server: &ServerHealth) -> String {
     server.node.clone().unwrap_or_else(|| server.address.to_string())
 }
 
-/// Says why autopilot calls a server unhealthy, and since when.
+/// Renders why autopilot considers a server unhealthy, and since when.
 pub(super) fn ailment(server: &ServerHealth) -> Markup {
     let what = server.problem.map_or_else(|| "not healthy".to_owned(), |problem| problem.to_string());
     let since = SystemTime::now().checked_sub(server.stable_for).unwrap_or(SystemTime::UNIX_EPOCH);

@@ -1,8 +1,8 @@
-//! The time of day at which the log reached an index.
+//! Maps log indexes to wall-clock times.
 //!
-//! The store knows no time: a check, a key and a session have only the index of their last change. So the UI asks for the newest
-//! index each second, and remembers when it first saw each. It forgets in proportion to age, so that a year takes a few thousand
-//! samples.
+//! The store has no timestamps: a check, a key or a session only has the index of its last change. The UI therefore samples the latest
+//! index every second, and records when it first saw each index. Samples are thinned out in proportion to their age, so that a year takes a
+//! few thousand samples.
 
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
@@ -14,23 +14,23 @@ use uuid::Uuid;
 
 use crate::backend::Backend;
 
-/// Time between two samples.
+/// The sampling interval.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// Longest time without a sample after which the next one still tells when its index was reached.
+/// The longest gap in sampling after which a new index still gets an exact time instead of an upper bound.
 const LONGEST_GAP: Duration = Duration::from_secs(5);
 
-/// Number of samples at which they are thinned out.
+/// The number of samples at which thinning starts.
 const MAX_SAMPLES: usize = 8192;
 
-/// Samples that are kept are apart by their age divided by this.
+/// Thinning merges two samples if their distance is at most the older one's age divided by this.
 const PRECISION: u32 = 256;
 
-/// Time at which something happened.
+/// The time of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Moment {
     At(SystemTime),
-    /// Nobody was looking: it had happened by this time.
+    /// An upper bound: the event happened at or before this time, while no samples were being taken.
     Before(SystemTime),
 }
 
@@ -41,7 +41,7 @@ impl Moment {
     }
 }
 
-/// Times of the indexes of the agent's own datacenter.
+/// The times at which the local datacenter reached its indexes.
 pub(super) struct Clock {
     started: Once,
     samples: Mutex<Samples>,
@@ -49,9 +49,9 @@ pub(super) struct Clock {
 
 #[derive(Default)]
 struct Samples {
-    /// Indexes in ascending order, each with the time of those since the one before.
+    /// Indexes in ascending order. A sample's time applies to every index after the previous sample, up to its own.
     list: Vec<(Index, Moment)>,
-    /// The leader's last answer, and when it came.
+    /// The index in the leader's last response, and when that response arrived.
     last_answer: Option<(Index, Instant)>,
 }
 
@@ -62,7 +62,7 @@ impl Default for Clock {
 }
 
 impl Clock {
-    /// Starts to take samples, unless it has. That ends when the clock is dropped.
+    /// Starts the sampling task, unless it is already running. The task ends after the clock is dropped.
     pub(super) fn start(self: &Arc<Self>, call: &Backend) {
         self.started.call_once(|| {
             let (clock, call) = (Arc::downgrade(self), Arc::clone(call));
@@ -80,7 +80,7 @@ impl Clock {
         });
     }
 
-    /// Returns the time of an index that has been reached.
+    /// Returns the time at which an index was reached. The index must not be in the future.
     pub(super) fn time_of(&self, index: Index) -> Moment {
         self.samples().time_of(index, SystemTime::now())
     }
@@ -93,14 +93,14 @@ impl Clock {
 impl Samples {
     fn handle_answer(&mut self, newest: Index, now: SystemTime) {
         if self.last_answer.is_some_and(|(before, _)| newest < before) {
-            // The servers have started again from nothing.
+            // The index went backwards, so the servers have restarted with empty state.
             *self = Self::default();
         }
         self.time_of(newest, now);
         self.last_answer = Some((newest, Instant::now()));
     }
 
-    /// Returns the time of an index. One that is newer than all samples becomes a sample.
+    /// Returns the time of an index. An index that is newer than all samples is added as a sample.
     fn time_of(&mut self, index: Index, now: SystemTime) -> Moment {
         if let Some((_, moment)) = self.list.get(self.list.partition_point(|(sampled, _)| *sampled < index)) {
             return *moment;
@@ -114,7 +114,7 @@ impl Samples {
         moment
     }
 
-    /// Merges samples into the next one where that is close for their age.
+    /// Merges each sample into the next newer one if the two are close relative to their age.
     fn thin_out(&mut self, now: SystemTime) {
         let age = |moment: Moment| now.duration_since(moment.time()).unwrap_or_default();
         self.list.reverse();
@@ -129,7 +129,8 @@ impl Samples {
     }
 }
 
-/// Returns the index of the last change of keys, catalog and sessions. Reads that find nothing have it, and need no permission.
+/// Returns the index of the latest change to keys, the catalog or sessions. It uses reads with empty results, which report the index and
+/// need no permission.
 async fn newest_index(call: &Backend) -> Option<Index> {
     let read = ReadOptions::default;
     let requests: [Request; 3] = [

@@ -1,4 +1,4 @@
-//! The editor of a key. It saves by check-and-set, so that it never overwrites a change that its user has not seen.
+//! The key editor. It saves with check-and-set, so that it never overwrites a change that the user has not seen.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -13,18 +13,18 @@ use super::reader::Failure;
 use super::widgets::{count, link};
 use lictor_api::text;
 
-/// Most bytes of a value that are shown if it is not text.
+/// The maximum number of bytes in the hex dump of a binary value.
 const DUMPED_BYTES: usize = 512;
 
-/// Most lines of a value that are marked in a conflict.
+/// The maximum number of lines that are compared and highlighted in a conflict.
 const MARKED_LINES: usize = 1000;
 
 /// Contents of the editor.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Edit {
-    /// The value, with `\n` between its lines.
+    /// The value, with `\n` line endings.
     pub(super) text: String,
-    /// Whether the value has `\r\n` there. Browsers do not keep the difference.
+    /// Whether the stored value has `\r\n` line endings. Browsers do not preserve the difference.
     pub(super) is_crlf: bool,
     pub(super) flags: u64,
     /// Modify index of the value that was edited; 0 for a new key.
@@ -32,7 +32,7 @@ pub(super) struct Edit {
 }
 
 impl Edit {
-    /// Returns the contents for an entry; `None` if a browser would not give its value back as it is.
+    /// Returns the editor's contents for an entry, or `None` if a round trip through a browser would change the value.
     fn of(entry: &Entry) -> Option<Self> {
         let value = str::from_utf8(&entry.value).ok()?;
         let text = value.replace("\r\n", "\n");
@@ -51,7 +51,7 @@ impl Edit {
 pub(super) struct Draft {
     pub(super) key: Key,
     pub(super) edit: Edit,
-    /// The reason; `None` for a conflict with another change.
+    /// The reason why saving failed; `None` for a check-and-set conflict.
     pub(super) failure: Option<Failure>,
 }
 
@@ -60,7 +60,7 @@ impl Draft {
         self.failure.as_ref().map_or(StatusCode::CONFLICT, Failure::status)
     }
 
-    /// Says why it was not saved. A write that has failed on its way may have taken place all the same.
+    /// Renders why the draft was not saved. After a server error the write may still have been applied, so the wording differs.
     fn notice(&self, conflict: &Markup) -> Markup {
         html! {
             p.notice.bad role="alert" {
@@ -74,7 +74,7 @@ impl Draft {
     }
 }
 
-/// Returns the form for a new key, whose name begins with `prefix` at first.
+/// Renders the form for a new key, with the name prefilled with `prefix`.
 pub(super) fn for_new_key(place: &Place, prefix: &Key, draft: Option<&Draft>) -> Markup {
     let name = html! {
         label for="key" { "Key" }
@@ -86,7 +86,7 @@ pub(super) fn for_new_key(place: &Place, prefix: &Key, draft: Option<&Draft>) ->
     html! { (draft.notice(&conflict)) (form(place, &name, &draft.edit, "Create", true)) }
 }
 
-/// Returns the editor of a key, whose `entry` is `None` if it does not exist.
+/// Renders the editor for a key. `entry` is `None` if the key does not exist.
 pub(super) fn for_key(place: &Place, entry: Option<&Entry>, draft: Option<&Draft>) -> Markup {
     match (entry, draft) {
         (_, Some(draft)) if draft.failure.is_some() => for_draft(place, draft),
@@ -102,12 +102,12 @@ pub(super) fn for_key(place: &Place, entry: Option<&Entry>, draft: Option<&Draft
     }
 }
 
-/// Returns the editor as it was submitted.
+/// Renders the editor with the submitted contents.
 pub(super) fn for_draft(place: &Place, draft: &Draft) -> Markup {
     html! { (draft.notice(&html! { "somebody has changed this key." })) (form(place, &html! {}, &draft.edit, "Save", true)) }
 }
 
-/// Returns the stored value above the draft. Only from here can the draft replace that value.
+/// Renders the stored value above the draft. Only this form has the current index, so only it can overwrite that value.
 fn conflict(place: &Place, entry: Option<&Entry>, draft: &Draft) -> Markup {
     let (index, flags) = entry.map_or((Index(0), draft.edit.flags), |entry| (entry.modify_index, entry.flags));
     let edit = Edit { text: draft.edit.text.clone(), is_crlf: draft.edit.is_crlf, flags, index };
@@ -121,7 +121,7 @@ fn conflict(place: &Place, entry: Option<&Entry>, draft: &Draft) -> Markup {
         h2 { "Their value" }
         @if let Some(theirs) = Edit::of(entry) {
             pre #theirs {
-                // A browser drops one line break at the beginning.
+                // Browsers drop one leading newline.
                 "\n"
                 @for (number, line) in theirs.text.split_inclusive('\n').enumerate() {
                     @if number >= MARKED_LINES || own_lines.contains(line.trim_end_matches('\n')) { (line) } @else { mark { (line) } }
@@ -134,7 +134,7 @@ fn conflict(place: &Place, entry: Option<&Entry>, draft: &Draft) -> Markup {
     }
 }
 
-/// Returns the form. The script leaves the page alone while it `is_unsaved`, or has been typed in.
+/// Renders the form. The script does not replace the form if `is_unsaved` is set or the user has typed in the form.
 fn form(place: &Place, name: &Markup, edit: &Edit, action: &str, is_unsaved: bool) -> Markup {
     html! {
         form #editor method="post" action=(place) data-unsaved[is_unsaved] {
@@ -144,7 +144,7 @@ fn form(place: &Place, name: &Markup, edit: &Edit, action: &str, is_unsaved: boo
             (name)
             label for="value" { @if is_unsaved { "Your value" } @else { "Value" } }
             textarea #value name="value" rows=(edit.text.lines().count().clamp(6, 22) + 2) autocomplete="off" spellcheck="false" {
-                // A browser drops one line break at the beginning.
+                // Browsers drop one leading newline.
                 "\n" (edit.text)
             }
             div #outdated role="alert" {}
@@ -156,7 +156,7 @@ fn form(place: &Place, name: &Markup, edit: &Edit, action: &str, is_unsaved: boo
     }
 }
 
-/// Returns the beginning of a value in hexadecimal.
+/// Renders a hex dump of the start of a value.
 fn dump(value: &[u8]) -> Markup {
     let mut lines = String::new();
     for line in value[..value.len().min(DUMPED_BYTES)].chunks(16) {

@@ -1,4 +1,4 @@
-//! The search among services, nodes and keys at once.
+//! The combined search over services, nodes and keys.
 
 use lictor_core::api::kv::Key;
 use maud::{Markup, html};
@@ -9,7 +9,7 @@ use super::widgets::{Content, Row, Search, heading, list, name, nothing, number,
 use super::{keys, nodes};
 use lictor_api::text;
 
-/// Most results of each kind. The list of that kind has the others.
+/// The maximum number of results of each kind. The list page of that kind shows the rest.
 const RESULTS: usize = 10;
 
 pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
@@ -43,7 +43,7 @@ pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
     Ok(Content::new(&format!("Results for “{}”", place.search), &body))
 }
 
-/// Returns the first results of one kind, with a link to the page that has `all`.
+/// Renders the first results of one kind, with a link to the page `all` if there are more.
 fn results(place: &Place, title: &str, all: Page, rows: impl ExactSizeIterator<Item = Row>) -> Markup {
     let total = rows.len();
     html! {

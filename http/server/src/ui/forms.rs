@@ -1,4 +1,4 @@
-//! Changes that people ask for. A form is sent to the page that it stands on; forms of other sites' pages do not get here.
+//! Form submissions. A form is posted to the page that contains it. Cross-origin submissions are rejected before they reach this module.
 
 use lictor_core::api::kv::{self, Key, PutMode};
 use lictor_core::api::{Request, session};
@@ -14,18 +14,18 @@ use crate::response::Refusal;
 use lictor_api::params::Params;
 use lictor_api::path;
 
-/// Most fields of a form. Each takes memory, however short it is.
+/// The maximum number of fields in a form. Every field takes memory, even an empty one.
 const MAX_FIELDS: usize = 16;
 
-/// Result of a form.
+/// The result of a form submission.
 pub(super) enum Submitted {
-    /// The change is made, and the page at this URL says so.
+    /// The change was applied. The page at this URL shows the confirmation.
     Done(String),
     Unsaved(Draft),
     Failed(Flash),
 }
 
-/// Makes the change that a form asks for. Refuses a form that no page has.
+/// Applies the change that a form requests. Fails with status 400 if the form is malformed or does not belong to the page.
 pub(super) async fn submit(visitor: Visitor<'_>, form: &[u8]) -> Result<Submitted, Refusal> {
     let malformed = || Refusal::bad_request("this page has no such form");
     let form = str::from_utf8(form).ok().filter(|form| form.split('&').count() <= MAX_FIELDS).ok_or_else(malformed)?;
@@ -39,7 +39,7 @@ pub(super) async fn submit(visitor: Visitor<'_>, form: &[u8]) -> Result<Submitte
     Ok(match (&place.page, fields.first("do")) {
         (Page::Key(key), None) => save(visitor, key.clone(), edit()?, place.clone()).await,
         (Page::Folder(_), None) => {
-            // The API redirects a name such as `/a` or `a//b`, so no request could reach that key.
+            // Normalize the name. The API redirects names such as `/a` and `a//b`, so such a key would be unreachable.
             let path = [b"/", fields.first("key").unwrap_or_default()].concat();
             let key = Key::from(path::clean(&path).unwrap_or(path)).slice(1..);
             if key.is_empty() {
@@ -68,7 +68,7 @@ async fn save(visitor: Visitor<'_>, key: Key, edit: Edit, then: Place) -> Submit
     }
 }
 
-/// Makes a change that leaves no draft behind. `what` names it if it fails.
+/// Applies a change that has no draft to preserve. `what` names the operation in the error message.
 async fn change(visitor: Visitor<'_>, request: Request, then: Submitted, what: &str) -> Submitted {
     let (status, why) = match visitor.write(request).await {
         Ok(true) => return then,
@@ -78,7 +78,7 @@ async fn change(visitor: Visitor<'_>, request: Request, then: Submitted, what: &
     Submitted::Failed(Flash { text: format!("{what} has failed: {why}."), failure: Some(status) })
 }
 
-/// Leads to a page that says `what` was done; see [`Flash::of`].
+/// Returns a redirect to a page that confirms the operation `what`; see [`Flash::of`].
 fn done(place: &Place, what: &str) -> Submitted {
     let url = place.to_string();
     Submitted::Done(format!("{url}{}done={what}", if url.contains('?') { '&' } else { '?' }))

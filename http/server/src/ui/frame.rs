@@ -1,4 +1,4 @@
-//! What surrounds each page. The script replaces the parts `#bar`, `#banner`, `#flash` and `#main` by those of an answer.
+//! The layout around each page. The script replaces `#bar`, `#banner`, `#flash` and `#main` with the same elements of a response.
 
 use lictor_core::api::kv::Key;
 use maud::{DOCTYPE, Markup, html};
@@ -13,15 +13,15 @@ use super::send::{ICON, SCRIPT, STYLE, VERSION};
 use super::widgets::{ROWS, clip};
 use lictor_api::params::Params;
 
-/// Message on the result of a form.
+/// A message about the result of a form submission.
 pub(super) struct Flash {
     pub(super) text: String,
-    /// Status of the response, if the form has failed.
+    /// The response status, if the submission failed.
     pub(super) failure: Option<StatusCode>,
 }
 
 impl Flash {
-    /// Returns the message that `?done=` stands for.
+    /// Returns the message that `?done=` selects.
     pub(super) fn of(params: &Params<'_>) -> Option<Self> {
         let text = match params.first("done")? {
             b"saved" => "The key is saved.",
@@ -33,7 +33,7 @@ impl Flash {
     }
 }
 
-/// Returns a whole page.
+/// Renders a complete HTML document.
 pub(super) fn document(ui: &Ui, page: &Rendered, banner: &Markup, flash: Option<&Flash>, cursor: Cursor) -> Markup {
     let head = html! {
         meta charset="utf-8";
@@ -41,7 +41,7 @@ pub(super) fn document(ui: &Ui, page: &Rendered, banner: &Markup, flash: Option<
         (title(page))
         link rel="icon" href=(ICON.url());
         link rel="stylesheet" href=(STYLE.url());
-        // Not deferred: it hides what was made without the tab's token before that is painted.
+        // The script is not deferred, because it must hide content rendered without the tab's token before the first paint.
         script src=(SCRIPT.url()) {}
     };
     let body = html! {
@@ -58,7 +58,7 @@ pub(super) fn document(ui: &Ui, page: &Rendered, banner: &Markup, flash: Option<
         }
         main #main tabindex="-1" { (page.content.body) }
         footer {
-            // The frame is the same for every token, and not every token may read the node.
+            // The frame is the same for every token, and some tokens may not read the node's name.
             @if !ui.has_access_control { "Agent " (ui.options.node) " · " }
             span.scripted { "this page updates by itself" }
             noscript { "without its script, this page does not update, and has no token" }
@@ -68,12 +68,12 @@ pub(super) fn document(ui: &Ui, page: &Rendered, banner: &Markup, flash: Option<
     html_of(&head, &body, cursor)
 }
 
-/// Returns the answer that gives a waiting tab another banner.
+/// Renders the long-poll response that replaces the banner.
 pub(super) fn banner_update(banner: &Markup, cursor: Cursor) -> Markup {
     html_of(&html! {}, &html! { div #banner role="status" { (banner) } }, cursor)
 }
 
-/// Returns the answer that gives it another page.
+/// Renders the long-poll response that replaces the navigation bar and the main content.
 pub(super) fn page_update(page: &Rendered, cursor: Cursor) -> Markup {
     html_of(&title(page), &html! { div #bar { (page.bar) } main #main tabindex="-1" { (page.content.body) } }, cursor)
 }
@@ -89,7 +89,7 @@ fn title(page: &Rendered) -> Markup {
     html! { title { (page.content.title) " – Lictor" } }
 }
 
-/// Returns the bar with the datacenters, the sections, the search, and the name of the `token`.
+/// Renders the navigation bar: the datacenters, the sections, the search field and the name of the `token`.
 pub(super) fn bar(visitor: Visitor<'_>, token: &Result<Option<String>, Failure>, datacenters: &[String]) -> Markup {
     let place = visitor.place;
     let section = section_of(&place.page);
@@ -102,7 +102,7 @@ pub(super) fn bar(visitor: Visitor<'_>, token: &Result<Option<String>, Failure>,
         ("Servers", Page::Servers),
     ];
     let sections = sections.into_iter().chain(visitor.ui.has_access_control.then_some(access));
-    // A stable order: the API's follows the round trips of the moment.
+    // Sort by name for a stable order. The API sorts by current round-trip time.
     let mut others: Vec<_> = datacenters.iter().filter(|name| **name != place.datacenter).take(ROWS).collect();
     others.sort();
     html! {
@@ -137,7 +137,7 @@ pub(super) fn bar(visitor: Visitor<'_>, token: &Result<Option<String>, Failure>,
     }
 }
 
-/// Returns the first page of a page's section.
+/// Returns the start page of the section that contains `page`.
 fn section_of(page: &Page) -> Page {
     match page {
         Page::Services(_) => Page::Services(None),
@@ -149,7 +149,7 @@ fn section_of(page: &Page) -> Page {
     }
 }
 
-/// Returns the dialog that takes a token. Its field has no name, so that no browser can send it as a form.
+/// Renders the sign-in dialog. The token field has no `name`, so that a browser never submits it with a form.
 fn sign_in() -> Markup {
     html! {
         dialog #sign-in aria-labelledby="sign-in-title" {

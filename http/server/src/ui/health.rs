@@ -1,4 +1,4 @@
-//! Checks as people read them: how bad it is, and why.
+//! Renders health checks: their severity and the cause of a failure.
 
 use std::sync::Arc;
 
@@ -10,18 +10,19 @@ use maud::{Markup, html};
 use super::reader::{Failure, Reader};
 use super::widgets::{Paged, Row, clip, heading, link, list, moment, name};
 
-/// Most bytes of a check's output that are shown. Agents keep no more; only the catalog takes longer ones.
+/// The maximum number of bytes of a check's output that are shown. Agents keep no more than this; only checks registered directly in the
+/// catalog can have longer output.
 const OUTPUT_BYTES: usize = 4 << 10;
 
-/// Length of a line of output from which on only its last clause is quoted in a list.
+/// The length above which a list shows only the last clause of an output line.
 const GIST_BYTES: usize = 60;
 
-/// Health of something, the worst first.
+/// A health status, ordered from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Status {
     Critical,
     Warning,
-    /// Nothing tells whether it works.
+    /// The health is unknown, for example because there is no check.
     Unchecked,
     Passing,
 }
@@ -48,7 +49,7 @@ impl Status {
         }
     }
 
-    /// Returns a sign that differs in shape as well as in colour.
+    /// Renders the status icon. The icons differ in shape as well as in colour.
     pub(super) fn icon(self) -> Markup {
         let label = match self {
             Self::Critical => "critical",
@@ -60,7 +61,7 @@ impl Status {
     }
 }
 
-/// Returns all checks that do not pass: the worst first, and those of nodes before those of services.
+/// Returns all checks that are not passing, worst first. Within a status, node checks come before service checks.
 pub(super) async fn failing(reader: &Reader<'_>) -> Result<Vec<Arc<Check>>, Failure> {
     let (critical, warning, unknown) =
         tokio::try_join!(reader.checks_in(CRITICAL), reader.checks_in(WARNING), reader.checks_in(UNKNOWN))?;
@@ -69,12 +70,12 @@ pub(super) async fn failing(reader: &Reader<'_>) -> Result<Vec<Arc<Check>>, Fail
     Ok(checks)
 }
 
-/// Sorts checks in that order.
+/// Sorts checks worst first. Within a status, node checks come before service checks.
 pub(super) fn sort(checks: &mut [Arc<Check>]) {
     checks.sort_by_key(|check| (Status::of(check), !check.service_id.is_empty()));
 }
 
-/// Says in a few words why a check does not pass.
+/// Returns a short summary of why a check is not passing.
 pub(super) fn gist(check: &Check) -> String {
     if check.id == SERF_CHECK_ID {
         return "the node does not answer".to_owned();
@@ -91,7 +92,7 @@ pub(super) fn gist(check: &Check) -> String {
     clip(cause, 2 * GIST_BYTES).into_owned()
 }
 
-/// Returns a check with its output, after its `owner` unless that is clear. The output of one that passes is folded away.
+/// Renders a check and its output, preceded by its `owner` if one is given. The output of a passing check is collapsed.
 pub(super) fn check(reader: &Reader<'_>, check: &Check, owner: Option<Markup>) -> Markup {
     let (status, output) = (Status::of(check), check.output.trim());
     let title = name(if check.name.is_empty() { &check.id } else { &check.name });
@@ -114,7 +115,7 @@ pub(super) fn check(reader: &Reader<'_>, check: &Check, owner: Option<Markup>) -
     }
 }
 
-/// Returns one page of checks, each with its service, and with its node if they are `of_many_nodes`.
+/// Renders one page of checks. Each check is shown with its service, and with its node if `of_many_nodes` is set.
 pub(super) fn checks(reader: &Reader<'_>, checks: &[Arc<Check>], of_many_nodes: bool) -> Markup {
     let (place, paged) = (reader.place, Paged::detail(reader.place, checks));
     let owner = |Check { node, service_name: service, .. }: &Check| match (service.is_empty(), of_many_nodes) {
@@ -133,7 +134,7 @@ pub(super) fn checks(reader: &Reader<'_>, checks: &[Arc<Check>], of_many_nodes: 
     }
 }
 
-/// Returns the checks that do not pass, for the pane beside a list.
+/// Renders the failing checks for the detail pane.
 pub(super) fn overview(reader: &Reader<'_>, failing: &[Arc<Check>]) -> Markup {
     html! {
         @if failing.is_empty() {
@@ -148,7 +149,7 @@ pub(super) fn overview(reader: &Reader<'_>, failing: &[Arc<Check>]) -> Markup {
     }
 }
 
-/// Returns a page of a list in two groups. Of all `total` rows, `ailing` need attention.
+/// Renders one page of a list in two groups, "Needs attention" and "Healthy". `ailing` and `total` count the rows on all pages.
 pub(super) fn grouped(rows: Vec<(Status, Row)>, ailing: usize, total: usize) -> Markup {
     let (mut first, mut second) = (Vec::new(), Vec::new());
     for (status, row) in rows {

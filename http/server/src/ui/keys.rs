@@ -1,4 +1,4 @@
-//! Keys: a folder, beside one of its keys or the form for a new one.
+//! The key/value pages: a folder's listing, with one of its keys or the form for a new key in the detail pane.
 
 use lictor_core::api::kv::{Entry, Key};
 use maud::{Markup, html};
@@ -12,10 +12,10 @@ use super::widgets::{
 };
 use lictor_api::text;
 
-/// Most folders that the path above a list names.
+/// The maximum number of folders in the breadcrumbs.
 const CRUMBS: usize = 16;
 
-/// Returns a folder beside the form for a new key in it.
+/// Renders a folder's listing and the form for a new key in that folder.
 pub(super) async fn folder(reader: &Reader<'_>, prefix: &Key, draft: Option<&Draft>) -> Content {
     let listing = listing(reader, prefix, None).await;
     let mut content = Content::new("New key", &editor::for_new_key(reader.place, prefix, draft));
@@ -24,7 +24,7 @@ pub(super) async fn folder(reader: &Reader<'_>, prefix: &Key, draft: Option<&Dra
     content.beside("keys", &listing, draft.is_some())
 }
 
-/// Returns a key beside its folder.
+/// Renders a key and the listing of its folder.
 pub(super) async fn key(reader: &Reader<'_>, key: &Key, draft: Option<&Draft>) -> Content {
     let folder = folder_of(key);
     let (listing, entry) = tokio::join!(listing(reader, &folder, Some(key)), reader.entry(key));
@@ -57,26 +57,26 @@ pub(super) async fn key(reader: &Reader<'_>, key: &Key, draft: Option<&Draft>) -
     content.beside("keys", &listing, true)
 }
 
-/// Returns the folder with this name, if it has keys and no key has the name.
+/// Returns `name` with a trailing slash if there are keys with that prefix and `name` itself is not a key.
 pub(super) async fn as_folder(reader: &Reader<'_>, name: &Key) -> Option<Key> {
     let folder = Key::from([name, &b"/"[..]].concat());
     let is_folder = reader.entry(name).await.ok()?.is_none() && !reader.keys(&folder, "/").await.ok()?.is_empty();
     is_folder.then_some(folder)
 }
 
-/// Returns the folder that a key is listed in. A key that ends with a slash is listed in the folder of its name.
+/// Returns the folder in which a key is listed. A key that ends with a slash is its own folder.
 pub(super) fn folder_of(key: &Key) -> Key {
     key.slice(..key.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1))
 }
 
-/// Returns the keys below a prefix that the page's search finds in what follows the prefix.
+/// Returns the keys under `prefix` in which the part after the prefix matches the page's search.
 pub(super) async fn search(reader: &Reader<'_>, prefix: &Key) -> Result<Vec<Key>, Failure> {
     let (search, start) = (Search::of(reader.place), prefix.len());
     let is_found = move |key: &Key| search.matches(&String::from_utf8_lossy(key.get(start..).unwrap_or_default()));
     reader.sift(reader.keys(prefix, "").await?, is_found).await
 }
 
-/// Returns one page of a folder, or of all keys below it that a search finds.
+/// Renders one page of a folder's listing. With a search, lists the matching keys at any depth below the folder.
 async fn listing(reader: &Reader<'_>, prefix: &Key, opened: Option<&Key>) -> Markup {
     let place = reader.place;
     let is_search = !place.search.is_empty();
@@ -110,7 +110,7 @@ async fn listing(reader: &Reader<'_>, prefix: &Key, opened: Option<&Key>) -> Mar
     }
 }
 
-/// Returns links to a folder and to those above it.
+/// Renders the breadcrumbs: links to a folder and its ancestors.
 fn crumbs(place: &Place, prefix: &Key) -> Markup {
     let ends: Vec<_> =
         prefix.iter().enumerate().filter(|(_, byte)| **byte == b'/').map(|(slash, _)| slash + 1).collect();

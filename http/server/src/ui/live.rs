@@ -1,8 +1,8 @@
-//! The one request by which a tab waits for changes.
+//! Live updates by long polling, with one request per browser tab.
 //!
-//! The script asks for the URL that it shows, and sends the [`Cursor`] of what it has. The agent makes the page, and answers if that
-//! is another one. If not, it repeats the page's reads as blocking queries, and makes the page again when one of them returns.
-//! Beside that it watches the banner. The answer has only the part that has changed.
+//! The script requests the URL that it is showing, and sends the [`Cursor`] of its current content. The agent renders the page and responds
+//! if the result differs. Otherwise it repeats the page's reads as blocking queries, and renders again when one of them returns. It polls
+//! the banner concurrently. The response contains only the part that changed.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
@@ -20,14 +20,14 @@ use super::send::digest;
 /// Header that carries the cursor.
 const SEEN: &str = "x-lictor-seen";
 
-/// What a tab shows.
+/// Identifies the content that a tab is showing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Cursor {
     /// Digest of the banner.
     banner: u64,
-    /// Digest of the rest.
+    /// Digest of the navigation bar and the main content.
     page: u64,
-    /// Time of day until which the page is not made again.
+    /// The end of the render cooldown, in milliseconds since the Unix epoch.
     rests_until_ms: u64,
 }
 
@@ -36,7 +36,7 @@ impl Cursor {
         Self::default().with_banner(banner).with_page(page)
     }
 
-    /// Returns the cursor of a request that waits. One that is malformed has seen nothing.
+    /// Returns the cursor of a long-poll request, or `None` for other requests. Malformed fields become 0, which forces an update.
     pub(super) fn of(headers: &HeaderMap) -> Option<Self> {
         let text = headers.get(SEEN)?.to_str().unwrap_or_default();
         let mut numbers = text.split('.').map(|number| u64::from_str_radix(number, 16).unwrap_or(0));
@@ -53,7 +53,7 @@ impl Cursor {
         Self { page: digest(&(&page.bar.0, &page.content.body.0)), rests_until_ms, ..self }
     }
 
-    /// Returns what is left of the page's rest.
+    /// Returns the remaining render cooldown.
     fn rest(self) -> Duration {
         Duration::from_millis(self.rests_until_ms).saturating_sub(time_of_day()).min(LONGEST_REST)
     }
@@ -69,7 +69,7 @@ fn time_of_day() -> Duration {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
-/// Waits until a part of a page differs from what a tab has seen, and returns it. Returns `None` if none does for a while.
+/// Waits until the banner or the page differs from `seen`, and returns the changed part. Returns `None` after `LONGEST_WAIT`.
 pub(super) async fn follow(visitor: Visitor<'_>, seen: Cursor) -> Option<Markup> {
     tokio::select! {
         update = next_banner(visitor, seen) => Some(update),

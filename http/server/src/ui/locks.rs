@@ -20,12 +20,12 @@ use lictor_api::text;
 
 type Sessions<'s> = BTreeMap<SessionId, &'s Session>;
 
-/// Returns the list of sessions, beside one of them or all locks.
+/// Renders the list of sessions. The detail pane shows the `opened` session, or else all locks.
 pub(super) async fn page(reader: &Reader<'_>, opened: Option<Uuid>) -> Result<Content, Failure> {
     let (place, search) = (reader.place, Search::of(reader.place));
     let mut sessions = reader.sessions().await?;
     sessions.sort_by_key(|session| session.create_index);
-    // Without a session there is no lock, unless the token hides the sessions.
+    // No sessions means no locks, unless ACLs hide the sessions from this token.
     let has_none = sessions.is_empty() && !reader.visitor.ui.has_access_control;
     let (locks, failure) = match if has_none { Ok(Vec::new()) } else { reader.locks().await } {
         Ok(locks) => (locks, None),
@@ -77,7 +77,7 @@ pub(super) fn row(to: Place, session: &Session) -> Row {
     Row { note: format!("on {}", session.node), ..Row::new(to, &name_of(session)) }
 }
 
-/// Names the holder of a lock. Its `session` is `None` if the token may not read it.
+/// Renders the holder of a lock. `session` is `None` if the token may not read the session.
 pub(super) fn holder(place: &Place, id: SessionId, session: Option<&Session>) -> Markup {
     let Some(session) = session else { return html! { code { (id.to_string()) } } };
     html! {

@@ -1,20 +1,20 @@
-//! The web UI below `/ui/`: pages that are made here, and one script that keeps them up to date.
+//! The web UI under `/ui/`: server-rendered pages, and one script that keeps them up to date.
 //!
-//! A page is a function of a [`Place`] and of what ordinary calls with the request's token return, so it cannot show or do what
-//! the token does not allow. The agent keeps nothing for a tab between two of its requests.
+//! A page is rendered from a [`Place`] and the results of ordinary calls with the request's token, so it cannot show or do anything that
+//! the token does not allow. The agent keeps no per-tab state between requests.
 //!
 //! | module | subject |
 //! |---|---|
-//! | `place` | URLs of pages |
-//! | `reader` | the calls behind a page, and waiting for their results to change |
-//! | `render` | the page for a place |
-//! | `live` | the request by which a tab waits for changes |
-//! | `forms` | changes that people ask for |
-//! | `clock` | the time of day at which an index was reached |
-//! | `frame`, `banner` | what surrounds each page; the line that says whether writes work |
-//! | `widgets`, `health` | pieces that pages share |
+//! | `place` | page URLs |
+//! | `reader` | the calls that a page makes, and waiting for their results to change |
+//! | `render` | rendering the page for a URL |
+//! | `live` | live updates by long polling |
+//! | `forms` | form submissions |
+//! | `clock` | the wall-clock time at which an index was reached |
+//! | `frame`, `banner` | the layout around each page; the banner that shows whether writes work |
+//! | `widgets`, `health` | components that pages share |
 //! | `services`, `nodes`, `keys`, `editor`, `locks`, `servers`, `access`, `find` | the pages |
-//! | `send` | responses, with the style sheet and the script |
+//! | `send` | responses, including the style sheet and the script |
 
 mod access;
 mod banner;
@@ -57,16 +57,16 @@ use live::Cursor;
 use place::{Page, Place};
 use reader::Visitor;
 
-/// Most pages that are made at the same time. Each holds the replies to its calls meanwhile.
+/// The maximum number of pages that are rendered concurrently. Each holds the replies to its calls in memory.
 const RENDERINGS: usize = 8;
 
-/// Most tabs that wait by blocking queries, each by up to 60. Further ones poll.
+/// The maximum number of tabs that wait with blocking queries, of which each uses up to 60. Further tabs poll.
 const WATCHERS: usize = 64;
 
-/// Most bytes of a token. Each of a page's calls has a copy.
+/// The maximum length of a token in bytes. Every call that a page makes holds a copy.
 const TOKEN_BYTES: usize = 1 << 10;
 
-/// Room in a form for a key and the other short fields.
+/// The allowance in a form's size limit for the key and the other short fields.
 const FORM_FIELDS: usize = 64 << 10;
 
 /// The web UI of an agent.
@@ -86,35 +86,35 @@ pub(crate) struct Ui {
 /// Request to the UI.
 pub(crate) struct Visit<'v> {
     pub(crate) method: &'v Method,
-    /// Decoded and clean path.
+    /// The decoded and normalized path.
     pub(crate) path: &'v [u8],
-    /// The path as the client has sent it.
+    /// The path as the client sent it.
     pub(crate) raw_path: &'v str,
     pub(crate) query: &'v str,
     pub(crate) headers: &'v HeaderMap,
-    /// Token of a header. One in the URL does not count: it would stay in the browser's history.
+    /// The token from a header. A token in the URL is ignored, because it would remain in the browser's history.
     pub(crate) token: Option<&'v str>,
     pub(crate) client: &'v Client,
     /// Body of a POST.
     pub(crate) form: &'v [u8],
 }
 
-/// Returns whether a request is for the UI. That of a program for `/` is not.
+/// Returns whether a request is for the UI. A request for `/` is for the UI only if its `Accept` header starts with `text/html`.
 pub(crate) fn is_meant(path: &[u8], headers: &HeaderMap) -> bool {
     let wants_page = || headers.get(ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(b"text/html"));
     path == b"/ui" || path.starts_with(b"/ui/") || path == b"/" && wants_page()
 }
 
 impl Ui {
-    /// Returns the UI if the options ask for one. Must be called within a tokio runtime.
+    /// Returns the UI, or `None` if it is disabled. Must be called within a tokio runtime.
     pub(crate) fn new(call: &Backend, memory: &Memory, options: &Options) -> Option<Self> {
         let own = options.ui.clone()?;
         let clock = Arc::new(Clock::default());
-        // Thousands of client agents may have a UI that nobody opens. Theirs start with the first visit.
+        // Thousands of client agents may have a UI that is never opened, so their clocks start at the first request.
         if own.is_server {
             clock.start(call);
         }
-        // A browser sends a line break as `%0D%0A`.
+        // One byte of a value can take six in a form: browsers send a line break as `%0D%0A`.
         let form_bytes = options.value_bytes.saturating_mul(6).saturating_add(FORM_FIELDS);
         Some(Self {
             call: Arc::clone(call),
@@ -129,7 +129,7 @@ impl Ui {
         })
     }
 
-    /// Answers a request.
+    /// Handles a request.
     pub(crate) async fn serve(&self, visit: Visit<'_>) -> HttpResponse {
         let is_post = visit.method == Method::POST;
         if !is_post && !matches!(*visit.method, Method::GET | Method::HEAD) {
@@ -149,7 +149,7 @@ impl Ui {
         let place = Place::parse(visit.path, &params).map(|place| place.with_escaped_name(visit.raw_path));
         let place = place.unwrap_or_else(|| Place::new(&self.datacenter, Page::Unknown));
         let visitor = Visitor { ui: self, place: &place, token: visit.token.unwrap_or_default() };
-        // Consul's UI writes the URL of a folder without the last slash.
+        // Consul's UI omits the trailing slash from a folder's URL.
         if let Page::Key(key) = &place.page
             && !is_post
             && !visit.path.ends_with(b"/edit")
@@ -172,7 +172,7 @@ impl Ui {
                 Err(refusal) => return refusal.into_response(),
             },
         };
-        // The page comes last, so that nothing is awaited while it takes memory that is not counted.
+        // Render the page last, so that nothing is awaited while it holds memory that is not charged to the pool.
         let banner = Banner::new(visitor).render().await;
         let page = render::render(visitor, draft.as_ref()).await;
         let status = flash.as_ref().and_then(|flash| flash.failure).unwrap_or(page.content.status);

@@ -1,4 +1,4 @@
-//! Nodes: those that need attention first, and the checks, services and sessions of one.
+//! The node pages: a list with unhealthy nodes first, and the checks, services and sessions of one node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::widgets::{
 };
 use super::{locks, services};
 
-/// Returns the list of nodes, beside one of them or all checks that fail.
+/// Renders the list of nodes. The detail pane shows the `opened` node, or else all failing checks.
 pub(super) async fn page(reader: &Reader<'_>, opened: Option<&str>) -> Result<Content, Failure> {
     let (nodes, failing) = tokio::try_join!(reader.nodes(), health::failing(reader))?;
     let beside = match opened {
@@ -27,15 +27,15 @@ pub(super) async fn page(reader: &Reader<'_>, opened: Option<&str>) -> Result<Co
     Ok(beside.beside("nodes", &all(reader.place, &nodes, &failing, opened), opened.is_some()))
 }
 
-/// Returns whether a search finds a node by its name, address or metadata.
+/// Returns whether a node's name, address or metadata matches a search.
 pub(super) fn is_found(node: &Node, search: &Search) -> bool {
     [&node.name, &node.address].into_iter().chain(node.meta.values()).any(|text| search.matches(text))
 }
 
 fn all(place: &Place, nodes: &[Arc<Node>], failing: &[Arc<Check>], opened: Option<&str>) -> Markup {
-    // The first check of a node is its worst, and comes last here.
+    // `failing` is sorted worst first. Reversing it makes each node's worst check the last one inserted.
     let worst: BTreeMap<&str, &Check> = failing.iter().rev().map(|check| (&*check.node, &**check)).collect();
-    // A node that works is not critical because one of its services is.
+    // A failing service check gives its node a warning, never a critical status.
     let rated = |check: &Check| if check.service_id.is_empty() { Status::of(check) } else { Status::Warning };
     let status_of = |node: &Node| worst.get(&*node.name).map_or(Status::Passing, |check| rated(check));
     let search = Search::of(place);
@@ -64,7 +64,7 @@ async fn node(reader: &Reader<'_>, node: &str) -> Result<Content, Failure> {
         tokio::try_join!(reader.node(node), reader.checks_of(node), reader.sessions_of(node))?;
     let Some(NodeServices { node, services }) = found else { return Ok(Content::missing("node")) };
     let place = reader.place;
-    // Each service needs only the node's checks and its own, however many there are in all.
+    // Group the checks by service, so that each service scans only its own checks and the node's.
     let mut by_service: BTreeMap<String, Vec<Arc<Check>>> = BTreeMap::new();
     for check in &checks {
         by_service.entry(check.service_id.to_lowercase()).or_default().push(Arc::clone(check));

@@ -1,4 +1,4 @@
-//! URLs of pages. They have the paths of Consul's UI, so that bookmarks and links in runbooks lead to the same things.
+//! Page URLs. They use the paths of Consul's UI, so that existing bookmarks and links in runbooks keep working.
 
 use std::fmt;
 
@@ -10,16 +10,16 @@ use lictor_api::params::Params;
 use lictor_api::path;
 use lictor_api::text;
 
-/// Most characters of a search.
+/// The maximum number of characters in a search.
 const SEARCH_CHARS: usize = 256;
 
-/// Most bytes of a name that has a page. With its escapes, a longer one does not fit into a URL.
+/// The maximum length in bytes of a name that has a page. A longer name may not fit into a URL once it is percent-encoded.
 const NAME_BYTES: usize = 16 << 10;
 
-/// Most bytes of a datacenter's name.
+/// The maximum length of a datacenter's name in bytes.
 const DATACENTER_BYTES: usize = 255;
 
-/// Subject of a page. A list may have one of its rows opened beside it.
+/// The subject of a page. The optional value of a list page is the item that is open in the detail pane.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Page {
     Services(Option<String>),
@@ -31,12 +31,12 @@ pub(super) enum Page {
     Locks(Option<Uuid>),
     Servers,
     Access(Records, Option<Uuid>),
-    /// The results of a search among services, nodes and keys.
+    /// The results of the combined search over services, nodes and keys.
     Find,
     Unknown,
 }
 
-/// Kind of the records of access control.
+/// A kind of ACL record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Records {
     Tokens,
@@ -56,16 +56,16 @@ impl Records {
     }
 }
 
-/// All that a URL says.
+/// A parsed page URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) datacenter: String,
     pub(super) page: Page,
-    /// `?q=`: what the rows of the list must contain.
+    /// `?q=`: the text by which the list is filtered.
     pub(super) search: String,
-    /// `?page=`, but from 0: the page of the list.
+    /// `?page=`, converted to zero-based: the page number of the list.
     pub(super) list_page: usize,
-    /// `?part=`, but from 0: the page of what stands beside the list.
+    /// `?part=`, converted to zero-based: the page number of the detail pane.
     pub(super) detail_page: usize,
 }
 
@@ -83,7 +83,7 @@ impl Place {
         }
         let (section, rest) = split(rest);
         let odd_name = params.first("name").filter(|name| !name.is_empty());
-        // What follows a name is a tab of Consul's UI.
+        // A segment after the name selects a tab in Consul's UI, and is ignored.
         let name = odd_name.or(Some(split(rest).0)).filter(|name| !name.is_empty()).map(text);
         let id = |id: &[u8]| if id.is_empty() { Some(None) } else { Uuid::try_parse_ascii(id).ok().map(Some) };
         let page = match section {
@@ -118,7 +118,7 @@ impl Place {
         })
     }
 
-    /// Takes the name of a service or node from the path as it was sent, if the name has an escaped slash: `services/a%2Fb`.
+    /// Takes the name of a service or node from the raw path if the name contains an encoded slash, as in `services/a%2Fb`.
     pub(super) fn with_escaped_name(mut self, raw_path: &str) -> Self {
         let escaped = raw_path.split('/').nth(4).and_then(path::decode).filter(|name| name.contains(&b'/'));
         if let (Page::Services(Some(name)) | Page::Nodes(Some(name)), Some(escaped)) = (&mut self.page, escaped) {
@@ -127,7 +127,7 @@ impl Place {
         self
     }
 
-    /// Returns another page of this datacenter.
+    /// Returns the URL of another page in the same datacenter.
     pub(super) fn to(&self, page: Page) -> Self {
         let name_bytes = match &page {
             Page::Services(Some(name)) | Page::Nodes(Some(name)) => name.len(),
@@ -137,7 +137,7 @@ impl Place {
         Self::new(&self.datacenter, if name_bytes > NAME_BYTES { Page::Unknown } else { page })
     }
 
-    /// Returns a page that has this one's list as it is.
+    /// Returns the URL of another page, keeping this URL's search and list page number.
     pub(super) fn beside(&self, page: Page) -> Self {
         Self { search: self.search.clone(), list_page: self.list_page, ..self.to(page) }
     }
@@ -152,7 +152,8 @@ impl Place {
         self.to(Page::Nodes(Some(name.to_owned())))
     }
 
-    /// Returns the path, and the name if it has to be `?name=`: browsers and the API would change it in a path.
+    /// Returns the URL's path. Also returns the name if it must be passed as `?name=`, because browsers or the API would normalize it in a
+    /// path.
     pub(super) fn path(&self) -> (String, Option<&[u8]>) {
         fn named<'n>(section: &str, name: Option<&'n str>) -> (String, Option<&'n [u8]>) {
             match name {
@@ -222,7 +223,7 @@ mod tests {
 
     use super::*;
 
-    /// Parses a URL, which must be one that neither browsers nor the handler change.
+    /// Parses a URL, and asserts that its path is normalized, so that neither browsers nor the handler would change it.
     fn parsed(url: &str) -> Option<Place> {
         let (raw, query) = url.split_once('?').unwrap_or((url, ""));
         let path = path::decode(raw).unwrap();

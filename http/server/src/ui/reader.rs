@@ -1,6 +1,6 @@
-//! The calls behind a page. Each read is noted with its index, so that whoever has made a page can wait until it is out of date.
+//! The calls that a page makes. Each read is recorded with its index, so that the caller can wait until the page is out of date.
 //!
-//! Reads are stale ones: any server answers them, also while there is no leader, which is when people look.
+//! Reads use stale consistency, so any server can answer them. They then work without a leader, which is when operators need the UI.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,36 +27,37 @@ use super::Ui;
 use super::clock::Moment;
 use super::place::Place;
 
-/// Time between two looks at what no blocking query tells.
+/// The polling interval for data that has no blocking query.
 pub(super) const POLL: Duration = Duration::from_secs(2);
 
-/// Longest time for which a tab's request waits for a change. The script gives up on an agent that takes much longer.
+/// The timeout of a long poll. The script gives up on an agent that takes much longer.
 pub(super) const LONGEST_WAIT: Duration = Duration::from_secs(20);
 
 /// Timeout of a read that a page needs.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Timeout of a call without which a page is still of use. The agent would hold it for seconds while there is no leader.
+/// The timeout of a call that a page can do without. Without a leader, the agent would hold such a call for several seconds.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Who asks for which page.
+/// The context of a request: the UI, the requested page and the token.
 #[derive(Clone, Copy)]
 pub(super) struct Visitor<'v> {
     pub(super) ui: &'v Ui,
     pub(super) place: &'v Place,
-    /// Token; empty for the agent's default.
+    /// The request's token; empty for the agent's default token.
     pub(super) token: &'v str,
 }
 
 impl Visitor<'_> {
-    /// Returns whether the page is about the agent's own datacenter.
+    /// Returns whether the page is for the local datacenter.
     pub(super) fn is_local(&self) -> bool {
         self.place.datacenter == self.ui.datacenter
     }
 
-    /// Returns a call to the page's datacenter. It always has a token: without any, it would be the agent's owner's.
+    /// Returns a call to the page's datacenter. The call always has a token, because `None` would grant the privileges of the agent's
+    /// owner.
     fn call(&self, request: Request) -> Call {
-        // The agent's own list of datacenters is the way back from one that does not answer.
+        // The list of datacenters is read locally, so that the user can navigate away from an unreachable datacenter.
         let is_remote =
             !self.is_local() && !matches!(request, Request::Agent(_) | Request::Catalog(catalog::Request::Datacenters));
         Call {
@@ -66,18 +67,18 @@ impl Visitor<'_> {
         }
     }
 
-    /// Makes a change. Returns whether it took place.
+    /// Sends a write. Returns whether it was applied.
     pub(super) async fn write(&self, request: Request) -> Result<bool, Failure> {
         Ok((self.ui.call)(self.call(request)).await? == Response::Done(true))
     }
 }
 
-/// Reason why a call has no result.
+/// The reason why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
     UnknownToken,
     Denied,
-    /// The call is not valid, or nobody answers it.
+    /// Any other error, such as an invalid call or a timeout.
     Other(StatusCode, String),
 }
 
@@ -89,7 +90,7 @@ impl Failure {
         }
     }
 
-    /// Returns whether the token is the reason.
+    /// Returns whether the call failed because of the token.
     pub(super) const fn is_refusal(&self) -> bool {
         !matches!(self, Self::Other(..))
     }
@@ -119,14 +120,14 @@ impl fmt::Display for Failure {
     }
 }
 
-/// What a page was made from.
+/// The data sources from which a page was rendered.
 #[derive(Default)]
 pub(super) struct Sources {
     /// Blocking queries that return once the result of a read has changed.
     queries: Vec<Call>,
-    /// Whether some result may change without that.
+    /// Whether the page shows data that has no blocking query and must be polled.
     is_polled: bool,
-    /// Whether some call has failed for another reason than the token.
+    /// Whether a call has failed for a reason other than the token.
     pub(super) has_failed: bool,
 }
 
@@ -143,20 +144,20 @@ impl Sources {
         let queries: Vec<_> = self.queries.into_iter().map(|query| (ui.call)(query)).collect();
         let has_failed = select_all(queries).await.0.is_err();
         if has_failed {
-            // The servers may have no room for blocking queries.
+            // Back off, because the servers may have reached their limit of blocking queries.
             sleep(POLL).await;
         }
     }
 }
 
-/// Source of the data of one page.
+/// Reads the data for one page and records its sources.
 pub(super) struct Reader<'r> {
     pub(super) visitor: Visitor<'r>,
     pub(super) place: &'r Place,
     sources: Mutex<Sources>,
 }
 
-/// Awaits a call, and takes the value out of the response that belongs to it.
+/// Awaits a call and extracts the value from the expected response variant.
 macro_rules! take {
     ($call:expr, $response:pat => $value:expr) => {
         match $call.await? {
@@ -179,17 +180,17 @@ impl<'r> Reader<'r> {
         self.sources.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes that the page shows something for which there is no blocking query.
+    /// Records that the page shows data that has no blocking query.
     pub(super) fn poll(&self) {
         self.sources().is_polled = true;
     }
 
-    /// Returns the time at which an index was reached, if that is known.
+    /// Returns the time at which an index was reached, or `None` for a remote datacenter.
     pub(super) fn time_of(&self, index: Index) -> Option<Moment> {
         self.visitor.is_local().then(|| self.visitor.ui.clock.time_of(index))
     }
 
-    /// Keeps some rows of a list. A long one is gone through on a thread that serves nobody else.
+    /// Filters a list. A long list is filtered on a blocking thread, so that it does not delay other requests.
     pub(super) async fn sift<T: Send + 'static>(
         &self,
         mut rows: Vec<T>,
@@ -242,13 +243,13 @@ impl<'r> Reader<'r> {
         take!(self.read(prepared::Request::List { read: stale() }.into()), Response::Queries(read) => read.value)
     }
 
-    /// Returns the keys with a prefix, folded at `separator` unless that is empty.
+    /// Returns the keys with a prefix, grouped at `separator` unless the separator is empty.
     pub(super) async fn keys(&self, prefix: &Key, separator: &'static str) -> Result<Vec<Key>, Failure> {
         let request = kv::Request::Keys { prefix: prefix.clone(), separator: separator.into(), read: stale() };
         take!(self.read(request.into()), Response::KvKeys(read) => read.value)
     }
 
-    /// Returns a key as the leader has it, so that whoever has saved it sees that. Any server answers if no leader does.
+    /// Reads a key from the leader, so that users see their own writes. Falls back to a stale read if the leader does not respond.
     pub(super) async fn entry(&self, key: &Key) -> Result<Option<Arc<Entry>>, Failure> {
         let get = |read| Request::from(kv::Request::Get { key: key.clone(), read });
         let reply = async {
@@ -260,7 +261,7 @@ impl<'r> Reader<'r> {
         take!(reply, Response::KvEntries(read) => read.value.into_iter().next())
     }
 
-    /// Returns all keys that are locked. The API has no shorter way to them than the list of all keys.
+    /// Returns all locked keys. The API cannot list only those, so this reads all keys and filters them.
     pub(super) async fn locks(&self) -> Result<Entries, Failure> {
         let request = kv::Request::List { prefix: Key::new(), read: stale() };
         let all = take!(self.read(request.into()), Response::KvEntries(read) => read.value)?;
@@ -328,7 +329,7 @@ impl<'r> Reader<'r> {
         self.call(request, SHORT_TIMEOUT).await
     }
 
-    /// Makes a call, and notes the blocking query for its result if there is one.
+    /// Makes a call. If the call supports blocking, records a blocking query that waits for its result to change.
     async fn call(&self, request: Request, limit: Duration) -> Result<Response, Failure> {
         let mut call = self.visitor.call(request);
         let reply = timeout(limit, (self.visitor.ui.call)(call.clone())).await;
@@ -341,7 +342,7 @@ impl<'r> Reader<'r> {
         Ok(response)
     }
 
-    /// Notes a failure, after which the page is tried again, and returns it.
+    /// Records a failure and returns it. Unless the token caused the failure, the page is rendered again after a delay.
     pub(super) fn note(&self, failure: Failure) -> Failure {
         self.sources().has_failed |= !failure.is_refusal();
         failure

@@ -1,4 +1,4 @@
-//! Makes the page for a place.
+//! Renders the page for a URL.
 
 use std::time::Duration;
 
@@ -13,39 +13,39 @@ use super::reader::{Failure, POLL, Reader, Sources, Visitor};
 use super::widgets::Content;
 use super::{access, find, frame, keys, locks, nodes, servers, services};
 
-/// A page is not made again for this many times as long as it took. So a tab takes less than 1 % of a core, however busy the
-/// cluster is.
+/// The render cooldown as a multiple of the render time. However busy the cluster is, a tab thus uses less than 1 % of a core, unless its
+/// page is so slow that `LONGEST_REST` caps the cooldown.
 const REST_FACTOR: u32 = 150;
 
-/// Bounds of that time.
+/// The bounds of the render cooldown.
 const SHORTEST_REST: Duration = Duration::from_millis(250);
 pub(super) const LONGEST_REST: Duration = Duration::from_secs(10);
 
 /// A page without its frame and banner.
 pub(super) struct Rendered {
-    /// The bar with the sections, the search and the token.
+    /// The navigation bar with the sections, the search field and the token.
     pub(super) bar: Markup,
     pub(super) content: Content,
     pub(super) sources: Sources,
-    /// Time for which it is not to be made again.
+    /// The render cooldown: the minimum time before the page is rendered again.
     pub(super) rest: Duration,
 }
 
-/// Makes a page. `draft` is what its editor could not save.
+/// Renders a page. `draft` is an edit that could not be saved.
 pub(super) async fn render(visitor: Visitor<'_>, draft: Option<&Draft>) -> Rendered {
     let _turn = visitor.ui.renderings.acquire().await;
     let (start, reader) = (Instant::now(), Reader::new(visitor));
     let (content, token, datacenters) =
         tokio::join!(content(&reader, draft), token_name(&reader), reader.datacenters());
     let content = match (content, &token) {
-        // A draft is never thrown away.
+        // Never discard a draft, even if the token was rejected.
         (Ok(content), _) if draft.is_some() => content,
         (_, Err(failure @ Failure::UnknownToken)) => Content::failed(failure),
         (content, _) => content.unwrap_or_else(|failure| Content::failed(&failure)),
     };
     let bar = frame::bar(visitor, &token, &datacenters.unwrap_or_default());
     let sources = reader.into_sources();
-    // To wait for a server that does not answer is no work.
+    // Time spent waiting for an unresponsive server is not CPU time, so it does not lengthen the cooldown.
     let rest = if sources.has_failed { POLL } else { start.elapsed() * REST_FACTOR };
     Rendered { bar, content, sources, rest: rest.clamp(SHORTEST_REST, LONGEST_REST) }
 }
@@ -65,7 +65,7 @@ async fn content(reader: &Reader<'_>, draft: Option<&Draft>) -> Result<Content, 
     page.await
 }
 
-/// Returns what people call the visitor's token; `None` without one.
+/// Returns the display name of the request's token, or `None` if there is no token or access control is disabled.
 async fn token_name(reader: &Reader<'_>) -> Result<Option<String>, Failure> {
     if !reader.visitor.ui.has_access_control || reader.visitor.token.is_empty() {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! Responses of the UI, and the files that are built into it.
+//! The UI's responses and its embedded static files.
 
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::sync::LazyLock;
@@ -17,14 +17,14 @@ use crate::memory::{self, Memory};
 use crate::response::{self, HttpResponse};
 use lictor_api::body_writer::CHUNK_BYTES;
 
-/// Allows the agent's own files and nothing inline, and keeps the UI out of frames.
+/// The Content Security Policy. It allows only same-origin resources, and forbids inline code and framing.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
-/// File that is built in.
+/// An embedded static file.
 #[derive(Hash)]
 pub(super) struct Asset {
-    /// Path. No datacenter has a dot in its name.
+    /// The URL path. It cannot collide with a page, because datacenter names contain no dots.
     path: &'static str,
     kind: &'static str,
     text: &'static str,
@@ -39,30 +39,30 @@ pub(super) const ICON: Asset =
 
 const ASSETS: [Asset; 3] = [STYLE, SCRIPT, ICON];
 
-/// Digest of all files. An open tab learns from it that the agent was upgraded.
+/// A digest of all static files. An open tab uses it to detect that the agent was upgraded.
 pub(super) static VERSION: LazyLock<String> = LazyLock::new(|| format!("{:x}", digest(&ASSETS)));
 
 impl Asset {
-    /// Returns a URL that changes with the content, so that browsers may keep the file for good.
+    /// Returns a URL that changes with the content, so that browsers can cache the file indefinitely.
     pub(super) fn url(&self) -> String {
         format!("{}?{}", self.path, *VERSION)
     }
 }
 
-/// Returns a number that changes with a value.
+/// Returns a hash of a value, for change detection.
 pub(super) fn digest(value: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
     hasher.finish()
 }
 
-/// Returns the response with the file at a path, if there is one.
+/// Returns the response for the static file at `path`, if there is one.
 pub(super) fn asset(path: &[u8]) -> Option<HttpResponse> {
     let asset = ASSETS.iter().find(|asset| asset.path.as_bytes() == path)?;
     Some(response(StatusCode::OK, asset.kind, "max-age=31536000, immutable", Bytes::from_static(asset.text.as_bytes())))
 }
 
-/// Long page with the memory that it takes until it is read.
+/// A long page and its memory reservation, which is held until the page has been sent.
 struct Counted {
     html: String,
     _memory: OwnedSemaphorePermit,
@@ -74,13 +74,13 @@ impl AsRef<[u8]> for Counted {
     }
 }
 
-/// Returns the response with a page. A long one counts against the memory for answers.
+/// Returns the response for a page. A long page is charged to the memory pool for responses.
 pub(super) async fn page(status: StatusCode, page: Markup, memory: &Memory, client: &Client) -> HttpResponse {
     let html = page.into_string();
     let body = if html.len() <= CHUNK_BYTES {
         Bytes::from(html)
     } else {
-        // It does not wait for memory, as it would hold its own meanwhile.
+        // Do not wait for memory: the rendered page would stay allocated and uncharged during the wait.
         let Some(memory) = memory.reserve(html.len(), Instant::now()).await else { return memory::busy() };
         client.note_large_answer();
         Bytes::from_owner(Counted { html, _memory: memory })
@@ -88,15 +88,15 @@ pub(super) async fn page(status: StatusCode, page: Markup, memory: &Memory, clie
     response(status, "text/html; charset=utf-8", "no-store", body)
 }
 
-/// Returns the response that tells a waiting tab to ask again.
+/// Returns the 204 response to a long poll that timed out. The script then polls again.
 pub(super) fn unchanged() -> HttpResponse {
     response(StatusCode::NO_CONTENT, "text/plain", "no-store", Bytes::new())
 }
 
-/// Leads a browser to a URL of the UI.
+/// Returns a 303 redirect to a URL of the UI.
 pub(super) fn see_other(url: &str) -> HttpResponse {
     let mut response = response::plain(StatusCode::SEE_OTHER, "");
-    // A place is percent-encoded.
+    // The URL of a `Place` is percent-encoded, so it is always a valid header value.
     if let Ok(location) = HeaderValue::from_str(url) {
         response.headers_mut().insert(LOCATION, location);
     }
@@ -111,7 +111,7 @@ fn response(status: StatusCode, kind: &'static str, caching: &'static str, body:
         (CACHE_CONTROL, caching),
         (CONTENT_SECURITY_POLICY, POLICY),
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),
-        // With `no-referrer`, forms would not say whose they are, and be refused.
+        // With `no-referrer`, browsers would send `Origin: null` with forms, and the forms would be rejected.
         (REFERRER_POLICY, "same-origin"),
     ] {
         response.headers_mut().insert(name, HeaderValue::from_static(value));

@@ -1,4 +1,4 @@
-//! The servers as Raft and autopilot see them, the datacenters, and the members of the gossip pool.
+//! The servers page: Raft and autopilot status, the datacenters, and the members of the gossip pool.
 
 use std::net::SocketAddr;
 
@@ -16,7 +16,7 @@ use super::widgets::{
     Content, Paged, ROWS, Row, Search, heading, link, list, name, nothing, number, search_field, table, unread,
 };
 
-/// Returns the page. It shows whatever can be had: it is needed most when calls fail.
+/// Renders the page from whichever calls succeed, because the page is needed most when calls fail.
 pub(super) async fn page(reader: &Reader<'_>) -> Content {
     reader.poll();
     let pool = async { if reader.visitor.is_local() { reader.members(false).await } else { Ok(Vec::new()) } };
@@ -83,7 +83,7 @@ fn health_table(place: &Place, health: &Health) -> Markup {
                 td { @if server.healthy { "healthy" } @else { span.ailing { (ailment(server)) } } }
                 td.num {
                     @match usize::try_from(newest - server.last_index.0).unwrap_or(usize::MAX) {
-                        // A new leader knows nothing of a server that has not answered it.
+                        // A new leader does not know the last index of a server that has not responded to it.
                         _ if server.last_index.0 == 0 => "unknown",
                         0 => "none",
                         1 => "1 entry",
@@ -121,12 +121,12 @@ fn autopilot(settings: &Autopilot) -> Markup {
     }
 }
 
-/// Returns the datacenters, with their servers as far as the agent's pools have them.
+/// Renders the datacenters, with server counts from the agent's gossip pools where available.
 fn datacenter_list(reader: &Reader<'_>, mut names: Vec<String>, pool: &[Member], wan: &[Member]) -> Markup {
     let place = reader.place;
     names.sort();
     let rows = names.iter().take(ROWS).map(|datacenter| {
-        // The agent's own pool notices a failure much sooner.
+        // The LAN pool detects a failure much sooner than the WAN pool.
         let known = if *datacenter == place.datacenter && reader.visitor.is_local() { pool } else { wan };
         let is_there =
             |member: &Member| member.tags.get("dc") == Some(datacenter) && member.status != MemberStatus::Left;

@@ -1,4 +1,4 @@
-//! Services: those that need attention first, and the instances of one.
+//! The service pages: a list with unhealthy services first, and the instances of one service.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -17,16 +17,16 @@ use super::widgets::{
     Content, Paged, Row, Search, count, heading, link, metadata, more, name, nothing, number, search_field, tags,
 };
 
-/// Most failing nodes whose services are looked up. Each takes a call.
+/// The maximum number of failing nodes whose services are looked up. Each lookup takes one call.
 const FAILING_NODES: usize = 256;
 
-/// Most causes that a row of the list names, and most nodes for each.
+/// The maximum number of failure causes that a row names, and of nodes per cause.
 const NAMED: usize = 3;
 
-/// Most checks that are shown of one instance, and most prepared queries of a service.
+/// The maximum number of checks shown per instance, and of prepared queries per service.
 const SHOWN: usize = 8;
 
-/// Returns the list of services, beside one of them or all checks that fail.
+/// Renders the list of services. The detail pane shows the `opened` service, or else all failing checks.
 pub(super) async fn page(reader: &Reader<'_>, opened: Option<&str>) -> Result<Content, Failure> {
     let (names, failing) = tokio::try_join!(reader.services(), health::failing(reader))?;
     let beside = async {
@@ -40,7 +40,7 @@ pub(super) async fn page(reader: &Reader<'_>, opened: Option<&str>) -> Result<Co
     Ok(beside.beside("services", &list, opened.is_some()))
 }
 
-/// Returns one page of the list. Its order follows from the checks that fail; only the rows that are shown are read in full.
+/// Renders one page of the list. The failing checks determine the order, so instances are read only for the visible rows.
 async fn list(
     reader: &Reader<'_>,
     names: &BTreeMap<String, Vec<String>>,
@@ -69,9 +69,11 @@ async fn list(
     })
 }
 
-/// Returns the worst status of each service with a failing check of its own or of its node, and whether that is all of them.
+/// Returns the worst status of each service that has a failing service or node check. Also returns whether the result is complete, which it
+/// is unless more than `FAILING_NODES` nodes fail.
 async fn ailing(reader: &Reader<'_>, failing: &[Arc<Check>]) -> Result<(BTreeMap<String, Status>, bool), Failure> {
-    // These reads are too many to wait on. They change seldom but with the checks or the names of services.
+    // Use a separate reader, because these reads are too many to watch with blocking queries. Their results rarely change unless the checks
+    // or the service names change too.
     let reader = &Reader::new(reader.visitor);
     let (mut services, mut nodes, mut reads) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
     for check in failing {
@@ -105,11 +107,11 @@ fn row(place: &Place, name: &str, instances: &[Instance], opened: Option<&str>) 
     (status, Row { is_current: opened == Some(name), is_alarming, figure, note, ..Row::new(to, name) })
 }
 
-/// Says what the most frequent causes of this status are, and on which nodes.
+/// Describes the most frequent causes of `status`, and the nodes that each affects.
 fn why(instances: &[Instance], status: Status) -> String {
     let mut causes: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
     for Instance { node, checks, .. } in instances {
-        // While a node fails, the checks of its services add nothing.
+        // Prefer a node check: while a node is failing, its service checks add no information.
         let failing = checks.iter().filter(|check| Status::of(check) == status);
         if let Some(check) = failing.min_by_key(|check| !check.service_id.is_empty()) {
             causes.entry(health::gist(check)).or_default().insert(&node.name);
@@ -122,7 +124,7 @@ fn why(instances: &[Instance], status: Status) -> String {
     first(described.map(Cow::Owned), " · ")
 }
 
-/// Joins the first few texts, and counts the others.
+/// Joins the first `NAMED` texts and appends the number of remaining ones.
 fn first<'t>(texts: impl ExactSizeIterator<Item = Cow<'t, str>>, separator: &str) -> String {
     let others = texts.len().saturating_sub(NAMED);
     let named = texts.take(NAMED).collect::<Vec<_>>().join(separator);
@@ -133,17 +135,17 @@ fn status_of(instance: &Instance) -> Status {
     status_on_node(&instance.service, &instance.checks)
 }
 
-/// Returns the status of a service among the `checks` of its node.
+/// Returns the status of a service, given the `checks` on its node.
 pub(super) fn status_on_node(service: &Service, checks: &[Arc<Check>]) -> Status {
     let is_own = |check: &Check| check.service_id.eq_ignore_ascii_case(&service.id);
     let relevant = checks.iter().filter(|check| check.service_id.is_empty() || is_own(check));
-    // That its node is alive says nothing of a service, unless that is the agent itself.
+    // A passing node check does not show that a service works, unless the service is the agent itself.
     let is_checked = service.name == SERVER_SERVICE || checks.iter().any(|check| is_own(check));
     let best = if is_checked { Status::Passing } else { Status::Unchecked };
     relevant.map(|check| Status::of(check)).fold(best, Status::min)
 }
 
-/// Counts the instances that DNS answers with.
+/// Counts the instances that DNS returns: those that are not critical.
 fn serving(instances: &[Instance]) -> usize {
     instances.iter().filter(|instance| status_of(instance) != Status::Critical).count()
 }
@@ -188,7 +190,7 @@ async fn service(reader: &Reader<'_>, service: &str) -> Result<Content, Failure>
     Ok(Content::new(service, &body))
 }
 
-/// Returns an instance with the checks that fail. All else about it is folded away.
+/// Renders an instance with its failing checks. Passing checks and metadata are collapsed.
 fn instance(reader: &Reader<'_>, instance: &Instance) -> Markup {
     let Instance { node, service, checks } = instance;
     let status = status_of(instance);

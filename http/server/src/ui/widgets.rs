@@ -1,4 +1,4 @@
-//! Pieces that pages share. Whatever users can make long or numerous is cut here, so that the size of a page is bounded.
+//! Components that pages share. User-supplied texts and lists are truncated here, so that the size of a page is bounded.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -14,10 +14,10 @@ use super::reader::Failure;
 /// Rows on one page of a list.
 pub(super) const ROWS: usize = 50;
 
-/// Most bytes of a name that are shown.
+/// The maximum number of bytes of a name that are shown.
 const NAME_BYTES: usize = 512;
 
-/// Most tags, and most pairs of metadata, that are shown.
+/// The maximum number of tags, and of metadata pairs, that are shown.
 const MAX_TAGS: usize = 32;
 
 /// The main part of a page, or one of its panes.
@@ -28,20 +28,20 @@ pub(super) struct Content {
 }
 
 impl Content {
-    /// Returns content under a heading, which is its title as well.
+    /// Creates content with `title` as both its heading and its page title.
     pub(super) fn new(title: &str, body: &Markup) -> Self {
         let title = name(title).into_owned();
         let body = html! { h1 tabindex="-1" { (title) } (body) };
         Self { title, status: StatusCode::OK, body }
     }
 
-    /// Returns the content for a `thing` that is not there.
+    /// Returns the 404 content for a `thing` that was not found.
     pub(super) fn missing(thing: &str) -> Self {
         let body = html! { p.soft { "It does not exist, or your token may not read it." } };
         Self { status: StatusCode::NOT_FOUND, ..Self::new(&format!("No such {thing}"), &body) }
     }
 
-    /// Returns the content in place of what could not be read.
+    /// Returns the error content for a failed read.
     pub(super) fn failed(failure: &Failure) -> Self {
         let (title, advice) = match failure {
             Failure::UnknownToken => ("Your token is refused", "It may have expired, or have been deleted."),
@@ -51,7 +51,7 @@ impl Content {
         Self { status: failure.status(), ..Self::new(title, &html! { (unread(failure)) p.soft { (advice) } }) }
     }
 
-    /// Puts this beside a list. A narrow screen leaves the list out if one of its rows `is_opened`.
+    /// Places this content in the detail pane next to a list. Narrow screens hide the list if `is_opened` is set.
     pub(super) fn beside(self, label: &str, list: &Markup, is_opened: bool) -> Self {
         let body = html! {
             div.panes.opened[is_opened] {
@@ -63,12 +63,12 @@ impl Content {
     }
 }
 
-/// Says why something cannot be shown.
+/// Renders a notice that explains why a read failed.
 pub(super) fn unread(failure: &Failure) -> Markup {
     html! { p.notice.warn { "This cannot be shown: " (failure.to_string()) "." } }
 }
 
-/// Search in a list, without regard to case.
+/// A case-insensitive substring search.
 #[derive(Clone)]
 pub(super) struct Search(String);
 
@@ -86,7 +86,7 @@ impl Search {
     }
 }
 
-/// Returns the field that searches the list of a page.
+/// Renders the search field that filters a page's list.
 pub(super) fn search_field(place: &Place, label: &str) -> Markup {
     let (path, odd_name) = place.path();
     html! {
@@ -97,7 +97,7 @@ pub(super) fn search_field(place: &Place, label: &str) -> Markup {
     }
 }
 
-/// Says that a list of `things` is empty.
+/// Renders the message for an empty list of `things`.
 pub(super) fn nothing(place: &Place, things: &str) -> Markup {
     html! {
         p.empty {
@@ -106,19 +106,19 @@ pub(super) fn nothing(place: &Place, things: &str) -> Markup {
     }
 }
 
-/// One page of rows, and the links to the others.
+/// One page of rows, and the pagination links.
 pub(super) struct Paged<'r, T> {
     pub(super) rows: &'r [T],
     pub(super) links: Markup,
 }
 
 impl<'r, T> Paged<'r, T> {
-    /// Returns the page of the list that a place names.
+    /// Returns the page of the list that `place` selects.
     pub(super) fn list(place: &Place, rows: &'r [T]) -> Self {
         Self::new(rows, place.list_page, "Pages of the list", &|list_page| Place { list_page, ..place.clone() })
     }
 
-    /// Returns the page that it names of what stands beside the list.
+    /// Returns the page of the detail pane that `place` selects.
     pub(super) fn detail(place: &Place, rows: &'r [T]) -> Self {
         Self::new(rows, place.detail_page, "Pages", &|detail_page| Place { detail_page, ..place.clone() })
     }
@@ -141,7 +141,7 @@ impl<'r, T> Paged<'r, T> {
     }
 }
 
-/// Row of a list, which is a link.
+/// A row of a list, rendered as a link.
 pub(super) struct Row {
     pub(super) to: Place,
     pub(super) is_current: bool,
@@ -149,7 +149,7 @@ pub(super) struct Row {
     pub(super) name: String,
     /// Short text at the end of the line.
     pub(super) figure: String,
-    /// Whether the figure stands out.
+    /// Whether `figure` is highlighted.
     pub(super) is_alarming: bool,
     /// Second line; empty for none.
     pub(super) note: String,
@@ -181,12 +181,12 @@ pub(super) fn list(rows: &[Row]) -> Markup {
     html! { @if !rows.is_empty() { ul.list { @for row in rows { (row) } } } }
 }
 
-/// Returns a heading with the number of things under it.
+/// Renders a heading with an item count.
 pub(super) fn heading(title: &str, count: usize) -> Markup {
     html! { h2 { (title) " " span.num { (number(count)) } } }
 }
 
-/// Returns a table that scrolls by itself on a narrow screen.
+/// Renders a table that scrolls horizontally on narrow screens.
 pub(super) fn table(label: &str, titles: &[&str], rows: &Markup) -> Markup {
     html! {
         div.table role="group" aria-label=(label) tabindex="0" {
@@ -200,12 +200,12 @@ pub(super) fn fact(term: &str, value: impl Render) -> Markup {
     html! { dt { (name(term)) } dd { (value) } }
 }
 
-/// Returns the first pairs of metadata, for a `dl`.
+/// Renders up to `MAX_TAGS` metadata pairs with non-empty values, for a `dl`.
 pub(super) fn metadata(meta: &BTreeMap<String, String>) -> Markup {
     html! { @for (key, value) in meta.iter().filter(|(_, value)| !value.is_empty()).take(MAX_TAGS) { (fact(key, name(value))) } }
 }
 
-/// Returns the first tags.
+/// Renders up to `MAX_TAGS` tags.
 pub(super) fn tags<T: AsRef<str>>(tags: &[T]) -> Markup {
     html! {
         @for tag in tags.iter().take(MAX_TAGS) { " " span.tag { (clip(tag.as_ref(), 128)) } }
@@ -213,17 +213,17 @@ pub(super) fn tags<T: AsRef<str>>(tags: &[T]) -> Markup {
     }
 }
 
-/// Says how many things were left out.
+/// Renders the number of omitted items, if there are any.
 pub(super) fn more(total: usize, shown: usize) -> Markup {
     html! { @if total > shown { " " span.soft { "and " (number(total - shown)) " more" } } }
 }
 
-/// Returns a link that is named by text from users.
+/// Renders a link with a user-supplied label, which is truncated if necessary.
 pub(super) fn link(to: &Place, text: &str) -> Markup {
     html! { a href=(to) { (name(text)) } }
 }
 
-/// Returns a button that asks again before it submits a form.
+/// Renders a button that asks for confirmation before it submits a form.
 pub(super) fn confirmed(place: &Place, action: &str, consequence: &str, fields: &Markup) -> Markup {
     html! {
         details.confirm {
@@ -233,15 +233,15 @@ pub(super) fn confirmed(place: &Place, action: &str, consequence: &str, fields: 
     }
 }
 
-/// Returns a time in UTC, which the script shows in the reader's zone.
+/// Renders a time in UTC. The script converts it to the user's time zone.
 pub(super) fn time(time: SystemTime) -> Markup {
-    // The formatter takes the years from 1970 to 9999 only.
+    // The formatter supports only the years 1970 to 9999.
     let last = SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(253_402_300_799);
     let text = humantime::format_rfc3339_seconds(time.clamp(SystemTime::UNIX_EPOCH, last)).to_string();
     html! { time datetime=(text) { (text.replace('T', " ").replace('Z', " UTC")) } }
 }
 
-/// Returns the time of a change, as far as it is known.
+/// Renders the time of a change: exact, as an upper bound, or "unknown".
 pub(super) fn moment(moment: Option<Moment>) -> Markup {
     html! {
         @match moment {
@@ -252,7 +252,7 @@ pub(super) fn moment(moment: Option<Moment>) -> Markup {
     }
 }
 
-/// Writes a number with commas between thousands.
+/// Formats a number with commas as thousands separators.
 pub(super) fn number(number: usize) -> String {
     match number {
         ..1000 => number.to_string(),
@@ -260,17 +260,17 @@ pub(super) fn number(number: usize) -> String {
     }
 }
 
-/// Writes a number of things whose plural ends with an s.
+/// Formats a count and a noun, appending "s" for the plural.
 pub(super) fn count(count: usize, thing: &str) -> String {
     format!("{} {thing}{}", number(count), if count == 1 { "" } else { "s" })
 }
 
-/// Cuts a name that is longer than any sensible one.
+/// Truncates a name to `NAME_BYTES`.
 pub(super) fn name(text: &str) -> Cow<'_, str> {
     clip(text, NAME_BYTES)
 }
 
-/// Cuts a text to at most `bytes`, and marks the cut.
+/// Truncates a text to at most `bytes` bytes, and appends an ellipsis if anything was removed.
 pub(super) fn clip(text: &str, bytes: usize) -> Cow<'_, str> {
     if text.len() <= bytes { text.into() } else { format!("{}…", &text[..text.floor_char_boundary(bytes)]).into() }
 }

@@ -1,5 +1,5 @@
-//! The state of a cluster whose servers are other agents: read from the leader piece by piece, into an unnamed file, so that nothing
-//! is sent to the client before all of it is here.
+//! Downloads a snapshot in chunks from the leader, for client agents and remote datacenters. The chunks are spooled to an anonymous
+//! temporary file, so that the response starts only when the download is complete.
 
 use std::fs::File;
 use std::io;
@@ -16,14 +16,14 @@ use crate::backend::Backend;
 use crate::response::{self, HttpResponse};
 use lictor_archive as archive;
 
-/// Attempts, as a new leader does not have what the last one kept.
+/// The maximum number of attempts. A download must restart after a leader change, because the new leader does not have the snapshot.
 const ATTEMPTS: u32 = 3;
 
-/// Size of the pieces that are read from the file.
+/// The size of the chunks that are read from the file.
 const PIECE: u64 = 256 << 10;
 
-/// Reads the state from the leader of the datacenter that `template` names. `elsewhere` says who has the state: it is the answer if
-/// there is no leader and the client does not insist on one.
+/// Downloads the state from the leader of the datacenter in `template`. `elsewhere` is the error that says where the state is. It is
+/// returned if the client allows a stale read and there is no leader.
 pub(super) async fn fetch(
     template: &Call,
     read: &ReadOptions,
@@ -67,7 +67,7 @@ async fn copy(template: &Call, read: &ReadOptions, limits: &Limits, call: &Backe
         if size > limits.bytes {
             return Err(Failure::Response(refused(&archive::Error::TooLarge { limit: limits.bytes })));
         }
-        // A queue that is closed belongs to a file that failed, which says so below.
+        // A closed queue means that writing the file failed. That error is returned below.
         if sender.send(bytes).await.is_err() || is_last {
             break (meta, index, term);
         }
@@ -78,7 +78,7 @@ async fn copy(template: &Call, read: &ReadOptions, limits: &Limits, call: &Backe
     Ok(Read { meta, value: State::Fetched { index, term, size, file: Arc::new(file) } })
 }
 
-/// Returns a file's content piece by piece. It ends early if the file cannot be read, which its length then shows.
+/// Returns a file's content in chunks. The iterator ends early after a read error, which the consumer detects from the total length.
 pub(super) fn pieces(file: Arc<File>, size: u64) -> impl Iterator<Item = Bytes> + Send {
     let mut at = 0;
     std::iter::from_fn(move || {
