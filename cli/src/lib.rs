@@ -1,5 +1,5 @@
-//! Client library of the commands and the tests: a small HTTP [`client`], and the [`lock_client`] for locks and
-//! semaphores, which uses nothing but the HTTP API. A [`line`](mod@line) shows people what others have written.
+//! Support for the `lictor` commands: their [`client`], the [`lock_client`] interface of earlier releases, and the
+//! escaping of untrusted text in [`line`](mod@line). Other programs should use the package `lictor-client`.
 
 pub mod client;
 pub mod line;

@@ -5,27 +5,21 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(super) use api_client::http_transport::Stream;
 use lictor_http::Connector;
 use lictor_runtime::tls::rustls::pki_types::ServerName;
 use lictor_runtime::tls::rustls::{self, CertificateError, ClientConfig};
 use lictor_runtime::tls::{self, Material, TlsConnector};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 
 use super::Error;
 use super::options::Tls;
-use crate::client::go_connect_reason;
 
 /// Timeout for a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const DEFAULT_PORT: u16 = 8500;
 const DEFAULT_HTTPS_PORT: u16 = 8501;
-
-/// Stream of bytes to and from an agent.
-pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 /// Agent's address, and the way to reach it.
 #[derive(Debug)]
@@ -121,6 +115,17 @@ pub(super) async fn dial<S>(connecting: impl Future<Output = io::Result<S>>) -> 
     match timeout(CONNECT_TIMEOUT, connecting).await {
         Ok(connected) => connected.map_err(|error| go_connect_reason(&error)),
         Err(_) => Err("i/o timeout".to_owned()),
+    }
+}
+
+/// Returns the reason of a failed connection in Go's wording.
+fn go_connect_reason(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::ConnectionRefused => "connect: connection refused".to_owned(),
+        io::ErrorKind::TimedOut => "i/o timeout".to_owned(),
+        io::ErrorKind::HostUnreachable => "connect: no route to host".to_owned(),
+        io::ErrorKind::NetworkUnreachable => "connect: network is unreachable".to_owned(),
+        _ => error.to_string(),
     }
 }
 

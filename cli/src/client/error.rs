@@ -85,11 +85,43 @@ impl Error {
         }
     }
 
+    /// Drops the agent's message unless it explains an invalid request, as Consul's client does for reads of keys.
+    #[must_use]
+    pub fn without_text(self) -> Self {
+        match self {
+            Self::Status { status, .. } if status != StatusCode::BAD_REQUEST => {
+                Self::Status { status, text: String::new() }
+            }
+            other => other,
+        }
+    }
+
+    /// Returns the JSON parser's message if the response could not be decoded.
+    #[must_use]
+    pub fn decoding_problem(&self) -> Option<&str> {
+        let Self::Unsupported(text) = self else { return None };
+        text.strip_prefix("unreadable answer: ")
+    }
+
     /// Returns the agent's error message, or else a description of the error.
     pub fn text(&self) -> String {
         match self {
             Self::Status { text, .. } if !text.is_empty() => text.clone(),
             _ => self.to_string(),
+        }
+    }
+}
+
+impl From<api_client::Error> for Error {
+    fn from(error: api_client::Error) -> Self {
+        let broken = |reason| Self::Broken { method: "Ask", url: "the agent".to_owned(), reason };
+        match error {
+            api_client::Error::Transport(error) => {
+                error.into_cause().downcast().map_or_else(|other| broken(other.to_string()), |ours| *ours)
+            }
+            api_client::Error::Timeout(_) => broken("i/o timeout".to_owned()),
+            api_client::Error::Status { status, text } => Self::Status { status, text },
+            other => Self::Unsupported(other.to_string()),
         }
     }
 }

@@ -48,6 +48,19 @@ pub fn not_ignored(signals: &[Signal]) -> Vec<Signal> {
     signals.iter().copied().filter(|signal| ignored & bit(*signal) == 0).collect()
 }
 
+/// Runs `future` until it completes or the user interrupts the process. Returns `None` after an interrupt.
+pub async fn until_interrupted<T>(future: impl Future<Output = T>) -> Option<T> {
+    let interrupted = async {
+        if not_ignored(&[Signal::INT]).is_empty() || tokio::signal::ctrl_c().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    };
+    tokio::select! {
+        output = future => Some(output),
+        () = interrupted => None,
+    }
+}
+
 /// Returns the set of ignored signals in a process's status.
 fn ignored(status: &str) -> u64 {
     let set = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

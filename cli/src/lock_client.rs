@@ -1,43 +1,14 @@
-//! Locks and semaphores, built from sessions and keys in the same way as in Consul's own clients, and interoperable
-//! with them.
-//!
-//! A contender creates a session with a TTL, and renews it as long as it holds the lock. A [`Lock`] is a key that the
-//! session has acquired. A [`Semaphore`] is a record of its holders in one key, changed by check-and-set, and one
-//! further key per contender, whose session shows that the contender is alive.
-//!
-//! # Guarantees
-//!
-//! A session that is not renewed ends no earlier than its TTL after the last renewal, and nobody else acquires its
-//! locks before the lock delay has passed as well. A running holder learns of a loss earlier: [`Held::lost`] completes
-//! when the key says that somebody else may hold the lock, and in any case when the TTL has passed since the last
-//! successful renewal *was sent*, whatever the state of the agents.
-//!
-//! A holder that does *not* run for a while, because its machine is suspended or swaps, cannot learn of a loss.
-//! Whatever it does at the moment when it resumes must be fenced by the resource that it uses: see [`Sequencer`].
+//! The lock interface of releases up to 0.2, as a layer over [`api_client::lock`], which describes the protocol and its
+//! guarantees. New programs should use the package `lictor-client` directly.
 
-mod entry;
-mod lock;
-mod retries;
-mod semaphore;
-mod session;
-
-use std::fmt;
 use std::pin::Pin;
 use std::time::Duration;
 
-pub use lock::{LOCK_FLAGS, Lock};
-use retries::Retries;
-pub use semaphore::{SEMAPHORE_FLAGS, Semaphore};
-use session::Session;
+pub use api_client::lock::{KEY, LOCK_FLAGS, LockKind, SEMAPHORE_FLAGS, below};
+use api_client::lock::Tenure;
+use api_client::{LockError, LockOptions};
 
 use crate::client::{self, Client};
-
-/// Name of the main key below the prefix: the lock itself, or the semaphore's record. Both share it, so that a lock and
-/// a semaphore with the same prefix conflict and are detected.
-pub const KEY: &str = ".lock";
-
-/// Pause before a retry.
-const PAUSE: Duration = Duration::from_secs(1);
 
 /// Options of a session and its retries.
 #[derive(Clone, Debug)]
@@ -59,16 +30,19 @@ impl Default for Terms {
     }
 }
 
-/// Identity of one tenure of a lock, distinct from all earlier and later ones.
-///
-/// `index` is the key's `ModifyIndex` after the acquisition. Every later holder has a greater one: a cluster's indexes
-/// never decrease, not even when the key is deleted or a snapshot is restored. A resource that remembers the greatest
-/// index that it has seen, and rejects smaller ones, is safe from a holder that does not yet know that it has lost the
-/// lock.
-///
-/// A resource that can query the cluster may instead read the key with `?consistent` and check that `session` still
-/// holds it with the same `lock_index`. The `lock_index` alone is no fence: it starts anew when the key is deleted or
-/// overwritten without the lock.
+impl Terms {
+    /// Returns the same settings for [`api_client`].
+    #[must_use = "this only converts the settings"]
+    pub fn to_options(&self) -> LockOptions {
+        let options = LockOptions::default().name(&self.name).ttl(self.ttl).retries(self.retries);
+        match self.lock_delay {
+            Some(delay) => options.lock_delay(delay),
+            None => options,
+        }
+    }
+}
+
+/// The identity of one acquisition of a lock. See [`api_client::lock::Sequencer`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sequencer {
     /// Key of the lock.
@@ -128,21 +102,20 @@ pub enum Error {
     InUse(LockKind),
 }
 
-/// Kind of a lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LockKind {
-    /// A [`Lock`].
-    Lock,
-    /// A [`Semaphore`].
-    Semaphore,
-}
-
-impl fmt::Display for LockKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Lock => "lock",
-            Self::Semaphore => "semaphore",
-        })
+impl From<LockError> for Error {
+    fn from(error: LockError) -> Self {
+        match error {
+            LockError::Session(error) => Self::Session(error.into()),
+            LockError::SessionLost => Self::SessionLost,
+            LockError::Read { what, error } => Self::Read { what, error: error.into() },
+            LockError::Write { doing, error } => Self::Write { doing, error: error.into() },
+            LockError::Conflict(kind) => Self::Conflict(kind),
+            LockError::NoContender => Self::NoContender,
+            LockError::Limit { theirs, ours } => Self::Limit { theirs, ours },
+            LockError::Decoding(why) => Self::Decoding(why),
+            LockError::InUse(kind) => Self::InUse(kind),
+            other => Self::Write { doing: "release lock", error: client::Error::Unsupported(other.to_string()) },
+        }
     }
 }
 
@@ -181,40 +154,23 @@ pub trait LockClient: Sized {
 
     /// Waits until the lock is acquired. Returns `None` if `cancelled` completes first.
     async fn acquire(&self, cancelled: impl Future<Output = ()>) -> Result<Option<Held<'_, Self>>, Error> {
-        let mut session = Session::create(self.client(), self.terms()).await.map_err(Error::Session)?;
-        let id = session.id().to_owned();
-        let mut cancelled = std::pin::pin!(cancelled);
-        let taken = tokio::select! {
-            biased;
-            taken = self.wait(&id, cancelled.as_mut()) => taken,
-            () = session.keep_alive() => Err(Error::SessionLost),
+        let wait = |session: String| async move {
+            Ok::<_, Error>(match self.wait(&session, std::pin::pin!(cancelled)).await? {
+                Acquisition::Held(sequencer) => Some(sequencer),
+                Acquisition::Cancelled => None,
+            })
         };
-        match taken {
-            Ok(Acquisition::Held(sequencer)) => {
-                let retries = Retries::new(self.terms().retries);
-                Ok(Some(Held { lock: self, session, sequencer, seen: 0, retries }))
-            }
-            Ok(Acquisition::Cancelled) => {
-                session.destroy().await;
-                Ok(None)
-            }
-            Err(error) => {
-                session.destroy().await;
-                Err(error)
-            }
-        }
+        let held = Tenure::begin(self.client().api(), &self.terms().to_options(), wait).await?;
+        Ok(held.map(|(tenure, sequencer)| Held { lock: self, tenure, sequencer }))
     }
 }
 
-/// Held lock. Its owner must wait for [`lost`](Self::lost) all the time, because that renews the session.
+/// A held lock. Its owner must await [`lost`](Self::lost) all the time, because that renews the session.
 #[derive(Debug)]
 pub struct Held<'r, R> {
     lock: &'r R,
-    session: Session<'r>,
+    tenure: Tenure,
     sequencer: Option<Sequencer>,
-    /// Index of the keys when they were last read.
-    seen: u64,
-    retries: Retries,
 }
 
 impl<R: LockClient> Held<'_, R> {
@@ -227,35 +183,13 @@ impl<R: LockClient> Held<'_, R> {
     /// Returns the session that holds the lock.
     #[must_use]
     pub fn session(&self) -> &str {
-        self.session.id()
+        self.tenure.session()
     }
 
-    /// Renews the session until the lock is lost, or may be. The future may be dropped and the function called again,
-    /// if not much time passes in between.
+    /// Renews the session until the lock is lost or may be lost. The future can be dropped and created again.
     pub async fn lost(&mut self) {
-        let Self { lock, session, seen, retries, .. } = self;
-        let id = session.id().to_owned();
-        let watching = async {
-            loop {
-                match lock.holds(&id, *seen).await {
-                    Ok((true, index)) => {
-                        retries.reset();
-                        *seen = if index < *seen { 0 } else { index };
-                    }
-                    Ok((false, _)) => return,
-                    Err(error) => {
-                        *seen = 0;
-                        if retries.retry_after(error).await.is_err() {
-                            return;
-                        }
-                    }
-                }
-            }
-        };
-        tokio::select! {
-            () = session.keep_alive() => {}
-            () = watching => {}
-        }
+        let (lock, session) = (self.lock, self.session().to_owned());
+        self.tenure.lost(|index| lock.holds(&session, index), client::Error::is_transient).await;
     }
 
     /// Releases the lock, so that others can acquire it at once, and destroys the session.
@@ -263,18 +197,92 @@ impl<R: LockClient> Held<'_, R> {
     /// # Errors
     /// If the release fails. Others can then acquire the lock once the session has ended and the lock delay has passed.
     pub async fn release(self) -> Result<(), Error> {
-        let released = self.lock.release(self.session.id()).await;
-        self.session.destroy().await;
+        let released = self.lock.release(self.tenure.session()).await;
+        self.tenure.end().await;
         released
     }
 }
 
-/// Joins a prefix and a key's name without empty segments, as Consul's commands do.
-#[must_use]
-pub fn below(prefix: &str, name: &str) -> String {
-    let parts = prefix.split('/').chain([name]).filter(|part| !part.is_empty());
-    parts.collect::<Vec<_>>().join("/")
+/// A lock on a prefix.
+#[derive(Debug)]
+pub struct Lock<'c> {
+    client: &'c Client,
+    terms: Terms,
+    inner: api_client::Lock,
 }
+
+impl<'c> Lock<'c> {
+    /// Makes the lock of a prefix.
+    #[must_use]
+    pub fn new(client: &'c Client, prefix: &str, terms: Terms) -> Self {
+        Self { client, inner: client.api().lock(below(prefix, KEY)).with(terms.to_options()), terms }
+    }
+
+    /// Returns the lock's key.
+    #[must_use]
+    pub fn key(&self) -> &str {
+        self.inner.key()
+    }
+}
+
+/// A semaphore on a prefix.
+#[derive(Debug)]
+pub struct Semaphore<'c> {
+    client: &'c Client,
+    terms: Terms,
+    inner: api_client::Semaphore,
+}
+
+impl<'c> Semaphore<'c> {
+    /// Makes the semaphore of a prefix, with at most `limit` holders at a time.
+    #[must_use]
+    pub fn new(client: &'c Client, prefix: &str, limit: u64, terms: Terms) -> Self {
+        Self { client, inner: client.api().semaphore(prefix, limit).with(terms.to_options()), terms }
+    }
+}
+
+/// Implements [`LockClient`] by delegation. `$acquisition` converts the result of the inner `wait`.
+macro_rules! delegate {
+    ($type:ty, $acquisition:expr) => {
+        impl LockClient for $type {
+            fn client(&self) -> &Client {
+                self.client
+            }
+
+            fn terms(&self) -> &Terms {
+                &self.terms
+            }
+
+            async fn wait(
+                &self,
+                session: &str,
+                cancelled: Pin<&mut impl Future<Output = ()>>,
+            ) -> Result<Acquisition, Error> {
+                Ok(self.inner.wait(session, cancelled).await.map($acquisition)?)
+            }
+
+            async fn holds(&self, session: &str, index: u64) -> Result<(bool, u64), client::Error> {
+                Ok(self.inner.holds(session, index).await?)
+            }
+
+            async fn release(&self, session: &str) -> Result<(), Error> {
+                Ok(self.inner.release(session).await?)
+            }
+
+            async fn clean_up(&self) -> Result<(), Error> {
+                Ok(self.inner.clean_up().await?)
+            }
+        }
+    };
+}
+
+delegate!(Lock<'_>, |held| match held {
+    Some(api_client::lock::Sequencer { key, session, lock_index, index, .. }) => {
+        Acquisition::Held(Some(Sequencer { key, session, lock_index, index }))
+    }
+    None => Acquisition::Cancelled,
+});
+delegate!(Semaphore<'_>, |held| if held { Acquisition::Held(None) } else { Acquisition::Cancelled });
 
 #[cfg(test)]
 mod tests {

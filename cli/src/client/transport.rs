@@ -1,0 +1,170 @@
+//! The commands' transport. It connects to a [`Target`] and reports failures in the wording of Go's HTTP client.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_client::http_transport::HttpError;
+use api_client::transport::{Body, BoxFuture, TransportError};
+use api_client::{HttpTransport, Transport};
+use bytes::Bytes;
+use futures_util::TryStreamExt as _;
+use hyper::{Method, Request, Response};
+use tokio::net::TcpStream;
+
+use super::connection::{Failure, Stream, Target, dial};
+use super::error::Error;
+
+/// A transport whose errors have an [`Error`] as their cause.
+#[derive(Clone, Debug)]
+pub(super) struct CommandTransport {
+    dialer: Arc<Dialer>,
+    http: HttpTransport,
+}
+
+#[derive(Debug)]
+struct Dialer {
+    target: Target,
+    /// The address of the RPC protocol of older commands. It is tried only if the agent cannot be reached by HTTP.
+    rpc: Option<String>,
+}
+
+/// The reason why a connection could not be opened.
+#[derive(Debug, thiserror::Error)]
+enum ConnectError {
+    #[error("dial {address}: {reason}")]
+    Dial { address: String, reason: String },
+    #[error("{0}")]
+    Tls(String),
+}
+
+impl Dialer {
+    /// Connects to the agent. If that fails and the RPC address refuses connections too, the error names the latter.
+    async fn connect(&self) -> Result<Box<dyn Stream>, ConnectError> {
+        let reason = match self.target.connect().await {
+            Ok(stream) => return Ok(stream),
+            Err(Failure::Tls(reason)) => return Err(ConnectError::Tls(reason)),
+            Err(Failure::Dial(reason)) => reason,
+        };
+        if let Some(rpc) = &self.rpc
+            && let Err(reason) = dial(TcpStream::connect(rpc)).await
+        {
+            return Err(ConnectError::Dial { address: format!("tcp {rpc}"), reason });
+        }
+        Err(ConnectError::Dial { address: self.target.address(), reason })
+    }
+}
+
+impl CommandTransport {
+    pub(super) fn new(target: Target, rpc: Option<String>) -> Self {
+        let dialer = Arc::new(Dialer { target, rpc });
+        let shared = Arc::clone(&dialer);
+        let http = HttpTransport::with_connector(dialer.target.host(), move || {
+            let dialer = Arc::clone(&shared);
+            async move { dialer.connect().await.map_err(io::Error::other) }
+        });
+        // A command may use a new runtime for each request, and connections end with their runtime.
+        Self { dialer, http: http.max_idle_connections(0) }
+    }
+
+    #[cfg(test)]
+    pub(super) fn target(&self) -> &Target {
+        &self.dialer.target
+    }
+
+    #[cfg(test)]
+    pub(super) fn rpc(&self) -> Option<&str> {
+        self.dialer.rpc.as_deref()
+    }
+
+    /// Opens a connection and closes it again.
+    pub(super) async fn check_connection(&self) -> Result<(), Error> {
+        let context = Context { method: "Get", url: format!("{}/v1/", self.dialer.target.origin()) };
+        self.dialer.connect().await.map(drop).map_err(|error| context.unconnected(&error))
+    }
+
+    fn context<B>(&self, request: &Request<B>) -> Context {
+        let method = match *request.method() {
+            Method::GET => "Get",
+            Method::PUT => "Put",
+            Method::POST => "Post",
+            _ => "Delete",
+        };
+        Context { method, url: format!("{}{}", self.dialer.target.origin(), request.uri()) }
+    }
+}
+
+type Exchange<'a> = BoxFuture<'a, Result<Response<Body>, TransportError>>;
+
+impl Transport for CommandTransport {
+    fn send(&self, request: Request<Bytes>) -> Exchange<'_> {
+        self.context(&request).wrap(self.http.send(request))
+    }
+
+    fn upload(&self, request: Request<Body>) -> Exchange<'_> {
+        self.context(&request).wrap(self.http.upload(request))
+    }
+
+    fn now(&self) -> Duration {
+        self.http.now()
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()> {
+        self.http.sleep(duration)
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        self.http.spawn(task);
+    }
+}
+
+/// The method and URL of a request, for its errors.
+struct Context {
+    method: &'static str,
+    url: String,
+}
+
+impl Context {
+    /// Rewords the errors of an exchange, including those of its response body.
+    fn wrap(self, exchange: Exchange<'_>) -> Exchange<'_> {
+        Box::pin(async move {
+            let response = exchange.await.map_err(|error| self.reword(error))?;
+            Ok(response.map(|body| Body::from_stream(body.into_stream().map_err(move |error| self.reword(error)))))
+        })
+    }
+
+    fn reword(&self, error: TransportError) -> TransportError {
+        let cause = error.into_cause().downcast::<HttpError>().map_or_else(|other| other, |http| http.into_cause());
+        let unconnected = cause.downcast_ref::<io::Error>().and_then(|io| io.get_ref()?.downcast_ref());
+        let error = match (unconnected, cause.downcast_ref::<hyper::Error>()) {
+            (Some(error), _) => self.unconnected(error),
+            (None, Some(error)) => self.broken(error),
+            (None, None) => Error::Unsupported(format!("invalid request to {}: {cause}", self.url)),
+        };
+        match error {
+            Error::Dial { .. } => TransportError::unreachable(error),
+            Error::Broken { .. } => TransportError::interrupted(error),
+            _ => TransportError::rejected(error),
+        }
+    }
+
+    fn unconnected(&self, error: &ConnectError) -> Error {
+        let (method, url) = (self.method, self.url.clone());
+        match error {
+            ConnectError::Dial { address, reason } => {
+                Error::Dial { method, url, address: address.clone(), reason: reason.clone() }
+            }
+            ConnectError::Tls(reason) => Error::Tls { method, url, reason: reason.clone() },
+        }
+    }
+
+    fn broken(&self, error: &hyper::Error) -> Error {
+        let (method, url) = (self.method, self.url.clone());
+        // An agent that requires a client certificate says so only after the handshake.
+        if let Some(why) = lictor_runtime::tls::explain(error) {
+            return Error::Tls { method, url, reason: format!("tls: {why}") };
+        }
+        let reason = if error.is_incomplete_message() { "EOF".to_owned() } else { format!("read: {error}") };
+        Error::Broken { method, url, reason }
+    }
+}
