@@ -1,11 +1,13 @@
 //! `lictor catalog`: datacenters, nodes and services of the cluster.
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
+use api_client::Query;
+use api_client::types::{CatalogService, Node};
 use clap::Subcommand;
-use serde_json::Value;
 
-use crate::client::{Answer, Client, Error, Options};
+use crate::client::{Client, Error, Options};
 use crate::error::{self, CommandError};
 use crate::line::one_line;
 use crate::table::table;
@@ -99,22 +101,19 @@ pub(crate) fn run(args: Args) -> ExitCode {
 }
 
 fn datacenters(args: Datacenters) -> Result<String, CommandError> {
-    let names = ask(args.client, "catalog/datacenters", &[], "listing datacenters")?;
-    let names = names.as_array().into_iter().flatten().filter_map(Value::as_str);
-    Ok(names.map(|name| format!("{}\n", one_line(name))).collect())
+    let names = ask(args.client, "listing datacenters", |api| api.catalog().datacenters())?;
+    Ok(names.iter().map(|name| format!("{}\n", one_line(name))).collect())
 }
 
 fn nodes(args: Nodes) -> Result<String, CommandError> {
-    let mut query = metas(&args.node_meta)?;
-    if !args.near.is_empty() {
-        query.push(("near", args.near));
-    }
-    let path = match args.service.is_empty() {
-        true => "catalog/nodes".to_owned(),
-        false => format!("catalog/service/{}", args.service),
+    let (meta, doing) = (metas(&args.node_meta)?, "listing nodes");
+    let nodes = if args.service.is_empty() {
+        ask(args.client, doing, |api| narrowed(api.catalog().nodes(), &meta, &args.near))?
+    } else {
+        let instances =
+            ask(args.client, doing, |api| narrowed(api.catalog().service(&args.service), &meta, &args.near))?;
+        instances.into_iter().map(node_of).collect()
     };
-    let nodes = ask(args.client, &path, &query, "listing nodes")?;
-    let nodes = nodes.as_array().map(Vec::as_slice).unwrap_or_default();
     if nodes.is_empty() {
         return no_match("nodes");
     }
@@ -129,31 +128,32 @@ fn nodes(args: Nodes) -> Result<String, CommandError> {
     Ok(table(&std::iter::once(titles).chain(rows).collect::<Vec<_>>()))
 }
 
-fn row(node: &Value, detailed: bool) -> Vec<String> {
-    let text = |name: &str| node[name].as_str().unwrap_or_default();
-    let id = text("ID");
-    let id = if detailed { id } else { id.get(..SHORT_ID).unwrap_or(id) };
-    let mut row = [text("Node"), id, text("Address"), text("Datacenter")].map(str::to_owned).to_vec();
+fn row(node: &Node, detailed: bool) -> Vec<String> {
+    let id = if detailed { &node.id } else { node.id.get(..SHORT_ID).unwrap_or(&node.id) };
+    let mut row = [&node.node, id, &node.address, &node.datacenter].map(str::to_owned).to_vec();
     if detailed {
-        let meta = if node["NodeMeta"].is_object() { &node["NodeMeta"] } else { &node["Meta"] };
-        row.extend([pairs(&node["TaggedAddresses"]), pairs(meta)]);
+        row.extend([pairs(&node.tagged_addresses), pairs(&node.meta)]);
     }
     row
 }
 
+/// Returns the node of a service instance.
+fn node_of(instance: CatalogService) -> Node {
+    let mut node = Node::default();
+    (node.id, node.node, node.address, node.datacenter) =
+        (instance.id, instance.node, instance.address, instance.datacenter);
+    (node.tagged_addresses, node.meta) = (instance.tagged_addresses, instance.node_meta);
+    node
+}
+
 fn services(args: Services) -> Result<String, CommandError> {
-    let query = metas(&args.node_meta)?;
+    let meta = metas(&args.node_meta)?;
     let doing = "listing services";
     let mut services: Vec<(String, Vec<String>)> = if args.node.is_empty() {
-        let services = ask(args.client, "catalog/services", &query, doing)?;
-        let services = services.as_object().into_iter().flatten();
-        services.map(|(name, tags)| (name.clone(), texts(tags))).collect()
+        ask(args.client, doing, |api| narrowed(api.catalog().services(), &meta, ""))?.into_iter().collect()
     } else {
-        let node = ask(args.client, &format!("catalog/node/{}", args.node), &query, doing)?;
-        let services = node["Services"].as_object().into_iter().flatten();
-        let named = services
-            .map(|(_, service)| (service["Service"].as_str().unwrap_or_default().to_owned(), texts(&service["Tags"])));
-        merged(named)
+        let node = ask(args.client, doing, |api| narrowed(api.catalog().node(&args.node), &meta, ""))?;
+        merged(node.unwrap_or_default().services.into_values().map(|service| (service.service, service.tags)))
     };
     if services.is_empty() {
         return no_match("services");
@@ -168,7 +168,7 @@ fn services(args: Services) -> Result<String, CommandError> {
 
 /// Merges the instances of each service and their tags.
 fn merged(named: impl Iterator<Item = (String, Vec<String>)>) -> Vec<(String, Vec<String>)> {
-    let mut all = std::collections::BTreeMap::<String, std::collections::BTreeSet<String>>::new();
+    let mut all = BTreeMap::<String, std::collections::BTreeSet<String>>::new();
     for (name, tags) in named {
         all.entry(name).or_default().extend(tags);
     }
@@ -181,35 +181,35 @@ fn no_match(what: &str) -> Result<String, CommandError> {
     Ok(String::new())
 }
 
-fn metas(given: &[String]) -> Result<Vec<(&'static str, String)>, CommandError> {
-    let meta = |text: &String| {
-        let wrong = || CommandError(format!("invalid value \"{text}\" for flag -node-meta: expected key=value"));
-        let (key, value) = text.split_once('=').ok_or_else(wrong)?;
-        Ok(("node-meta", format!("{key}:{value}")))
-    };
-    given.iter().map(meta).collect()
+/// Splits each `-node-meta` option into key and value.
+fn metas(given: &[String]) -> Result<Vec<(&str, &str)>, CommandError> {
+    let wrong = |text| CommandError(format!("invalid value \"{text}\" for flag -node-meta: expected key=value"));
+    given.iter().map(|text| text.split_once('=').ok_or_else(|| wrong(text))).collect()
 }
 
-fn ask(client: Options, path: &str, query: &[(&str, String)], doing: &str) -> Result<Value, CommandError> {
-    let query: Vec<(&str, &str)> = query.iter().map(|(name, value)| (*name, value.as_str())).collect();
+/// Adds the node metadata and, unless it is empty, the node to sort by.
+fn narrowed<T>(query: Query<T>, meta: &[(&str, &str)], near: &str) -> Query<T> {
+    let query = meta.iter().fold(query, |query, (key, value)| query.node_meta(key, value));
+    if near.is_empty() { query } else { query.near(near) }
+}
+
+/// Connects and runs one query. `doing` describes it in the error.
+fn ask<T: 'static>(
+    options: Options,
+    doing: &str,
+    query: impl FnOnce(&api_client::Client) -> Query<T>,
+) -> Result<T, CommandError> {
     let failed = |error: Error| CommandError(format!("Error {doing}: {error}"));
-    let body = Client::new(client).and_then(|client| client.get(path, &query)).and_then(Answer::ok).map_err(failed)?;
-    serde_json::from_slice(&body).map_err(|error| CommandError(format!("Error {doing}: unreadable answer: {error}")))
+    Client::new(options).and_then(|client| client.call(query)).map_err(failed)
 }
 
-fn texts(value: &Value) -> Vec<String> {
-    value.as_array().into_iter().flatten().filter_map(|text| text.as_str().map(str::to_owned)).collect()
-}
-
-fn pairs(value: &Value) -> String {
-    let pairs = value.as_object().into_iter().flatten();
-    let pairs: Vec<_> = pairs.map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default())).collect();
-    pairs.join(", ")
+fn pairs(map: &BTreeMap<String, String>) -> String {
+    map.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{from_value, json};
 
     use super::*;
 
@@ -217,14 +217,15 @@ mod tests {
     fn nodes_are_rows() {
         let node = json!({ "Node": "a", "ID": "adf4238a-882b", "Address": "10.0.0.1", "Datacenter": "dc1",
             "TaggedAddresses": { "wan": "1.2.3.4", "lan": "10.0.0.1" }, "Meta": { "rack": "a7" } });
+        let node = from_value(node).unwrap();
         assert_eq!(row(&node, false), ["a", "adf4238a", "10.0.0.1", "dc1"]);
         assert_eq!(row(&node, true)[4..], ["lan=10.0.0.1, wan=1.2.3.4", "rack=a7"]);
-        assert_eq!(row(&json!({ "Node": "b" }), false), ["b", "", "", ""]);
+        assert_eq!(row(&from_value(json!({ "Node": "b" })).unwrap(), false), ["b", "", "", ""]);
     }
 
     #[test]
-    fn node_metadata_is_sent_in_consuls_format() {
-        assert_eq!(metas(&["a=b=c".to_owned()]).unwrap(), [("node-meta", "a:b=c".to_owned())]);
+    fn node_metadata_is_split_at_the_first_equals_sign() {
+        assert_eq!(metas(&["a=b=c".to_owned()]).unwrap(), [("a", "b=c")]);
         assert!(metas(&["a".to_owned()]).unwrap_err().0.contains("-node-meta"));
     }
 

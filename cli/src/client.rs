@@ -94,7 +94,11 @@ impl Client {
         Self::with_rpc(options, variable, None)
     }
 
-    fn with_rpc(options: Options, variable: impl Fn(&str) -> Option<String>, rpc: Option<String>) -> Result<Self, Error> {
+    fn with_rpc(
+        options: Options,
+        variable: impl Fn(&str) -> Option<String>,
+        rpc: Option<String>,
+    ) -> Result<Self, Error> {
         let Options { agent, datacenter, stale } = options;
         let tls = agent.tls(&variable)?;
         let Agent { http_addr, token, token_file, .. } = agent;

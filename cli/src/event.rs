@@ -2,9 +2,7 @@
 
 use std::process::ExitCode;
 
-use serde_json::Value;
-
-use crate::client::{Answer, Client, Error, Options};
+use crate::client::{Client, Error, Options};
 use crate::error::{self, CommandError};
 use crate::{help, regexp};
 
@@ -48,24 +46,18 @@ fn fire(args: Args) -> Result<String, CommandError> {
         return Err(CommandError("Cannot provide tag filter without service filter.".to_owned()));
     }
     let filters = [("node", &args.node), ("service", &args.service), ("tag", &args.tag)];
-    let mut query = Vec::new();
     for (name, filter) in filters.into_iter().filter(|(_, filter)| !filter.is_empty()) {
         regexp::compile(filter)
             .map_err(|error| CommandError(format!("Failed to compile {name} filter regexp: {error}")))?;
-        query.push((name, filter.as_str()));
     }
     if args.payload.len() > 1 {
         return Err(help::after("Too many command line arguments.", &["event"]));
     }
     let failed = |error: Error| CommandError(error.http_message("firing event"));
     let payload = args.payload.into_iter().next().unwrap_or_default();
-    let fired = Client::new(args.client)
-        .and_then(|client| client.put(&format!("event/fire/{}", args.name), &query, payload))
-        .and_then(Answer::ok)
-        .map_err(failed)?;
-    let event: Value = serde_json::from_slice(&fired)
-        .map_err(|error| CommandError(format!("Error firing event: unreadable answer: {error}")))?;
-    Ok(event["ID"].as_str().unwrap_or_default().to_owned())
+    let client = Client::new(args.client).map_err(failed)?;
+    let fire = client.api().events().fire(&args.name, payload).node(&args.node).service(&args.service).tag(&args.tag);
+    Ok(client.call(|_| fire).map_err(failed)?.id)
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use crate::client::{AgentOptions, Answer, Client};
+use crate::client::{AgentOptions, Client};
 use crate::error::{self, CommandError};
 use crate::help;
 
@@ -31,10 +31,7 @@ fn force_leave(args: Args) -> Result<(), CommandError> {
     let [node] = &args.node[..] else {
         return Err(help::after("A single node name must be specified to force leave.", &["force-leave"]));
     };
-    let query: &[(&str, &str)] = if args.prune { &[("prune", "")] } else { &[] };
     Client::of_agent(args.client)
-        .and_then(|client| client.put(&format!("agent/force-leave/{node}"), query, ""))
-        .and_then(Answer::ok)
-        .map_err(|error| CommandError(error.message("force leaving")))?;
-    Ok(())
+        .and_then(|client| client.call(|api| api.agent().force_leave(node, args.prune)))
+        .map_err(|error| CommandError(error.message("force leaving")))
 }

@@ -1,11 +1,10 @@
 //! `lictor info`: statistics of the agent.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::process::ExitCode;
 
-use serde_json::Value;
-
-use crate::client::{AgentOptions, Answer, Client, Error};
+use crate::client::{AgentOptions, Client, Error};
 use crate::error::{self, CommandError};
 use crate::line::one_line;
 
@@ -31,10 +30,7 @@ pub(crate) fn run(args: Args) -> ExitCode {
 fn ask(options: AgentOptions) -> Result<String, CommandError> {
     let failed = |error: Error| CommandError(error.message("querying agent"));
     let client = Client::of_agent(options).map_err(failed)?;
-    let body = client.get("agent/self", &[]).and_then(Answer::ok).map_err(failed)?;
-    let agent: Value = serde_json::from_slice(&body)
-        .map_err(|error| CommandError(format!("Error querying agent: unreadable answer: {error}")))?;
-    Ok(formatted(&agent["Stats"]))
+    Ok(formatted(&client.call(|api| api.agent().info()).map_err(failed)?.stats))
 }
 
 /// Statistics that Consul does not have. They are available over HTTP only, because tools parse this command's lines.
@@ -42,19 +38,12 @@ const HTTP_ONLY: [(&str, Option<&str>); 4] =
     [("exec", None), ("peers", None), ("raft", Some("durable_index")), ("raft", Some("protocol_in_force"))];
 
 /// Formats sections and lines, sorted by name.
-fn formatted(stats: &Value) -> String {
+fn formatted(stats: &BTreeMap<String, BTreeMap<String, String>>) -> String {
     let mut text = String::new();
-    let mut sections: Vec<_> = stats.as_object().into_iter().flatten().collect();
-    sections.retain(|(name, _)| !HTTP_ONLY.contains(&(name.as_str(), None)));
-    sections.sort_unstable_by_key(|(name, _)| *name);
-    for (name, section) in sections {
-        let _ = writeln!(text, "{name}:");
-        let mut lines: Vec<_> = section.as_object().into_iter().flatten().collect();
-        lines.retain(|(line, _)| !HTTP_ONLY.contains(&(name.as_str(), Some(line.as_str()))));
-        lines.sort_unstable_by_key(|(name, _)| *name);
-        for (name, value) in lines {
-            let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-            let _ = writeln!(text, "\t{name} = {}", one_line(&value));
+    for (section, lines) in stats.iter().filter(|(section, _)| !HTTP_ONLY.contains(&(section, None))) {
+        let _ = writeln!(text, "{section}:");
+        for (name, value) in lines.iter().filter(|(name, _)| !HTTP_ONLY.contains(&(section, Some(name)))) {
+            let _ = writeln!(text, "\t{name} = {}", one_line(value));
         }
     }
     text
@@ -62,12 +51,13 @@ fn formatted(stats: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{from_value, json};
 
     use super::*;
 
     #[test]
     fn sections_and_lines_are_sorted() {
+        let formatted = |stats: &serde_json::Value| formatted(&from_value(stats.clone()).unwrap());
         let stats = json!({ "raft": { "term": "3", "state": "Leader" }, "consul": { "leader_addr": "" } });
         assert_eq!(formatted(&stats), "consul:\n\tleader_addr = \nraft:\n\tstate = Leader\n\tterm = 3\n");
         assert_eq!(
@@ -76,6 +66,6 @@ mod tests {
             ),
             "raft:\n"
         );
-        assert_eq!(formatted(&Value::Null), "");
+        assert_eq!(formatted(&json!({})), "");
     }
 }

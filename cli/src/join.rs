@@ -2,7 +2,9 @@
 
 use std::process::ExitCode;
 
-use crate::client::{AgentOptions, Answer, Client, Error};
+use api_client::endpoints::agent::Pool;
+
+use crate::client::{AgentOptions, Client, Error};
 use crate::error::{self, CommandError};
 use crate::help;
 
@@ -34,9 +36,8 @@ fn join(args: Args) -> Result<usize, CommandError> {
         return Err(help::after("At least one address to join must be specified.", &["join"]));
     }
     let client = Client::of_agent(args.client).map_err(|error| CommandError(error.message("joining the cluster")))?;
-    let query: &[(&str, &str)] = if args.wan { &[("wan", "1")] } else { &[] };
-    let ask = |address| client.put(&format!("agent/join/{address}"), query, "").and_then(Answer::ok).map(drop);
-    count_joined(args.address.iter().map(ask))
+    let pool = if args.wan { Pool::Wan } else { Pool::Lan };
+    count_joined(args.address.iter().map(|address| client.call(|api| api.agent().join(pool, address))))
 }
 
 /// Counts the successful joins, or collects the errors if there is none. An agent with several addresses may have

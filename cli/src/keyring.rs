@@ -3,10 +3,10 @@
 use std::fmt::Write as _;
 use std::process::ExitCode;
 
-use hyper::{Method, StatusCode};
-use serde_json::{Value, json};
+use api_client::types::Keyring;
+use hyper::StatusCode;
 
-use crate::client::{self, AgentOptions, Answer, Client, Error};
+use crate::client::{AgentOptions, Client, Error};
 use crate::error::{self, CommandError};
 use crate::help;
 
@@ -40,10 +40,23 @@ pub(crate) struct Args {
 
 /// Keyring operation.
 #[derive(Debug, PartialEq, Eq)]
-struct Operation {
-    method: Method,
-    title: &'static str,
-    key: Option<String>,
+enum Operation {
+    List,
+    Install(String),
+    Use(String),
+    Remove(String),
+}
+
+impl Operation {
+    /// Returns the line that announces the operation.
+    const fn title(&self) -> &'static str {
+        match self {
+            Self::List => "Gathering installed encryption keys",
+            Self::Install(_) => "Installing new gossip encryption key",
+            Self::Use(_) => "Changing primary gossip encryption key",
+            Self::Remove(_) => "Removing gossip encryption key",
+        }
+    }
 }
 
 pub(crate) fn run(args: Args) -> ExitCode {
@@ -58,7 +71,7 @@ pub(crate) fn run(args: Args) -> ExitCode {
 fn run_operation(options: AgentOptions, operation: &Operation) -> Result<(), CommandError> {
     let client = Client::of_agent(options).and_then(|client| client.check_connection().map(|()| client));
     let client = client.map_err(|error| connection_error(&error))?;
-    say!("==> {}...", operation.title);
+    say!("==> {}...", operation.title());
     let text = execute(&client, operation)?;
     say!("==> Done!\n{text}");
     Ok(())
@@ -70,14 +83,12 @@ fn connection_error(error: &Error) -> CommandError {
 
 /// Returns the requested operation, if there is one.
 fn operation(args: &Args) -> Result<Option<Operation>, CommandError> {
-    let keyed =
-        |method, title, key: &String| (!key.is_empty()).then(|| Operation { method, title, key: Some(key.clone()) });
-    let list = Operation { method: Method::GET, title: "Gathering installed encryption keys", key: None };
+    let given = |key: &String| Some(key.clone()).filter(|key| !key.is_empty());
     let tasks = [
-        args.list.then_some(list),
-        keyed(Method::POST, "Installing new gossip encryption key", &args.install),
-        keyed(Method::PUT, "Changing primary gossip encryption key", &args.used),
-        keyed(Method::DELETE, "Removing gossip encryption key", &args.remove),
+        args.list.then_some(Operation::List),
+        given(&args.install).map(Operation::Install),
+        given(&args.used).map(Operation::Use),
+        given(&args.remove).map(Operation::Remove),
     ];
     let mut tasks = tasks.into_iter().flatten();
     let operation = tasks.next();
@@ -89,35 +100,39 @@ fn operation(args: &Args) -> Result<Option<Operation>, CommandError> {
 
 /// Runs an operation and returns the text to print.
 fn execute(client: &Client, operation: &Operation) -> Result<String, CommandError> {
-    let body = operation.key.as_ref().map(|key| json!({ "Key": key }).to_string()).unwrap_or_default();
-    let runtime = client::runtime().map_err(|error| connection_error(&error))?;
-    let answer = runtime.block_on(client.ask(&operation.method, "operator/keyring", &[], body));
-    match answer.and_then(Answer::ok) {
-        Ok(body) if operation.key.is_none() => {
-            let pools: Value = serde_json::from_slice(&body)
-                .map_err(|error| CommandError(format!("error: unreadable answer to operator/keyring: {error}")))?;
-            Ok(format_keys(&pools))
+    let operator = client.api().operator();
+    let pools = client.call(|_| async {
+        match operation {
+            Operation::List => return operator.keyrings().await,
+            Operation::Install(key) => operator.install_key(key).await?,
+            Operation::Use(key) => operator.use_key(key).await?,
+            Operation::Remove(key) => operator.remove_key(key).await?,
         }
-        Ok(_) => Ok(String::new()),
+        Ok(Vec::new())
+    });
+    match pools {
+        Ok(pools) => Ok(format_keys(&pools)),
         Err(Error::Status { status: StatusCode::INTERNAL_SERVER_ERROR, text }) => {
             Err(CommandError(format_errors(&text).unwrap_or_else(|| format!("error: {text}"))))
         }
         Err(error @ Error::Dial { .. }) => Err(connection_error(&error)),
-        Err(error) => Err(CommandError(format!("error: {error}"))),
+        Err(error) => Err(CommandError(match error.decoding_problem() {
+            Some(problem) => format!("error: unreadable answer to operator/keyring: {problem}"),
+            None => format!("error: {error}"),
+        })),
     }
 }
 
 /// Formats the keys of each pool, with the number of members that have them, and names the members that did not tell theirs.
-fn format_keys(pools: &Value) -> String {
+fn format_keys(pools: &[Keyring]) -> String {
     let mut text = String::new();
-    for pool in pools.as_array().into_iter().flatten() {
-        let name = pool_name(pool["WAN"].as_bool() == Some(true), pool["Datacenter"].as_str().unwrap_or_default());
-        let _ = write!(text, "\n{name}:\n");
-        for (key, members) in pool["Keys"].as_object().into_iter().flatten() {
-            let _ = writeln!(text, "  {key} [{members}/{}]", pool["NumNodes"]);
+    for pool in pools {
+        let _ = write!(text, "\n{}:\n", pool_name(pool.wan, &pool.datacenter));
+        for (key, members) in &pool.keys {
+            let _ = writeln!(text, "  {key} [{members}/{}]", pool.nodes);
         }
-        for (member, why) in pool["Messages"].as_object().into_iter().flatten() {
-            let _ = writeln!(text, "  {member}: {}", why.as_str().unwrap_or_default());
+        for (member, why) in &pool.messages {
+            let _ = writeln!(text, "  {member}: {why}");
         }
     }
     text
@@ -140,6 +155,8 @@ fn pool_name(wan: bool, datacenter: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{from_value, json};
+
     use super::*;
 
     fn args(list: bool, keys: [&str; 3]) -> Args {
@@ -150,9 +167,9 @@ mod tests {
     #[test]
     fn only_one_operation_is_allowed() {
         let operation = |list, keys| operation(&args(list, keys));
-        assert_eq!(operation(true, ["", "", ""]).unwrap().unwrap().method, Method::GET);
-        assert_eq!(operation(false, ["", "k", ""]).unwrap().unwrap().key.as_deref(), Some("k"));
-        assert_eq!(operation(false, ["", "", "k"]).unwrap().unwrap().method, Method::DELETE);
+        assert_eq!(operation(true, ["", "", ""]), Ok(Some(Operation::List)));
+        assert_eq!(operation(false, ["", "k", ""]), Ok(Some(Operation::Use("k".into()))));
+        assert_eq!(operation(false, ["", "", "k"]), Ok(Some(Operation::Remove("k".into()))));
         assert_eq!(operation(false, ["", "", ""]), Ok(None));
         for several in
             [operation(true, ["k", "", ""]), operation(false, ["k", "k", ""]), operation(false, ["", "k", "k"])]
@@ -168,7 +185,7 @@ mod tests {
             { "WAN": false, "Datacenter": "dc1", "Messages": { "n3": "gone" }, "Keys": { "a==": 1, "b==": 2 }, "NumNodes": 3 },
         ]);
         let expected = "\nWAN:\n  a== [1/1]\n\ndc1 (LAN):\n  a== [1/3]\n  b== [2/3]\n  n3: gone\n";
-        assert_eq!(format_keys(&pools), expected);
+        assert_eq!(format_keys(&from_value::<Vec<_>>(pools).unwrap()), expected);
     }
 
     #[test]

@@ -2,10 +2,7 @@
 
 use std::process::ExitCode;
 
-use bytes::Bytes;
-use serde::Deserialize;
-
-use crate::client::{AgentOptions, Answer, Client};
+use crate::client::{AgentOptions, Client};
 use crate::error::{self, CommandError};
 use crate::line::one_line;
 
@@ -41,32 +38,18 @@ pub(crate) struct ReloadArgs {
 }
 
 pub(crate) fn leave(args: LeaveArgs) -> ExitCode {
-    let left = trigger(args.client, "agent/leave", "leaving");
-    error::status_on_stdout(left.map(|_| say!("Graceful leave complete")))
+    let left = Client::of_agent(args.client).and_then(|client| client.call(|api| api.agent().leave()));
+    let left = left.map_err(|error| CommandError(error.message("leaving")));
+    error::status_on_stdout(left.map(|()| say!("Graceful leave complete")))
 }
 
 pub(crate) fn reload(args: ReloadArgs) -> ExitCode {
-    error::status_on_stdout(trigger(args.client, "agent/reload", "reloading").map(|body| {
+    let reloaded = Client::of_agent(args.client).and_then(|client| client.call(|api| api.agent().reload()));
+    error::status_on_stdout(reloaded.map_err(|error| CommandError(error.message("reloading"))).map(|reloaded| {
         say!("Configuration reload triggered");
-        // The body is empty if all settings were applied.
-        if let Ok(Reloaded { restart_required }) = serde_json::from_slice(&body) {
-            let keys = restart_required.join(", ");
+        if !reloaded.restart_required.is_empty() {
+            let keys = reloaded.restart_required.join(", ");
             complain!("These settings have changed, and take effect only after a restart: {}", one_line(&keys));
         }
     }))
-}
-
-/// The response to a reload that could not apply all settings.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Reloaded {
-    restart_required: Vec<String>,
-}
-
-/// Sends a PUT without a body, and returns the body of the response. The error says what the command was `doing`.
-fn trigger(options: AgentOptions, path: &str, doing: &str) -> Result<Bytes, CommandError> {
-    Client::of_agent(options)
-        .and_then(|client| client.put(path, &[], ""))
-        .and_then(Answer::ok)
-        .map_err(|error| CommandError(error.message(doing)))
 }

@@ -4,8 +4,8 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-pub use api_client::lock::{KEY, LOCK_FLAGS, LockKind, SEMAPHORE_FLAGS, below};
 use api_client::lock::Tenure;
+pub use api_client::lock::{KEY, LOCK_FLAGS, LockKind, SEMAPHORE_FLAGS, below};
 use api_client::{LockError, LockOptions};
 
 use crate::client::{self, Client};

@@ -1,11 +1,12 @@
 //! `lictor maint`: maintenance mode of nodes and services.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::process::ExitCode;
 
-use serde_json::Value;
+use api_client::types::Check;
 
-use crate::client::{Agent, Answer, Client, Error, Options};
+use crate::client::{Agent, Client, Error, Options};
 use crate::error::{self, CommandError};
 use crate::line::one_line;
 
@@ -64,37 +65,29 @@ fn maintain(args: Args) -> Result<String, CommandError> {
     if !change {
         return list(&client).map_err(failed);
     }
-    let (path, what, of) = match &*args.service {
-        "" => ("agent/maintenance".to_owned(), "Node", String::new()),
-        id => (format!("agent/service/maintenance/{id}"), "Service", format!(" for \"{id}\"")),
+    let (changed, what, of) = match &*args.service {
+        "" => (client.call(|api| api.agent().node_maintenance(args.enable, &args.reason)), "Node", String::new()),
+        id => {
+            let changed = client.call(|api| api.agent().service_maintenance(id, args.enable, &args.reason));
+            (changed, "Service", format!(" for \"{id}\""))
+        }
     };
-    let (flag, begins, doing) =
-        if args.enable { ("true", "enabled", "enabling") } else { ("false", "disabled", "disabling") };
-    let mut query = vec![("enable", flag)];
-    if args.enable && !args.reason.is_empty() {
-        query.push(("reason", &args.reason));
-    }
+    let (begins, doing) = if args.enable { ("enabled", "enabling") } else { ("disabled", "disabling") };
     let doing = format!("{doing} {} maintenance", what.to_lowercase());
-    client.put(&path, &query, "").and_then(Answer::ok).map_err(|error| CommandError(error.http_message(&doing)))?;
+    changed.map_err(|error| CommandError(error.http_message(&doing)))?;
     Ok(format!("{what} maintenance is now {begins}{of}\n"))
 }
 
 fn list(client: &Client) -> Result<String, Error> {
-    let read = |path| -> Result<Value, Error> {
-        let body = client.get(path, &[]).and_then(Answer::ok)?;
-        serde_json::from_slice(&body).map_err(|error| Error::Unsupported(format!("unreadable answer: {error}")))
-    };
-    let agent = read("agent/self")?;
-    Ok(formatted(agent["Config"]["NodeName"].as_str().unwrap_or_default(), &read("agent/checks")?))
+    let agent = client.call(|api| api.agent().info())?;
+    Ok(formatted(&agent.config.node_name, &client.call(|api| api.agent().checks())?))
 }
 
 /// Formats the node and the services in maintenance, according to the agent's checks.
-fn formatted(node: &str, checks: &Value) -> String {
+fn formatted(node: &str, checks: &BTreeMap<String, Check>) -> String {
     let mut text = String::new();
-    let mut checks: Vec<_> = checks.as_object().into_iter().flatten().collect();
-    checks.sort_unstable_by_key(|(id, _)| *id);
     for (id, check) in checks {
-        let reason = one_line(check["Notes"].as_str().unwrap_or_default());
+        let reason = one_line(&check.notes);
         if id == NODE_CHECK {
             let _ = writeln!(text, "Node:\n  Name:   {node}\n  Reason: {reason}\n");
         } else if let Some(service) = id.strip_prefix(SERVICE_CHECK) {
@@ -106,7 +99,7 @@ fn formatted(node: &str, checks: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{from_value, json};
 
     use super::*;
 
@@ -130,9 +123,9 @@ mod tests {
             "_node_maintenance": { "Notes": "broken disk" }, "_service_maintenance:m1": { "Notes": "why" }, "mem": {}
         });
         assert_eq!(
-            formatted("foobar", &checks),
+            formatted("foobar", &from_value(checks).unwrap()),
             "Node:\n  Name:   foobar\n  Reason: broken disk\n\nService:\n  ID:     m1\n  Reason: why\n\n"
         );
-        assert_eq!(formatted("foobar", &json!({})), "");
+        assert_eq!(formatted("foobar", &BTreeMap::new()), "");
     }
 }

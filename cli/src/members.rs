@@ -2,10 +2,11 @@
 
 use std::process::ExitCode;
 
+use api_client::endpoints::agent::Pool;
+use api_client::types::Member;
 use lictor_core::config::OTHER_DATACENTER_TAG;
-use serde_json::Value;
 
-use crate::client::{AgentOptions, Answer, Client, Error};
+use crate::client::{AgentOptions, Client, Error};
 use crate::error::{self, CommandError};
 use crate::regexp;
 use crate::table::table;
@@ -57,25 +58,19 @@ fn listed(args: Args) -> Result<Option<String>, CommandError> {
         .map_err(|error| CommandError(format!("Failed to compile status regexp: {error}")))?;
     // Versions and the IDs of datacenters, which tell two of one name apart, are in tags that Consul's members do not have.
     let all_tags = args.versions || args.wan && args.detailed;
-    let query = [(args.wan, ("wan", "1")), (all_tags, ("all-tags", "1"))];
-    let query: Vec<_> = query.into_iter().filter_map(|(wanted, parameter)| wanted.then_some(parameter)).collect();
     let failed = |error: Error| CommandError(error.message("retrieving members"));
     let client = Client::of_agent(args.client).map_err(failed)?;
-    let members = client.get("agent/members", &query).and_then(Answer::ok).map_err(failed)?;
-    let members: Vec<Value> = serde_json::from_slice(&members)
-        .map_err(|error| CommandError(format!("Error retrieving members: unreadable answer: {error}")))?;
-    let mut all: Vec<_> = members.iter().map(Member::of).collect();
-    all.sort_by(|a, b| a.name.cmp(b.name));
-    let members: Vec<_> = all.iter().filter(|member| status.is_match(member.status)).collect();
+    let query = client.api().agent().members(if args.wan { Pool::Wan } else { Pool::Lan });
+    let mut all = client.call(|_| if all_tags { query.all_tags() } else { query }).map_err(failed)?;
+    all.sort_by(|a, b| a.name.cmp(&b.name));
+    let members: Vec<_> = all.iter().filter(|member| status.is_match(member.status_name())).collect();
     if members.is_empty() {
         return Ok(None);
     }
-    let (titles, row): (_, fn(&Member<'_>) -> _) = match (args.versions, args.detailed) {
+    let (titles, row): (_, fn(&Member) -> _) = match (args.versions, args.detailed) {
         (true, _) => (versions::TITLES, versions::row),
-        (false, true) => (&["Node", "Address", "Status", "Tags"], |member| member.detailed()),
-        (false, false) => {
-            (&["Node", "Address", "Status", "Type", "Build", "Protocol", "DC"], |member| member.standard())
-        }
+        (false, true) => (&["Node", "Address", "Status", "Tags"], detailed),
+        (false, false) => (&["Node", "Address", "Status", "Type", "Build", "Protocol", "DC"], standard),
     };
     let titles = titles.iter().map(|title| (*title).to_owned()).collect();
     let rows: Vec<_> = std::iter::once(titles).chain(members.into_iter().map(row)).collect();
@@ -92,69 +87,41 @@ fn listed(args: Args) -> Result<Option<String>, CommandError> {
 
 /// Asks the agent which version of the protocol is in force. `None` if it does not know, or may not tell.
 fn protocol_in_force(client: &Client) -> Option<u16> {
-    let agent = client.get("agent/self", &[]).and_then(Answer::ok).ok()?;
-    let agent: Value = serde_json::from_slice(&agent).ok()?;
-    agent["Stats"]["raft"]["protocol_in_force"].as_str()?.parse().ok()
+    client.call(|api| api.agent().info()).ok()?.stat("raft", "protocol_in_force")?.parse().ok()
 }
 
-/// Row of the table.
-struct Member<'v> {
-    name: &'v str,
-    address: String,
-    status: &'static str,
-    tags: &'v Value,
+fn address(member: &Member) -> String {
+    let Member { addr, port, .. } = member;
+    if addr.contains(':') { format!("[{addr}]:{port}") } else { format!("{addr}:{port}") }
 }
 
-impl<'v> Member<'v> {
-    fn of(value: &'v Value) -> Self {
-        let address = value["Addr"].as_str().unwrap_or_default();
-        let address = if address.contains(':') { format!("[{address}]") } else { address.to_owned() };
-        Self {
-            name: value["Name"].as_str().unwrap_or_default(),
-            address: format!("{address}:{}", value["Port"]),
-            status: match value["Status"].as_u64() {
-                Some(1) => "alive",
-                Some(2) => "leaving",
-                Some(3) => "left",
-                Some(4) => "failed",
-                _ => "none",
-            },
-            tags: &value["Tags"],
-        }
-    }
+/// Returns the row of the default table.
+fn standard(member: &Member) -> Vec<String> {
+    let role = match member.tag("role") {
+        "consul" => "server",
+        "node" => "client",
+        _ => "unknown",
+    };
+    // The commit follows the colon.
+    let build = member.tag("build").split(':').next().unwrap_or_default();
+    let datacenter = match member.tag(OTHER_DATACENTER_TAG) {
+        "" => member.tag("dc").to_owned(),
+        _ => format!("{} (another datacenter of this name: calls never reach it)", member.tag("dc")),
+    };
+    let cells = [&member.name, &address(member), member.status_name(), role, build, member.tag("vsn"), &datacenter];
+    cells.map(str::to_owned).to_vec()
+}
 
-    fn tag(&self, name: &str) -> &'v str {
-        self.tags[name].as_str().unwrap_or_default()
-    }
-
-    fn standard(&self) -> Vec<String> {
-        let role = match self.tag("role") {
-            "consul" => "server",
-            "node" => "client",
-            _ => "unknown",
-        };
-        // The commit follows the colon.
-        let build = self.tag("build").split(':').next().unwrap_or_default();
-        let datacenter = match self.tag(OTHER_DATACENTER_TAG) {
-            "" => self.tag("dc").to_owned(),
-            _ => format!("{} (another datacenter of this name: calls never reach it)", self.tag("dc")),
-        };
-        let cells = [self.name, &self.address, self.status, role, build, self.tag("vsn"), &datacenter];
-        cells.map(str::to_owned).to_vec()
-    }
-
-    fn detailed(&self) -> Vec<String> {
-        let tags = self.tags.as_object().into_iter().flatten();
-        let mut tags: Vec<_> =
-            tags.map(|(name, value)| format!("{name}={}", value.as_str().unwrap_or_default())).collect();
-        tags.sort_unstable();
-        [self.name, &self.address, self.status, &tags.join(",")].map(str::to_owned).to_vec()
-    }
+/// Returns the row for `-detailed`.
+fn detailed(member: &Member) -> Vec<String> {
+    let mut tags: Vec<_> = member.tags.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    tags.sort_unstable();
+    [&member.name, &address(member), member.status_name(), &tags.join(",")].map(str::to_owned).to_vec()
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{from_value, json};
 
     use super::*;
 
@@ -164,14 +131,14 @@ mod tests {
             "Name": "foobar", "Addr": "10.0.0.1", "Port": 8301, "Status": 1,
             "Tags": { "role": "consul", "dc": "dc1", "build": "0.7.2:abc", "vsn": "2" }
         });
-        let member = Member::of(&server);
-        assert_eq!(member.standard(), ["foobar", "10.0.0.1:8301", "alive", "server", "0.7.2", "2", "dc1"]);
+        let member = from_value(server).unwrap();
+        assert_eq!(standard(&member), ["foobar", "10.0.0.1:8301", "alive", "server", "0.7.2", "2", "dc1"]);
         let tags = "build=0.7.2:abc,dc=dc1,role=consul,vsn=2";
-        assert_eq!(member.detailed(), ["foobar", "10.0.0.1:8301", "alive", tags]);
+        assert_eq!(detailed(&member), ["foobar", "10.0.0.1:8301", "alive", tags]);
         let newcomer = json!({ "Name": "x.dc1", "Tags": { "role": "consul", "dc": "dc1", "dc_other": "1" } });
-        let row = Member::of(&newcomer).standard();
+        let row = standard(&from_value(newcomer).unwrap());
         assert_eq!(row[6], "dc1 (another datacenter of this name: calls never reach it)");
         let client = json!({ "Name": "c", "Addr": "::1", "Port": 1, "Status": 4, "Tags": { "role": "node" } });
-        assert_eq!(Member::of(&client).standard(), ["c", "[::1]:1", "failed", "client", "", "", ""]);
+        assert_eq!(standard(&from_value(client).unwrap()), ["c", "[::1]:1", "failed", "client", "", "", ""]);
     }
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::process::ExitCode;
 
-use crate::client::{AgentOptions, Answer, Client, Error};
+use crate::client::{self, AgentOptions, Client, Error};
 use crate::error::{self, CommandError};
 
 /// Streams the agent's log
@@ -32,16 +32,14 @@ fn follow(args: Args) -> Result<(), CommandError> {
     let failed = |error: Error| CommandError(error.message("starting monitor"));
     let client = Client::of_agent(args.client).map_err(failed)?;
     let mut out = io::stdout().lock();
-    match client.follow("agent/monitor", &[("loglevel", &*args.log_level)], &mut out) {
+    let log = async { client::copy(client.api().agent().monitor(&args.log_level).await?, &mut out).await };
+    match client::runtime().and_then(|runtime| runtime.block_on(client::until_interrupted(log)).transpose()) {
         Ok(None) => Ok(()),
         // The reader has closed the pipe.
         Err(Error::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        Ok(Some(answer)) => {
-            // An invalid level is reported in the wording of the RPC protocol.
-            Answer::ok(answer).map_err(|error| CommandError(format!("Error starting monitor: {}", error.text())))?;
-            Err(ended())
-        }
-        Err(Error::Broken { .. }) => Err(ended()),
+        // An invalid level is reported in the wording of the RPC protocol.
+        Err(error @ Error::Status { .. }) => Err(CommandError(format!("Error starting monitor: {}", error.text()))),
+        Ok(Some(())) | Err(Error::Broken { .. }) => Err(ended()),
         Err(error) => Err(failed(error)),
     }
 }

@@ -2,10 +2,10 @@
 
 use std::process::ExitCode;
 
+use api_client::types::{self, AgentConfig, DatacenterCoordinates, NodeCoordinate};
 use lictor_core::coordinate::{Coordinate, DIMENSIONS, distance};
-use serde_json::Value;
 
-use crate::client::{Answer, Client, Error, Options};
+use crate::client::{Client, Error, Options};
 use crate::error::{self, CommandError};
 use crate::help;
 
@@ -44,19 +44,20 @@ fn estimate(args: Args) -> Result<String, CommandError> {
     }
     let client = Client::new(args.client)
         .map_err(|error: Error| CommandError(format!("Error connecting to Lictor agent: {error}")))?;
-    let read = |path: &str, doing: &str| -> Result<Value, CommandError> {
-        let failed = |why: String| CommandError(format!("{doing}: {why}"));
-        let body = client.get(path, &[]).and_then(Answer::ok).map_err(|error| failed(error.to_string()))?;
-        serde_json::from_slice(&body).map_err(|error| failed(format!("unreadable answer: {error}")))
-    };
     let second = match second {
         Some(second) => second.clone(),
-        None => own_name(&read("agent/self", "Unable to look up agent info")?, args.wan),
+        None => {
+            let agent = client.call(|api| api.agent().info());
+            own_name(
+                &agent.map_err(|error| CommandError(format!("Unable to look up agent info: {error}")))?.config,
+                args.wan,
+            )
+        }
     };
-    let coordinates = |path| read(path, "Error getting coordinates");
+    let failed = |error| CommandError(format!("Error getting coordinates: {error}"));
     let (found, kind) = match args.wan {
-        true => (wan_coordinates(&coordinates("coordinate/datacenters")?), "WAN"),
-        false => (coordinates_by_name(&coordinates("coordinate/nodes")?, None), "LAN"),
+        true => (wan_coordinates(&client.call(|api| api.catalog().wan_coordinates()).map_err(failed)?), "WAN"),
+        false => (coordinates_by_name(&client.call(|api| api.catalog().coordinates()).map_err(failed)?, None), "LAN"),
     };
     let coordinate_of = |node: &str| {
         let coordinate_of = found.iter().find(|(name, _)| name == node).map(|(_, coordinate_of)| coordinate_of);
@@ -74,42 +75,33 @@ fn check_wan_name(node: &str) -> Result<(), CommandError> {
     }
 }
 
-fn own_name(agent: &Value, wan: bool) -> String {
-    let text = |name: &str| agent["Config"][name].as_str().unwrap_or_default();
-    if wan { format!("{}.{}", text("NodeName"), text("Datacenter")) } else { text("NodeName").to_owned() }
+fn own_name(agent: &AgentConfig, wan: bool) -> String {
+    if wan { format!("{}.{}", agent.node_name, agent.datacenter) } else { agent.node_name.clone() }
 }
 
 /// Returns the coordinates by node name. With a datacenter, the names end with it.
-fn coordinates_by_name(nodes: &Value, datacenter: Option<&str>) -> Vec<(String, Coordinate)> {
-    let name = |node: &Value| {
-        let name = node["Node"].as_str()?;
-        Some(datacenter.map_or_else(|| name.to_owned(), |datacenter| format!("{name}.{datacenter}")))
-    };
-    let nodes = nodes.as_array().into_iter().flatten();
-    nodes.filter_map(|node| Some((name(node)?, coordinate(&node["Coord"])?))).collect()
+fn coordinates_by_name(nodes: &[NodeCoordinate], datacenter: Option<&str>) -> Vec<(String, Coordinate)> {
+    let name = |name: &str| datacenter.map_or_else(|| name.to_owned(), |datacenter| format!("{name}.{datacenter}"));
+    nodes.iter().filter_map(|node| Some((name(&node.node), coordinate(&node.coord)?))).collect()
 }
 
-fn wan_coordinates(datacenters: &Value) -> Vec<(String, Coordinate)> {
-    let datacenters = datacenters.as_array().into_iter().flatten();
+fn wan_coordinates(datacenters: &[DatacenterCoordinates]) -> Vec<(String, Coordinate)> {
     datacenters
-        .flat_map(|datacenter| coordinates_by_name(&datacenter["Coordinates"], datacenter["Datacenter"].as_str()))
+        .iter()
+        .flat_map(|servers| coordinates_by_name(&servers.coordinates, Some(&servers.datacenter)))
         .collect()
 }
 
-fn coordinate(value: &Value) -> Option<Coordinate> {
-    let vector: Vec<f64> = value["Vec"].as_array()?.iter().map(Value::as_f64).collect::<Option<_>>()?;
-    let coordinate_of = Coordinate {
-        vector: <[f64; DIMENSIONS]>::try_from(vector).ok()?,
-        error: value["Error"].as_f64()?,
-        adjustment: value["Adjustment"].as_f64()?,
-        height: value["Height"].as_f64()?,
-    };
-    coordinate_of.is_valid().then_some(coordinate_of)
+/// Converts a coordinate. Returns `None` if it is invalid.
+fn coordinate(given: &types::Coordinate) -> Option<Coordinate> {
+    let vector = <[f64; DIMENSIONS]>::try_from(&given.vector[..]).ok()?;
+    let coordinate = Coordinate { vector, error: given.error, adjustment: given.adjustment, height: given.height };
+    coordinate.is_valid().then_some(coordinate)
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{from_value, json};
 
     use super::*;
 
@@ -117,11 +109,12 @@ mod tests {
     fn coordinates_are_read_from_both_lists() {
         let at = |x: f64| json!({ "Vec": [x, 0, 0, 0, 0, 0, 0, 0], "Error": 1.5, "Adjustment": 0, "Height": 0.001 });
         let nodes = json!([{ "Node": "a", "Coord": at(0.0) }, { "Node": "b", "Coord": at(0.01) }, { "Node": "c" }]);
-        let coordinates = coordinates_by_name(&nodes, None);
+        let coordinates = coordinates_by_name(&from_value::<Vec<_>>(nodes.clone()).unwrap(), None);
         let names: Vec<_> = coordinates.iter().map(|(name, _)| name.as_str()).collect();
         assert_eq!(names, ["a", "b"]);
         assert_eq!(distance(&coordinates[0].1, &coordinates[1].1).as_micros(), 12_000);
-        let wan = wan_coordinates(&json!([{ "Datacenter": "dc1", "Coordinates": nodes }]));
+        let wan =
+            wan_coordinates(&from_value::<Vec<_>>(json!([{ "Datacenter": "dc1", "Coordinates": nodes }])).unwrap());
         assert_eq!(wan[1].0, "b.dc1");
     }
 
@@ -129,7 +122,7 @@ mod tests {
     fn servers_of_all_datacenters_are_named_with_theirs() {
         assert!(check_wan_name("foobar.dc1").is_ok() && check_wan_name("a.b.dc1").is_ok());
         assert!(check_wan_name("foobar").unwrap_err().0.contains("<node name>.<datacenter>"));
-        let agent = json!({ "Config": { "NodeName": "n", "Datacenter": "dc1" } });
+        let agent = from_value(json!({ "NodeName": "n", "Datacenter": "dc1" })).unwrap();
         assert_eq!((own_name(&agent, true), own_name(&agent, false)), ("n.dc1".to_owned(), "n".to_owned()));
     }
 }

@@ -1,12 +1,12 @@
 //! What the commands for tokens, policies and roles do alike.
 
-use bytes::Bytes;
-use serde::Serialize as _;
-use serde_json::Value;
+pub(super) use api_client::endpoints::acl::Kind;
+use api_client::endpoints::acl::{Acl, Record};
+use serde::Serialize;
 use serde_json::ser::{PrettyFormatter, Serializer};
 
 use super::{Outcome, print};
-use crate::client::{Answer, Client, Error, Options};
+use crate::client::{Client, Options};
 use crate::error::CommandError;
 use crate::line::printable_json;
 
@@ -46,7 +46,7 @@ impl One {
         let id = match (self.id, self.name) {
             (Some(id), _) => api.whole_id(kind, &id)?,
             (None, Some(name)) => {
-                api.id_where(kind, &name, |record| print::text(record, "Name").eq_ignore_ascii_case(&name))?
+                api.id_where(kind, &name, |record| print::text(record.name.as_ref()).eq_ignore_ascii_case(&name))?
             }
             (None, None) => return Err(CommandError("Must specify either the -id or -name parameters".to_owned())),
         };
@@ -58,33 +58,15 @@ impl One {
         self,
         kind: Kind,
         no_merge: bool,
-        change: impl FnOnce(&Api, Value) -> Result<Value, CommandError>,
+        change: impl FnOnce(&Api, Record) -> Result<Record, CommandError>,
     ) -> Outcome {
         let name = self.name.clone();
         let (api, id) = self.find(kind)?;
         let before = api.fetch(&id)?;
-        let mut record = if no_merge { serde_json::json!({ "Name": before["Name"] }) } else { before };
-        set(&mut record, "Name", name);
+        let name = name.or_else(|| before.name.clone());
+        let mut record = if no_merge { Record::default() } else { before };
+        record.name = name;
         api.update(&id, &change(&api, record)?)
-    }
-}
-
-/// The kind of a record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    Token,
-    Policy,
-    Role,
-}
-
-impl Kind {
-    /// Returns its name in paths, that of its list, and the field with its ID.
-    const fn names(self) -> (&'static str, &'static str, &'static str) {
-        match self {
-            Self::Token => ("token", "tokens", "AccessorID"),
-            Self::Policy => ("policy", "policies", "ID"),
-            Self::Role => ("role", "roles", "ID"),
-        }
     }
 }
 
@@ -103,19 +85,29 @@ impl Api {
         Ok(Self { client, kind, is_json: common.format == "json", has_meta: common.meta })
     }
 
-    pub(super) fn create(&self, record: &Value) -> Outcome {
-        let name = self.kind.names().0;
-        self.write(&format!("acl/{name}"), record, &format!("Failed to create new {name}"))
+    /// Runs a request. `failure` starts the message of its error.
+    pub(super) fn call<'a, T, F>(&'a self, failure: &str, request: impl FnOnce(Acl<'a>) -> F) -> Result<T, CommandError>
+    where
+        F: IntoFuture<Output = api_client::Result<T>>,
+    {
+        self.client.call(|api| request(api.acl())).map_err(|error| match error.decoding_problem() {
+            Some(problem) => CommandError(format!("The agent's answer is unreadable: {problem}")),
+            None => CommandError(format!("{failure}: {error}")),
+        })
     }
 
-    pub(super) fn update(&self, id: &str, record: &Value) -> Outcome {
-        let name = self.kind.names().0;
-        self.write(&format!("acl/{name}/{id}"), record, &format!("Failed to update {name} {id}"))
+    pub(super) fn create(&self, record: &Record) -> Outcome {
+        let failure = format!("Failed to create new {}", self.kind.name());
+        self.call(&failure, |acl| acl.create(self.kind, record)).map(|record| self.shown(&record))
     }
 
-    pub(super) fn fetch(&self, id: &str) -> Result<Value, CommandError> {
-        let name = self.kind.names().0;
-        json(&body(self.client.get(&format!("acl/{name}/{id}"), &[]), &format!("Error reading {name} {id:?}"))?)
+    pub(super) fn update(&self, id: &str, record: &Record) -> Outcome {
+        let failure = format!("Failed to update {} {id}", self.kind.name());
+        self.call(&failure, |acl| acl.update(self.kind, id, record)).map(|record| self.shown(&record))
+    }
+
+    pub(super) fn fetch(&self, id: &str) -> Result<Record, CommandError> {
+        self.call(&format!("Error reading {} {id:?}", self.kind.name()), |acl| acl.get(self.kind, id))
     }
 
     pub(super) fn read(&self, id: &str) -> Outcome {
@@ -123,84 +115,65 @@ impl Api {
     }
 
     pub(super) fn list(&self) -> Outcome {
-        self.all(self.kind).map(|all| self.shown(&all))
+        let all = self.all(self.kind)?;
+        Ok(match self.is_json {
+            true => indented(&all.iter().map(Record::as_received).collect::<Vec<_>>()),
+            false => print::list(self.kind, &all, self.has_meta),
+        })
     }
 
     pub(super) fn delete(&self, id: &str) -> Outcome {
-        let name = self.kind.names().0;
-        body(self.client.delete(&format!("acl/{name}/{id}"), &[]), &format!("Error deleting {name} {id:?}"))?;
+        self.call(&format!("Error deleting {} {id:?}", self.kind.name()), |acl| acl.delete(self.kind, id))?;
         Ok(format!("{:?} {id:?} deleted successfully", self.kind))
     }
 
-    /// Sends a change, and returns the text of the record that the agent answers with.
-    pub(super) fn write(&self, path: &str, record: &Value, failure: &str) -> Outcome {
-        json(&self.put(path, record, failure)?).map(|record| self.shown(&record))
-    }
-
-    pub(super) fn put(&self, path: &str, value: &Value, failure: &str) -> Result<Bytes, CommandError> {
-        body(self.client.put(path, &[], value.to_string()), failure)
-    }
-
-    /// Returns a token's own rules as those of a policy.
+    /// Returns a legacy token's rules in the syntax of policies.
     pub(super) fn rules_of(&self, token: &str, is_secret: bool) -> Outcome {
         let failure = "Error retrieving the rules of the token";
         let accessor = match is_secret {
-            true => print::text(
-                &json(&body(self.client.get("acl/token/self", &[("token", token)]), failure)?)?,
-                "AccessorID",
-            ),
+            true => id_of(&self.call(failure, |acl| acl.get(Kind::Token, "self").param("token", token))?),
             false => self.whole_id(Kind::Token, token)?,
         };
-        let rules = body(self.client.get(&format!("acl/rules/translate/{accessor}"), &[]), failure)?;
-        Ok(String::from_utf8_lossy(&rules).into_owned())
+        self.call(failure, |acl| acl.translated_rules(&accessor))
     }
 
-    /// Returns the ID that begins so.
+    /// Returns the only ID that starts with `beginning`.
     pub(super) fn whole_id(&self, kind: Kind, beginning: &str) -> Outcome {
         match (kind, beginning) {
-            (_, "") => Err(CommandError(format!("The ID of a {} cannot be empty", kind.names().0))),
+            (_, "") => Err(CommandError(format!("The ID of a {} cannot be empty", kind.name()))),
             (Kind::Token, "anonymous") => Ok(lictor_core::api::acl::ANONYMOUS_ACCESSOR.to_string()),
             (Kind::Policy, "global-management") => Ok(lictor_core::api::acl::GLOBAL_MANAGEMENT.to_string()),
             (_, id) if id.len() == ID_CHARS => Ok(id.to_owned()),
-            _ => self.id_where(kind, beginning, |record| print::text(record, kind.names().2).starts_with(beginning)),
+            _ => self.id_where(kind, beginning, |record| id_of(record).starts_with(beginning)),
         }
     }
 
-    fn id_where(&self, kind: Kind, sought: &str, fits: impl Fn(&Value) -> bool) -> Outcome {
-        let (all, (name, _, id)) = (self.all(kind)?, kind.names());
-        match print::items(&all).iter().filter(|record| fits(record)).collect::<Vec<_>>()[..] {
-            [one] => Ok(print::text(one, id)),
+    fn id_where(&self, kind: Kind, sought: &str, fits: impl Fn(&Record) -> bool) -> Outcome {
+        let (all, name) = (self.all(kind)?, kind.name());
+        match all.iter().filter(|record| fits(record)).collect::<Vec<_>>()[..] {
+            [one] => Ok(id_of(one)),
             [] => Err(CommandError(format!("Error determining {name} ID: no such {name}: {sought}"))),
             _ => Err(CommandError(format!("Error determining {name} ID: more than one begins with {sought}"))),
         }
     }
 
-    fn all(&self, kind: Kind) -> Result<Value, CommandError> {
-        let (name, list, _) = kind.names();
-        json(&body(self.client.get(&format!("acl/{list}"), &[]), &format!("Failed to retrieve the {name} list"))?)
+    fn all(&self, kind: Kind) -> Result<Vec<Record>, CommandError> {
+        self.call(&format!("Failed to retrieve the {} list", kind.name()), |acl| acl.list(kind))
     }
 
-    fn shown(&self, value: &Value) -> String {
-        if !self.is_json {
-            return print::records(self.kind, value, self.has_meta);
-        }
-        let mut out = Serializer::with_formatter(Vec::new(), PrettyFormatter::with_indent(b"    "));
-        value.serialize(&mut out).expect("JSON can be written to memory");
-        printable_json(&String::from_utf8_lossy(&out.into_inner()))
+    /// Formats a record as `-format` asks.
+    pub(super) fn shown(&self, record: &Record) -> String {
+        if self.is_json { indented(record.as_received()) } else { print::record(self.kind, record, self.has_meta) }
     }
 }
 
-fn body(answer: Result<Answer, Error>, failure: &str) -> Result<Bytes, CommandError> {
-    answer.and_then(Answer::ok).map_err(|error| CommandError(format!("{failure}: {error}")))
+/// Returns the accessor ID of a token, or the ID of a policy or role.
+fn id_of(record: &Record) -> String {
+    print::text(record.accessor_id.as_ref().or(record.id.as_ref()))
 }
 
-fn json(body: &[u8]) -> Result<Value, CommandError> {
-    serde_json::from_slice(body).map_err(|error| CommandError(format!("The agent's answer is unreadable: {error}")))
-}
-
-/// Sets a field of a record, if its option is given.
-pub(super) fn set(record: &mut Value, field: &str, value: Option<impl Into<Value>>) {
-    if let Some(value) = value {
-        record[field] = value.into();
-    }
+fn indented(value: &impl Serialize) -> String {
+    let mut out = Serializer::with_formatter(Vec::new(), PrettyFormatter::with_indent(b"    "));
+    value.serialize(&mut out).expect("JSON can be written to memory");
+    printable_json(&String::from_utf8_lossy(&out.into_inner()))
 }

@@ -1,9 +1,8 @@
 //! Options that give policies and identities to a token or a role.
 
-use serde_json::{Value, json};
+use api_client::endpoints::acl::{Link, NodeIdentity, Record, ServiceIdentity};
 
-use super::api::{Api, Kind, set};
-use super::print::items;
+use super::api::{Api, Kind};
 use crate::error::CommandError;
 
 /// What tokens and roles have alike.
@@ -23,7 +22,7 @@ pub(super) struct Grants {
     service_identity: Vec<String>,
     /// A node that may be registered: NAME:DATACENTER. May be repeated.
     #[arg(long, value_name = "node", value_parser = node_identity)]
-    node_identity: Vec<Value>,
+    node_identity: Vec<NodeIdentity>,
 }
 
 impl Grants {
@@ -35,34 +34,28 @@ impl Grants {
             && self.node_identity.is_empty()
     }
 
-    /// Adds all to what a record has.
-    pub(super) fn add_to(self, api: &Api, record: &mut Value) -> Result<(), CommandError> {
-        set(record, "Description", self.description);
-        extend(record, "Policies", links(api, Kind::Policy, &self.policy_id, &self.policy_name)?);
-        let services = self.service_identity.iter().map(|given| match given.split_once(':') {
+    /// Adds the grants to those of a record. The agent drops duplicates.
+    pub(super) fn add_to(self, api: &Api, record: &mut Record) -> Result<(), CommandError> {
+        record.description = self.description.or(record.description.take());
+        record.policies.extend(links(api, Kind::Policy, &self.policy_id, &self.policy_name)?);
+        record.service_identities.extend(self.service_identity.iter().map(|given| match given.split_once(':') {
             Some((name, datacenters)) => {
-                json!({ "ServiceName": name, "Datacenters": datacenters.split(',').collect::<Vec<_>>() })
+                ServiceIdentity::new(name, datacenters.split(',').map(str::to_owned).collect())
             }
-            None => json!({ "ServiceName": given }),
-        });
-        extend(record, "ServiceIdentities", services);
-        extend(record, "NodeIdentities", self.node_identity);
+            None => ServiceIdentity::new(given, Vec::new()),
+        }));
+        record.node_identities.extend(self.node_identity);
         Ok(())
     }
 }
 
-fn node_identity(given: &str) -> Result<Value, &'static str> {
+fn node_identity(given: &str) -> Result<NodeIdentity, &'static str> {
     let (name, datacenter) = given.split_once(':').ok_or("a node identity is NAME:DATACENTER")?;
-    Ok(json!({ "NodeName": name, "Datacenter": datacenter }))
+    Ok(NodeIdentity::new(name, datacenter))
 }
 
 /// Returns links to policies or roles.
-pub(super) fn links(api: &Api, kind: Kind, ids: &[String], names: &[String]) -> Result<Vec<Value>, CommandError> {
-    let by_id = ids.iter().map(|id| Ok(json!({ "ID": api.whole_id(kind, id)? })));
-    by_id.chain(names.iter().map(|name| Ok(json!({ "Name": name })))).collect()
-}
-
-/// Adds to a list of a record. The agent drops what is there twice.
-pub(super) fn extend(record: &mut Value, field: &str, more: impl IntoIterator<Item = Value>) {
-    record[field] = items(&record[field]).iter().cloned().chain(more).collect();
+pub(super) fn links(api: &Api, kind: Kind, ids: &[String], names: &[String]) -> Result<Vec<Link>, CommandError> {
+    let by_id = ids.iter().map(|id| api.whole_id(kind, id).map(Link::id));
+    by_id.chain(names.iter().map(|name| Ok(Link::named(name)))).collect()
 }

@@ -12,7 +12,6 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use lictor_core::acl::{MAX_RULES_BYTES, Policy, Syntax, translate};
 use lictor_core::text_file;
-use serde_json::json;
 
 use crate::error::{self, CommandError};
 use crate::line::printable;
@@ -99,8 +98,8 @@ fn execute(command: Option<Commands>) -> Outcome {
         Commands::Token { command } => token::run(command.ok_or_else(|| missing(&["acl", "token"]))?),
         Commands::Bootstrap { common, file } => {
             let secret = file.map(|file| secret_in(if file == "-" { file } else { format!("@{file}") })).transpose()?;
-            let body = json!({ "BootstrapSecret": secret.unwrap_or_default() });
-            Api::new(common, Kind::Token)?.write("acl/bootstrap", &body, "Failed ACL bootstrapping")
+            let (api, secret) = (Api::new(common, Kind::Token)?, secret.unwrap_or_default());
+            Ok(api.shown(&api.call("Failed ACL bootstrapping", |acl| acl.bootstrap(&secret))?))
         }
         Commands::SetAgentToken { common, which, secret } => {
             let name = match &*which {
@@ -114,12 +113,8 @@ fn execute(command: Option<Commands>) -> Outcome {
                     ));
                 }
             };
-            let body = json!({ "Token": secret_in(secret)? });
-            Api::new(common, Kind::Token)?.put(
-                &format!("agent/token/{name}"),
-                &body,
-                &format!("Failed to set ACL token {which:?}"),
-            )?;
+            let (secret, failure) = (secret_in(secret)?, format!("Failed to set ACL token {which:?}"));
+            Api::new(common, Kind::Token)?.call(&failure, |acl| acl.set_agent_token(name, &secret))?;
             Ok(format!("ACL token {which:?} set successfully"))
         }
         Commands::TranslateRules { common, token_accessor, token_secret, rules } if token_accessor || token_secret => {

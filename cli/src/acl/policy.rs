@@ -1,8 +1,8 @@
 //! `lictor acl policy`.
 
-use serde_json::{Value, json};
+use api_client::endpoints::acl::Record;
 
-use super::api::{Api, Common, Kind, One, set};
+use super::api::{Api, Common, Kind, One};
 use super::{Outcome, argument};
 use crate::error::CommandError;
 
@@ -57,10 +57,12 @@ pub(super) struct Content {
 }
 
 impl Content {
-    fn over(self, mut policy: Value) -> Result<Value, CommandError> {
-        set(&mut policy, "Description", self.description);
-        set(&mut policy, "Rules", self.rules.map(argument).transpose()?);
-        set(&mut policy, "Datacenters", Some(self.valid_datacenter).filter(|names| !names.is_empty()));
+    fn over(self, mut policy: Record) -> Result<Record, CommandError> {
+        policy.description = self.description.or(policy.description);
+        policy.rules = self.rules.map(argument).transpose()?.or(policy.rules);
+        if !self.valid_datacenter.is_empty() {
+            policy.datacenters = self.valid_datacenter;
+        }
         Ok(policy)
     }
 }
@@ -70,7 +72,7 @@ pub(super) fn run(command: Commands) -> Outcome {
         Commands::Create { common, name, content, from_token, token_secret } => {
             let api = Api::new(common, Kind::Policy)?;
             let rules = from_token.map(|token| api.rules_of(argument(token)?.trim(), token_secret)).transpose()?;
-            api.create(&content.over(json!({ "Name": name, "Rules": rules }))?)
+            api.create(&content.over(Record::policy(&name, &rules.unwrap_or_default()))?)
         }
         Commands::Delete(one) => one.find(Kind::Policy).and_then(|(api, id)| api.delete(&id)),
         Commands::List(common) => Api::new(common, Kind::Policy)?.list(),

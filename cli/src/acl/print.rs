@@ -1,74 +1,85 @@
 //! Tokens, policies and roles as text, with Consul's labels: scripts look for them.
 
-use serde_json::Value;
+use api_client::endpoints::acl::{Link, Record};
 
 use super::api::Kind;
 use crate::line::one_line;
 
-/// Returns the text of a record, or of a list of them.
-pub(super) fn records(kind: Kind, value: &Value, has_meta: bool) -> String {
-    let Value::Array(all) = value else { return lines(kind, value, has_meta).join("\n") };
+/// Returns the text of one record.
+pub(super) fn record(kind: Kind, record: &Record, has_meta: bool) -> String {
+    lines(kind, record, has_meta).join("\n")
+}
+
+/// Returns the text of a list of records.
+pub(super) fn list(kind: Kind, records: &[Record], has_meta: bool) -> String {
     let entry = |record| {
         let mut lines = lines(kind, record, has_meta);
         if kind == Kind::Token {
             return lines.join("\n") + "\n\n";
         }
         lines.retain(|line| !line.starts_with("Name:"));
-        format!("{}:\n   {}\n", text(record, "Name"), lines.join("\n   "))
+        format!("{}:\n   {}\n", text(record.name.as_ref()), lines.join("\n   "))
     };
-    all.iter().map(entry).collect()
+    records.iter().map(entry).collect()
 }
 
-fn lines(kind: Kind, record: &Value, has_meta: bool) -> Vec<String> {
-    let (width, labels): (_, &[_]) = match kind {
-        Kind::Token => {
-            (18, &["AccessorID", "SecretID", "Description", "Local", "Create Time", "Expiration Time", "Legacy"])
-        }
-        Kind::Policy => (14, &["ID", "Name", "Description", "Datacenters"]),
-        Kind::Role => (14, &["ID", "Name", "Description"]),
-    };
-    let mut lines = Vec::new();
-    for label in labels.iter().chain(["Hash", "Create Index", "Modify Index"].iter().filter(|_| has_meta)) {
-        let field = label.replace(' ', "");
-        if record.get(&field).is_some() || field == "Datacenters" {
-            lines.push(format!("{:width$}{}", format!("{label}:"), text(record, &field)));
-        }
+fn lines(kind: Kind, record: &Record, has_meta: bool) -> Vec<String> {
+    fn shown(field: Option<impl ToString>) -> Option<String> {
+        field.map(|field| field.to_string())
     }
-    let mut list = |label: &str, line: fn(&Value) -> String| {
-        let items = items(&record[label.replace(' ', "")]);
-        lines.extend(items.first().map(|_| format!("{label}:")));
-        lines.extend(items.iter().map(|item| format!("   {}", line(item))));
+    let description = ("Description", record.description.clone());
+    let mut fields = match kind {
+        Kind::Token => vec![
+            ("AccessorID", record.accessor_id.clone()),
+            ("SecretID", record.secret_id.clone()),
+            description,
+            ("Local", shown(record.local)),
+            ("Create Time", record.create_time.clone()),
+            ("Expiration Time", record.expiration_time.clone()),
+            ("Legacy", shown(record.legacy)),
+        ],
+        Kind::Policy | Kind::Role => vec![("ID", record.id.clone()), ("Name", record.name.clone()), description],
     };
-    for links in ["Policies", "Roles"] {
-        list(links, |link| format!("{} - {}", text(link, "ID"), text(link, "Name")));
+    if kind == Kind::Policy {
+        fields.push(("Datacenters", Some(record.datacenters.join(", "))));
     }
-    list("Service Identities", |service| {
-        let only = text(service, "Datacenters");
-        format!("{} (Datacenters: {})", text(service, "ServiceName"), if only.is_empty() { "all" } else { &only })
+    if has_meta {
+        let indexes = [("Create Index", shown(record.create_index)), ("Modify Index", shown(record.modify_index))];
+        fields.extend([("Hash", record.hash.clone())].into_iter().chain(indexes));
+    }
+    let width = if kind == Kind::Token { 18 } else { 14 };
+    let line =
+        |(label, value): (&str, Option<String>)| Some(format!("{:width$}{}", format!("{label}:"), one_line(&value?)));
+    let mut lines: Vec<_> = fields.into_iter().filter_map(line).collect();
+
+    let links = |links: &[Link]| links.iter().map(|link| format!("{} - {}", link.id, link.name)).collect::<Vec<_>>();
+    let services = record.service_identities.iter().map(|service| {
+        let only = service.datacenters.join(", ");
+        format!("{} (Datacenters: {})", service.service_name, if only.is_empty() { "all" } else { &only })
     });
-    list("Node Identities", |node| format!("{} (Datacenter: {})", text(node, "NodeName"), text(node, "Datacenter")));
-    lines.extend(record["Rules"].as_str().map(|rules| format!("Rules:\n{rules}")));
+    let nodes =
+        record.node_identities.iter().map(|node| format!("{} (Datacenter: {})", node.node_name, node.datacenter));
+    for (label, items) in [
+        ("Policies", links(&record.policies)),
+        ("Roles", links(&record.roles)),
+        ("Service Identities", services.collect()),
+        ("Node Identities", nodes.collect()),
+    ] {
+        lines.extend(items.first().map(|_| format!("{label}:")));
+        lines.extend(items.iter().map(|item| format!("   {}", one_line(item))));
+    }
+    lines.extend(record.rules.as_ref().map(|rules| format!("Rules:\n{rules}")));
     lines
 }
 
-/// Returns a field on one line.
-pub(super) fn text(record: &Value, field: &str) -> String {
-    let plain = |value: &Value| value.as_str().map_or_else(|| value.to_string(), |text| one_line(text).to_string());
-    match &record[field] {
-        Value::Null => String::new(),
-        Value::Array(all) => all.iter().map(plain).collect::<Vec<_>>().join(", "),
-        value => plain(value),
-    }
-}
-
-/// Returns the items of a list that may be absent.
-pub(super) fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
+/// Returns a field on one line, or an empty string if it is absent.
+pub(super) fn text(field: Option<&String>) -> String {
+    field.map(|field| one_line(field).into_owned()).unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{from_value, json};
 
     use super::*;
 
@@ -77,13 +88,13 @@ mod tests {
         let token =
             json!({ "AccessorID": "a", "SecretID": "s", "Hash": "h", "Policies": [{ "ID": "1", "Name": "p" }] });
         assert_eq!(
-            records(Kind::Token, &token, false),
+            record(Kind::Token, &from_value(token).unwrap(), false),
             "AccessorID:       a\nSecretID:         s\nPolicies:\n   1 - p"
         );
         let roles =
             json!([{ "ID": "1", "Name": "r", "CreateIndex": 7, "ServiceIdentities": [{ "ServiceName": "web" }] }]);
         let expected =
             "r:\n   ID:           1\n   Create Index: 7\n   Service Identities:\n      web (Datacenters: all)\n";
-        assert_eq!(records(Kind::Role, &roles, true), expected);
+        assert_eq!(list(Kind::Role, &from_value::<Vec<_>>(roles).unwrap(), true), expected);
     }
 }

@@ -1,6 +1,6 @@
 //! `lictor acl role`.
 
-use serde_json::json;
+use api_client::endpoints::acl::Record;
 
 use super::Outcome;
 use super::api::{Api, Common, Kind, One};
@@ -39,7 +39,8 @@ pub(super) enum Commands {
 pub(super) fn run(command: Commands) -> Outcome {
     match command {
         Commands::Create { common, name, grants } => {
-            let (api, mut role) = (Api::new(common, Kind::Role)?, json!({ "Name": name }));
+            let (api, mut role) = (Api::new(common, Kind::Role)?, Record::default());
+            role.name = Some(name);
             grants.add_to(&api, &mut role)?;
             api.create(&role)
         }

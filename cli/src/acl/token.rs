@@ -1,10 +1,10 @@
 //! `lictor acl token`.
 
-use serde_json::{Value, json};
+use api_client::endpoints::acl::Record;
 
 use super::Outcome;
 use super::api::{Api, Common, Kind};
-use super::grants::{Grants, extend, links};
+use super::grants::{Grants, links};
 use crate::error::CommandError;
 
 #[derive(Debug, clap::Subcommand)]
@@ -109,8 +109,8 @@ impl Rights {
         self.grants.is_empty() && self.role_id.is_empty() && self.role_name.is_empty()
     }
 
-    fn over(self, api: &Api, mut token: Value) -> Result<Value, CommandError> {
-        extend(&mut token, "Roles", links(api, Kind::Role, &self.role_id, &self.role_name)?);
+    fn over(self, api: &Api, mut token: Record) -> Result<Record, CommandError> {
+        token.roles.extend(links(api, Kind::Role, &self.role_id, &self.role_name)?);
         self.grants.add_to(api, &mut token).map(|()| token)
     }
 }
@@ -119,7 +119,7 @@ pub(super) fn run(command: Commands) -> Outcome {
     match command {
         Commands::Clone { token, description } => {
             let (api, id) = token.find()?;
-            api.write(&format!("acl/token/{id}/clone"), &json!({ "Description": description }), "Error cloning token")
+            Ok(api.shown(&api.call("Error cloning token", |acl| acl.clone_token(&id, description.as_deref()))?))
         }
         Commands::Create { rights, .. } if rights.is_empty() => Err(CommandError(
             "A token needs -policy-name, -policy-id, -role-name, -role-id, -service-identity or -node-identity"
@@ -127,8 +127,11 @@ pub(super) fn run(command: Commands) -> Outcome {
         )),
         Commands::Create { common, rights, accessor, secret, local, expires_ttl } => {
             let api = Api::new(common, Kind::Token)?;
-            let token =
-                json!({ "AccessorID": accessor, "SecretID": secret, "Local": local, "ExpirationTTL": expires_ttl });
+            let mut token = Record::default();
+            (token.accessor_id, token.secret_id, token.local) = (accessor, secret, Some(local));
+            if let Some(ttl) = &expires_ttl {
+                token.set_expiration_ttl(ttl);
+            }
             api.create(&rights.over(&api, token)?)
         }
         Commands::Delete(token) => token.find().and_then(|(api, id)| api.delete(&id)),
@@ -146,20 +149,16 @@ pub(super) fn run(command: Commands) -> Outcome {
         } => {
             let (api, id) = token.find()?;
             let mut token = api.fetch(&id)?;
-            if token["Rules"].take().is_string() && !upgrade_legacy {
+            if token.rules.take().is_some() && !upgrade_legacy {
                 return Err(CommandError(
                     "This token has rules of its own, which it would lose: -upgrade-legacy allows that".to_owned(),
                 ));
             }
-            for (list, is_kept) in [
-                ("Policies", merge_policies),
-                ("Roles", merge_roles),
-                ("ServiceIdentities", merge_service_identities),
-                ("NodeIdentities", merge_node_identities),
-            ] {
-                if !is_kept && !rights.is_empty() {
-                    token[list] = Value::Null;
-                }
+            if !rights.is_empty() {
+                token.policies.retain(|_| merge_policies);
+                token.roles.retain(|_| merge_roles);
+                token.service_identities.retain(|_| merge_service_identities);
+                token.node_identities.retain(|_| merge_node_identities);
             }
             api.update(&id, &rights.over(&api, token)?)
         }

@@ -6,7 +6,6 @@ mod requests;
 use std::future::Future;
 use std::io::{self, Read as _};
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
@@ -104,9 +103,8 @@ pub(crate) fn run(args: Args) -> ExitCode {
         Ok(connected) => connected,
         Err(error) => return error::status(Err(CommandError(format!("Error querying Lictor agent: {error}")))),
     };
-    let client = Arc::new(client);
     let ask = |call: Call| {
-        let client = Arc::clone(&client);
+        let client = client.api().clone();
         async move { requests::send(&client, call).await }
     };
     let outcome = runtime.block_on(async {

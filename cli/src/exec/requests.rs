@@ -1,17 +1,18 @@
-//! Converts a coordinator's requests to HTTP, and the responses to its answers.
+//! Sends a coordinator's calls with the client library, and converts the results to the engine's types.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use api_client::endpoints::agent::Pool;
+use api_client::endpoints::session::NewSession;
+use api_client::types::{self, ExecChunk, ExecInbox};
+use api_client::{Client, Error, Query};
 use bytes::Bytes;
-use hyper::{Method, StatusCode};
+use hyper::Method;
 use lictor_core::api::agent::{AgentInfo, Member, MemberStatus, Settings};
 use lictor_core::api::kv::{Entry, PutMode};
-use lictor_core::api::session::{Behavior, NewSession, Session, Ttl};
+use lictor_core::api::session::{Behavior, Session, Ttl};
 use lictor_core::api::{
     Call, Consistency, Read, ReadMeta, ReadOptions, Request, Response, agent, catalog, event, exec, health, kv, session,
 };
@@ -19,55 +20,13 @@ use lictor_core::coordinate::Coordinate;
 use lictor_core::duration;
 use lictor_core::exec::coordinator::{Answer, RequestError};
 use lictor_core::id::{Index, PeerId, SessionId};
-use serde_json::{Value, json};
-use uuid::Uuid;
+use serde_json::json;
 
-use crate::client::{self, Client};
+use crate::client;
 
 /// Timeout for an agent's response, in addition to the time for which the request may block. Nothing else reveals a
 /// machine without power or a stopped agent. It is longer than agents wait for a leader.
 const TIMEOUT: Duration = Duration::from_secs(30);
-
-/// HTTP request.
-#[derive(Debug, PartialEq, Eq)]
-struct Http {
-    method: Method,
-    path: String,
-    query: Vec<(&'static str, String)>,
-    body: Bytes,
-}
-
-impl Http {
-    fn new(method: Method, path: impl Into<String>) -> Self {
-        Self { method, path: path.into(), query: Vec::new(), body: Bytes::new() }
-    }
-
-    fn get(path: impl Into<String>, read: &ReadOptions) -> Self {
-        let mut http = Self::new(Method::GET, path);
-        match read.consistency {
-            Consistency::Default => {}
-            Consistency::Consistent => http = http.with("consistent", ""),
-            Consistency::Stale => http = http.with("stale", ""),
-        }
-        if read.index > Index(0) {
-            http = http.with("index", read.index.to_string());
-        }
-        match read.wait {
-            Some(wait) => http.with("wait", duration::format(wait)),
-            None => http,
-        }
-    }
-
-    fn with(mut self, name: &'static str, value: impl Into<String>) -> Self {
-        self.query.push((name, value.into()));
-        self
-    }
-
-    /// Adds a parameter unless its value is empty.
-    fn with_some(self, name: &'static str, value: &str) -> Self {
-        if value.is_empty() { self } else { self.with(name, value) }
-    }
-}
 
 /// Sends a call to an agent.
 pub(super) async fn send(client: &Client, call: Call) -> Answer {
@@ -76,8 +35,14 @@ pub(super) async fn send(client: &Client, call: Call) -> Answer {
 
 async fn send_within(client: &Client, call: Call, timeout: Duration) -> Answer {
     let limit = may_block(&call.request).saturating_add(timeout);
-    let late = |_| RequestError { text: format!("no answer within {}", duration::format(limit)), is_transient: true };
-    tokio::time::timeout(limit, exchange(client, call)).await.unwrap_or_else(|elapsed| Err(late(elapsed)))
+    // Each call names its own datacenter and consistency mode.
+    let client = client.clone().with_datacenter(call.datacenter.unwrap_or_default()).with_stale_reads(false);
+    let Some(response) = client.timeout(limit, exchange(&client, &call.request)).await else {
+        return Err(RequestError { text: format!("no answer within {}", duration::format(limit)), is_transient: true });
+    };
+    response
+        .map_err(client::Error::from)
+        .map_err(|error| RequestError { text: error.to_string(), is_transient: error.is_transient() })
 }
 
 /// Returns the time for which an agent may block this request.
@@ -89,229 +54,171 @@ fn may_block(request: &Request) -> Duration {
     wait.unwrap_or_default()
 }
 
-async fn exchange(client: &Client, call: Call) -> Answer {
-    let unknown = || RequestError { text: format!("no HTTP request for {:?}", call.request), is_transient: false };
-    let mut http = request(&call.request).ok_or_else(unknown)?;
-    if let Some(datacenter) = &call.datacenter {
-        http = http.with("dc", datacenter.clone());
-    }
-    let query: Vec<(&str, &str)> = http.query.iter().map(|(name, value)| (*name, value.as_str())).collect();
-    let answer =
-        client.ask(&http.method, &http.path, &query, http.body.clone()).await.map_err(|error| request_error(&error))?;
-    let meta = ReadMeta { index: Index(answer.index.unwrap_or(0)), known_leader: true, ..ReadMeta::default() };
-    let missing = answer.status == StatusCode::NOT_FOUND;
-    let body = match (&call.request, missing) {
-        // No entries are a valid answer.
-        (Request::Kv(_), true) => Bytes::from_static(b"[]"),
-        _ => answer.ok().map_err(|error| request_error(&error))?,
-    };
-    let unreadable =
-        || RequestError { text: format!("unreadable answer to {} {}", http.method, http.path), is_transient: false };
-    let value: Value = serde_json::from_slice(&body).map_err(|_| unreadable())?;
-    response(&call.request, meta, &value).ok_or_else(unreadable)
-}
-
-fn request_error(error: &client::Error) -> RequestError {
-    RequestError { text: error.to_string(), is_transient: error.is_transient() }
-}
-
-/// Converts a request to HTTP; `None` for those that no coordinator sends.
-fn request(request: &Request) -> Option<Http> {
+/// Makes a request. The response has only the fields that the coordinator reads.
+async fn exchange(client: &Client, request: &Request) -> Result<Response, Error> {
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-    Some(match request {
-        Request::Agent(agent::Request::AgentInfo) => Http::new(Method::GET, "agent/self"),
-        Request::Agent(agent::Request::Members { wan: false }) => {
-            Http::new(Method::GET, "agent/members").with("all-tags", "")
+    Ok(match request {
+        Request::Agent(agent::Request::AgentInfo) => {
+            Response::AgentInfo(Box::new(agent_info(client.agent().info().await?)))
         }
-        Request::Catalog(catalog::Request::Node { name, read }) => Http::get(format!("catalog/node/{name}"), read),
-        Request::Health(health::Request::State { state, read, .. }) => Http::get(format!("health/state/{state}"), read),
+        Request::Agent(agent::Request::Members { wan: false }) => {
+            Response::Members(client.agent().members(Pool::Lan).all_tags().await?.into_iter().map(member).collect())
+        }
+        Request::Catalog(catalog::Request::Node { name, read }) => {
+            Response::NodeServices(query(client.catalog().node(name), read, |node| node.map(node_services)).await?)
+        }
+        Request::Health(health::Request::State { state, read, .. }) => {
+            let check = |check: types::Check| catalog::Check { node: check.node, id: check.id, ..Default::default() };
+            let checks = |checks: Vec<_>| checks.into_iter().map(check).map(Arc::new).collect();
+            Response::Checks(query(client.health().state(&state.to_string()), read, checks).await?)
+        }
         Request::Health(health::Request::Service { name, passing: true, read, .. }) => {
-            Http::get(format!("health/service/{name}"), read).with("passing", "1")
+            let instances = |instances: Vec<_>| instances.into_iter().map(instance).collect();
+            Response::HealthOf(query(client.health().service(name).passing(), read, instances).await?)
         }
         Request::Session(session::Request::Create(session)) => {
-            Http { body: session_json(session).to_string().into(), ..Http::new(Method::PUT, "session/create") }
+            let id = client.sessions().create(&new_session(session)).await?;
+            Response::SessionCreated(session_id(&id)?)
         }
-        Request::Session(session::Request::Renew { id }) => Http::new(Method::PUT, format!("session/renew/{id}")),
-        Request::Session(session::Request::Destroy { id }) => Http::new(Method::PUT, format!("session/destroy/{id}")),
+        Request::Session(session::Request::Renew { id }) => {
+            // The untyped request reports an ended session as an error with the agent's message.
+            client.request(Method::PUT, format!("session/renew/{id}")).send().await?.ok()?;
+            Response::Renewed(Arc::new(renewed(session_id(id)?)))
+        }
+        Request::Session(session::Request::Destroy { id }) => {
+            client.sessions().destroy(id).await.map(|()| Response::Done(true))?
+        }
         Request::Kv(kv::Request::Put { key, value, mode: PutMode::Acquire(session), .. }) => {
-            let http = Http::new(Method::PUT, format!("kv/{}", text(key))).with("acquire", session.clone());
-            Http { body: value.clone(), ..http }
+            Response::Done(client.kv().put(&text(key), value).acquire(session).await?)
         }
         Request::Kv(kv::Request::Keys { prefix, read, .. }) => {
-            Http::get(format!("kv/{}", text(prefix)), read).with("keys", "")
+            let keys = |keys: Vec<String>| keys.into_iter().map(Bytes::from).collect();
+            Response::KvKeys(query(client.kv().keys(&text(prefix), ""), read, keys).await?)
         }
-        Request::Kv(kv::Request::Get { key, read }) => Http::get(format!("kv/{}", text(key)), read),
+        Request::Kv(kv::Request::Get { key, read }) => {
+            let entries = |found: Option<_>| found.into_iter().map(entry).collect();
+            Response::KvEntries(query(client.kv().get(&text(key)), read, entries).await?)
+        }
         Request::Kv(kv::Request::DeleteTree { prefix }) => {
-            Http::new(Method::DELETE, format!("kv/{}", text(prefix))).with("recurse", "")
+            Response::Done(client.kv().delete_tree(&text(prefix)).await?)
         }
         Request::Event(event::Request::Fire(event)) => {
-            let http = Http::new(Method::PUT, format!("event/fire/{}", event.name))
-                .with_some("node", &event.node_filter)
-                .with_some("service", &event.service_filter)
-                .with_some("tag", &event.tag_filter);
-            Http { body: event.payload.clone(), ..http }
+            let fire = client.events().fire(&event.name, &event.payload);
+            let fired = fire.node(&event.node_filter).service(&event.service_filter).tag(&event.tag_filter).await?;
+            Response::Fired(event::Event { id: parsed(&fired.id)?, ..event.clone() })
         }
-        Request::Exec(request) => {
-            let method = match request {
-                exec::Request::Open { .. } => Method::PUT,
-                exec::Request::Collect { .. } => Method::POST,
-                exec::Request::Close { .. } => Method::DELETE,
-            };
-            let http = Http::new(method, format!("exec/output/{}", request.session()));
-            let http = http.with("prefix", request.prefix());
-            match request {
-                exec::Request::Collect { progress, wait, .. } => {
-                    let wait = wait.map(duration::format).unwrap_or_default();
-                    Http { body: progress_json(progress).to_string().into(), ..http.with_some("wait", &wait) }
-                }
-                _ => http,
-            }
-        }
-        _ => return None,
+        Request::Exec(request) => output(client, request).await?,
+        _ => return Err(Error::Invalid(format!("no HTTP request for {request:?}"))),
     })
 }
 
-/// Returns the progress of all nodes as the endpoint's JSON.
-fn progress_json(progress: &BTreeMap<String, exec::Progress>) -> Value {
-    let nodes =
-        progress.iter().map(|(node, progress)| json!({ "Node": node, "Taken": progress.taken, "Have": progress.have }));
-    json!({ "Nodes": nodes.collect::<Vec<_>>() })
+/// Runs a query with the coordinator's options, and converts its result.
+async fn query<T, U>(query: Query<T>, read: &ReadOptions, convert: impl FnOnce(T) -> U) -> Result<Read<U>, Error> {
+    let query = match read.consistency {
+        Consistency::Default => query,
+        Consistency::Consistent => query.consistent(),
+        Consistency::Stale => query.stale(),
+    };
+    let found = read.wait.into_iter().fold(query.after(read.index.0), Query::wait).indexed().await?;
+    let meta = ReadMeta { index: Index(found.index), known_leader: true, ..ReadMeta::default() };
+    Ok(Read { meta, value: convert(found.value) })
 }
 
-/// Returns a new session as the endpoint's JSON. Defaults are left out.
-fn session_json(session: &NewSession) -> Value {
-    let mut session_json = json!({ "Name": session.name, "Behavior": session.behavior, "TTL": session.ttl.text });
+/// Makes a request to the inbox for a job's output.
+async fn output(client: &Client, request: &exec::Request) -> Result<Response, Error> {
+    let http =
+        |method| client.request(method, format!("exec/output/{}", request.session())).param("prefix", request.prefix());
+    Ok(match request {
+        exec::Request::Open { .. } => {
+            let inbox: ExecInbox = http(Method::PUT).send().await?.json()?;
+            let (id, peer, address) = (parsed(&inbox.id)?, PeerId(parsed(&inbox.peer)?), parsed(&inbox.address)?);
+            Response::Inbox(exec::Inbox { id, peer, address })
+        }
+        exec::Request::Collect { progress, wait, .. } => {
+            let nodes = progress.iter().map(|(node, at)| json!({ "Node": node, "Taken": at.taken, "Have": at.have }));
+            let mut collect = http(Method::POST).json(&json!({ "Nodes": nodes.collect::<Vec<_>>() }));
+            if let Some(wait) = wait {
+                collect = collect.param("wait", duration::format(*wait));
+            }
+            let chunks: Vec<ExecChunk> = collect.send().await?.json()?;
+            let piece = |ExecChunk { node, number, output, .. }| exec::Piece { node, number, output };
+            Response::Collected(chunks.into_iter().map(piece).collect())
+        }
+        exec::Request::Close { .. } => Response::Done(http(Method::DELETE).send().await?.json()?),
+    })
+}
+
+fn parsed<T: std::str::FromStr<Err: std::fmt::Display>>(text: &str) -> Result<T, Error> {
+    text.parse().map_err(|error| Error::Decode(format!("{text:?}: {error}")))
+}
+
+fn session_id(text: &str) -> Result<SessionId, Error> {
+    SessionId::parse(text).ok_or_else(|| Error::Decode(format!("{text:?} is not a session ID")))
+}
+
+fn new_session(session: &session::NewSession) -> NewSession {
+    let mut new = NewSession::new(&session.name);
+    if let Some(Some(ttl)) = duration::parse_positive(&session.ttl.text) {
+        new = new.ttl(ttl);
+    }
+    if session.behavior == "delete" {
+        new = new.delete_keys();
+    }
     if let Some(node) = &session.node {
-        session_json["Node"] = node.as_str().into();
+        new = new.node(node);
     }
     if let Some(checks) = &session.checks {
-        session_json["Checks"] = json!(checks);
+        new = new.checks(checks.iter().cloned());
     }
-    session_json
+    new
 }
 
-/// Converts a response, as far as coordinators use it; `None` if it is malformed.
-fn response(request: &Request, meta: ReadMeta, value: &Value) -> Option<Response> {
-    Some(match request {
-        Request::Agent(agent::Request::AgentInfo) => Response::AgentInfo(Box::new(agent_info(value)?)),
-        Request::Agent(_) => Response::Members(value.as_array()?.iter().map(member).collect::<Option<_>>()?),
-        Request::Catalog(_) => {
-            let node = if value.is_null() { None } else { Some(node_services(value)?) };
-            Response::NodeServices(Read { meta, value: node })
-        }
-        Request::Health(health::Request::State { .. }) => {
-            let checks = value.as_array()?.iter().map(|check| {
-                let (node, id) = (string(&check["Node"])?, string(&check["CheckID"])?);
-                Some(Arc::new(catalog::Check { node, id, ..Default::default() }))
-            });
-            Response::Checks(Read { meta, value: checks.collect::<Option<_>>()? })
-        }
-        Request::Health(_) => {
-            let instances = value.as_array()?.iter().map(|instance| {
-                let node = catalog::Node { name: string(&instance["Node"]["Node"])?, ..Default::default() };
-                Some(health::Instance { node: node.into(), service: Arc::default(), checks: Vec::new() })
-            });
-            Response::HealthOf(Read { meta, value: instances.collect::<Option<_>>()? })
-        }
-        Request::Session(session::Request::Create(_)) => {
-            Response::SessionCreated(SessionId::parse(value["ID"].as_str()?)?)
-        }
-        Request::Session(session::Request::Renew { id }) => Response::Renewed(Arc::new(renewed(SessionId::parse(id)?))),
-        Request::Kv(kv::Request::Keys { .. }) => {
-            let keys =
-                value.as_array()?.iter().map(|key| key.as_str().map(|key| Bytes::copy_from_slice(key.as_bytes())));
-            Response::KvKeys(Read { meta, value: keys.collect::<Option<_>>()? })
-        }
-        Request::Kv(kv::Request::Get { .. }) => {
-            Response::KvEntries(Read { meta, value: value.as_array()?.iter().map(entry).collect::<Option<_>>()? })
-        }
-        Request::Session(_) | Request::Kv(_) => Response::Done(value.as_bool()?),
-        Request::Exec(exec::Request::Open { .. }) => Response::Inbox(exec::Inbox {
-            id: Uuid::parse_str(value["ID"].as_str()?).ok()?,
-            peer: PeerId(Uuid::parse_str(value["Peer"].as_str()?).ok()?),
-            address: value["Address"].as_str()?.parse().ok()?,
-        }),
-        Request::Exec(exec::Request::Collect { .. }) => {
-            Response::Collected(value.as_array()?.iter().map(piece).collect::<Option<_>>()?)
-        }
-        Request::Exec(exec::Request::Close { .. }) => Response::Done(value.as_bool()?),
-        Request::Event(event::Request::Fire(event)) => {
-            let id = Uuid::parse_str(value["ID"].as_str()?).ok()?;
-            Response::Fired(event::Event { id, ..event.clone() })
-        }
-        _ => return None,
-    })
-}
-
-fn agent_info(value: &Value) -> Option<AgentInfo> {
-    let config = &value["Config"];
-    let stats = value["Stats"].as_object().map(|subjects| {
-        let figures = |subject: &Value| -> BTreeMap<String, String> {
-            let figures = subject.as_object().into_iter().flatten();
-            figures.filter_map(|(name, figure)| Some((name.clone(), string(figure)?))).collect()
-        };
-        subjects.iter().map(|(name, subject)| (name.clone(), figures(subject))).collect()
-    });
-    let datacenter = string(&config["Datacenter"])?;
-    Some(AgentInfo {
-        config: Settings {
-            node_name: string(&config["NodeName"])?,
-            // Later releases of Consul do not tell it here: there may be access control.
-            acl_datacenter: string(&config["ACLDatacenter"]).unwrap_or_else(|| datacenter.clone()),
-            datacenter,
-            ..Settings::default()
-        },
-        // Later releases of Consul omit it if gossip is disabled. It is not used here.
-        member: member(&value["Member"]).unwrap_or_else(|| unknown_member(String::new())),
+fn agent_info(info: types::AgentInfo) -> AgentInfo {
+    let types::AgentConfig { node_name, datacenter, acl_datacenter, .. } = info.config;
+    // Later releases of Consul do not report the ACL datacenter, so assume that ACLs are enabled.
+    let acl_datacenter = acl_datacenter.unwrap_or_else(|| datacenter.clone());
+    AgentInfo {
+        config: Settings { node_name, acl_datacenter, datacenter, ..Settings::default() },
+        member: member(info.member),
         coordinate: Coordinate::default(),
-        stats: stats.unwrap_or_default(),
-    })
+        stats: info.stats,
+    }
 }
 
-fn member(value: &Value) -> Option<Member> {
-    let status = match value["Status"].as_u64()? {
-        1 => MemberStatus::Alive,
-        2 => MemberStatus::Leaving,
-        3 => MemberStatus::Left,
-        4 => MemberStatus::Failed,
+fn member(member: types::Member) -> Member {
+    let status = match member.status_name() {
+        "alive" => MemberStatus::Alive,
+        "leaving" => MemberStatus::Leaving,
+        "left" => MemberStatus::Left,
+        "failed" => MemberStatus::Failed,
         _ => MemberStatus::None,
     };
-    let tags = value["Tags"].as_object().into_iter().flatten();
-    let tags = tags.filter_map(|(name, value)| Some((name.clone(), string(value)?))).collect();
-    Some(Member { status, tags, ..unknown_member(string(&value["Name"])?) })
+    Member { name: member.name, address: IpAddr::V4(Ipv4Addr::UNSPECIFIED), port: 0, tags: member.tags, status }
 }
 
-fn unknown_member(name: String) -> Member {
-    let address = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
-    Member { name, address, port: 0, tags: BTreeMap::new(), status: MemberStatus::None }
+fn instance(instance: types::ServiceHealth) -> health::Instance {
+    let node = catalog::Node { name: instance.node.node, ..Default::default() };
+    health::Instance { node: node.into(), service: Arc::default(), checks: Vec::new() }
 }
 
-fn node_services(value: &Value) -> Option<catalog::NodeServices> {
-    let node = catalog::Node { name: string(&value["Node"]["Node"])?, ..Default::default() };
-    let services = value["Services"].as_object()?.values().map(|service| {
-        let tags = service["Tags"].as_array().map(|tags| tags.iter().filter_map(string).collect());
-        let (id, name) = (string(&service["ID"])?, string(&service["Service"])?);
-        Some(Arc::new(catalog::Service { id, name, tags, ..Default::default() }))
-    });
-    Some(catalog::NodeServices { node: node.into(), services: services.collect::<Option<_>>()? })
-}
-
-fn entry(value: &Value) -> Option<Arc<Entry>> {
-    let key = Bytes::from(string(&value["Key"])?);
-    let stored = match &value["Value"] {
-        Value::Null => Vec::new(),
-        text => STANDARD.decode(text.as_str()?).ok()?,
+fn node_services(found: types::NodeServices) -> catalog::NodeServices {
+    let node = catalog::Node { name: found.node.node, ..Default::default() };
+    let service = |types::Service { id, service: name, tags, .. }| {
+        Arc::new(catalog::Service { id, name, tags: Some(tags), ..Default::default() })
     };
-    let session = value["Session"].as_str().and_then(SessionId::parse);
-    let (create_index, modify_index) = (Index(0), Index(value["ModifyIndex"].as_u64().unwrap_or(0)));
-    let lock_index = value["LockIndex"].as_u64().unwrap_or(0);
-    Some(Arc::new(Entry { key, value: stored.into(), flags: 0, create_index, modify_index, lock_index, session }))
+    catalog::NodeServices { node: node.into(), services: found.services.into_values().map(service).collect() }
 }
 
-fn piece(value: &Value) -> Option<exec::Piece> {
-    let number = u32::try_from(value["Number"].as_u64()?).ok()?;
-    let output = STANDARD.decode(value["Output"].as_str()?).ok()?;
-    Some(exec::Piece { node: string(&value["Node"])?, number, output: output.into() })
+fn entry(entry: types::Entry) -> Arc<Entry> {
+    Arc::new(Entry {
+        key: entry.key.into(),
+        value: entry.value,
+        flags: entry.flags,
+        create_index: Index(entry.create_index),
+        modify_index: Index(entry.modify_index),
+        lock_index: entry.lock_index,
+        session: entry.session.as_deref().and_then(SessionId::parse),
+    })
 }
 
 /// Makes a renewed session of which only the ID is known.
@@ -329,21 +236,24 @@ fn renewed(id: SessionId) -> Session {
     }
 }
 
-fn string(value: &Value) -> Option<String> {
-    value.as_str().map(str::to_owned)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+    use std::sync::Mutex;
+
+    use api_client::transport::{Body, BoxFuture, Transport, TransportError};
+    use serde_json::Value;
+    use uuid::Uuid;
+
     use super::*;
 
     /// A stopped agent still accepts connections.
     #[tokio::test]
     async fn unresponsive_agent_times_out() {
         let agent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let client = Client::at(agent.local_addr().unwrap().to_string());
+        let client = client::Client::at(agent.local_addr().unwrap().to_string());
         let call = Call::new(Request::Agent(agent::Request::AgentInfo));
-        let error = send_within(&client, call, Duration::from_millis(50)).await.unwrap_err();
+        let error = send_within(client.api(), call, Duration::from_millis(50)).await.unwrap_err();
         assert_eq!(error, RequestError { text: "no answer within 50ms".to_owned(), is_transient: true });
     }
 
@@ -360,11 +270,42 @@ mod tests {
         assert_eq!(may_block(&agent::Request::AgentInfo.into()), Duration::ZERO);
     }
 
-    fn formatted(request_: impl Into<Request>) -> String {
-        let http = request(&request_.into()).unwrap();
-        let query: Vec<_> = http.query.iter().map(|(name, value)| format!("{name}={value}")).collect();
-        let body = String::from_utf8_lossy(&http.body);
-        format!("{} {}?{} {body}", http.method, http.path, query.join("&"))
+    /// An agent that records the request and gives a fixed response.
+    struct Fixed {
+        response: Value,
+        seen: Arc<Mutex<String>>,
+    }
+
+    impl Transport for Fixed {
+        fn send(&self, request: hyper::Request<Bytes>) -> BoxFuture<'_, Result<hyper::Response<Body>, TransportError>> {
+            let body = String::from_utf8_lossy(request.body());
+            *self.seen.lock().unwrap() = format!("{} {} {body}", request.method(), request.uri());
+            Box::pin(async { Ok(hyper::Response::new(Bytes::from(self.response.to_string()).into())) })
+        }
+
+        fn now(&self) -> Duration {
+            Duration::ZERO
+        }
+
+        fn sleep(&self, _: Duration) -> BoxFuture<'_, ()> {
+            Box::pin(std::future::pending())
+        }
+
+        fn spawn(&self, _: BoxFuture<'static, ()>) {
+            unreachable!("single requests need no task");
+        }
+    }
+
+    /// Returns the HTTP request for `request`, and the result of `response`.
+    fn exchanged(request: Request, response: Value) -> (String, Option<Response>) {
+        let seen = Arc::default();
+        let client = Client::with_transport(Fixed { response, seen: Arc::clone(&seen) });
+        let answer = futures_util::FutureExt::now_or_never(send(&client, Call::new(request))).unwrap();
+        (seen.lock().unwrap().clone(), answer.ok())
+    }
+
+    fn formatted(request: impl Into<Request>) -> String {
+        exchanged(request.into(), Value::Null).0
     }
 
     #[test]
@@ -372,12 +313,12 @@ mod tests {
         let wait = Some(Duration::from_secs(2));
         let read = ReadOptions { index: Index(7), wait, consistency: Consistency::Stale };
         let keys = kv::Request::Keys { prefix: "_rexec/x/".into(), separator: Bytes::new(), read };
-        assert_eq!(formatted(keys), "GET kv/_rexec/x/?stale=&index=7&wait=2s&keys= ");
+        assert_eq!(formatted(keys), "GET /v1/kv/_rexec/x/?keys=&separator=&index=7&wait=2s&stale= ");
         let ttl = Ttl { text: "15s".into(), nanos: 15_000_000_000 };
         let session =
-            NewSession { name: "Remote Exec".into(), behavior: "delete".into(), ttl, ..NewSession::default() };
+            session::NewSession { name: "Remote Exec".into(), behavior: "delete".into(), ttl, ..Default::default() };
         assert_eq!(formatted(session::Request::Create(session)), {
-            r#"PUT session/create? {"Behavior":"delete","Name":"Remote Exec","TTL":"15s"}"#
+            r#"PUT /v1/session/create {"Name":"Remote Exec","TTL":"15s","Behavior":"delete"}"#
         });
         let event = event::Event {
             name: "_rexec".into(),
@@ -385,32 +326,32 @@ mod tests {
             node_filter: "a&b".into(),
             ..Default::default()
         };
-        assert_eq!(formatted(event::Request::Fire(event)), "PUT event/fire/_rexec?node=a&b {}");
+        assert_eq!(formatted(event::Request::Fire(event)), "PUT /v1/event/fire/_rexec?node=a%26b {}");
         let put = kv::Request::Put { key: "k".into(), value: "v".into(), flags: 0, mode: PutMode::Acquire("s".into()) };
-        assert_eq!(formatted(put), "PUT kv/k?acquire=s v");
+        assert_eq!(formatted(put), "PUT /v1/kv/k?acquire=s v");
         let session = SessionId(Uuid::from_u128(1));
         let (prefix, progress) = ("p".to_owned(), exec::Progress { taken: 1, have: 2 });
         assert_eq!(formatted(exec::Request::Open { prefix: prefix.clone(), session }), {
-            "PUT exec/output/00000000-0000-0000-0000-000000000001?prefix=p "
+            "PUT /v1/exec/output/00000000-0000-0000-0000-000000000001?prefix=p "
         });
         let progress = [("n".to_owned(), progress)].into();
         assert_eq!(formatted(exec::Request::Collect { prefix, session, progress, wait }), {
-            "POST exec/output/00000000-0000-0000-0000-000000000001?prefix=p&wait=2s {\"Nodes\":[{\"Have\":2,\"Node\":\"n\",\"Taken\":1}]}"
+            "POST /v1/exec/output/00000000-0000-0000-0000-000000000001?prefix=p&wait=2s {\"Nodes\":[{\"Have\":2,\"Node\":\"n\",\"Taken\":1}]}"
         });
     }
 
     #[test]
     fn responses_are_converted() {
-        let answer = |request_: Request, value: Value| response(&request_, ReadMeta::default(), &value);
+        let answer = |request, value| exchanged(request, value).1;
         let this = json!({ "Config": { "NodeName": "n", "Datacenter": "dc1" },
-            "Stats": { "serf_lan": { "members": "3" }, "runtime": { "x": 1 } } });
+            "Stats": { "serf_lan": { "members": "3" }, "runtime": { "x": "1" } } });
         let Some(Response::AgentInfo(agent_info)) = answer(agent::Request::AgentInfo.into(), this) else {
             panic!("unreadable")
         };
         assert_eq!((&*agent_info.config.node_name, &*agent_info.stats["serf_lan"]["members"]), ("n", "3"));
         for (told, acl_datacenter) in [(json!(""), ""), (json!("dc2"), "dc2"), (Value::Null, "dc1")] {
             let this = json!({ "Config": { "NodeName": "n", "Datacenter": "dc1", "ACLDatacenter": told } });
-            assert_eq!(super::agent_info(&this).unwrap().config.acl_datacenter, acl_datacenter);
+            assert_eq!(super::agent_info(serde_json::from_value(this).unwrap()).config.acl_datacenter, acl_datacenter);
         }
         let members = json!([{ "Name": "a", "Status": 1 }, { "Name": "b", "Status": 4 }]);
         let Some(Response::Members(members)) = answer(agent::Request::Members { wan: false }.into(), members) else {

@@ -1,7 +1,7 @@
 //! `lictor kv delete`: removes entries of the key-value store.
 
-use super::{CommandError, normalized, only_argument, path};
-use crate::client::{Answer, Client, Error, Options};
+use super::{CommandError, normalized, only_argument};
+use crate::client::{Client, Error, Options};
 use crate::flags;
 
 /// Removes a key, or all keys with a prefix
@@ -45,17 +45,15 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     if args.cas && args.recurse {
         return Err(CommandError("Cannot specify both -cas and -recurse!".to_owned()));
     }
-    let index = args.modify_index.to_string();
-    let query = match (args.recurse, args.cas) {
-        (true, _) => vec![("recurse", "")],
-        (false, true) => vec![("cas", &*index)],
-        (false, false) => vec![],
-    };
     let subject = if args.recurse { "prefix" } else { "key" };
     let failed = |error: Error| CommandError::error(format!("Did not delete {subject} {key}: {error}"));
     let client = Client::new(args.client).map_err(failed)?;
-    let done = client.delete(&path(&key), &query).and_then(Answer::ok).map_err(failed)?;
-    if done.trim_ascii() != b"true" {
+    let done = match (args.recurse, args.cas) {
+        (true, _) => client.call(|api| api.kv().delete_tree(&key)),
+        (false, true) => client.call(|api| api.kv().delete(&key).cas(args.modify_index)),
+        (false, false) => client.call(|api| api.kv().delete(&key)),
+    };
+    if !done.map_err(failed)? {
         let why = if args.cas { ": CAS failed" } else { "" };
         return Err(CommandError::error(format!("Did not delete {subject} {key}{why}")));
     }

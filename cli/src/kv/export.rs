@@ -2,11 +2,12 @@
 
 use std::io::{self, Write as _};
 
-use hyper::StatusCode;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use serde_json::ser::{PrettyFormatter, Serializer};
 
-use super::{CommandError, only_key, path};
+use super::{CommandError, only_key};
 use crate::client::{self, Client};
 
 /// Exports a tree of the key-value store as JSON
@@ -34,29 +35,14 @@ pub(super) struct Exported {
     pub(super) value: String,
 }
 
-/// Entry in the agent's JSON.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Entry {
-    key: String,
-    flags: u64,
-    value: Option<String>,
-}
-
 pub(super) fn run(args: Args) -> Result<(), CommandError> {
     let prefix = only_key(args.prefix)?;
     let failed = |error: client::Error| CommandError(format!("Error querying Lictor agent: {error}"));
     let client = Client::new(args.client).map_err(failed)?;
-    let answer = client.get(&path(&prefix), &[("recurse", "")]).map_err(failed)?;
-    let found = (answer.status != StatusCode::NOT_FOUND).then(|| answer.ok()).transpose().map_err(failed)?;
-    let entries: Vec<Entry> = match found {
-        None => Vec::new(),
-        Some(body) => serde_json::from_slice(&body)
-            .map_err(|error| CommandError(format!("Error querying Lictor agent: unreadable answer: {error}")))?,
-    };
+    let entries = client.call(|api| api.kv().list(&prefix)).map_err(failed)?;
     let exported: Vec<Exported> = entries
         .into_iter()
-        .map(|Entry { key, flags, value }| Exported { key, flags, value: value.unwrap_or_default() })
+        .map(|entry| Exported { key: entry.key, flags: entry.flags, value: STANDARD.encode(entry.value) })
         .collect();
     match print(&exported) {
         // The reader has closed the pipe.

@@ -2,11 +2,11 @@
 
 use std::io::{self, Write};
 
+use api_client::types::Entry;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value;
 
-use super::{CommandError, only_key, path};
+use super::{CommandError, only_key};
 use crate::client::{self, Client};
 use crate::line::one_line;
 
@@ -42,18 +42,15 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     }
     let form = Form { base64: args.base64, detailed: args.detailed, recurse: args.recurse };
     let client = Client::new(args.client).map_err(failed)?;
-    let query = match (args.keys, args.recurse) {
-        (true, _) => vec![("keys", ""), ("separator", &*args.separator)],
-        (false, true) => vec![("recurse", "")],
-        (false, false) => vec![],
+    let unread = |error: client::Error| failed(error.without_text());
+    let printed = if args.keys {
+        print_keys(&client.call(|api| api.kv().keys(&key, &args.separator)).map_err(unread)?)
+    } else if args.recurse {
+        print_entries(&client.call(|api| api.kv().list(&key)).map_err(unread)?, form)
+    } else {
+        let entry = client.call(|api| api.kv().get(&key)).map_err(unread)?;
+        print_entries(&[entry.ok_or_else(|| CommandError::error(format!("No key exists at: {key}")))?], form)
     };
-    let answer = client.get(&path(&key), &query).and_then(client::Answer::found).map_err(failed)?;
-    let found = match answer {
-        Some(body) => serde_json::from_slice(&body).map_err(|error| failed(format!("unreadable answer: {error}")))?,
-        None if query.is_empty() => return Err(CommandError::error(format!("No key exists at: {key}"))),
-        None => Vec::new(),
-    };
-    let printed = if args.keys { print_keys(&found) } else { print_entries(&found, form) };
     // The reader has closed the pipe.
     printed.or_else(|error| match error.kind() {
         io::ErrorKind::BrokenPipe => Ok(()),
@@ -65,9 +62,9 @@ fn failed(why: impl std::fmt::Display) -> CommandError {
     CommandError(format!("Error querying Lictor agent: {why}"))
 }
 
-fn print_keys(keys: &[Value]) -> io::Result<()> {
+fn print_keys(keys: &[String]) -> io::Result<()> {
     let mut out = io::stdout().lock();
-    keys.iter().filter_map(Value::as_str).try_for_each(|key| writeln!(out, "{}", one_line(key)))
+    keys.iter().try_for_each(|key| writeln!(out, "{}", one_line(key)))
 }
 
 /// Form in which entries are printed.
@@ -78,7 +75,7 @@ struct Form {
     recurse: bool,
 }
 
-fn print_entries(entries: &[Value], form: Form) -> io::Result<()> {
+fn print_entries(entries: &[Entry], form: Form) -> io::Result<()> {
     let mut out = io::stdout().lock();
     for (n, entry) in entries.iter().enumerate() {
         if form.detailed {
@@ -88,7 +85,7 @@ fn print_entries(entries: &[Value], form: Form) -> io::Result<()> {
             write_detailed(&mut out, entry, form.base64)?;
         } else {
             if form.recurse {
-                write!(out, "{}:", text(entry, "Key"))?;
+                write!(out, "{}:", one_line(&entry.key))?;
             }
             out.write_all(&value(entry, form.base64))?;
             writeln!(out)?;
@@ -98,33 +95,31 @@ fn print_entries(entries: &[Value], form: Form) -> io::Result<()> {
 }
 
 /// Writes all fields of an entry, one per line.
-fn write_detailed(out: &mut impl Write, entry: &Value, base64: bool) -> io::Result<()> {
-    for name in ["CreateIndex", "Flags", "Key", "LockIndex", "ModifyIndex", "Session"] {
-        writeln!(out, "{name:<17}{}", text(entry, name))?;
+fn write_detailed(out: &mut impl Write, entry: &Entry, base64: bool) -> io::Result<()> {
+    let fields: [(&str, &dyn std::fmt::Display); 6] = [
+        ("CreateIndex", &entry.create_index),
+        ("Flags", &entry.flags),
+        ("Key", &one_line(&entry.key)),
+        ("LockIndex", &entry.lock_index),
+        ("ModifyIndex", &entry.modify_index),
+        ("Session", &one_line(entry.session.as_deref().unwrap_or("-"))),
+    ];
+    for (name, field) in fields {
+        writeln!(out, "{name:<17}{field}")?;
     }
     write!(out, "{:<17}", "Value")?;
     out.write_all(&value(entry, base64))?;
     writeln!(out)
 }
 
-/// Returns a field as text; a dash if it is absent.
-fn text(entry: &Value, name: &str) -> String {
-    match &entry[name] {
-        Value::String(text) => one_line(text).into_owned(),
-        Value::Null => "-".to_owned(),
-        other => other.to_string(),
-    }
-}
-
-/// Returns an entry's value, decoded or in base64.
-fn value(entry: &Value, base64: bool) -> Vec<u8> {
-    let text = entry["Value"].as_str().unwrap_or_default();
-    if base64 { text.as_bytes().to_vec() } else { STANDARD.decode(text).unwrap_or_default() }
+/// Returns the value as it is printed.
+fn value(entry: &Entry, base64: bool) -> Vec<u8> {
+    if base64 { STANDARD.encode(&entry.value).into_bytes() } else { entry.value.to_vec() }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{from_value, json};
 
     use super::*;
 
@@ -135,7 +130,7 @@ mod tests {
             "Value": "//79+/8="
         });
         let mut out = Vec::new();
-        write_detailed(&mut out, &entry, false).unwrap();
+        write_detailed(&mut out, &from_value(entry).unwrap(), false).unwrap();
         let expected = b"CreateIndex      5\nFlags            18446744073709551615\nKey              a\n\
             LockIndex        0\nModifyIndex      7\nSession          -\nValue            \xff\xfe\xfd\xfb\xff\n";
         assert_eq!(out, expected);
@@ -143,13 +138,13 @@ mod tests {
 
     #[test]
     fn values_are_decoded_unless_base64_is_wanted() {
-        let entry = json!({ "Value": "YQ==" });
+        let entry = from_value(json!({ "Value": "YQ==" })).unwrap();
         assert_eq!((value(&entry, false), value(&entry, true)), (b"a".to_vec(), b"YQ==".to_vec()));
     }
 
     #[test]
     fn a_value_of_null_is_empty() {
-        assert_eq!(value(&json!({ "Value": null }), false), b"");
-        assert_eq!(value(&json!({ "Value": null }), true), b"");
+        assert_eq!(value(&from_value(json!({ "Value": null })).unwrap(), false), b"");
+        assert_eq!(value(&from_value(json!({ "Value": null })).unwrap(), true), b"");
     }
 }

@@ -2,15 +2,17 @@
 
 use std::ffi::OsString;
 
+use api_client::Op;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use hyper::Method;
 use lictor_core::text_file;
 use lictor_http::parse;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::export::Exported;
-use super::{CommandError, normalized, path, put};
-use crate::client::{self, Answer, Client};
+use super::{CommandError, normalized, put};
+use crate::client::{self, Client};
 
 /// Most bytes of an export.
 const LONGEST: u64 = 1 << 30;
@@ -54,7 +56,7 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
             .decode(&value)
             .map_err(|error| CommandError::error(format!("base 64 decoding value for key {key}: {error}")))?;
         let key = joined(&normalized(&args.prefix), key);
-        let written = store(&client, &key, flags, value).and_then(Answer::ok);
+        let written = store(&client, &key, flags, &value);
         written.map_err(|error| CommandError::error(format!("Failed writing data for key {key}: {error}")))?;
         say!("Imported: {key}");
     }
@@ -62,14 +64,13 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
 }
 
 /// Stores an entry under exactly this key. A key such as `a//b` cannot be named in a URL, so it needs a transaction.
-fn store(client: &Client, key: &str, flags: u64, value: Vec<u8>) -> Result<Answer, client::Error> {
-    if normalized(key) != key {
-        let set = json!([{ "KV": { "Verb": "set", "Key": key, "Flags": flags, "Value": STANDARD.encode(value) } }]);
-        return client.put("txn", &[], set.to_string());
+fn store(client: &Client, key: &str, flags: u64, value: &[u8]) -> Result<(), client::Error> {
+    if normalized(key) == key {
+        return client.call(|api| api.kv().put(key, value).flags(flags)).map(drop);
     }
-    let flags = flags.to_string();
-    let query = if flags == "0" { vec![] } else { vec![("flags", &*flags)] };
-    client.put(&path(key), &query, value)
+    // The untyped request reports a rollback as an error with the agent's response.
+    let request = client.api().request(Method::PUT, "txn").json(&[Op::set(key, value).flags(flags)]);
+    client.call(|_| async { request.send().await?.ok() }).map(drop)
 }
 
 /// Returns a key below a prefix, with one slash between them.

@@ -69,11 +69,6 @@ pub(crate) fn normalized(name: &str) -> String {
     segments.join("/")
 }
 
-/// Returns the path of a key.
-fn path(key: &str) -> String {
-    format!("kv/{key}")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,8 +4,8 @@ use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 
-use super::{CommandError, path};
-use crate::client::{Answer, Client, Error, Options, go_file_reason};
+use super::CommandError;
+use crate::client::{Client, Error, Options, go_file_reason};
 use crate::flags;
 
 /// Most bytes of a value that is read. Agents take far shorter ones only, and say so.
@@ -52,17 +52,6 @@ pub(super) fn run(mut args: Args) -> Result<(), CommandError> {
     if args.cas && args.modify_index == 0 {
         return Err(CommandError("Must specify -modify-index with -cas!".to_owned()));
     }
-    let index = args.modify_index.to_string();
-    let flags = args.flags.to_string();
-    let mut query = match (args.cas, args.acquire, args.release) {
-        (true, ..) => vec![("cas", &*index)],
-        (false, true, _) => vec![("acquire", &*args.session)],
-        (false, false, true) => vec![("release", &*args.session)],
-        (false, false, false) => vec![],
-    };
-    if args.flags != 0 {
-        query.push(("flags", &flags));
-    }
     let failed = |error: Error| match args.cas {
         true => CommandError::error(format!("Did not write to {key}: {error}")),
         false => CommandError::error(format!("Failed writing data: {error}")),
@@ -73,8 +62,14 @@ pub(super) fn run(mut args: Args) -> Result<(), CommandError> {
     }
     let client = Client::new(args.client).map_err(failed)?;
     let key = super::normalized(&key);
-    let done = client.put(&path(&key), &query, value).and_then(Answer::ok).map_err(failed)?;
-    let done = done.trim_ascii() == b"true";
+    let put = client.api().kv().put(&key, value);
+    let put = match (args.cas, args.acquire, args.release) {
+        (true, ..) => put.cas(args.modify_index),
+        (false, true, _) => put.acquire(&args.session),
+        (false, false, true) => put.release(&args.session),
+        (false, false, false) => put,
+    };
+    let done = client.call(|_| put.flags(args.flags)).map_err(failed)?;
     let done_or = |why: String| if done { Ok(()) } else { Err(CommandError::error(why)) };
     let what = match (args.cas, args.acquire, args.release) {
         (true, ..) => done_or(format!("Did not write to {key}: CAS failed")).map(|()| "Data written to"),

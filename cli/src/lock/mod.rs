@@ -6,6 +6,7 @@ use std::os::fd::AsFd as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use api_client::lock::{self, KEY, Lock, LockError, Semaphore, Sequencer, below};
 use clap::ArgAction;
 use lictor_core::duration;
 use lictor_runtime::guard::Guard;
@@ -15,7 +16,7 @@ use tokio::time::sleep;
 use crate::child::{Child, describe_status, shell_command};
 use crate::client::{self, Client, Options};
 use crate::error::CommandError;
-use crate::lock_client::{Error, Held, Lock, LockClient, Semaphore, Sequencer, Terms};
+use crate::lock_client::{self, Terms};
 use crate::signals::{Signals, stop_this_process};
 use crate::{flags, help};
 
@@ -169,18 +170,45 @@ fn positive(option: &str, text: &str) -> Result<Option<Duration>, CommandError> 
     }
 }
 
+/// The lock or semaphore that the command runs under.
+enum Resource {
+    Lock(Lock),
+    Semaphore(Semaphore),
+}
+
+impl Resource {
+    async fn acquire(&self, cancelled: impl Future<Output = ()>) -> Result<Option<lock::Guard>, LockError> {
+        match self {
+            Self::Lock(lock) => lock.acquire_until(cancelled).await,
+            Self::Semaphore(semaphore) => semaphore.acquire_until(cancelled).await,
+        }
+    }
+
+    async fn clean_up(&self) -> Result<(), LockError> {
+        match self {
+            Self::Lock(lock) => lock.clean_up().await,
+            Self::Semaphore(semaphore) => semaphore.clean_up().await,
+        }
+    }
+}
+
+/// Returns the command's error for a failed step, in the wording of Consul's command.
+fn failed(step: &str, error: LockError) -> CommandError {
+    CommandError(format!("Lock {step} failed: {}", lock_client::Error::from(error)))
+}
+
 impl LockPlan {
     async fn run(&self) -> Result<ExitCode, CommandError> {
-        let response = self.client.ask(&hyper::Method::GET, "agent/self", &[], "").await.and_then(client::Answer::ok);
-        response.map_err(|error| CommandError(format!("Error querying Lictor agent: {error}")))?;
+        let (api, options) = (self.client.api(), self.terms.to_options());
+        let reached = api.agent().info().await.map_err(client::Error::from);
+        reached.map_err(|error| CommandError(format!("Error querying Lictor agent: {error}")))?;
         if self.limit == 1 {
-            let lock = Lock::new(&self.client, &self.prefix, self.terms.clone());
+            let lock = api.lock(below(&self.prefix, KEY)).with(options);
             self.say(|| format!("Setting up lock at path: {}", lock.key()));
-            self.hold(&lock).await
+            self.hold(&Resource::Lock(lock)).await
         } else {
-            let semaphore = Semaphore::new(&self.client, &self.prefix, self.limit, self.terms.clone());
             self.say(|| format!("Setting up semaphore (limit {}) at prefix: {}", self.limit, self.prefix));
-            self.hold(&semaphore).await
+            self.hold(&Resource::Semaphore(api.semaphore(&self.prefix, self.limit).with(options))).await
         }
     }
 
@@ -191,7 +219,7 @@ impl LockPlan {
     }
 
     /// Acquires the lock, runs the command and releases the lock.
-    async fn hold(&self, lock: &impl LockClient) -> Result<ExitCode, CommandError> {
+    async fn hold(&self, lock: &Resource) -> Result<ExitCode, CommandError> {
         let signals = Signals::new(&client::not_ignored(&HANDLED));
         let mut signals = signals.map_err(|error| CommandError(format!("Lock setup failed: {error}")))?;
         self.say(|| "Attempting lock acquisition".to_owned());
@@ -207,9 +235,8 @@ impl LockPlan {
                 () = timed_out => {}
             }
         };
-        let held =
-            lock.acquire(cancelled).await.map_err(|error| CommandError(format!("Lock acquisition failed: {error}")))?;
-        let Some(mut held) = held else {
+        let held = lock.acquire(cancelled).await.map_err(|error| failed("acquisition", error))?;
+        let Some(held) = held else {
             return Err(CommandError("Shutdown triggered or timeout during lock acquisition".to_owned()));
         };
         let guard = Guard::of_this_program().map_err(|error| CommandError(format!("Lock setup failed: {error}")))?;
@@ -222,26 +249,25 @@ impl LockPlan {
         let input = self.pass_stdin.then(|| stdin.as_fd());
         let started = Child::start(&self.program, input, &variables(held.sequencer()), Some(&guard)).await;
         let succeeded = match started {
-            Ok(child) => self.watch(&mut held, child, &mut signals).await,
+            Ok(child) => self.watch(&held, child, &mut signals).await,
             Err(error) => {
                 say!("Error starting handler: {}", client::go_file_reason(&error));
                 false
             }
         };
-        held.release().await.map_err(|error| CommandError(format!("Lock release failed: {error}")))?;
+        held.release().await.map_err(|error| failed("release", error))?;
         sleep(TAKEOVER).await;
         match lock.clean_up().await {
             Ok(()) => self.say(|| "Cleanup succeeded".to_owned()),
-            Err(Error::InUse(_)) => self.say(|| "Cleanup aborted, lock in use".to_owned()),
-            Err(error) => return Err(CommandError(format!("Lock cleanup failed: {error}"))),
+            Err(LockError::InUse(_)) => self.say(|| "Cleanup aborted, lock in use".to_owned()),
+            Err(error) => return Err(failed("cleanup", error)),
         }
-        let failed = self.child_exit_code && !succeeded;
-        Ok(if failed { CHILD_FAILED.into() } else { ExitCode::SUCCESS })
+        Ok(if self.child_exit_code && !succeeded { CHILD_FAILED.into() } else { ExitCode::SUCCESS })
     }
 
     /// Waits for the command to end, and ends it if the lock is lost or this program is to stop. Returns whether the
     /// command succeeded. One that is stopped because the lock is lost has not, whatever it says.
-    async fn watch<R: LockClient>(&self, held: &mut Held<'_, R>, mut child: Child, signals: &mut Signals) -> bool {
+    async fn watch(&self, held: &lock::Guard, mut child: Child, signals: &mut Signals) -> bool {
         let mut was_told_to_end = false;
         loop {
             tokio::select! {

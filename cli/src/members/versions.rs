@@ -1,8 +1,7 @@
 //! `lictor members -versions`: which build each member runs, and what it speaks with the others.
 
+use api_client::types::Member;
 use lictor_core::config::{BUILD_TAG, GOSSIP_TAG, PROTOCOL_TAG};
-
-use super::Member;
 
 /// Titles of the table.
 pub(super) const TITLES: &[&str] = &["Node", "Version", "Protocol", "Gossip"];
@@ -11,7 +10,7 @@ pub(super) const TITLES: &[&str] = &["Node", "Version", "Protocol", "Gossip"];
 const EARLIEST: (&str, u16, u16) = ("0.1.0 or earlier", 7, 2);
 
 /// Build of a member, the newest protocol that it knows, and the version of its gossip.
-fn versions<'v>(member: &Member<'v>) -> (&'v str, u16, u16) {
+fn versions(member: &Member) -> (&str, u16, u16) {
     let number = |name, default| member.tag(name).parse().unwrap_or(default);
     let build = match member.tag(BUILD_TAG) {
         "" => EARLIEST.0,
@@ -21,21 +20,22 @@ fn versions<'v>(member: &Member<'v>) -> (&'v str, u16, u16) {
 }
 
 /// Returns the row of a member.
-pub(super) fn row(member: &Member<'_>) -> Vec<String> {
+pub(super) fn row(member: &Member) -> Vec<String> {
     let (build, protocol, gossip) = versions(member);
-    vec![member.name.to_owned(), build.to_owned(), protocol.to_string(), gossip.to_string()]
+    vec![member.name.clone(), build.to_owned(), protocol.to_string(), gossip.to_string()]
 }
 
 /// Explains why the newest protocol that a member knows is not in force: it waits until all servers know it. `None` if it is in force.
-pub(super) fn held_back(members: &[Member<'_>], in_force: u16) -> Option<String> {
-    let newest = members.iter().filter(|member| member.status != "left").map(|member| versions(member).1).max()?;
+pub(super) fn held_back(members: &[Member], in_force: u16) -> Option<String> {
+    let newest =
+        members.iter().filter(|member| member.status_name() != "left").map(|member| versions(member).1).max()?;
     if newest <= in_force {
         return None;
     }
-    let servers = members.iter().filter(|member| member.tag("role") == "consul" && member.status != "left");
+    let servers = members.iter().filter(|member| member.tag("role") == "consul" && member.status_name() != "left");
     let reasons = servers.filter_map(|server| match versions(server).1 {
         protocol if protocol < newest => Some(format!("{} is at {protocol}", server.name)),
-        _ if server.status == "failed" => Some(format!("{} does not answer", server.name)),
+        _ if server.status_name() == "failed" => Some(format!("{} does not answer", server.name)),
         _ => None,
     });
     let reasons: Vec<_> = reasons.collect();
@@ -45,33 +45,29 @@ pub(super) fn held_back(members: &[Member<'_>], in_force: u16) -> Option<String>
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::{from_value, json};
 
     use super::*;
 
-    fn member(name: &str, status: u64, role: &str, protocol: Option<&str>) -> Value {
+    fn member(name: &str, status: u64, role: &str, protocol: Option<&str>) -> Member {
         let mut tags = json!({ "role": role });
         if let Some(protocol) = protocol {
             tags[BUILD_TAG] = "0.2.0 (1234567)".into();
             tags[PROTOCOL_TAG] = protocol.into();
             tags[GOSSIP_TAG] = "3".into();
         }
-        json!({ "Name": name, "Addr": "10.0.0.1", "Port": 8301, "Status": status, "Tags": tags })
+        from_value(json!({ "Name": name, "Addr": "10.0.0.1", "Port": 8301, "Status": status, "Tags": tags })).unwrap()
     }
 
     #[test]
     fn member_without_versions_has_the_earliest() {
         let (old, new) = (member("a", 1, "consul", None), member("b", 1, "node", Some("8")));
-        assert_eq!(row(&Member::of(&old)), ["a", "0.1.0 or earlier", "7", "2"]);
-        assert_eq!(row(&Member::of(&new)), ["b", "0.2.0 (1234567)", "8", "3"]);
+        assert_eq!(row(&old), ["a", "0.1.0 or earlier", "7", "2"]);
+        assert_eq!(row(&new), ["b", "0.2.0 (1234567)", "8", "3"]);
     }
 
     #[test]
     fn servers_that_hold_a_protocol_back_are_named() {
-        let held_back = |members: &[Value], in_force| {
-            let members: Vec<_> = members.iter().map(Member::of).collect();
-            held_back(&members, in_force)
-        };
         let (new, old) = (member("s1", 1, "consul", Some("8")), member("s2", 1, "consul", None));
         let (failed, left) = (member("s3", 4, "consul", Some("8")), member("s4", 3, "consul", None));
         let client = member("c1", 1, "node", None);

@@ -3,11 +3,11 @@
 use std::fmt::Write as _;
 use std::process::ExitCode;
 
+use api_client::types::{Autopilot, ClusterHealth};
 use clap::{ArgAction, Subcommand};
-use hyper::StatusCode;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::client::{Answer, Client, Options};
+use crate::client::{Client, Options};
 use crate::error::{self, CommandError};
 use crate::line::one_line;
 
@@ -84,8 +84,6 @@ struct State {
     client: Options,
 }
 
-const CONFIGURATION: &str = "operator/autopilot/configuration";
-
 pub(super) fn run(args: Args) -> ExitCode {
     error::status(match args.command {
         Commands::GetConfig(args) => get_config(args),
@@ -101,31 +99,22 @@ fn get_config(args: GetConfig) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn settings(client: &Client) -> Result<Value, String> {
-    let body = client.get(CONFIGURATION, &[]).and_then(Answer::ok).map_err(|error| error.to_string())?;
-    serde_json::from_slice(&body).map_err(|error| format!("unreadable answer: {error}"))
+fn settings(client: &Client) -> Result<Autopilot, String> {
+    client.call(|api| api.operator().autopilot()).map_err(|error| error.to_string())
 }
 
 /// Formats the settings. Strings that may be empty are quoted.
-fn format_settings(settings: &Value) -> String {
-    let names = [
-        "CleanupDeadServers",
-        "LastContactThreshold",
-        "MaxTrailingLogs",
-        "ServerStabilizationTime",
-        "RedundancyZoneTag",
-        "DisableUpgradeMigration",
-        "UpgradeVersionTag",
+fn format_settings(settings: &Autopilot) -> String {
+    let lines: [(&str, &dyn std::fmt::Display); 7] = [
+        ("CleanupDeadServers", &settings.cleanup_dead_servers),
+        ("LastContactThreshold", &settings.last_contact_threshold),
+        ("MaxTrailingLogs", &settings.max_trailing_logs),
+        ("ServerStabilizationTime", &settings.server_stabilization_time),
+        ("RedundancyZoneTag", &json!(settings.redundancy_zone_tag)),
+        ("DisableUpgradeMigration", &settings.disable_upgrade_migration),
+        ("UpgradeVersionTag", &json!(settings.upgrade_version_tag)),
     ];
-    let mut text = String::new();
-    for name in names {
-        let value = match &settings[name] {
-            Value::String(value) if !name.ends_with("Tag") => value.clone(),
-            other => other.to_string(),
-        };
-        let _ = writeln!(text, "{name} = {value}");
-    }
-    text
+    lines.map(|(name, value)| format!("{name} = {value}\n")).concat()
 }
 
 fn set_config(args: SetConfig) -> Result<(), CommandError> {
@@ -137,24 +126,15 @@ fn set_config(args: SetConfig) -> Result<(), CommandError> {
     }
     let client = Client::new(args.client).map_err(|error| setting(error.to_string()))?;
     let mut settings = settings(&client).map_err(failed("querying"))?;
-    let changes = [
-        ("CleanupDeadServers", args.cleanup_dead_servers.map(Value::from)),
-        ("LastContactThreshold", args.last_contact_threshold.map(Value::from)),
-        ("MaxTrailingLogs", args.max_trailing_logs.map(Value::from)),
-        ("ServerStabilizationTime", args.server_stabilization_time.map(Value::from)),
-    ];
-    for (name, value) in changes {
-        if let Some(value) = value {
-            settings[name] = json!(value);
-        }
-    }
+    settings.cleanup_dead_servers = args.cleanup_dead_servers.unwrap_or(settings.cleanup_dead_servers);
+    settings.last_contact_threshold = args.last_contact_threshold.unwrap_or(settings.last_contact_threshold);
+    settings.max_trailing_logs = args.max_trailing_logs.unwrap_or(settings.max_trailing_logs);
+    settings.server_stabilization_time = args.server_stabilization_time.unwrap_or(settings.server_stabilization_time);
     // The check-and-set index prevents overwriting a concurrent change: it is the one that was read, or the user's.
-    let index = if args.cas { args.modify_index } else { settings["ModifyIndex"].as_u64().unwrap_or(0) };
-    let done = client
-        .put(CONFIGURATION, &[("cas", &index.to_string())], settings.to_string())
-        .and_then(Answer::ok)
-        .map_err(|error| setting(error.to_string()))?;
-    if done.trim_ascii() != b"true" {
+    if args.cas {
+        settings.modify_index = args.modify_index;
+    }
+    if !client.call(|api| api.operator().set_autopilot(&settings)).map_err(|error| setting(error.to_string()))? {
         return Err(CommandError("Configuration could not be atomically updated, please try again".to_owned()));
     }
     say!("Configuration updated!");
@@ -164,44 +144,37 @@ fn set_config(args: SetConfig) -> Result<(), CommandError> {
 fn state(args: State) -> Result<(), CommandError> {
     let failed = |why: String| CommandError(format!("Error querying Autopilot state: {why}"));
     let client = Client::new(args.client).map_err(|error| failed(error.to_string()))?;
-    let mut answer = client.get("operator/autopilot/health", &[]).map_err(|error| failed(error.to_string()))?;
-    // The status of an unhealthy cluster, with the usual body. For too many open calls the body is plain text.
-    if answer.status == StatusCode::TOO_MANY_REQUESTS && answer.body.starts_with(b"{") {
-        answer.status = StatusCode::OK;
-    }
-    let body = answer.ok().map_err(|error| failed(error.to_string()))?;
-    let health: Value = serde_json::from_slice(&body).map_err(|error| failed(format!("unreadable answer: {error}")))?;
+    let health = client.call(|api| api.operator().health()).map_err(|error| failed(error.to_string()))?;
     show!("{}", format_health(&health));
     Ok(())
 }
 
 /// Formats the health of the servers.
-fn format_health(health: &Value) -> String {
-    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), |text| one_line(text).into_owned());
+fn format_health(health: &ClusterHealth) -> String {
+    let text = |text: &str| one_line(text).into_owned();
     let mut out = String::new();
-    let _ = writeln!(out, "Healthy:            {}", health["Healthy"]);
-    let _ = writeln!(out, "Failure Tolerance:  {}", health["FailureTolerance"]);
-    let servers: Vec<&Value> = health["Servers"].as_array().into_iter().flatten().collect();
-    let leader = servers.iter().find(|server| server["Leader"] == true);
-    let _ = writeln!(out, "Leader:             {}", leader.map_or_else(|| "(none)".to_owned(), |l| text(&l["ID"])));
+    let _ = writeln!(out, "Healthy:            {}", health.healthy);
+    let _ = writeln!(out, "Failure Tolerance:  {}", health.failure_tolerance);
+    let leader = health.servers.iter().find(|server| server.leader);
+    let _ = writeln!(out, "Leader:             {}", text(leader.map_or("(none)", |leader| &leader.id)));
     let _ = writeln!(out, "Servers:");
-    for server in servers {
-        let status = match (server["Leader"] == true, server["Voter"] == true) {
+    for server in &health.servers {
+        let status = match (server.leader, server.voter) {
             (true, _) => "leader",
             (false, true) => "voter",
             (false, false) => "non-voter",
         };
-        let _ = writeln!(out, "    {}", text(&server["ID"]));
+        let _ = writeln!(out, "    {}", text(&server.id));
         let rows = [
-            ("Name", text(&server["Name"])),
-            ("Address", text(&server["Address"])),
+            ("Name", text(&server.name)),
+            ("Address", text(&server.address)),
             ("Status", status.to_owned()),
-            ("Node Status", text(&server["SerfStatus"])),
-            ("Healthy", text(&server["Healthy"])),
-            ("Last Contact", text(&server["LastContact"])),
-            ("Last Term", text(&server["LastTerm"])),
-            ("Last Index", text(&server["LastIndex"])),
-            ("Stable Since", text(&server["StableSince"])),
+            ("Node Status", text(&server.serf_status)),
+            ("Healthy", server.healthy.to_string()),
+            ("Last Contact", text(&server.last_contact)),
+            ("Last Term", server.last_term.to_string()),
+            ("Last Index", server.last_index.to_string()),
+            ("Stable Since", text(&server.stable_since)),
         ];
         for (name, value) in rows {
             let _ = writeln!(out, "        {:<14}{value}", format!("{name}:"));
@@ -212,6 +185,8 @@ fn format_health(health: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::from_value;
+
     use super::*;
 
     #[test]
@@ -222,7 +197,7 @@ mod tests {
             "UpgradeVersionTag": "", "CreateIndex": 0, "ModifyIndex": 0
         });
         assert_eq!(
-            format_settings(&settings),
+            format_settings(&from_value(settings).unwrap()),
             "CleanupDeadServers = true\nLastContactThreshold = 200ms\nMaxTrailingLogs = 250\n\
              ServerStabilizationTime = 10s\nRedundancyZoneTag = \"\"\nDisableUpgradeMigration = false\n\
              UpgradeVersionTag = \"\"\n"
@@ -237,7 +212,7 @@ mod tests {
               "StableSince": "2016-11-24T15:06:40Z" },
             { "ID": "b", "Name": "(unknown)", "Leader": false, "Voter": false },
         ] });
-        let text = format_health(&health);
+        let text = format_health(&from_value(health).unwrap());
         assert!(
             text.starts_with("Healthy:            false\nFailure Tolerance:  1\nLeader:             a\n"),
             "{text}"

@@ -3,11 +3,11 @@
 
 use std::process::ExitCode;
 
+use api_client::types::{RaftConfiguration, RaftServer};
 use clap::Subcommand;
-use serde_json::Value;
 
 use super::recover;
-use crate::client::{Answer, Client, Error, Options};
+use crate::client::{Client, Error, Options};
 use crate::error::{self, CommandError};
 use crate::help;
 use crate::table::table;
@@ -119,9 +119,9 @@ fn run_command(command: Commands) -> Result<(), CommandError> {
         }
         Commands::TransferLeader(args) => {
             let failed = |error: Error| CommandError(format!("Error transferring leadership: {error}"));
-            let query = if args.id.is_empty() { vec![] } else { vec![("id", &*args.id)] };
             let client = Client::new(args.client).map_err(failed)?;
-            client.post("operator/raft/transfer-leader", &query).and_then(Answer::ok).map_err(failed)?;
+            let id = Some(&*args.id).filter(|id| !id.is_empty());
+            client.call(|api| api.operator().transfer_leader(id)).map_err(failed)?;
             say!("Success");
         }
         Commands::Recover(args) => {
@@ -144,25 +144,22 @@ fn run_options(args: Args) -> Result<(), CommandError> {
 }
 
 fn list_peers(options: Options, with_protocol: bool) -> Result<String, String> {
-    let body = Client::new(options)
-        .and_then(|client| client.get("operator/raft/configuration", &[]))
-        .and_then(Answer::ok)
+    let configuration = Client::new(options)
+        .and_then(|client| client.call(|api| api.operator().raft_configuration()))
         .map_err(|error| error.to_string())?;
-    let configuration = serde_json::from_slice(&body).map_err(|error| format!("unreadable answer: {error}"))?;
     Ok(format_peers(&configuration, with_protocol))
 }
 
 /// Formats the servers of a configuration as a table.
-fn format_peers(configuration: &Value, with_protocol: bool) -> String {
+fn format_peers(configuration: &RaftConfiguration, with_protocol: bool) -> String {
     let columns = if with_protocol { 6 } else { 5 };
     let title = ["Node", "ID", "Address", "State", "Voter", "RaftProtocol"].map(str::to_owned);
-    let row = |server: &Value| {
-        let text = |name: &str| server[name].as_str().unwrap_or_default().to_owned();
-        let state = if server["Leader"] == true { "leader" } else { "follower" };
-        let voter = server["Voter"] == true;
-        [text("Node"), text("ID"), text("Address"), state.to_owned(), voter.to_string(), text("ProtocolVersion")]
+    let row = |server: &RaftServer| {
+        let state = if server.leader { "leader" } else { "follower" };
+        [&server.node, &server.id, &server.address, state, &server.voter.to_string(), &server.protocol_version]
+            .map(str::to_owned)
     };
-    let servers = configuration["Servers"].as_array().into_iter().flatten().map(row);
+    let servers = configuration.servers.iter().map(row);
     let rows: Vec<_> = std::iter::once(title).chain(servers).map(|row| row[..columns].to_vec()).collect();
     table(&rows)
 }
@@ -176,15 +173,17 @@ fn remove_peer(options: Options, address: &str, id: &str) -> Result<String, Stri
         _ => return Err("cannot give both an address and id".to_owned()),
     };
     Client::new(options)
-        .and_then(|client| client.delete("operator/raft/peer", &[(name, value)]))
-        .and_then(Answer::ok)
+        .and_then(|client| match id {
+            "" => client.call(|api| api.operator().remove_peer_by_address(address)),
+            id => client.call(|api| api.operator().remove_peer_by_id(id)),
+        })
         .map_err(|error| error.to_string())?;
     Ok(format!("Removed peer with {name} \"{value}\""))
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{from_value, json};
 
     use super::*;
 
@@ -196,6 +195,7 @@ mod tests {
             { "Node": "(unknown)", "ID": "b", "Address": "10.0.0.2:8300", "Leader": false, "Voter": false,
               "ProtocolVersion": "3" },
         ], "Index": 4 });
+        let configuration = from_value(configuration).unwrap();
         assert_eq!(
             format_peers(&configuration, false),
             "Node       ID    Address        State     Voter\n\

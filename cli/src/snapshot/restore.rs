@@ -5,7 +5,7 @@ use std::io::Read;
 use std::process::ExitCode;
 
 use super::{only_file, open};
-use crate::client::{Answer, Client, Error, Options};
+use crate::client::{self, Client, Error, Options};
 use crate::error::{self, CommandError};
 
 /// Restores a snapshot of the cluster's state
@@ -38,18 +38,15 @@ fn restore(args: Args) -> Result<(), CommandError> {
         let length = file.metadata().ok().filter(std::fs::Metadata::is_file).map(|data| data.len());
         Client::new(args.client).and_then(|client| upload(&client, file, length))
     };
-    let left_out = answer.and_then(Answer::ok).map_err(failed)?;
+    let left_out = answer.map_err(failed)?;
     say!("Restored snapshot");
-    if !left_out.is_empty() {
-        say!("Consul saved it, and this has no place here: {}", String::from_utf8_lossy(&left_out));
+    if let Some(left_out) = left_out {
+        say!("Consul saved it, and this has no place here: {left_out}");
     }
     Ok(())
 }
 
-/// Sends the archive with the generation that the cluster has now, so that a stalled server cannot apply it after a newer restore.
-fn upload(client: &Client, archive: impl Read + Send + Unpin + 'static, length: Option<u64>) -> Result<Answer, Error> {
-    // Every token may make this read. If it fails, the upload reports the cause.
-    let seen = client.get(&format!("session/info/{}", uuid::Uuid::nil()), &[]).ok().and_then(|answer| answer.index);
-    let generation = seen.map(|index| index.to_string());
-    client.upload_with("snapshot", generation.as_deref().map(|index| ("generation", index)).as_slice(), archive, length)
+/// Uploads the archive. Returns the description of the data that the agent did not import, if any.
+fn upload(client: &Client, archive: impl Read + Send + 'static, length: Option<u64>) -> Result<Option<String>, Error> {
+    client.call(|api| api.operator().restore_snapshot(client::body_from(archive), length))
 }

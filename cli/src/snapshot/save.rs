@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use lictor_http::archive;
 
 use super::{file_error, only_file};
-use crate::client::{Answer, Client, Error, Options};
+use crate::client::{self, Client, Error, Options};
 use crate::error::{self, CommandError};
 
 /// Saves a snapshot of the cluster's state
@@ -45,7 +45,8 @@ fn save(args: Args) -> Result<(), CommandError> {
     let name = target(&name)?;
     let mut partial = PartialFile::create_beside(&name)?;
     let client = Client::new(args.client).map_err(failed)?;
-    client.download("snapshot", &mut partial.file).and_then(Answer::ok).map_err(failed)?;
+    let download = async { client::copy(client.api().operator().save_snapshot().await?, &mut partial.file).await };
+    client::runtime().and_then(|runtime| runtime.block_on(download)).map_err(failed)?;
     let meta = partial.verify().map_err(|error| CommandError(format!("Error verifying snapshot file: {error}")))?;
     if is_for_consul {
         let datacenter = client.datacenter().map_or_else(|| own_datacenter(&client), str::to_owned);
@@ -58,8 +59,7 @@ fn save(args: Args) -> Result<(), CommandError> {
 
 /// Returns the agent's datacenter, which is the first in its list. Returns an empty name if the agent does not answer.
 fn own_datacenter(client: &Client) -> String {
-    let listed = client.get("catalog/datacenters", &[]).and_then(Answer::ok).unwrap_or_default();
-    serde_json::from_slice::<Vec<String>>(&listed).unwrap_or_default().into_iter().next().unwrap_or_default()
+    client.call(|api| api.catalog().datacenters()).unwrap_or_default().into_iter().next().unwrap_or_default()
 }
 
 /// Returns the file to replace. A symbolic link is followed and stays in place. Anything but an ordinary file, such as

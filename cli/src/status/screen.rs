@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 
+use api_client::types::{Check, ClusterHealth, Member, ServerHealth};
 use lictor_core::api::health::SERF_CHECK_ID;
 use lictor_core::config::BUILD_TAG;
 
-use super::{Check, Cluster, Health, Leadership, Member, Server, Verdict};
+use super::{Cluster, Leadership, Verdict};
 use crate::line::one_line;
 use crate::table::table;
 
@@ -42,16 +43,17 @@ pub(super) fn of(cluster: &Cluster) -> String {
         // Writing to a `String` cannot fail.
         let _ = writeln!(screen, "This agent is out of sync with the catalog: {}", one_line(cause));
     }
-    if let Some(replication) = cluster.replication.as_ref().filter(|it| it.enabled && !it.last_error_message.is_empty())
+    if let Some(replication) = cluster.replication.as_ref().filter(|replication| replication.enabled)
+        && let Some(cause) = replication.last_error_message.as_ref().filter(|cause| !cause.is_empty())
     {
-        let (source, cause) = (one_line(&replication.source_datacenter), one_line(&replication.last_error_message));
+        let (source, cause) = (one_line(&replication.source_datacenter), one_line(cause));
         let _ = writeln!(screen, "This datacenter's token replication from {source} is failing: {cause}");
     }
     screen
 }
 
 /// Tells how the servers are, and what the next loss would do.
-fn summary(cluster: &Cluster, health: &Health) -> String {
+fn summary(cluster: &Cluster, health: &ClusterHealth) -> String {
     let all = health.servers.len();
     let unhealthy: Vec<_> = health.servers.iter().filter(|server| !server.healthy).collect();
     let count = unhealthy.len();
@@ -91,28 +93,28 @@ fn without_leader(cluster: &Cluster, voters: &[SocketAddr]) -> String {
     }
 }
 
-fn has_failed(cluster: &Cluster, server: &Server) -> bool {
+fn has_failed(cluster: &Cluster, server: &ServerHealth) -> bool {
     server.serf_status == "failed" || cluster.server(&server.name).is_some_and(Member::has_failed)
 }
 
 /// Returns a row for each server, as the leader sees it.
-fn led_servers(cluster: &Cluster, health: &Health) -> Vec<Vec<String>> {
+fn led_servers(cluster: &Cluster, health: &ClusterHealth) -> Vec<Vec<String>> {
     let last = health.servers.iter().map(|server| server.last_index).max().unwrap_or_default();
-    let row = |server: &Server| {
+    let row = |server: &ServerHealth| {
         let role = if server.leader { "leader" } else { role(server.voter) };
         let state = match server {
-            Server { healthy: true, .. } => "healthy".to_owned(),
+            ServerHealth { healthy: true, .. } => "healthy".to_owned(),
             _ if has_failed(cluster, server) => "FAILED".to_owned(),
-            Server { leader: true, problem, .. } => {
+            ServerHealth { leader: true, problem, .. } => {
                 format!("UNHEALTHY: {}", problem.as_deref().unwrap_or("its disk is full or slow"))
             }
-            Server { last_contact, last_index, problem, .. } => {
+            ServerHealth { last_contact, last_index, problem, .. } => {
                 let problem = problem.as_ref().map(|problem| format!("{problem}, ")).unwrap_or_default();
                 format!("UNHEALTHY: {problem}heard {last_contact} ago, lags by {}", last - last_index)
             }
         };
         let version = cluster.server(&server.name).map_or("", Member::version);
-        [&server.name, &server.address.ip().to_string(), role, &state, version].map(str::to_owned).to_vec()
+        [&server.name, &host(&server.address), role, &state, version].map(str::to_owned).to_vec()
     };
     let mut rows: Vec<_> = health.servers.iter().map(row).collect();
     rows.sort();
@@ -124,12 +126,17 @@ fn gossiping_servers(cluster: &Cluster, voters: Option<&[SocketAddr]>) -> Vec<Ve
     let known = cluster.servers().map(|server| {
         let role = voters.map_or("server", |voters| role(voters.iter().any(|voter| server.serves_at(voter))));
         let state = if server.has_failed() { "FAILED" } else { "alive" };
-        [&server.name, &server.addr.to_string(), role, state, server.version()].map(str::to_owned).to_vec()
+        [&server.name, &server.addr, role, state, server.version()].map(str::to_owned).to_vec()
     });
     let unknown = voters.into_iter().flatten().filter(|voter| !cluster.servers().any(|server| server.serves_at(voter)));
     known
         .chain(unknown.map(|voter| ["?", &voter.ip().to_string(), "voter", "unknown"].map(str::to_owned).to_vec()))
         .collect()
+}
+
+/// Returns the IP address of a server's socket address.
+fn host(address: &str) -> String {
+    address.parse::<SocketAddr>().map_or_else(|_| address.to_owned(), |address| address.ip().to_string())
 }
 
 const fn role(is_voter: bool) -> &'static str {
@@ -221,26 +228,31 @@ impl Cluster {
     }
 }
 
-impl Member {
-    fn tag(&self, name: &str) -> &str {
-        self.tags.get(name).map_or("", String::as_str)
-    }
+/// The questions that the screen asks about a member.
+trait MemberExt {
+    fn is_server(&self) -> bool;
+    /// Returns whether the member is alive or is leaving.
+    fn is_alive(&self) -> bool;
+    fn has_failed(&self) -> bool;
+    fn serves_at(&self, address: &SocketAddr) -> bool;
+    fn version(&self) -> &str;
+}
 
+impl MemberExt for Member {
     fn is_server(&self) -> bool {
         self.tag("role") == "consul"
     }
 
-    /// Returns whether it is alive, or is just leaving.
-    const fn is_alive(&self) -> bool {
-        matches!(self.status, 1 | 2)
+    fn is_alive(&self) -> bool {
+        matches!(self.status_name(), "alive" | "leaving")
     }
 
-    const fn has_failed(&self) -> bool {
-        self.status == 4
+    fn has_failed(&self) -> bool {
+        self.status_name() == "failed"
     }
 
     fn serves_at(&self, address: &SocketAddr) -> bool {
-        self.addr == address.ip() && self.tag("port") == address.port().to_string()
+        self.addr.parse() == Ok(address.ip()) && self.tag("port") == address.port().to_string()
     }
 
     fn version(&self) -> &str {
@@ -269,25 +281,24 @@ mod tests {
         };
         let members = numbered().map(|(number, kind)| member(format!("s{number}"), number, "consul", kind == 'f'));
         let members = members.chain([member("c1".to_owned(), 9, "node", false)]).collect();
-        let health = numbered().map(|(number, kind)| Server {
-            name: format!("s{number}"),
-            address: address(number),
-            serf_status: "alive".to_owned(),
-            leader: number == 1,
-            voter: true,
-            healthy: kind == 'h',
-            last_contact: "2s".to_owned(),
-            last_index: if kind == 'h' { 900 } else { 100 },
-            problem: (kind == 's').then(|| "lagging".to_owned()),
+        let health = numbered().map(|(number, kind)| {
+            json!({
+                "Name": format!("s{number}"), "Address": address(number), "SerfStatus": "alive", "Leader": number == 1,
+                "Voter": true, "Healthy": kind == 'h', "LastContact": "2s",
+                "LastIndex": if kind == 'h' { 900 } else { 100 }, "Problem": (kind == 's').then_some("lagging"),
+            })
         });
         let failure_tolerance = servers.matches('h').count().saturating_sub(servers.len() / 2 + 1);
         let healthy = servers.matches('h').count();
         let writes = (healthy <= servers.len() / 2).then_some(Writes::AtRisk);
-        let (healthy, servers) = (healthy == servers.len(), health.collect());
+        let health = json!({
+            "Healthy": healthy == servers.len(), "Writes": writes, "FailureTolerance": failure_tolerance,
+            "Servers": health.collect::<Vec<_>>(),
+        });
         Cluster {
             datacenter: "dc1".to_owned(),
             members: from_value(members).unwrap(),
-            leadership: Leadership::Led(Health { healthy, writes, write_failure: None, failure_tolerance, servers }),
+            leadership: Leadership::Led(from_value(health).unwrap()),
             catalog: Some(Catalog { services: 4, critical: Vec::new() }),
             sync_failure: None,
             replication: None,
@@ -295,8 +306,8 @@ mod tests {
     }
 
     fn check(node: &str, id: &str, service: &str, output: &str) -> Check {
-        let [node, id, service_name, output] = [node, id, service, output].map(str::to_owned);
-        Check { node, name: id.clone(), id, service_name, output, notes: String::new() }
+        from_value(json!({ "Node": node, "CheckID": id, "Name": id, "ServiceName": service, "Output": output }))
+            .unwrap()
     }
 
     #[test]

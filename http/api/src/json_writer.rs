@@ -3,8 +3,6 @@
 
 use std::io;
 
-use base64::display::Base64Display;
-use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use serde_json::ser::{CharEscape, CompactFormatter, Formatter, PrettyFormatter, Serializer};
 
@@ -30,15 +28,6 @@ pub(crate) fn to_vec(value: &impl Serialize, pretty: bool) -> Vec<u8> {
     let mut out = Vec::new();
     write(value, pretty, &mut out).unwrap();
     out
-}
-
-/// Bytes, serialized in base64.
-pub(crate) struct Base64<'b>(pub(crate) &'b [u8]);
-
-impl Serialize for Base64<'_> {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(&Base64Display::new(self.0, &STANDARD))
-    }
 }
 
 /// Formatter that adds Go's escapes to another formatter.

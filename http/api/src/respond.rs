@@ -3,20 +3,20 @@
 use http::StatusCode;
 use lictor_core::api::{ReadMeta, Reply, Response};
 
-use crate::endpoints::acl::{ReplicationJson, TokenIdJson, TokenJson};
+use crate::endpoints::acl::{TokenIdJson, TokenJson};
 use crate::endpoints::agent::check::LocalChecksJson;
 use crate::endpoints::agent::service::ServicesJson;
 use crate::endpoints::agent::{info, members};
-use crate::endpoints::catalog::NodeServicesJson;
-use crate::endpoints::catalog_json::ChecksJson;
-use crate::endpoints::event::{self, EventJson};
-use crate::endpoints::exec::output::InboxJson;
-use crate::endpoints::operator::{AutopilotJson, ConfigurationJson, HealthJson};
+use crate::endpoints::event::{self};
 use crate::endpoints::query::{IdJson, QueryJson};
 use crate::endpoints::{acl, catalog, coordinate, exec, health, keyring, kv, operator, query, session, status, txn};
 use crate::form::Shape;
 use crate::options::Options;
 use crate::response::{self, HttpResponse, Target};
+use crate::types::{
+    AclReplicationJson, AutopilotJson, ChecksJson, ClusterHealthJson, EventJson, ExecInboxJson, NodeServicesJson,
+    RaftConfigurationJson,
+};
 
 /// Converts a reply to an HTTP response.
 pub(crate) fn respond(reply: &Reply, shape: Shape, target: Target<'_>, options: &Options) -> HttpResponse {
@@ -51,7 +51,7 @@ pub(crate) fn respond(reply: &Reply, shape: Shape, target: Target<'_>, options: 
             response::read(&read.meta, &json, target)
         }
         Response::AclRecords(read) => response::read(&read.meta, &acl::json::list(&read.value), target),
-        Response::TokenReplication(status) => response::json(&ReplicationJson::new(status, target.now()), target),
+        Response::TokenReplication(status) => response::json(&AclReplicationJson::new(status, target.now()), target),
         Response::SessionCreated(id) => response::json(&session::created(*id), target),
         Response::Renewed(renewed) => response::json(&session::sessions(std::slice::from_ref(renewed)), target),
         Response::Sessions(read) => response::read(&read.meta, &session::sessions(&read.value), target),
@@ -80,16 +80,18 @@ pub(crate) fn respond(reply: &Reply, shape: Shape, target: Target<'_>, options: 
         Response::Events(listed) => response::indexed(listed.index, &event::list(listed), target),
         Response::DatacenterCoordinates(datacenters) => response::json(&coordinate::datacenters(datacenters), target),
         Response::NodeCoordinates(read) => response::read(&read.meta, &coordinate::nodes(&read.value), target),
-        Response::RaftConfiguration(configuration) => response::json(&ConfigurationJson::from(configuration), target),
+        Response::RaftConfiguration(configuration) => {
+            response::json(&RaftConfigurationJson::from(configuration), target)
+        }
         Response::Autopilot(settings) => response::json(&AutopilotJson::from(settings), target),
         Response::Keyrings(rings) => match keyring::results(rings) {
             Ok(rings) => response::json(&rings, target),
             Err(refusal) => refusal.into_response(),
         },
-        Response::Inbox(inbox) => response::json(&InboxJson::from(*inbox), target),
+        Response::Inbox(inbox) => response::json(&ExecInboxJson::from(*inbox), target),
         Response::Collected(pieces) => response::json(&exec::output::pieces(pieces), target),
         Response::Health(health) => {
-            let mut response = response::json(&HealthJson::new(health, target.now()), target);
+            let mut response = response::json(&ClusterHealthJson::new(health, target.now()), target);
             if !health.healthy {
                 *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
             }

@@ -246,10 +246,10 @@ pub(crate) fn set_contact<B>(response: &mut http::Response<B>, meta: &ReadMeta) 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct MetaJson {
-    index: u64,
+    pub(crate) index: u64,
     /// Time since the last contact in nanoseconds.
-    last_contact: u64,
-    known_leader: bool,
+    pub(crate) last_contact: u64,
+    pub(crate) known_leader: bool,
 }
 
 impl From<&ReadMeta> for MetaJson {

@@ -28,7 +28,7 @@
 //! # }
 //! ```
 //!
-//! - [`Client`] leads to the [`endpoints`]: keys, transactions, sessions, catalog, health, events, agent and operator.
+//! - [`Client`] leads to the [`endpoints`]: keys, transactions, sessions, catalog, health, events, agent, ACLs, operator.
 //! - Every read is a [`Query`]. Await it for the value, or turn it into a blocking query or a [`Watch`].
 //! - [`lock`] has locks and semaphores that interoperate with Consul's.
 //! - [`Error::may_have_been_applied`] tells whether a failed write can have taken effect.

@@ -1,6 +1,5 @@
 //! `/v1/catalog/*`: nodes and services of the whole datacenter.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use lictor_core::api::catalog::{
@@ -8,16 +7,16 @@ use lictor_core::api::catalog::{
     ServiceDetails, Weights,
 };
 use lictor_core::api::{Error, Response};
-use serde::{Serialize, Serializer};
 use serde_json::json;
 use uuid::Uuid;
 
 use crate::definition::{details, positive};
-use crate::endpoints::catalog_json::{AddressJson, NodeJson, ServiceJson, WeightsJson, tagged_addresses};
+use crate::endpoints::catalog_json::tagged_addresses;
 use crate::fields::Fields;
 use crate::form::{ApiCall, Form, Parsed, Parsing, Shape, decoded, required, text};
 use crate::params::Params;
 use crate::response::{self, Refusal};
+use crate::types::{CatalogServiceJson, NodeJson, NodeServicesJson, ServiceJson, ServicesByIdJson};
 use crate::unsupported_fields;
 
 /// Parses a registration of a node, and of a service and checks on it.
@@ -196,38 +195,11 @@ pub(crate) fn nodes<'n>(nodes: &'n [Arc<Node>], datacenter: &'n str) -> Vec<Node
 }
 
 /// Converts instances of a service to JSON.
-pub(crate) fn instances<'i>(instances: &'i [Instance], datacenter: &'i str) -> Vec<InstanceJson<'i>> {
-    instances.iter().map(|instance| InstanceJson::new(instance, datacenter)).collect()
+pub(crate) fn instances<'i>(instances: &'i [Instance], datacenter: &'i str) -> Vec<CatalogServiceJson<'i>> {
+    instances.iter().map(|instance| CatalogServiceJson::new(instance, datacenter)).collect()
 }
 
-/// Service instance and its node in one flat JSON object. The indexes are the instance's.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct InstanceJson<'i> {
-    #[serde(rename = "ID")]
-    id: &'i str,
-    node: &'i str,
-    address: &'i str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    datacenter: &'i str,
-    tagged_addresses: Option<&'i BTreeMap<String, String>>,
-    node_meta: &'i BTreeMap<String, String>,
-    #[serde(rename = "ServiceID")]
-    service_id: &'i str,
-    service_name: &'i str,
-    service_tags: &'i [String],
-    service_address: &'i str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    service_tagged_addresses: Option<BTreeMap<&'i str, AddressJson<'i>>>,
-    service_port: i64,
-    service_weights: WeightsJson,
-    service_meta: &'i BTreeMap<String, String>,
-    service_enable_tag_override: bool,
-    create_index: u64,
-    modify_index: u64,
-}
-
-impl<'i> InstanceJson<'i> {
+impl<'i> CatalogServiceJson<'i> {
     pub(crate) fn new(instance: &'i Instance, datacenter: &'i str) -> Self {
         let Instance { node, service } = instance;
         Self {
@@ -252,21 +224,8 @@ impl<'i> InstanceJson<'i> {
     }
 }
 
-/// Node with its services, as JSON.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct NodeServicesJson<'n> {
-    node: NodeJson<'n>,
-    #[serde(serialize_with = "by_id")]
-    services: &'n [Arc<Service>],
-}
-
 impl<'n> NodeServicesJson<'n> {
     pub(crate) fn new(found: &'n NodeServices, datacenter: &'n str) -> Self {
-        Self { node: NodeJson::new(&found.node, datacenter), services: &found.services }
+        Self { node: NodeJson::new(&found.node, datacenter), services: ServicesByIdJson(&found.services) }
     }
-}
-
-fn by_id<S: Serializer>(services: &[Arc<Service>], serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_map(services.iter().map(|service| (&service.id, ServiceJson::from(&**service))))
 }

@@ -1,22 +1,16 @@
-//! JSON of nodes, services and checks, for all endpoints that return them. The types borrow from the agent's response, which may hold
-//! thousands of records. Fields are in Consul's order. Fields of later Consul releases that carry no information in Lictor are included for
-//! clients that expect them.
+//! Converts stored nodes, services and checks to their borrowed JSON twins, for all endpoints that return them.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use lictor_core::api::catalog::{Check, HealthCheckDefinition, Node, Service, Weights};
 use lictor_core::duration;
 use serde::{Serialize, Serializer};
 
-/// Weights of a service in DNS answers.
-#[derive(Clone, Copy, Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct WeightsJson {
-    passing: i64,
-    warning: i64,
-}
+use crate::types::{
+    CheckDefinitionJson, CheckJson, ChecksJson, NodeJson, ServiceAddressJson, ServiceJson, ServicesByIdJson,
+    WeightsJson,
+};
 
 impl From<&Service> for WeightsJson {
     fn from(service: &Service) -> Self {
@@ -25,35 +19,11 @@ impl From<&Service> for WeightsJson {
     }
 }
 
-/// Tagged address of a service: an alternative address, for example for the WAN.
-#[derive(Clone, Copy, Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct AddressJson<'a> {
-    address: &'a str,
-    port: i64,
-}
-
 /// Returns the tagged addresses of a service, if it has any.
-pub(crate) fn tagged_addresses(service: &Service) -> Option<BTreeMap<&str, AddressJson<'_>>> {
+pub(crate) fn tagged_addresses(service: &Service) -> Option<BTreeMap<&str, ServiceAddressJson<'_>>> {
     let all = &service.details.as_ref()?.tagged_addresses;
-    let all = all.iter().map(|(kind, at)| (&**kind, AddressJson { address: &at.address, port: at.port }));
+    let all = all.iter().map(|(kind, at)| (&**kind, ServiceAddressJson { address: &at.address, port: at.port }));
     Some(all.collect::<BTreeMap<_, _>>()).filter(|all| !all.is_empty())
-}
-
-/// Node, as JSON.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct NodeJson<'n> {
-    #[serde(rename = "ID")]
-    id: &'n str,
-    node: &'n str,
-    address: &'n str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    datacenter: &'n str,
-    tagged_addresses: Option<&'n BTreeMap<String, String>>,
-    meta: &'n BTreeMap<String, String>,
-    create_index: u64,
-    modify_index: u64,
 }
 
 impl<'n> NodeJson<'n> {
@@ -72,25 +42,6 @@ impl<'n> NodeJson<'n> {
     }
 }
 
-/// Service instance without its node.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct ServiceJson<'s> {
-    #[serde(rename = "ID")]
-    id: &'s str,
-    service: &'s str,
-    tags: Option<&'s [String]>,
-    meta: &'s BTreeMap<String, String>,
-    address: &'s str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    tagged_addresses: Option<BTreeMap<&'s str, AddressJson<'s>>>,
-    port: i64,
-    weights: WeightsJson,
-    enable_tag_override: bool,
-    create_index: u64,
-    modify_index: u64,
-}
-
 impl<'s> From<&'s Service> for ServiceJson<'s> {
     fn from(service: &'s Service) -> Self {
         Self {
@@ -107,29 +58,6 @@ impl<'s> From<&'s Service> for ServiceJson<'s> {
             modify_index: service.modify_index.0,
         }
     }
-}
-
-/// Check, as JSON.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct CheckJson<'c> {
-    node: &'c str,
-    #[serde(rename = "CheckID")]
-    id: &'c str,
-    name: &'c str,
-    status: &'c str,
-    notes: &'c str,
-    output: &'c str,
-    #[serde(rename = "ServiceID")]
-    service_id: &'c str,
-    service_name: &'c str,
-    service_tags: &'c [String],
-    #[serde(rename = "Type")]
-    pub(crate) kind: &'c str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    definition: Option<Box<DefinitionJson<'c>>>,
-    create_index: u64,
-    modify_index: u64,
 }
 
 impl<'c> From<&'c Check> for CheckJson<'c> {
@@ -152,37 +80,7 @@ impl<'c> From<&'c Check> for CheckJson<'c> {
     }
 }
 
-/// Definition of a check that an external monitor runs. Unset fields are omitted.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct DefinitionJson<'d> {
-    #[serde(skip_serializing_if = "String::is_empty")]
-    interval: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    timeout: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    deregister_critical_service_after: String,
-    #[serde(rename = "HTTP", skip_serializing_if = "str::is_empty")]
-    http: &'d str,
-    #[serde(rename = "TLSServerName", skip_serializing_if = "str::is_empty")]
-    tls_server_name: &'d str,
-    #[serde(rename = "TLSSkipVerify", skip_serializing_if = "std::ops::Not::not")]
-    tls_skip_verify: bool,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    header: &'d BTreeMap<String, Vec<String>>,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    method: &'d str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    body: &'d str,
-    #[serde(rename = "TCP", skip_serializing_if = "str::is_empty")]
-    tcp: &'d str,
-    #[serde(rename = "GRPC", skip_serializing_if = "str::is_empty")]
-    grpc: &'d str,
-    #[serde(rename = "GRPCUseTLS", skip_serializing_if = "std::ops::Not::not")]
-    grpc_use_tls: bool,
-}
-
-impl<'d> From<&'d HealthCheckDefinition> for DefinitionJson<'d> {
+impl<'d> From<&'d HealthCheckDefinition> for CheckDefinitionJson<'d> {
     fn from(definition: &'d HealthCheckDefinition) -> Self {
         let text = |length: Duration| if length.is_zero() { String::new() } else { duration::format(length) };
         Self {
@@ -202,9 +100,6 @@ impl<'d> From<&'d HealthCheckDefinition> for DefinitionJson<'d> {
     }
 }
 
-/// List of checks, with the service that they are returned with, if any.
-pub(crate) struct ChecksJson<'c>(pub(crate) &'c [Arc<Check>], pub(crate) Option<&'c Service>);
-
 impl Serialize for ChecksJson<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(
@@ -212,5 +107,11 @@ impl Serialize for ChecksJson<'_> {
                 .iter()
                 .map(|check| CheckJson { service_tags: check.tags_of_service(self.1), ..CheckJson::from(&**check) }),
         )
+    }
+}
+
+impl Serialize for ServicesByIdJson<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.0.iter().map(|service| (&service.id, ServiceJson::from(&**service))))
     }
 }

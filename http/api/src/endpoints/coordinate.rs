@@ -2,11 +2,12 @@
 
 use lictor_core::api::coordinate::{Datacenter, NodeCoordinate, Request};
 use lictor_core::api::{Error, Response};
-use lictor_core::coordinate::{Coordinate, DIMENSIONS};
-use serde::{Serialize, Serializer};
+use lictor_core::coordinate::Coordinate;
 
 use crate::form::{Form, Parsing, Shape, decoded};
 use crate::response::{self, Refusal};
+use crate::types::borrowed::Seconds;
+use crate::types::{CoordinateJson, DatacenterCoordinatesJson, NodeCoordinateJson};
 
 /// Parses a request for the coordinates of the servers in all datacenters.
 pub(crate) fn of_datacenters(form: Form<'_>) -> Parsing {
@@ -48,17 +49,6 @@ pub(crate) fn update(form: Form<'_>) -> Parsing {
     form.call(Request::Update(NodeCoordinate { node, coordinate }), Shape::Empty)
 }
 
-/// Network coordinate, as JSON.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct CoordinateJson {
-    #[serde(rename = "Vec")]
-    vector: [Seconds; DIMENSIONS],
-    error: Seconds,
-    adjustment: Seconds,
-    height: Seconds,
-}
-
 impl From<&Coordinate> for CoordinateJson {
     fn from(coordinate: &Coordinate) -> Self {
         Self {
@@ -68,25 +58,6 @@ impl From<&Coordinate> for CoordinateJson {
             height: Seconds(coordinate.height),
         }
     }
-}
-
-/// Number that is serialized without a decimal point if it is an integer.
-struct Seconds(f64);
-
-impl Serialize for Seconds {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let whole = self.0 as i32;
-        if f64::from(whole) == self.0 { serializer.serialize_i32(whole) } else { serializer.serialize_f64(self.0) }
-    }
-}
-
-/// Node with its coordinate, as JSON.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct NodeCoordinateJson<'p> {
-    node: &'p str,
-    segment: &'static str,
-    coord: CoordinateJson,
 }
 
 /// Converts nodes and their coordinates to JSON.
@@ -99,19 +70,9 @@ pub(crate) fn nodes(nodes: &[NodeCoordinate]) -> Vec<NodeCoordinateJson<'_>> {
     json.collect()
 }
 
-/// Datacenter with its servers' coordinates, as JSON.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct DatacenterJson<'d> {
-    datacenter: &'d str,
-    #[serde(rename = "AreaID")]
-    area: &'static str,
-    coordinates: Vec<NodeCoordinateJson<'d>>,
-}
-
 /// Converts datacenters to JSON.
-pub(crate) fn datacenters(datacenters: &[Datacenter]) -> Vec<DatacenterJson<'_>> {
-    let json = datacenters.iter().map(|Datacenter { name, places: servers }| DatacenterJson {
+pub(crate) fn datacenters(datacenters: &[Datacenter]) -> Vec<DatacenterCoordinatesJson<'_>> {
+    let json = datacenters.iter().map(|Datacenter { name, places: servers }| DatacenterCoordinatesJson {
         datacenter: name,
         area: "wan",
         coordinates: nodes(servers),

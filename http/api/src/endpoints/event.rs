@@ -1,12 +1,11 @@
 //! `/v1/event/*`: user events.
 
 use lictor_core::api::event::{Event, EventList, Request};
-use serde::Serialize;
-use uuid::Uuid;
 
 use crate::form::{Form, Parsing, Shape, required};
-use crate::json_writer::Base64;
 use crate::params::Params;
+use crate::types::EventJson;
+use crate::types::borrowed::Base64;
 
 /// Version of the event format.
 const VERSION: u32 = 1;
@@ -41,22 +40,6 @@ pub(crate) fn latest(form: Form<'_>) -> Parsing {
 
 fn filter(params: &Params<'_>, name: &str) -> String {
     params.text(name).unwrap_or_default().into_owned()
-}
-
-/// User event, in Consul's JSON.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct EventJson<'e> {
-    #[serde(rename = "ID")]
-    id: Uuid,
-    name: &'e str,
-    payload: Option<Base64<'e>>,
-    node_filter: &'e str,
-    service_filter: &'e str,
-    tag_filter: &'e str,
-    version: u32,
-    #[serde(rename = "LTime")]
-    time: u64,
 }
 
 impl<'e> From<&'e Event> for EventJson<'e> {

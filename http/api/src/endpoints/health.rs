@@ -1,11 +1,10 @@
 //! `/v1/health/*`: states of checks and healthy instances.
 
 use lictor_core::api::health::{Instance, Request};
-use serde::Serialize;
 
 use crate::endpoints::catalog::filter;
-use crate::endpoints::catalog_json::{ChecksJson, NodeJson, ServiceJson};
 use crate::form::{Form, Parsing, Shape, required, text};
+use crate::types::{ChecksJson, NodeJson, ServiceHealthJson, ServiceJson};
 
 /// Parses a request for the checks of a node.
 pub(crate) fn node(form: Form<'_>) -> Parsing {
@@ -39,20 +38,11 @@ pub(crate) fn state(form: Form<'_>) -> Parsing {
 }
 
 /// Converts instances of a service to JSON.
-pub(crate) fn instances<'i>(instances: &'i [Instance], datacenter: &'i str) -> Vec<InstanceJson<'i>> {
-    instances.iter().map(|instance| InstanceJson::new(instance, datacenter)).collect()
+pub(crate) fn instances<'i>(instances: &'i [Instance], datacenter: &'i str) -> Vec<ServiceHealthJson<'i>> {
+    instances.iter().map(|instance| ServiceHealthJson::new(instance, datacenter)).collect()
 }
 
-/// Service instance with its node, and the checks of the instance and of the node.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct InstanceJson<'i> {
-    node: NodeJson<'i>,
-    service: ServiceJson<'i>,
-    checks: Option<ChecksJson<'i>>,
-}
-
-impl<'i> InstanceJson<'i> {
+impl<'i> ServiceHealthJson<'i> {
     pub(crate) fn new(instance: &'i Instance, datacenter: &'i str) -> Self {
         Self {
             node: NodeJson::new(&instance.node, datacenter),

@@ -1,16 +1,14 @@
 //! `/v1/operator/keyring`: the gossip encryption keys.
 
-use std::collections::BTreeMap;
-
 use http::{Method, StatusCode};
 use lictor_core::api::keyring::{Request, Ring};
 use lictor_core::api::{Error, Response};
-use serde::Serialize;
 use serde_json::Value;
 
 use crate::endpoints::operator::decoded;
 use crate::form::{Form, Parsing, Shape};
 use crate::response::{self, Refusal};
+use crate::types::KeyringJson;
 
 /// Parses a keyring request. As in Consul, the request applies to all datacenters, regardless of `?dc`.
 pub(crate) fn parse(form: Form<'_>) -> Parsing {
@@ -57,23 +55,7 @@ fn refusal(request_reads: bool, error: &Error) -> Refusal {
     Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, text)
 }
 
-/// Keys of one gossip pool, as JSON.
-#[derive(Serialize)]
-pub(crate) struct RingJson<'r> {
-    #[serde(rename = "WAN")]
-    wan: bool,
-    #[serde(rename = "Datacenter")]
-    datacenter: &'r str,
-    /// Error messages of the nodes that did not report their keys, as in later Consul releases.
-    #[serde(rename = "Messages", skip_serializing_if = "BTreeMap::is_empty")]
-    messages: &'r BTreeMap<String, String>,
-    #[serde(rename = "Keys")]
-    keys: &'r BTreeMap<String, usize>,
-    #[serde(rename = "NumNodes")]
-    nodes: usize,
-}
-
-impl<'r> From<&'r Ring> for RingJson<'r> {
+impl<'r> From<&'r Ring> for KeyringJson<'r> {
     fn from(ring: &'r Ring) -> Self {
         let Ring { wan, datacenter, keys, nodes, errors, .. } = ring;
         Self { wan: *wan, datacenter, messages: errors, keys, nodes: *nodes }
@@ -82,7 +64,7 @@ impl<'r> From<&'r Ring> for RingJson<'r> {
 
 /// Returns the response body, or an error that lists the failures of each pool and node. A key listing succeeds even if some nodes did not
 /// respond, because operators need to see the remaining nodes' keys while a node is down.
-pub(crate) fn results(rings: &[Ring]) -> Result<Vec<RingJson<'_>>, Refusal> {
+pub(crate) fn results(rings: &[Ring]) -> Result<Vec<KeyringJson<'_>>, Refusal> {
     let mut errors = Vec::new();
     for ring in rings {
         let is_list = ring.refused.is_none() && !ring.keys.is_empty();
@@ -93,7 +75,7 @@ pub(crate) fn results(rings: &[Ring]) -> Result<Vec<RingJson<'_>>, Refusal> {
         }
     }
     if errors.is_empty() {
-        return Ok(rings.iter().map(RingJson::from).collect());
+        return Ok(rings.iter().map(KeyringJson::from).collect());
     }
     let text = format!("{} error(s) occurred:\n\n* {}", errors.len(), errors.join("\n* "));
     Err(Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, text))
@@ -101,6 +83,8 @@ pub(crate) fn results(rings: &[Ring]) -> Result<Vec<RingJson<'_>>, Refusal> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     #[test]

@@ -5,12 +5,13 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use lictor_core::api::kv::{Entries, Entry, Key, PutMode, Request};
 use lictor_core::api::{Read, Reply, Response};
-use lictor_core::id::{Index, SessionId};
+use lictor_core::id::Index;
 use serde::{Serialize, Serializer};
 
 use crate::form::{Form, Parsing, Shape, text};
-use crate::json_writer::Base64;
 use crate::response::{self, HttpResponse, Refusal, Target};
+use crate::types::EntryJson;
+use crate::types::borrowed::{Base64, Text};
 
 /// Parses a request for one entry, for all entries with a prefix, or for their keys. Here and below, the request is validated in Consul's
 /// order, which determines the error if the request has several problems.
@@ -103,20 +104,6 @@ impl Serialize for EntriesJson<'_> {
     }
 }
 
-/// Entry, as JSON with its fields in Consul's order.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct EntryJson<'e> {
-    lock_index: u64,
-    key: Cow<'e, str>,
-    flags: u64,
-    value: Option<Base64<'e>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    session: Option<Session>,
-    create_index: u64,
-    modify_index: u64,
-}
-
 impl<'e> EntryJson<'e> {
     pub(crate) fn new(entry: &'e Entry) -> Self {
         Self {
@@ -124,18 +111,10 @@ impl<'e> EntryJson<'e> {
             key: key_text(&entry.key),
             flags: entry.flags,
             value: (!entry.value.is_empty()).then_some(Base64(&entry.value)),
-            session: entry.session.map(Session),
+            session: entry.session.map(Text),
             create_index: entry.create_index.0,
             modify_index: entry.modify_index.0,
         }
-    }
-}
-
-struct Session(SessionId);
-
-impl Serialize for Session {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(&self.0)
     }
 }
 
@@ -154,6 +133,7 @@ fn key_text(key: &[u8]) -> Cow<'_, str> {
 
 #[cfg(test)]
 mod tests {
+    use lictor_core::id::SessionId;
     use std::sync::Arc;
 
     use lictor_core::api::{Consistency, ReadOptions};

@@ -1,18 +1,17 @@
 //! `/v1/operator/*`: raft configuration and autopilot. The keyring is in `keyring.rs`.
 
-use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
 use http::StatusCode;
 use lictor_core::api::operator::{Autopilot, Health, Peer, RaftConfiguration, Request, ServerHealth, Usage, Writes};
 use lictor_core::id::{Index, PeerId};
-use serde::Serialize;
 use serde_json::{Map, Value, json};
 use uuid::Uuid;
 
 use crate::form::{Form, Parsing, Shape};
 use crate::params::Params;
 use crate::response::{self, HttpResponse, Refusal, Target};
+use crate::types::{AutopilotJson, ClusterHealthJson, RaftConfigurationJson, RaftServerJson, ServerHealthJson};
 use lictor_core::api::{Read, Response};
 use lictor_core::duration;
 
@@ -183,29 +182,9 @@ pub(crate) fn decoded(body: &[u8]) -> Result<Map<String, Value>, String> {
     serde_json::from_slice(body).map_err(|error| error.to_string())
 }
 
-/// Raft configuration, as JSON. The fields here and below are in Consul's order.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct ConfigurationJson<'c> {
-    servers: Vec<ServerJson<'c>>,
-    index: u64,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct ServerJson<'c> {
-    #[serde(rename = "ID")]
-    id: Uuid,
-    node: &'c str,
-    address: SocketAddr,
-    leader: bool,
-    protocol_version: &'static str,
-    voter: bool,
-}
-
-impl<'c> From<&'c RaftConfiguration> for ConfigurationJson<'c> {
+impl<'c> From<&'c RaftConfiguration> for RaftConfigurationJson<'c> {
     fn from(configuration: &'c RaftConfiguration) -> Self {
-        let servers = configuration.servers.iter().map(|server| ServerJson {
+        let servers = configuration.servers.iter().map(|server| RaftServerJson {
             id: server.id.0,
             node: server.node.as_deref().unwrap_or(UNKNOWN),
             address: server.address,
@@ -215,22 +194,6 @@ impl<'c> From<&'c RaftConfiguration> for ConfigurationJson<'c> {
         });
         Self { servers: servers.collect(), index: configuration.index.0 }
     }
-}
-
-/// Autopilot settings, as JSON. Fields of Consul Enterprise are present and off.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct AutopilotJson {
-    cleanup_dead_servers: bool,
-    last_contact_threshold: String,
-    max_trailing_logs: u64,
-    min_quorum: u64,
-    server_stabilization_time: String,
-    redundancy_zone_tag: &'static str,
-    disable_upgrade_migration: bool,
-    upgrade_version_tag: &'static str,
-    create_index: u64,
-    modify_index: u64,
 }
 
 impl From<&Autopilot> for AutopilotJson {
@@ -250,42 +213,7 @@ impl From<&Autopilot> for AutopilotJson {
     }
 }
 
-/// Health of the servers, as JSON.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct HealthJson<'h> {
-    healthy: bool,
-    failure_tolerance: usize,
-    servers: Vec<ServerHealthJson<'h>>,
-    /// Consul has neither this field nor the next, so both are omitted while writes succeed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    writes: Option<Writes>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    write_failure: Option<String>,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct ServerHealthJson<'h> {
-    #[serde(rename = "ID")]
-    id: Uuid,
-    name: &'h str,
-    address: SocketAddr,
-    serf_status: &'static str,
-    /// Always empty, because servers do not report their version here.
-    version: &'static str,
-    leader: bool,
-    last_contact: String,
-    last_term: u64,
-    last_index: u64,
-    healthy: bool,
-    voter: bool,
-    stable_since: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    problem: Option<String>,
-}
-
-impl<'h> HealthJson<'h> {
+impl<'h> ClusterHealthJson<'h> {
     /// Converts the health report. `now` is the wall-clock time from which `StableSince` is computed.
     pub(crate) fn new(health: &'h Health, now: SystemTime) -> Self {
         let servers = health.servers.iter().map(|server| ServerHealthJson::new(server, now)).collect();
@@ -434,7 +362,7 @@ mod tests {
         assert!(status == 400 && text.starts_with("Error parsing cas value: "), "{text}");
     }
 
-    fn text(value: &impl Serialize) -> String {
+    fn text(value: &impl serde::Serialize) -> String {
         serde_json::to_string(value).unwrap()
     }
 
@@ -454,7 +382,7 @@ mod tests {
         let server = RaftServer { id, node: None, address: ([10, 0, 0, 1], 8300).into(), leader: false, voter: true };
         let configuration = RaftConfiguration { servers: vec![server], index: Index(22) };
         assert_eq!(
-            text(&ConfigurationJson::from(&configuration)),
+            text(&RaftConfigurationJson::from(&configuration)),
             "{\"Servers\":[{\"ID\":\"00000000-0000-0000-0000-000000000007\",\"Node\":\"(unknown)\",\
              \"Address\":\"10.0.0.1:8300\",\"Leader\":false,\"ProtocolVersion\":\"3\",\"Voter\":true}],\"Index\":22}"
         );
@@ -479,7 +407,7 @@ mod tests {
         let all = Health { healthy: false, failure_tolerance: 0, servers: vec![server], write_failure: None };
         let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_480_000_060);
         assert_eq!(
-            text(&HealthJson::new(&all, now)),
+            text(&ClusterHealthJson::new(&all, now)),
             "{\"Healthy\":false,\"FailureTolerance\":0,\"Servers\":[{\
              \"ID\":\"00000000-0000-0000-0000-000000000007\",\"Name\":\"a\",\"Address\":\"10.0.0.1:8300\",\
              \"SerfStatus\":\"failed\",\"Version\":\"\",\"Leader\":false,\"LastContact\":\"1.5s\",\"LastTerm\":3,\

@@ -9,11 +9,12 @@ use lictor_core::api::prepared::{ExecutedQuery, Failover, Query, Request, Servic
 use serde::Serialize;
 use uuid::Uuid;
 
-use crate::endpoints::health::{self, InstanceJson};
+use crate::endpoints::health::{self};
 use crate::fields::Fields;
 use crate::form::{Form, Parsing, Shape, decoded, text};
 use crate::params::Params;
 use crate::response::{self, HttpResponse, Refusal, Target};
+use crate::types::ServiceHealthJson;
 
 /// Parses a request for all queries.
 pub(crate) fn list(form: Form<'_>) -> Parsing {
@@ -224,7 +225,7 @@ impl<'q> From<&'q Query> for QueryJson<'q> {
 #[serde(rename_all = "PascalCase")]
 struct ExecutedJson<'f> {
     service: &'f str,
-    nodes: Vec<InstanceJson<'f>>,
+    nodes: Vec<ServiceHealthJson<'f>>,
     #[serde(rename = "DNS")]
     dns: DnsJson<'f>,
     datacenter: &'f str,
@@ -238,7 +239,10 @@ pub(crate) fn executed(read: &Read<ExecutedQuery>, target: Target<'_>) -> HttpRe
     let ExecutedQuery { service, instances, dns_ttl, datacenter, failovers } = &read.value;
     let json = ExecutedJson {
         service,
-        nodes: health::instances(instances, datacenter).into_iter().map(InstanceJson::without_empty_list).collect(),
+        nodes: health::instances(instances, datacenter)
+            .into_iter()
+            .map(ServiceHealthJson::without_empty_list)
+            .collect(),
         dns: DnsJson { ttl: dns_ttl },
         datacenter,
         failovers: *failovers,

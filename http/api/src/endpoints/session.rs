@@ -9,11 +9,12 @@ use lictor_core::api::health::SERF_CHECK_ID;
 use lictor_core::api::session::{CheckLists, DEFAULT_LOCK_DELAY, NewSession, Request, Session, Ttl};
 use lictor_core::duration;
 use lictor_core::id::SessionId;
-use serde::{Serialize, Serializer};
 
 use crate::fields::Fields;
 use crate::form::{Form, Parsing, Shape, decoded, required};
 use crate::response::Refusal;
+use crate::types::borrowed::Text;
+use crate::types::{CreatedSessionJson, SessionCheckJson, SessionJson};
 
 /// Threshold in nanoseconds. As in Consul, a smaller lock delay is interpreted as seconds, whether it is given as a number or a string.
 const SECONDS_BELOW: u64 = 1000;
@@ -103,42 +104,14 @@ fn ttl(text: String) -> Result<Ttl, Refusal> {
     }
 }
 
-/// ID of a created session, as JSON.
-#[derive(Serialize)]
-pub(crate) struct CreatedJson {
-    #[serde(rename = "ID", serialize_with = "as_text")]
-    id: SessionId,
-}
-
 /// Returns the body for a created session.
-pub(crate) fn created(id: SessionId) -> CreatedJson {
-    CreatedJson { id }
+pub(crate) fn created(id: SessionId) -> CreatedSessionJson {
+    CreatedSessionJson { id: Text(id) }
 }
 
 /// Converts sessions to JSON.
 pub(crate) fn sessions(sessions: &[Arc<Session>]) -> Vec<SessionJson<'_>> {
     sessions.iter().map(|session| SessionJson::from(&**session)).collect()
-}
-
-/// Session, as JSON.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct SessionJson<'s> {
-    #[serde(rename = "ID", serialize_with = "as_text")]
-    id: SessionId,
-    name: &'s str,
-    node: &'s str,
-    checks: &'s [String],
-    node_checks: &'s [String],
-    service_checks: Option<Vec<serde_json::Value>>,
-    /// Lock delay in nanoseconds.
-    lock_delay: u64,
-    #[serde(serialize_with = "as_text")]
-    behavior: lictor_core::api::session::Behavior,
-    #[serde(rename = "TTL")]
-    ttl: &'s str,
-    create_index: u64,
-    modify_index: u64,
 }
 
 impl<'s> From<&'s Session> for SessionJson<'s> {
@@ -147,23 +120,19 @@ impl<'s> From<&'s Session> for SessionJson<'s> {
         let of_services = lists.map(|lists| &lists.service).filter(|ids| !ids.is_empty());
         Self {
             node_checks: lists.map_or(&session.checks, |lists| &lists.node),
-            service_checks: of_services.map(|ids| ids.iter().map(|id| serde_json::json!({ "ID": id })).collect()),
-            id: session.id,
+            service_checks: of_services.map(|ids| ids.iter().map(|id| SessionCheckJson { id }).collect()),
+            id: Text(session.id),
             name: &session.name,
             node: &session.node,
             checks: &session.checks,
             lock_delay: u64::try_from(session.lock_delay.as_nanos()).unwrap_or(u64::MAX),
-            behavior: session.behavior,
+            behavior: Text(session.behavior),
             ttl: &session.ttl.text,
             create_index: session.create_index.0,
             // A session is never modified.
             modify_index: session.create_index.0,
         }
     }
-}
-
-fn as_text<S: Serializer>(value: &impl std::fmt::Display, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_str(value)
 }
 
 #[cfg(test)]

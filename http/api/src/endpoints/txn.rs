@@ -8,16 +8,14 @@ use http::StatusCode;
 use lictor_core::api::catalog::{Check, Node, Service};
 use lictor_core::api::txn::{CatalogOp, CatalogVerb, KvOp, Op, OpError, OpResult, Outcome, Record, Request, Verb};
 use lictor_core::id::Index;
-use serde::Serialize;
 use serde_json::{Map, Value};
 
 use crate::endpoints::catalog;
-use crate::endpoints::catalog_json::{CheckJson, NodeJson, ServiceJson};
-use crate::endpoints::kv::EntryJson;
 use crate::fields::{self, Fields};
 use crate::form::{Form, Parsing, Shape, Unparsed};
 use crate::go_json;
 use crate::response::{self, HttpResponse, Refusal, Target};
+use crate::types::{EntryJson, NodeJson, TxnErrorJson, TxnOutcomeJson, TxnResultJson};
 
 /// Parses a transaction.
 pub(crate) fn apply(form: Form<'_>) -> Parsing {
@@ -192,10 +190,14 @@ fn as_flag(value: &Value) -> String {
 /// Returns the response to a transaction, with status 409 if it failed.
 pub(crate) fn outcome(outcome: &Outcome, datacenter: &str, target: Target<'_>) -> HttpResponse {
     let failed = !outcome.faults.is_empty();
-    let body = OutcomeJson {
-        results: (!failed).then(|| outcome.results.iter().map(|result| ResultJson::new(result, datacenter)).collect()),
-        errors: failed.then(|| outcome.faults.iter().map(ErrorJson::from).collect()),
-        meta: outcome.read.as_ref().map(response::MetaJson::from),
+    let meta = outcome.read.as_ref().map(response::MetaJson::from);
+    let body = TxnOutcomeJson {
+        results: (!failed)
+            .then(|| outcome.results.iter().map(|result| TxnResultJson::new(result, datacenter)).collect()),
+        errors: failed.then(|| outcome.faults.iter().map(TxnErrorJson::from).collect()),
+        index: meta.as_ref().map(|meta| meta.index),
+        last_contact: meta.as_ref().map(|meta| meta.last_contact),
+        known_leader: meta.as_ref().map(|meta| meta.known_leader),
     };
     let mut response = response::json(&body, target);
     if failed {
@@ -207,43 +209,20 @@ pub(crate) fn outcome(outcome: &Outcome, datacenter: &str, target: Target<'_>) -
     response
 }
 
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct OutcomeJson<'o> {
-    results: Option<Vec<ResultJson<'o>>>,
-    errors: Option<Vec<ErrorJson<'o>>>,
-    #[serde(flatten)]
-    meta: Option<response::MetaJson>,
-}
-
-#[derive(Serialize)]
-enum ResultJson<'o> {
-    #[serde(rename = "KV")]
-    Kv(EntryJson<'o>),
-    Node(NodeJson<'o>),
-    Service(ServiceJson<'o>),
-    Check(CheckJson<'o>),
-}
-
-impl<'o> ResultJson<'o> {
+impl<'o> TxnResultJson<'o> {
     fn new(result: &'o OpResult, datacenter: &'o str) -> Self {
+        let mut json = Self { kv: None, node: None, service: None, check: None };
         match result {
-            OpResult::Kv { entry, .. } => Self::Kv(EntryJson::new(entry)),
-            OpResult::Catalog(Record::Node(node)) => Self::Node(NodeJson::new(node, datacenter)),
-            OpResult::Catalog(Record::Service(service)) => Self::Service(ServiceJson::from(&**service)),
-            OpResult::Catalog(Record::Check(check)) => Self::Check(CheckJson::from(&**check)),
+            OpResult::Kv { entry, .. } => json.kv = Some(EntryJson::new(entry)),
+            OpResult::Catalog(Record::Node(node)) => json.node = Some(Box::new(NodeJson::new(node, datacenter))),
+            OpResult::Catalog(Record::Service(service)) => json.service = Some(Box::new((&**service).into())),
+            OpResult::Catalog(Record::Check(check)) => json.check = Some(Box::new((&**check).into())),
         }
+        json
     }
 }
 
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct ErrorJson<'o> {
-    op_index: usize,
-    what: &'o str,
-}
-
-impl<'o> From<&'o OpError> for ErrorJson<'o> {
+impl<'o> From<&'o OpError> for TxnErrorJson<'o> {
     fn from(fault: &'o OpError) -> Self {
         Self { op_index: fault.op, what: &fault.what }
     }

@@ -232,16 +232,3 @@ pub(crate) struct ServicesByIdJson<'a>(pub(crate) &'a [Arc<stored::Service>]);
 
 /// Stored checks and their service instance, which the endpoints write as a list.
 pub(crate) struct ChecksJson<'a>(pub(crate) &'a [Arc<stored::Check>], pub(crate) Option<&'a stored::Service>);
-
-impl serde::Serialize for ChecksJson<'_> {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        crate::endpoints::catalog_json::ChecksJson(self.0, self.1).serialize(serializer)
-    }
-}
-
-impl serde::Serialize for ServicesByIdJson<'_> {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let json = crate::endpoints::catalog_json::ServiceJson::from;
-        serializer.collect_map(self.0.iter().map(|service| (&service.id, json(&**service))))
-    }
-}

@@ -8,20 +8,23 @@
 //!   so a response with thousands of objects copies none of them.
 //!
 //! Fields are declared in the order in which Consul writes them.
-#![allow(dead_code)]
 
 #[macro_use]
 mod object;
 
+mod acl;
 mod agent;
 pub(crate) mod borrowed;
 mod catalog;
 mod coordinate;
+mod exec;
 mod kv;
 mod operator;
 
+pub use acl::*;
 pub use agent::*;
 pub use catalog::*;
 pub use coordinate::*;
+pub use exec::*;
 pub use kv::*;
 pub use operator::*;

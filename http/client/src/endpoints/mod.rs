@@ -17,6 +17,7 @@ macro_rules! group {
     };
 }
 
+pub mod acl;
 pub mod agent;
 pub mod catalog;
 pub mod event;

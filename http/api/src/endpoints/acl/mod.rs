@@ -15,6 +15,7 @@ use serde::Serialize;
 
 use crate::form::{ApiCall, Form, Parsed, Parsing, Shape, decoded, required};
 use crate::response::Refusal;
+use crate::types::AclReplicationJson;
 
 /// Go's zero time, which Consul shows for an event that never happened.
 const NEVER: &str = "0001-01-01T00:00:00Z";
@@ -100,24 +101,7 @@ fn new_token(body: &Bytes) -> Result<NewToken, Refusal> {
     })
 }
 
-/// State of token replication, in Consul's JSON.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct ReplicationJson {
-    enabled: bool,
-    running: bool,
-    source_datacenter: String,
-    replication_type: &'static str,
-    replicated_index: u64,
-    replicated_role_index: u64,
-    replicated_token_index: u64,
-    last_success: String,
-    last_error: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    last_error_message: Option<String>,
-}
-
-impl ReplicationJson {
+impl AclReplicationJson {
     pub(crate) fn new(status: &Replication, now: SystemTime) -> Self {
         let time = |ago: Option<Duration>| {
             let at = ago.and_then(|ago| now.checked_sub(ago));
@@ -248,7 +232,7 @@ mod tests {
     #[test]
     fn replication_is_told_with_times_of_the_clock() {
         let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_480_000_060);
-        let shown = |status: &Replication| serde_json::to_value(ReplicationJson::new(status, now)).unwrap();
+        let shown = |status: &Replication| serde_json::to_value(AclReplicationJson::new(status, now)).unwrap();
         let off = json!({
             "Enabled": false, "Running": false, "SourceDatacenter": "", "ReplicatedIndex": 0, "LastSuccess": NEVER,
             "LastError": NEVER, "ReplicationType": "", "ReplicatedTokenIndex": 0, "ReplicatedRoleIndex": 0

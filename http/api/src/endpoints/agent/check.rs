@@ -8,9 +8,9 @@ use serde::{Serialize, Serializer};
 use serde_json::Value;
 
 use crate::definition;
-use crate::endpoints::catalog_json::CheckJson;
 use crate::form::{Form, Parsing, Shape, decoded, parsed, text};
 use crate::response::Refusal;
+use crate::types::CheckJson;
 
 /// Parses a request for the agent's checks.
 pub(crate) fn list(form: Form<'_>) -> Parsing {

@@ -9,9 +9,9 @@ use lictor_core::api::{Error, Reply, Response};
 use serde_json::{Value, json};
 
 use super::service::LocalServiceJson;
-use crate::endpoints::catalog_json::CheckJson;
 use crate::form::{Form, Parsing, Shape, required};
 use crate::response::{self, HttpResponse, Target};
+use crate::types::CheckJson;
 
 const MAINTENANCE: &str = "maintenance";
 

@@ -6,9 +6,9 @@ use lictor_core::api::agent::{AgentInfo, Settings};
 use lictor_core::config::COMPATIBLE_BUILD;
 use serde_json::{Value, json};
 
-use super::members::{MemberJson, PROTOCOL};
-use crate::endpoints::coordinate::CoordinateJson;
+use super::members::PROTOCOL;
 use crate::options::{Options, TlsSettings};
+use crate::types::{CoordinateJson, MemberJson};
 
 /// Returns the body of `/v1/agent/self`.
 pub(crate) fn agent_info(info: &AgentInfo, options: &Options) -> Value {

@@ -1,11 +1,9 @@
 //! Members of the gossip pools.
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
-
 use lictor_core::api::agent::Member;
 use lictor_core::config::{BUILD_TAG, DATACENTER_ID_TAG, EXEC_TAG, IN_MEMORY_TAG};
-use serde::Serialize;
+
+use crate::types::MemberJson;
 
 /// Versions of serf's protocol: lowest, highest and current. Serf's own clients read them.
 pub(super) const PROTOCOL: (u8, u8, u8) = (1, 5, 2);
@@ -15,23 +13,6 @@ const DELEGATE: (u8, u8, u8) = (2, 4, 4);
 /// Returns whether Consul's members also have this tag. All tags related to datacenter IDs share one prefix.
 fn is_consuls(tag: &str) -> bool {
     ![EXEC_TAG, IN_MEMORY_TAG].contains(&tag) && !tag.starts_with(DATACENTER_ID_TAG) && !tag.starts_with(BUILD_TAG)
-}
-
-/// Gossip member, in Consul's JSON.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct MemberJson<'m> {
-    name: &'m str,
-    addr: IpAddr,
-    port: u16,
-    tags: BTreeMap<&'m str, &'m str>,
-    status: u8,
-    protocol_min: u8,
-    protocol_max: u8,
-    protocol_cur: u8,
-    delegate_min: u8,
-    delegate_max: u8,
-    delegate_cur: u8,
 }
 
 impl<'m> MemberJson<'m> {

@@ -10,9 +10,9 @@ use serde_json::Value;
 
 use super::maintenance;
 use crate::definition;
-use crate::endpoints::catalog_json::ServiceJson;
 use crate::form::{Form, Parsing, Shape, parsed, required, text};
 use crate::response::{self, Refusal};
+use crate::types::ServiceJson;
 
 /// Parses a request for the agent's services.
 pub(crate) fn list(form: Form<'_>) -> Parsing {

@@ -5,16 +5,15 @@
 //! arrives. `DELETE` closes the stream. All three take `?prefix=`, the prefix of the job's keys. A token that may read those keys may read
 //! the output.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use lictor_core::api::exec::{Inbox, Piece, Progress, Request};
 use lictor_core::exec::layout::DEFAULT_PREFIX;
 use lictor_core::id::SessionId;
-use serde::Serialize;
 
 use crate::fields::Fields;
 use crate::form::{Form, Parsing, Shape, decoded, text};
 use crate::response::Refusal;
+use crate::types::borrowed::Base64;
+use crate::types::{ExecChunkJson, ExecInboxJson};
 
 /// Parses a request that opens an output stream.
 pub(crate) fn open(form: Form<'_>) -> Parsing {
@@ -49,36 +48,18 @@ fn progress(fields: &Fields<'_>) -> (String, Progress) {
     (fields.text("Node"), Progress { taken: number("Taken"), have: number("Have") })
 }
 
-/// Address of an output stream, as JSON.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct InboxJson {
-    #[serde(rename = "ID")]
-    id: String,
-    peer: String,
-    address: String,
-}
-
-impl From<Inbox> for InboxJson {
+impl From<Inbox> for ExecInboxJson {
     fn from(Inbox { id, peer, address }: Inbox) -> Self {
         Self { id: id.to_string(), peer: peer.0.to_string(), address: address.to_string() }
     }
 }
 
-/// Chunk of output, as JSON.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct PieceJson<'p> {
-    node: &'p str,
-    number: u32,
-    output: String,
-}
-
 /// Converts chunks of output to JSON.
-pub(crate) fn pieces(pieces: &[Piece]) -> Vec<PieceJson<'_>> {
-    let json = pieces.iter().map(|Piece { node, number, output }| {
-        let output = STANDARD.encode(output);
-        PieceJson { node, number: *number, output }
+pub(crate) fn pieces(pieces: &[Piece]) -> Vec<ExecChunkJson<'_>> {
+    let json = pieces.iter().map(|Piece { node, number, output }| ExecChunkJson {
+        node,
+        number: *number,
+        output: Base64(output),
     });
     json.collect()
 }

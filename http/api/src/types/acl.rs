@@ -1,0 +1,29 @@
+//! Access control.
+
+use super::object::Omit;
+
+object! {
+    /// The state of ACL replication in a secondary datacenter. Times are in RFC 3339 format.
+    AclReplication / AclReplicationJson {
+        /// Whether replication is configured.
+        "Enabled" enabled: bool,
+        /// Whether replication runs.
+        "Running" running: bool,
+        /// The primary datacenter.
+        "SourceDatacenter" source_datacenter: String,
+        /// What is replicated, such as `tokens`.
+        "ReplicationType" replication_type: String => &'static str,
+        /// The index up to which policies are replicated.
+        "ReplicatedIndex" replicated_index: u64,
+        /// The index up to which roles are replicated.
+        "ReplicatedRoleIndex" replicated_role_index: u64,
+        /// The index up to which tokens are replicated.
+        "ReplicatedTokenIndex" replicated_token_index: u64,
+        /// The time of the last successful round.
+        "LastSuccess" last_success: String,
+        /// The time of the last failed round.
+        "LastError" last_error: String,
+        /// The reason why the last round failed, if it did.
+        "LastErrorMessage" [skip_serializing_if = "Omit::is_empty"] last_error_message: Option<String>,
+    }
+}

@@ -1,0 +1,275 @@
+//! Access control: tokens, policies and roles.
+
+use http::Method;
+use lictor_api::types::AclReplication;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Map, Value, json};
+
+use crate::client::Response;
+use crate::error::{Error, Result};
+use crate::query::Query;
+
+group! {
+    /// The endpoints below `/v1/acl`.
+    ///
+    /// ```no_run
+    /// # use lictor_client::endpoints::acl::{Kind, Link, Record};
+    /// # async fn example(client: lictor_client::Client) -> lictor_client::Result<()> {
+    /// let policy = Record::policy("reader", r#"key_prefix "" { policy = "read" }"#);
+    /// client.acl().create(Kind::Policy, &policy).await?;
+    /// let token = client.acl().create(Kind::Token, &Record::token([Link::named("reader")])).await?;
+    /// let reader = client.clone().with_token(token.secret_id.unwrap_or_default());
+    /// # Ok(())
+    /// # }
+    /// ```
+    Acl, acl
+}
+
+/// The kind of a [`Record`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// A token. Its ID is the accessor ID.
+    Token,
+    /// A policy.
+    Policy,
+    /// A role.
+    Role,
+}
+
+impl Kind {
+    /// Returns `token`, `policy` or `role`.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Token => "token",
+            Self::Policy => "policy",
+            Self::Role => "role",
+        }
+    }
+}
+
+impl Acl<'_> {
+    /// Creates the first management token. An empty `secret` lets the servers generate one.
+    pub async fn bootstrap(self, secret: &str) -> Result<Record> {
+        Record::decode(self.0.put("acl/bootstrap").json(&json!({ "BootstrapSecret": secret })).send().await?)
+    }
+
+    /// Creates a record and returns it with its ID.
+    pub async fn create(self, kind: Kind, record: &Record) -> Result<Record> {
+        Record::decode(self.0.put(format!("acl/{}", kind.name())).json(record).send().await?)
+    }
+
+    /// Replaces a record.
+    pub async fn update(self, kind: Kind, id: &str, record: &Record) -> Result<Record> {
+        Record::decode(self.0.put(format!("acl/{}/{id}", kind.name())).json(record).send().await?)
+    }
+
+    /// Deletes a record.
+    pub async fn delete(self, kind: Kind, id: &str) -> Result<()> {
+        self.0.request(Method::DELETE, format!("acl/{}/{id}", kind.name())).done().await
+    }
+
+    /// Reads a record. A missing record is an error. The token `self` is the client's own.
+    pub fn get(self, kind: Kind, id: &str) -> Query<Record> {
+        self.0.query_with(format!("acl/{}/{id}", kind.name()), Record::decode)
+    }
+
+    /// Lists the records of a kind, without secrets and rules.
+    pub fn list(self, kind: Kind) -> Query<Vec<Record>> {
+        let path = match kind {
+            Kind::Token => "acl/tokens",
+            Kind::Policy => "acl/policies",
+            Kind::Role => "acl/roles",
+        };
+        self.0.query_with(path, |response| {
+            response.json::<Option<Vec<Value>>>()?.into_iter().flatten().map(Record::from_json).collect()
+        })
+    }
+
+    /// Creates a token with the same permissions as another. Without a description it keeps the original's.
+    pub async fn clone_token(self, accessor: &str, description: Option<&str>) -> Result<Record> {
+        let request = self.0.put(format!("acl/token/{accessor}/clone")).json(&json!({ "Description": description }));
+        Record::decode(request.send().await?)
+    }
+
+    /// Reads the rules of a legacy token, translated to the syntax of policies.
+    pub fn translated_rules(self, accessor: &str) -> Query<String> {
+        let text = |response: Response| Ok(String::from_utf8_lossy(&response.ok()?).into_owned());
+        self.0.query_with(format!("acl/rules/translate/{accessor}"), text)
+    }
+
+    /// Sets one of the agent's own tokens, such as `default`, `agent` or `replication`.
+    pub async fn set_agent_token(self, which: &str, secret: &str) -> Result<()> {
+        self.0.put(format!("agent/token/{which}")).json(&json!({ "Token": secret })).done().await
+    }
+
+    /// Reads the state of replication from the primary datacenter.
+    pub fn replication(self) -> Query<AclReplication> {
+        self.0.query("acl/replication")
+    }
+}
+
+/// Declares a struct whose fields are omitted while they have their default value, and may be `null` or missing.
+macro_rules! sparse {
+    ($(#[$meta:meta])* $name:ident { $($(#[$doc:meta])* $json:literal $field:ident: $type:ty,)* $(.. $($rest:tt)*)? }) => {
+        $(#[$meta])*
+        #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+        #[serde(default)]
+        #[non_exhaustive]
+        pub struct $name {
+            $(
+                $(#[$doc])*
+                #[serde(rename = $json, skip_serializing_if = "is_default", deserialize_with = "or_default")]
+                pub $field: $type,
+            )*
+            $($($rest)*)?
+        }
+    };
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+fn or_default<'de, T: Default + Deserialize<'de>, D: Deserializer<'de>>(deserializer: D) -> Result<T, D::Error> {
+    Option::deserialize(deserializer).map(Option::unwrap_or_default)
+}
+
+sparse! {
+    /// A token, policy or role. The fields that its kind does not have are `None` or empty.
+    ///
+    /// A record keeps the fields that this library does not know, so that reading and updating it loses nothing.
+    Record {
+        /// The ID of a policy or role.
+        "ID" id: Option<String>,
+        /// The name of a policy or role.
+        "Name" name: Option<String>,
+        /// The public ID of a token.
+        "AccessorID" accessor_id: Option<String>,
+        /// The secret of a token.
+        "SecretID" secret_id: Option<String>,
+        /// The description.
+        "Description" description: Option<String>,
+        /// The rules of a policy or legacy token.
+        "Rules" rules: Option<String>,
+        /// The datacenters in which a policy applies. Empty means all.
+        "Datacenters" datacenters: Vec<String>,
+        /// The policies of a token or role.
+        "Policies" policies: Vec<Link>,
+        /// The roles of a token.
+        "Roles" roles: Vec<Link>,
+        /// The service identities of a token or role.
+        "ServiceIdentities" service_identities: Vec<ServiceIdentity>,
+        /// The node identities of a token or role.
+        "NodeIdentities" node_identities: Vec<NodeIdentity>,
+        /// Whether a token is valid only in its own datacenter.
+        "Local" local: Option<bool>,
+        /// Whether a listed token has rules of its own.
+        "Legacy" legacy: Option<bool>,
+        /// The creation time of a token, in RFC 3339 format.
+        "CreateTime" create_time: Option<String>,
+        /// The expiration time of a token, in RFC 3339 format.
+        "ExpirationTime" expiration_time: Option<String>,
+        /// A hash of the content.
+        "Hash" hash: Option<String>,
+        /// The index of the write that created the record.
+        "CreateIndex" create_index: Option<u64>,
+        /// The index of the last write that changed the record.
+        "ModifyIndex" modify_index: Option<u64>,
+        ..
+        /// The remaining fields.
+        #[serde(flatten)]
+        other: Map<String, Value>,
+        #[serde(skip)]
+        received: Value,
+    }
+}
+
+impl Record {
+    /// Creates a policy.
+    #[must_use]
+    pub fn policy(name: &str, rules: &str) -> Self {
+        Self { name: Some(name.to_owned()), rules: Some(rules.to_owned()), ..Self::default() }
+    }
+
+    /// Creates a token with these policies.
+    pub fn token(policies: impl IntoIterator<Item = Link>) -> Self {
+        Self { policies: policies.into_iter().collect(), ..Self::default() }
+    }
+
+    /// Makes a new token expire after a duration such as `1h`.
+    pub fn set_expiration_ttl(&mut self, ttl: &str) {
+        self.other.insert("ExpirationTTL".to_owned(), ttl.into());
+    }
+
+    /// Returns the JSON that the agent sent, without later changes. It is `null` for a record that was not received.
+    #[must_use]
+    pub const fn as_received(&self) -> &Value {
+        &self.received
+    }
+
+    fn decode(response: Response) -> Result<Self> {
+        Self::from_json(response.json()?)
+    }
+
+    fn from_json(received: Value) -> Result<Self> {
+        let record = Self::deserialize(&received).map_err(|error| Error::Decode(error.to_string()))?;
+        Ok(Self { received, ..record })
+    }
+}
+
+sparse! {
+    /// A reference to a policy or role. A request needs only one of the fields.
+    Link {
+        /// The ID.
+        "ID" id: String,
+        /// The name.
+        "Name" name: String,
+    }
+}
+
+impl Link {
+    /// Refers to a record by its ID.
+    pub fn id(id: impl Into<String>) -> Self {
+        Self { id: id.into(), name: String::new() }
+    }
+
+    /// Refers to a record by its name.
+    pub fn named(name: impl Into<String>) -> Self {
+        Self { id: String::new(), name: name.into() }
+    }
+}
+
+sparse! {
+    /// The permissions that an instance of a service needs.
+    ServiceIdentity {
+        /// The name of the service.
+        "ServiceName" service_name: String,
+        /// The datacenters in which the identity applies. Empty means all.
+        "Datacenters" datacenters: Vec<String>,
+    }
+}
+
+impl ServiceIdentity {
+    /// Creates the identity of a service.
+    pub fn new(service: impl Into<String>, datacenters: Vec<String>) -> Self {
+        Self { service_name: service.into(), datacenters }
+    }
+}
+
+sparse! {
+    /// The permissions that the agent of a node needs.
+    NodeIdentity {
+        /// The name of the node.
+        "NodeName" node_name: String,
+        /// The datacenter in which the identity applies.
+        "Datacenter" datacenter: String,
+    }
+}
+
+impl NodeIdentity {
+    /// Creates the identity of a node.
+    pub fn new(node: impl Into<String>, datacenter: impl Into<String>) -> Self {
+        Self { node_name: node.into(), datacenter: datacenter.into() }
+    }
+}
