@@ -198,7 +198,8 @@ pub(super) fn is_torn(segment: &[u8], offset: usize, body_end: usize) -> bool {
 
 /// Returns the end of the last byte that is not zero; `None` if all are.
 pub(super) fn end_of_data(bytes: &[u8]) -> Option<usize> {
-    bytes.iter().rposition(|byte| *byte != 0).map(|at| at + 1)
+    let zeros: usize = bytes.rchunks(4096).take_while(|block| is_zero(block)).map(<[u8]>::len).sum();
+    bytes[..bytes.len() - zeros].iter().rposition(|byte| *byte != 0).map(|at| at + 1)
 }
 
 /// Returns whether all bytes are zero. Compares blocks, as a preallocated tail may have tens of megabytes.
