@@ -12,9 +12,12 @@
 //!
 //! A plan that fails can be [shrunk](shrink), and its [event log](event_log) [explained](explain) by a story and a picture.
 //!
+//! A [`Cluster`] runs a directed test, step by step, on the same kernel.
+//!
 //! Programs run plans with a [`Simulation`], to which they can add workloads and checkers of their own: see the examples.
 
 pub mod check;
+pub mod cluster;
 pub mod coverage;
 pub mod event_log;
 pub mod experiment;
@@ -33,6 +36,7 @@ pub mod wan;
 pub mod workload;
 
 pub use check::{CheckOutcome, Checker};
+pub use cluster::Cluster;
 pub use kernel::history::Outcome;
 pub use kernel::plan::{self, Plan};
 pub use kernel::trace::Trace;

@@ -10,15 +10,25 @@ const INTERVAL: u64 = 16;
 #[derive(Debug, Default)]
 pub(crate) struct Invariants {
     steps: u64,
+    is_exhaustive: bool,
+}
+
+impl Invariants {
+    /// Returns a checker that examines the gossip pool after every step.
+    pub(crate) fn at_every_step() -> Self {
+        Self { steps: 0, is_exhaustive: true }
+    }
 }
 
 impl Checker for Invariants {
     fn handle_step(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         self.steps += 1;
-        if self.steps.is_multiple_of(INTERVAL)
-            && let Some(agent) = world.agent(host)
-        {
+        let Some(agent) = world.agent(host) else { return Ok(()) };
+        let is_due = self.steps.is_multiple_of(INTERVAL);
+        if is_due {
             agent.local().assert_invariants();
+        }
+        if is_due || self.is_exhaustive {
             agent.gossip().assert_invariants();
         }
         Ok(())

@@ -29,7 +29,7 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
-    pub(super) fn new(plan: &Plan) -> Self {
+    pub(crate) fn new(plan: &Plan) -> Self {
         Self { blocked: vec![Vec::new(); plan.hosts.len()] }
     }
 

@@ -63,7 +63,7 @@ pub(crate) fn equals_model(store: &Store, model: &Model) -> CheckOutcome {
     }
     sessions_are(store, model)?;
     require!(
-        model.has_replicas || store.tokens().map(|token| &**token).eq(model.tokens.all(at)),
+        model.ignores_tokens || store.tokens().map(|token| &**token).eq(model.tokens.all(at)),
         "store/tokens-match-log",
         [],
         "its tokens are {:?}, by the log {:?}",

@@ -122,7 +122,7 @@ impl Checker for Stores {
 }
 
 /// Checks that an agent's store equals the state that the log describes.
-fn check_store(world: &World, host: usize) -> CheckOutcome {
+pub(crate) fn check_store(world: &World, host: usize) -> CheckOutcome {
     let Some(agent) = world.agent(host) else { return Ok(()) };
     let server = world.hosts[host].server;
     snapshot::equals_model(agent.store(), &world.record.model).map_err(|why| {

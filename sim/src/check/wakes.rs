@@ -55,7 +55,7 @@ impl Checker for Wakes {
         let blocks = read.index > Index(0) && read.consistency == Consistency::Stale;
         let config = &world.hosts[call.host].config;
         // A client agent asks others. With access control, a change may be hidden.
-        if !blocks || !config.server || config.acl.is_on() || call.abroad.is_some() {
+        if !blocks || !config.server || config.acl.is_on() || call.abroad.is_some() || call.is_hostile {
             return Ok(());
         }
         let Some(store) = world.agent(call.host).map(lictor_core::agent::Agent::store) else { return Ok(()) };

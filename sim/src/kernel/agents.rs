@@ -102,6 +102,7 @@ impl World {
 
     /// Feeds the agent its inbox, sometimes only a part of it, and carries out its outputs.
     fn run_agent(&mut self, host: usize) -> CheckOutcome {
+        self.focus(host);
         self.note(Mark::Step, host as u64);
         self.hosts[host].work.steps += 1;
         let target = &mut self.hosts[host];
@@ -149,7 +150,7 @@ impl World {
             }
         }
         if self.hosts[host].has_left {
-            return self.stop_after_leaving(host);
+            return if self.directed.is_some() { self.stop_in_order(host) } else { self.stop_after_leaving(host) };
         }
         self.each_checker(|checker, world| checker.handle_outputs(world, host))?;
         self.check_log_mark(host)?;
@@ -182,6 +183,13 @@ impl World {
     }
 
     fn carry_out(&mut self, host: usize, output: Output) -> CheckOutcome {
+        let output = match self.directed {
+            None => output,
+            Some(_) => match self.intercept(host, output)? {
+                Some(output) => output,
+                None => return Ok(()),
+            },
+        };
         if !self.aims.is_empty()
             && let Some(moment) = Moment::of(&output)
         {
@@ -204,8 +212,12 @@ impl World {
             Output::Reserve { file, size } => self.reserve(host, file, size),
             Output::Publish(view) => self.hosts[host].view = Some(view),
             Output::Discard(store) => drop(store),
-            Output::Datagram { to, bytes } => self.send_packet(host, to, Packet { is_stream: false, bytes }),
-            Output::Stream { to, bytes } => self.send_packet(host, to, Packet { is_stream: true, bytes }),
+            Output::Datagram { to, bytes } => {
+                self.send_packet(host, to, Packet { is_stream: false, is_wan: false, bytes })
+            }
+            Output::Stream { to, bytes } => {
+                self.send_packet(host, to, Packet { is_stream: true, is_wan: false, bytes })
+            }
             // No operator writes such files.
             Output::ReadFile { file, .. } => self.feed(host, Input::FileRead { file, bytes: Default::default() }),
             Output::Resolve { name } => {
@@ -228,7 +240,7 @@ impl World {
 
     fn send(&mut self, from: usize, to: SocketAddr, envelope: &Envelope) -> CheckOutcome {
         let server = self.hosts[from].server;
-        assert_eq!(envelope.from, self.plan.peer(server), "an agent sends its own ID");
+        assert_eq!(envelope.from, self.hosts[from].config.id, "an agent sends its own ID");
         let there = host_at(to).filter(|host| self.hosts.get(*host).is_some_and(|host| host.address() == to));
         let checked = self.record.raft.sent(server, envelope);
         checked
@@ -317,7 +329,12 @@ impl World {
         let input = match decode(frame, self.hosts[to].config.protocol) {
             Ok(Frame::Envelope(envelope)) => Input::Message(envelope),
             Ok(Frame::Gossip(bytes)) => Input::Stream { from: self.hosts[from].address(), bytes },
-            Err(reason) => Input::InvalidFrame { from: Some(self.hosts[from].address()), reason },
+            Err(reason) => {
+                // The network of a directed test damages nothing.
+                let is_explained = self.directed.is_none() || matches!(reason, Malformed::Version(_));
+                assert!(is_explained, "{} sent a frame that cannot be decoded: {reason:?}", name(from));
+                Input::InvalidFrame { from: Some(self.hosts[from].address()), reason }
+            }
         };
         self.feed(to, input);
     }

@@ -63,6 +63,11 @@ impl Ask {
         Self { is_operation: true, may_go_abroad: !is_stale, ..Self::new(request) }
     }
 
+    /// Returns a call of a directed test, which keeps its token. The checkers of queries skip it if it `is_unpredictable`.
+    pub(crate) fn directed(call: Call, is_operation: bool, is_unpredictable: bool) -> Self {
+        Self { has_token: true, is_operation, is_hostile: is_unpredictable, ..Self::of(call) }
+    }
+
     /// Marks a call of the hostile client, which the checker of access control judges.
     pub(crate) fn hostile(self, may_go_abroad: bool) -> Self {
         Self { is_hostile: true, may_go_abroad, ..self }
@@ -128,7 +133,8 @@ pub struct OpenCall {
     hangs_up: bool,
     /// Number of the datacenter whose agent was asked, if it is another one.
     pub(crate) abroad: Option<usize>,
-    /// Whether the hostile client has sent it. `client` is then the number of the attempt.
+    /// Whether the hostile client has sent it. `client` is then the number of the attempt. In a directed test: whether
+    /// the model cannot predict the response.
     pub(crate) is_hostile: bool,
 }
 
@@ -205,6 +211,7 @@ impl World {
             self.stats.connections_refused += 1;
             return None;
         }
+        self.focus(host);
         let Ask { mut call, client, timeout, hangs_up, is_operation, has_token, is_hostile, may_go_abroad } = ask;
         if !has_token {
             call.token.clone_from(&self.hosts[host].config.acl.master_token);
@@ -333,8 +340,9 @@ impl World {
     }
 
     /// Tells all senders how their calls ended, after the checks.
-    pub(super) fn deliver_answers(&mut self) -> CheckOutcome {
+    pub(crate) fn deliver_answers(&mut self) -> CheckOutcome {
         while let Some((id, open, answer)) = self.calls.ended.pop_front() {
+            self.focus(open.host);
             self.log_answer(id, &open, &answer);
             self.deliver_answer(id, open, answer).inspect_err(|_| self.mark_call(id, Part::Violation))?;
             self.log_shown(id);
@@ -351,7 +359,11 @@ impl World {
                 self.with_workload(number, |workload, world| workload.handle_answer(world, id, open, answer))?;
             }
             Caller::Probe => self.handle_probe_answer(open.host, &answer),
-            Caller::Nobody => {}
+            Caller::Nobody => {
+                if let Some(directed) = &mut self.directed {
+                    directed.answers.insert(id, (self.now, answer));
+                }
+            }
         }
         Ok(())
     }

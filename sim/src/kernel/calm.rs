@@ -18,7 +18,7 @@ pub(super) struct Disturbances {
 
 impl World {
     /// Records that a host, a fault or the cluster's membership has changed.
-    pub(super) fn disturb(&mut self) {
+    pub(crate) fn disturb(&mut self) {
         self.disturbances.last = self.now;
     }
 
@@ -47,7 +47,8 @@ impl World {
 
     /// Returns whether no fault is in progress and the cluster has been [steady](Self::is_steady_since).
     pub(crate) fn is_calm_since(&self, since: Instant) -> bool {
-        self.disturbances.pending == 0 && self.is_steady_since(since)
+        let has_disk_faults = self.directed.as_ref().is_some_and(|directed| directed.has_disk_faults(since));
+        self.disturbances.pending == 0 && !has_disk_faults && self.is_steady_since(since)
     }
 
     /// Returns whether the cluster has had one leader, all its agents and a sound network from shortly before `since` until now.

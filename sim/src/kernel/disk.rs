@@ -53,6 +53,8 @@ pub(crate) struct Disk {
     pub(crate) copies_on_write: bool,
     /// Whether the group in progress waits for space.
     pub(crate) is_blocked: bool,
+    /// Whether each write is a group of its own, so that a backlog can build up.
+    pub(crate) syncs_each_write: bool,
     /// Whether it confirms syncs without doing them.
     lies: bool,
     /// Whether the next sync fails.
@@ -87,7 +89,8 @@ impl Disk {
     /// Starts a group of all queued writes. Returns its size in bytes, or `None` if the queue is empty.
     pub(crate) fn begin(&mut self) -> Option<usize> {
         debug_assert!(self.active.is_empty(), "the disk thread does one group at a time");
-        self.active.extend(self.queue.drain(..));
+        let count = if self.syncs_each_write { self.queue.len().min(1) } else { self.queue.len() };
+        self.active.extend(self.queue.drain(..count));
         let bytes = |op: &FileOp| if let FileOp::Write { bytes, .. } = op { bytes.len() } else { 0 };
         let total = self.active.iter().flat_map(|write| &write.ops).map(bytes).sum();
         (!self.active.is_empty()).then_some(total)

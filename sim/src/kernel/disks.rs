@@ -3,6 +3,7 @@
 use lictor_core::io::{FileName, FileOp, Input, Job, JobOutcome, Write};
 use lictor_core::time::Duration;
 
+use super::directed::DiskWork;
 use super::disk::WriteError;
 use super::rng::RngExt as _;
 use super::trace::Mark;
@@ -43,7 +44,8 @@ impl World {
         let transfer = Duration::from_nanos(bytes as u64 * 10);
         let sync = (target.disk_rng.micros(target.plan.sync_us) * target.disk_factor).min(SLOWEST_SYNC);
         let generation = target.generation;
-        self.after(transfer + sync, Event::Synced { host, generation });
+        let time = self.directed_disk_time(host, DiskWork::Sync).unwrap_or(transfer + sync);
+        self.after(time, Event::Synced { host, generation });
     }
 
     pub(super) fn on_synced(&mut self, host: usize, generation: u64) -> CheckOutcome {
@@ -56,6 +58,7 @@ impl World {
             self.at(at, Event::Synced { host, generation });
             return Ok(());
         }
+        self.focus(host);
         self.note(Mark::Sync, host as u64);
         match self.hosts[host].disk.complete() {
             Ok(Some(seq)) => {
@@ -99,11 +102,13 @@ impl World {
 
     pub(super) fn reserve(&mut self, host: usize, file: FileName, size: u64) {
         self.note(Mark::Reserve, size);
+        let lacks_room = self.lacks_room(host, DiskWork::Reservation);
         let target = &mut self.hosts[host];
-        let granted = target.disk.reserve(&file, size);
+        let granted = !lacks_room && target.disk.reserve(&file, size);
         let wait = target.disk_rng.micros(target.plan.sync_us);
         let generation = target.generation;
         self.stats.reservations_refused += u64::from(!granted);
+        let wait = self.directed_disk_time(host, DiskWork::Reservation).unwrap_or(wait);
         self.after(wait, Event::Reserved { host, generation, file, size, granted });
     }
 
@@ -133,7 +138,8 @@ impl World {
         let transfer = Duration::from_nanos(bytes as u64 * 10);
         let sync = (target.disk_rng.micros(target.plan.sync_us) * target.job_factor).min(SLOWEST_SYNC);
         let generation = target.generation;
-        self.after(transfer + sync, Event::FileTaskDone { host, generation });
+        let time = self.directed_disk_time(host, DiskWork::FileTask).unwrap_or(transfer + sync);
+        self.after(time, Event::FileTaskDone { host, generation });
     }
 
     pub(super) fn on_file_task_done(&mut self, host: usize, generation: u64) {
@@ -148,8 +154,10 @@ impl World {
         self.note(Mark::FileTaskDone, host as u64);
         // A disk that stays full refuses all that follows, too, which hides a piece that is missing.
         let may_refuse = self.plan.rare_choices && self.phase == Phase::Faults;
+        let lacks_room = self.lacks_room(host, DiskWork::FileTask);
         let target = &mut self.hosts[host];
-        let refused = target.disk.refuse_job_if(|job| may_refuse && is_piece(job) && target.disk_rng.one_in(128));
+        let refused =
+            target.disk.refuse_job_if(|job| lacks_room || may_refuse && is_piece(job) && target.disk_rng.one_in(128));
         if let Some((id, outcome)) = refused.or_else(|| target.disk.complete_job()) {
             self.stats.jobs += 1;
             self.stats.jobs_without_room += u64::from(outcome == JobOutcome::NoRoom);

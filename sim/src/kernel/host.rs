@@ -35,6 +35,8 @@ pub(crate) struct Host {
     pub(crate) plan: HostPlan,
     /// Number of its datacenter.
     datacenter: usize,
+    /// Group of hosts whose raft log it shares. Only a directed test has more than one.
+    pub(crate) group: usize,
     /// Number of its server. It changes when the disk is wiped.
     pub(crate) server: usize,
     /// Newest version of the protocol that any build of this server has known.
@@ -211,6 +213,7 @@ impl Host {
             work: Work::default(),
             moves: 0,
             datacenter: plan.datacenter.as_ref().map_or(0, |datacenter| datacenter.number),
+            group: 0,
             server: number,
             has_known: Protocol::default(),
             writes: Vec::new(),
@@ -376,6 +379,11 @@ impl Host {
         if let Some(datacenter) = abroad::datacenter_at(wan.address) {
             wan.address.set_ip(abroad::outer_ip(datacenter, host, self.moves));
         }
+    }
+
+    /// Returns the address for gossip in the WAN pool or the LAN pool, if the agent is in that pool.
+    pub(crate) fn address_in_pool(&self, is_wan: bool) -> Option<SocketAddr> {
+        if is_wan { self.config.wan.as_ref().map(|wan| wan.address) } else { Some(self.gossip_address()) }
     }
 
     /// Returns the address for gossip.

@@ -12,6 +12,7 @@ mod calm;
 pub(crate) mod checker;
 pub(crate) mod clock;
 mod damage;
+pub(crate) mod directed;
 pub(crate) mod disk;
 mod disks;
 pub(crate) mod fault;
@@ -78,7 +79,7 @@ enum Event {
     /// A gossip packet arrives.
     Packet { from: usize, to: usize, packet: Packet },
     /// An agent learns that a stream could not be delivered.
-    Unreachable { host: usize, generation: u64, to: SocketAddr },
+    Unreachable { host: usize, generation: u64, to: SocketAddr, is_wan: bool },
     /// An agent learns that its connection to a peer has ended.
     Disconnected { host: usize, generation: u64, to: SocketAddr, unsent: Option<SentCall> },
     /// A disk has synced a group of writes.
@@ -190,6 +191,10 @@ pub struct World {
     /// Time since which no running server leads, if none does.
     leaderless_since: Option<Instant>,
     disturbances: calm::Disturbances,
+    /// State of a directed test, if one controls this world.
+    pub(crate) directed: Option<Box<directed::Directed>>,
+    /// Group of hosts that `record`, `checkers` and `host_of` belong to. Always 0 unless the world is directed.
+    group: usize,
 }
 
 impl World {
@@ -231,6 +236,8 @@ impl World {
             recorder: level.map(Recorder::new),
             leaderless_since: Some(Instant::ZERO),
             disturbances: calm::Disturbances::default(),
+            directed: None,
+            group: 0,
             plan: plan.clone(),
         }
     }
@@ -280,7 +287,8 @@ impl World {
 
     /// Returns all running agents with their hosts.
     pub fn agents(&self) -> impl Iterator<Item = (usize, &Agent)> {
-        self.hosts.iter().enumerate().filter_map(|(number, host)| Some((number, host.agent.as_ref()?)))
+        let hosts = self.hosts.iter().enumerate().filter(|(_, host)| host.group == self.group);
+        hosts.filter_map(|(number, host)| Some((number, host.agent.as_ref()?)))
     }
 
     /// Returns the host of the leader with the highest term, if there is one.
@@ -331,7 +339,7 @@ impl World {
             Event::Deliver { from, to, frame } => self.on_frame(from, to, &frame),
             Event::Packet { from, to, packet } => self.on_packet(from, to, packet),
             Event::Parcel(from, parcel) => self.on_parcel(from, *parcel),
-            Event::Unreachable { host, generation, to } => self.on_unreachable(host, generation, to),
+            Event::Unreachable { host, generation, to, is_wan } => self.on_unreachable(host, generation, to, is_wan),
             Event::Disconnected { host, generation, to, unsent } => self.on_disconnected(host, generation, to, unsent),
             Event::Synced { host, generation } => return self.on_synced(host, generation),
             Event::Reserved { host, generation, file, size, granted } => {

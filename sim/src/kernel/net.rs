@@ -96,6 +96,13 @@ impl Net {
         }
     }
 
+    /// Gives all links the same latency, to which each message adds a random delay of up to `jitter`.
+    pub(crate) fn set_latency(&mut self, latency: Duration, jitter: Duration) {
+        let micros = latency.as_micros() as u64;
+        (self.plan.latency_us, self.plan.jitter_us) = ((micros, micros), jitter.as_micros() as u64);
+        self.links.iter_mut().for_each(|link| link.latency = latency);
+    }
+
     /// Returns whether messages can pass.
     pub(crate) fn is_open(&self, from: usize, to: usize) -> bool {
         self.links[from * self.hosts + to].blocked == 0

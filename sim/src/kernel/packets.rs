@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use lictor_core::gossip::Received;
 use lictor_core::io::Input;
 
 use super::host::host_at;
@@ -14,6 +15,8 @@ use super::{Event, World};
 pub(super) struct Packet {
     /// Whether it was sent over a stream.
     pub(super) is_stream: bool,
+    /// Whether it belongs to the WAN pool. Only directed tests send such packets over this network.
+    pub(super) is_wan: bool,
     pub(super) bytes: Bytes,
 }
 
@@ -23,16 +26,17 @@ impl World {
     pub(super) fn send_packet(&mut self, from: usize, to: SocketAddr, packet: Packet) {
         self.note(Mark::Packet, from as u64);
         self.trace.bytes(&packet.bytes);
-        let Packet { is_stream, bytes } = packet;
+        let Packet { is_stream, is_wan, bytes } = packet;
         self.stats.packets += 1;
         self.hosts[from].work.messages += 1;
-        let target = host_at(to).filter(|host| self.hosts.get(*host).is_some_and(|host| host.gossip_address() == to));
+        let target = host_at(to)
+            .filter(|host| self.hosts.get(*host).is_some_and(|host| host.address_in_pool(is_wan) == Some(to)));
         let is_there = target.is_some_and(|to| self.hosts[to].agent.is_some() && self.net.is_open(from, to));
         let Some(target) = target.filter(|_| is_there || !is_stream) else {
             if is_stream {
                 let generation = self.hosts[from].generation;
                 let after = self.net.round_trip();
-                self.after(after, Event::Unreachable { host: from, generation, to });
+                self.after(after, Event::Unreachable { host: from, generation, to, is_wan });
             }
             self.stats.packets_lost += 1;
             return;
@@ -44,7 +48,7 @@ impl World {
         }
         let copies = if is_stream { 1 } else { 2 };
         for at in fate.arrivals.into_iter().take(copies).flatten() {
-            self.at(at, Event::Packet { from, to: target, packet: Packet { is_stream, bytes: bytes.clone() } });
+            self.at(at, Event::Packet { from, to: target, packet: Packet { is_stream, is_wan, bytes: bytes.clone() } });
         }
     }
 
@@ -54,16 +58,28 @@ impl World {
             return;
         }
         self.note(Mark::PacketDelivery, (from * self.hosts.len() + to) as u64);
-        let Packet { is_stream, bytes } = packet;
-        let from = self.hosts[from].gossip_address();
-        self.feed(to, if is_stream { Input::Stream { from, bytes } } else { Input::Datagram { from, bytes } });
+        let Packet { is_stream, is_wan, bytes } = packet;
+        let Some(from) = self.hosts[from].address_in_pool(is_wan) else { return };
+        let input = match (is_wan, is_stream) {
+            (false, false) => Input::Datagram { from, bytes },
+            (false, true) => Input::Stream { from, bytes },
+            (true, false) => Input::Wan(Received::Datagram { from, bytes }),
+            (true, true) => Input::Wan(Received::Stream { from, bytes }),
+        };
+        self.feed(to, input);
     }
 
-    pub(super) fn on_unreachable(&mut self, host: usize, generation: u64, to: SocketAddr) {
+    pub(super) fn on_unreachable(&mut self, host: usize, generation: u64, to: SocketAddr, is_wan: bool) {
         if self.hosts[host].generation == generation && self.hosts[host].agent.is_some() {
             self.note(Mark::Unreachable, host as u64);
-            let reason = "nobody is there".to_owned();
-            self.feed(host, Input::Unreachable { to, reason });
+            let reason =
+                if self.directed.is_some() { "connect: connection refused" } else { "nobody is there" }.to_owned();
+            let input = if is_wan {
+                Input::Wan(Received::Unreachable { to, reason })
+            } else {
+                Input::Unreachable { to, reason }
+            };
+            self.feed(host, input);
         }
     }
 }

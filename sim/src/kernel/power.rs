@@ -72,6 +72,7 @@ impl World {
 
     /// Stops a process. If the machine loses power, some of its unsynced data is lost.
     pub fn stop_host(&mut self, host: usize, power: bool) -> CheckOutcome {
+        self.focus(host);
         self.check_log_mark(host)?;
         let target = &mut self.hosts[host];
         // Only the fault itself takes power from a disk that lies.

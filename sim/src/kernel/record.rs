@@ -82,6 +82,16 @@ impl Record {
         self.commands.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
+    /// Keeps all commands that are committed from now on.
+    pub(super) fn keep_commands(&mut self) {
+        self.commands.get_or_insert_default();
+    }
+
+    /// Returns the committed commands that were kept and not taken.
+    pub(crate) fn commands(&self) -> &[(Index, Bytes)] {
+        self.commands.as_deref().unwrap_or_default()
+    }
+
     /// Returns when an entry was first committed.
     pub(crate) fn committed_at(&self, index: Index) -> Instant {
         self.committed_at[index.0 as usize - 1]

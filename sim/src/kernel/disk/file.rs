@@ -116,8 +116,11 @@ impl File {
         }
         let mut content = self.durable.clone();
         self.pending.iter().for_each(|change| content.apply(change));
-        content.bytes.resize(usize::try_from(content.length).expect("simulated files are small"), 0);
-        let bytes = Bytes::from(content.bytes);
+        // Unlike `resize`, allocating zeros is also fast in a debug build.
+        let mut padded = vec![0; usize::try_from(content.length).expect("simulated files are small")];
+        let written = content.bytes.len().min(padded.len());
+        padded[..written].copy_from_slice(&content.bytes[..written]);
+        let bytes = Bytes::from(padded);
         self.cached = Some(bytes.clone());
         bytes
     }

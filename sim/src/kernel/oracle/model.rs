@@ -105,13 +105,15 @@ pub(crate) struct Model {
     is_replaced: bool,
     /// Term of the last leader, and the index of its first entry.
     term_start: (Term, Index),
-    /// Whether the tokens in the store are replicas of another datacenter's. The model does not follow those.
-    pub(crate) has_replicas: bool,
+    /// Whether the store has tokens that the model does not follow, such as replicas of another datacenter's.
+    pub(crate) ignores_tokens: bool,
+    /// Whether clients may write a value more than once, as directed tests do. Values then do not identify their writers.
+    pub(crate) has_repeated_values: bool,
 }
 
 impl Model {
-    pub(crate) fn new(has_replicas: bool) -> Self {
-        Self { has_replicas, ..Self::default() }
+    pub(crate) fn new(ignores_tokens: bool) -> Self {
+        Self { ignores_tokens, ..Self::default() }
     }
 
     /// Applies the next committed entry.
@@ -213,7 +215,8 @@ impl Model {
 
     fn note_written(&mut self, key: &Bytes, row: &Row) -> CheckOutcome {
         // Keys of jobs are written by agents, and may be written again.
-        if !key.starts_with(DEFAULT_PREFIX.as_bytes())
+        if !self.has_repeated_values
+            && !key.starts_with(DEFAULT_PREFIX.as_bytes())
             && let Some(writer) = writer_of(&row.value)
             && let Some(first) = self.written.insert(writer, self.applied)
         {
@@ -413,6 +416,13 @@ impl Model {
     pub(crate) fn index_of(&self, key: &Bytes, value: &Bytes) -> Option<Index> {
         let versions = self.keys.get(key)?;
         versions.iter().rev().find(|v| v.row.as_ref().is_some_and(|row| row.value == value)).map(|v| v.index)
+    }
+
+    /// Returns the index of the first version of a key that has this value and was current at `since` or later.
+    pub(crate) fn first_index_of(&self, key: &Bytes, value: &Bytes, since: Index) -> Option<Index> {
+        let versions = self.keys.get(key)?;
+        let current = versions.partition_point(|version| version.index <= since).saturating_sub(1);
+        versions[current..].iter().find(|v| v.row.as_ref().is_some_and(|row| row.value == value)).map(|v| v.index)
     }
 
     /// Returns the first change after `after` and up to `until` to any key that a request reads.

@@ -80,7 +80,11 @@ impl Reads {
             return Err(violation!("kv/response-type", [], "a write was answered by {response:?}"));
         };
         let Request::Put { key, value, .. } = &op.request else { return Ok(()) };
-        match (done, model.index_of(key, value)) {
+        let index = match model.has_repeated_values {
+            true => model.first_index_of(key, value, op.floor).filter(|_| *done),
+            false => model.index_of(key, value),
+        };
+        match (done, index) {
             (true, Some(index)) => {
                 self.highest = self.highest.max(index);
                 Ok(())

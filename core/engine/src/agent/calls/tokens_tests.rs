@@ -1,4 +1,4 @@
-//! Tests of the token cache. `tests/engine/wan` has those with replicas.
+//! Tests of the token cache. `sim/tests/cluster/wan` has those with replicas.
 
 use super::*;
 use crate::config::DefaultPolicy;

@@ -1,11 +1,12 @@
 //! The files of a server, and what it recovers from them.
 
+mod files;
 mod recovery;
 mod wal;
 
 use lictor_core::file::FileOp;
 
-use crate::world::Files;
+use files::Files;
 
 impl Files {
     /// Carries out a change of the log, which renames nothing.

@@ -15,7 +15,7 @@ use lictor_core::wal::{self, Options, Problem, Writer, segment_name};
 use lictor_core::wire;
 use proptest::prelude::*;
 
-use crate::world::Files;
+use super::files::Files;
 
 type Failed = Failure<Infallible>;
 

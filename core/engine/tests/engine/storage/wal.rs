@@ -9,7 +9,7 @@ use lictor_core::time::Instant;
 use lictor_core::wal::{Corrupt, Options, Recovered, Recovery, Writer};
 use proptest::prelude::*;
 
-use crate::world::{Files, SECTOR_BYTES};
+use super::files::{Files, SECTOR_BYTES};
 
 /// Small segments, so that there are many.
 fn options(segment_bytes: u64) -> Options {

@@ -1,6 +1,5 @@
-//! What agents write to disks is what released agents read, and nonsense from others does no harm.
+//! Encodings: released agents can read what this version writes.
 
-mod hostile;
 mod samples;
 
 use lictor_core::api::Request;

@@ -95,6 +95,11 @@ impl Watcher {
         self.servers.len() - 1
     }
 
+    /// Forgets a server, because a directed test starts its ID on another disk.
+    pub(crate) fn reset(&mut self, number: usize) {
+        self.servers[number] = Server::default();
+    }
+
     /// Records that a server's disk is lost, and the server with it.
     pub(crate) fn lose(&mut self, number: usize) -> CheckOutcome {
         let server = &mut self.servers[number];

@@ -1,0 +1,155 @@
+//! Client calls to agents. The `call` methods return at once with a call ID; the `ask` methods wait for the reply.
+
+use bytes::Bytes;
+use lictor_core::api::{Call, Error, ReadOptions, Reply, Request, Response, agent, kv};
+use lictor_core::id::CallId;
+use lictor_core::time::{Duration, Instant};
+
+use super::{Cluster, gossip_address, index};
+use crate::kernel::Answer;
+
+/// Longest time that [`Cluster::wait_for_reply`] waits.
+const REPLY_LIMIT: Duration = Duration::from_secs(20);
+
+impl Cluster {
+    /// Writes a key through the running agent with the lowest host number, and waits for the reply.
+    ///
+    /// # Errors
+    /// Returns the agent's error, for example if there is no leader.
+    #[track_caller]
+    pub fn put(&mut self, key: &str, value: &str) -> Result<(), Error> {
+        let (key, value) = (Bytes::from(key.to_owned()), Bytes::from(value.to_owned()));
+        self.ask(self.first_running(), kv::Request::Put { key, value, flags: 0, mode: kv::PutMode::Set }).map(drop)
+    }
+
+    /// Reads a key with the default consistency through the running agent with the lowest host number. Returns `None` if the key
+    /// does not exist. Invalid UTF-8 in the value is replaced.
+    ///
+    /// # Errors
+    /// Returns the agent's error, for example if there is no leader.
+    #[track_caller]
+    pub fn get(&mut self, key: &str) -> Result<Option<String>, Error> {
+        let get = kv::Request::Get { key: Bytes::from(key.to_owned()), read: ReadOptions::default() };
+        match self.ask(self.first_running(), get)? {
+            Response::KvEntries(read) => {
+                Ok(read.value.first().map(|entry| String::from_utf8_lossy(&entry.value).into_owned()))
+            }
+            other => panic!("a read of {key:?} was answered with {other:?}"),
+        }
+    }
+
+    #[track_caller]
+    fn first_running(&self) -> u64 {
+        self.agents().next().expect("no agent is running").0
+    }
+
+    /// Tells the agent on `host` to join the gossip pool of `other`. Does not wait for the result.
+    #[track_caller]
+    pub fn join(&mut self, host: u64, other: u64) {
+        self.call(host, agent::Request::Join { addresses: vec![gossip_address(other).to_string()], wan: false });
+    }
+
+    /// Sends a request without a token.
+    #[track_caller]
+    pub fn call(&mut self, host: u64, request: impl Into<Request>) -> CallId {
+        self.call_with(host, Call::new(request))
+    }
+
+    /// Sends a request with a token. An empty string means no token.
+    #[track_caller]
+    pub fn call_as(&mut self, host: u64, token: &str, request: impl Into<Request>) -> CallId {
+        let token = (!token.is_empty()).then(|| token.to_owned());
+        self.call_with(host, Call { token, ..Call::new(request) })
+    }
+
+    /// Sends a request for a datacenter, which need not be the agent's own.
+    #[track_caller]
+    pub fn call_in(&mut self, host: u64, datacenter: &str, request: impl Into<Request>) -> CallId {
+        self.call_with(host, Call { datacenter: Some(datacenter.to_owned()), ..Call::new(request) })
+    }
+
+    /// Sends a call. The agent handles it without time passing, so a reply that needs no network is available on return.
+    ///
+    /// # Panics
+    /// If no agent is running on the host.
+    #[track_caller]
+    pub fn call_with(&mut self, host: u64, call: Call) -> CallId {
+        assert!(self.is_running(host), "no agent is running on host {host}");
+        let ask = self.classify(index(host), call);
+        let id = self.world.ask(index(host), ask).expect("the agent is running");
+        self.settle(Ok(()));
+        id
+    }
+
+    /// Sends a request without a token, and [waits for the reply](Self::wait_for_reply).
+    ///
+    /// # Errors
+    /// Returns the agent's error.
+    #[track_caller]
+    pub fn ask(&mut self, host: u64, request: impl Into<Request>) -> Reply {
+        self.ask_as(host, "", request)
+    }
+
+    /// Sends a request with a token, and [waits for the reply](Self::wait_for_reply). An empty string means no token.
+    ///
+    /// # Errors
+    /// Returns the agent's error.
+    #[track_caller]
+    pub fn ask_as(&mut self, host: u64, token: &str, request: impl Into<Request>) -> Reply {
+        let call = self.call_as(host, token, request);
+        self.wait_for_reply(call)
+    }
+
+    /// Sends a request for a datacenter, and [waits for the reply](Self::wait_for_reply).
+    ///
+    /// # Errors
+    /// Returns the agent's error.
+    #[track_caller]
+    pub fn ask_in(&mut self, host: u64, datacenter: &str, request: impl Into<Request>) -> Reply {
+        let call = self.call_in(host, datacenter, request);
+        self.wait_for_reply(call)
+    }
+
+    /// Advances virtual time until a call has a reply, and takes the reply.
+    ///
+    /// # Errors
+    /// Returns the agent's error.
+    ///
+    /// # Panics
+    /// If there is no reply within 20 seconds.
+    #[track_caller]
+    pub fn wait_for_reply(&mut self, call: CallId) -> Reply {
+        self.run_until(REPLY_LIMIT, |cluster| cluster.has_reply(call));
+        let Some((_, reply)) = self.take_reply(call) else { panic!("call {call} has no reply after {REPLY_LIMIT:?}") };
+        reply
+    }
+
+    /// Returns whether a call has a reply that has not been taken.
+    #[must_use]
+    pub fn has_reply(&self, call: CallId) -> bool {
+        matches!(self.world.directed().answers.get(&call), Some((_, Answer::Reply(_))))
+    }
+
+    /// Takes the reply to a call, with the time of its arrival. Returns `None` if the call is open, or if its agent has stopped.
+    pub fn take_reply(&mut self, call: CallId) -> Option<(Instant, Reply)> {
+        match self.world.directed_mut().answers.remove(&call)? {
+            (at, Answer::Reply(reply)) => Some((at, reply)),
+            (_, Answer::TimedOut | Answer::Disconnected) => None,
+        }
+    }
+
+    /// Closes the client's connection of an open call, which then gets no reply.
+    pub fn hang_up(&mut self, call: CallId) {
+        if self.world.open_call(call).is_some() {
+            self.world.directed_mut().abandoned.insert(call);
+            self.world.cancel(call);
+            self.settle(Ok(()));
+        }
+    }
+
+    /// Returns the calls to running agents that have no reply yet.
+    #[must_use]
+    pub fn open_calls(&self) -> Vec<CallId> {
+        self.world.open_calls().map(|(id, _)| id).collect()
+    }
+}

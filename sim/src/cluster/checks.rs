@@ -1,0 +1,221 @@
+//! Connects the calls of a directed test to the simulator's checkers.
+//!
+//! Random workloads write unique values and know their tokens' rights. A directed test may do anything, so this module decides for each
+//! call which checks apply.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lictor_core::api::kv::{self, PutMode};
+use lictor_core::api::{Call, Consistency, Request, Response, snapshot};
+use lictor_core::exec::layout::DEFAULT_PREFIX;
+use lictor_core::id::{CallId, Index};
+use lictor_core::protocol::Protocol;
+use lictor_core::store::{self, Command};
+
+use super::Cluster;
+use crate::check::keys::Keys;
+use crate::check::linear::{self, Finding};
+use crate::check::{invariants, leases, needless_failures, session_log, session_queries, stores, wakes};
+use crate::kernel::history::{Op, OpId, Outcome, read_options, value_of};
+use crate::kernel::plan::Plan;
+use crate::kernel::{Answer, Ask, CheckOutcome, Checker, OpenCall, World};
+use crate::{require, violation};
+
+/// Checkers that compare responses with the model of the store. The model does not follow a restore.
+const MODEL_CHECKERS: [&str; 2] = ["Keys", "SessionQueries"];
+
+/// Returns the checkers of one datacenter: those that need neither a random workload nor a liveness phase.
+pub(super) fn checkers(plan: &Plan) -> Vec<Box<dyn Checker>> {
+    vec![
+        Box::new(stores::Stores::default()),
+        Box::new(session_log::SessionLog),
+        Box::new(Renewals),
+        Box::new(leases::Leases::default()),
+        Box::new(Keys::new(plan)),
+        Box::new(session_queries::SessionQueries::default()),
+        Box::new(wakes::Wakes::default()),
+        Box::new(invariants::Invariants::at_every_step()),
+        Box::new(needless_failures::NeedlessFailures),
+    ]
+}
+
+/// Records successful session renewals, so that the check of session expiry knows how long each session was promised to live.
+#[derive(Debug)]
+struct Renewals;
+
+impl Checker for Renewals {
+    fn handle_answer(&mut self, world: &mut World, _: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
+        match answer {
+            Answer::Reply(Ok(Response::Renewed(session))) if !call.is_hostile => {
+                world.record.promises.renewed(session.id, call.invoked)
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Cluster {
+    /// Returns a call as the kernel sends it: as an operation of the history, as an ordinary call, or as one whose response the
+    /// model cannot predict.
+    pub(super) fn classify(&mut self, host: usize, call: Call) -> Ask {
+        let config = &self.world.hosts[host].config;
+        let is_remote = call.datacenter.as_ref().is_some_and(|datacenter| *datacenter != config.datacenter);
+        // Access control hides keys and sessions, and wakes blocking queries when a token changes.
+        let is_filtered = self.agents().any(|(_, agent)| agent.view().config().acl.is_on());
+        let is_predictable = call.request.read_options().is_none_or(|read| {
+            let blocks = read.index > Index(0);
+            !is_filtered
+                && (!blocks || read.wait.is_some_and(|wait| wait <= config.limits.max_wait))
+                // A client agent may send each stale read to another server.
+                && (config.server || read.consistency != Consistency::Stale)
+        });
+        let is_restore = matches!(call.request, Request::Snapshot(snapshot::Request::Restore { .. }));
+        let is_kv = matches!(&call.request, Request::Kv(request) if !matches!(request, kv::Request::Keys { .. }));
+        let is_remote_write = is_remote && is_kv && call.request.read_options().is_none();
+        self.has_other_writers |= is_remote_write || matches!(call.request, Request::Txn(_));
+        if is_restore {
+            self.stop_modelling(host, is_remote);
+        }
+        let is_modelled = is_predictable && !is_remote && !self.restored.contains(&self.world.hosts[host].group);
+        Ask::directed(call, is_kv && is_modelled, !is_modelled)
+    }
+
+    /// Checks the history so far, and then switches off the checkers that a restore would confuse.
+    fn stop_modelling(&mut self, host: usize, in_all_groups: bool) {
+        let outcome = self.check_history();
+        self.require(outcome);
+        for group in 0..self.world.group_count() {
+            if in_all_groups || group == self.world.hosts[host].group {
+                self.world.focus_on_group(group);
+                self.world.remove_checkers(&MODEL_CHECKERS);
+                self.restored.push(group);
+            }
+        }
+    }
+
+    /// Checks the stores of all running agents, and the history of KV calls in each datacenter.
+    pub(super) fn check_history(&mut self) -> CheckOutcome {
+        for group in (0..self.world.group_count()).filter(|group| !self.restored.contains(group)) {
+            let world = &mut self.world;
+            world.focus_on_group(group);
+            world.agents().try_for_each(|(host, _)| stores::check_store(world, host))?;
+            if !self.has_other_writers {
+                check_put_counts(world)?;
+                if let Finding::Violated(witness) = linear::check(&with_unique_values(&world.record.history)) {
+                    return Err(violation!("kv/linearizable", [], "{}", witness.what));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether agents write a key themselves.
+fn is_written_by_agents(key: &[u8]) -> bool {
+    key.starts_with(DEFAULT_PREFIX.as_bytes())
+}
+
+/// Checks that the log has no more puts of a value than clients have sent, not counting those that were refused.
+fn check_put_counts(world: &World) -> CheckOutcome {
+    let mut left: BTreeMap<(&Bytes, &Bytes), usize> = BTreeMap::new();
+    for op in &world.record.history {
+        if let kv::Request::Put { key, value, .. } = &op.request {
+            *left.entry((key, value)).or_default() += usize::from(!matches!(op.end, Some((_, Outcome::Refused(_)))));
+        }
+    }
+    for (index, bytes) in world.record.commands() {
+        let Ok(Command::Kv(store::kv::Command::Put { key, value, .. })) = Command::decode(bytes, Protocol::NEWEST)
+        else {
+            continue;
+        };
+        let Some((_, count)) = left.iter_mut().find(|(put, _)| **put == (&key, &value)) else { continue };
+        require!(
+            *count > 0 || is_written_by_agents(&key),
+            "kv/written-once",
+            [Subject::key(&key)],
+            "entry {index} repeats a put of {key:?}, or applies one that was refused"
+        );
+        *count = count.saturating_sub(1);
+    }
+    Ok(())
+}
+
+/// Returns the part of a history that the search for a linearization can judge, with each value replaced by the number of its writer.
+///
+/// The search identifies writes by their values and knows nothing of locks. So it gets only the keys whose puts are unconditional and
+/// all have different values. The `Keys` checker compares the reads of all keys with the committed log.
+fn with_unique_values(history: &[Op]) -> Vec<Op> {
+    let (mut seen, mut excluded) = (BTreeSet::new(), BTreeSet::new());
+    for op in history {
+        match &op.request {
+            kv::Request::Put { key, value, mode: PutMode::Set, .. } if seen.insert((key, value)) => {}
+            kv::Request::Put { key, .. } | kv::Request::Delete { key, cas: Some(_) } => drop(excluded.insert(key)),
+            _ => {}
+        }
+    }
+    let is_kept = |op: &&Op| match &op.request {
+        kv::Request::Put { key, .. } | kv::Request::Get { key, .. } | kv::Request::Delete { key, .. } => {
+            !excluded.contains(key) && !is_written_by_agents(key)
+        }
+        _ => true,
+    };
+    let mut kept: Vec<Op> = history.iter().filter(is_kept).cloned().collect();
+    let mut writers: BTreeMap<(Bytes, Bytes), OpId> = BTreeMap::new();
+    for (id, op) in kept.iter_mut().enumerate() {
+        if let kv::Request::Put { key, value, .. } = &mut op.request {
+            writers.insert((key.clone(), std::mem::replace(value, value_of(id, 0))), id);
+        }
+    }
+    for op in kept.iter_mut().filter(|op| read_options(&op.request).is_some()) {
+        let Some((_, Outcome::Answer(Response::KvEntries(read)))) = &mut op.end else { continue };
+        for entry in &mut read.value {
+            if let Some(writer) = writers.get(&(entry.key.clone(), entry.value.clone())) {
+                Arc::make_mut(entry).value = value_of(*writer, 0);
+            }
+        }
+    }
+    kept
+}
+
+#[cfg(test)]
+mod tests {
+    use lictor_core::api::Error;
+    use lictor_core::time::Duration;
+
+    use super::*;
+    use crate::violation::Violation;
+
+    /// Writes a key twice, reads it after each write, falsifies the history, and returns the rule that the result breaks.
+    fn rule_broken_by(falsify: impl FnOnce(&mut [Op])) -> String {
+        let mut cluster = Cluster::servers(3);
+        for value in ["1", "2"] {
+            cluster.put("a", value).unwrap();
+            cluster.run(Duration::from_millis(1));
+            cluster.get("a").unwrap();
+            cluster.run(Duration::from_millis(1));
+        }
+        assert_eq!(cluster.check_history(), Ok(()));
+        let history = cluster.world.record.history.clone();
+        falsify(&mut cluster.world.record.history);
+        let error = cluster.check_history().unwrap_err();
+        cluster.world.record.history = history;
+        Violation::decode(&error, "").rule
+    }
+
+    #[test]
+    fn read_of_an_overwritten_value_is_not_linearizable() {
+        let repeat_first_read = |history: &mut [Op]| {
+            let (_, first) = history[1].end.clone().unwrap();
+            history[3].end.as_mut().unwrap().1 = first;
+        };
+        assert_eq!(rule_broken_by(repeat_first_read), "kv/linearizable");
+    }
+
+    #[test]
+    fn refused_put_must_not_be_in_the_log() {
+        let refuse = |history: &mut [Op]| history[2].end.as_mut().unwrap().1 = Outcome::Refused(Error::NoLeader);
+        assert_eq!(rule_broken_by(refuse), "kv/written-once");
+    }
+}

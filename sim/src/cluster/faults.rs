@@ -1,0 +1,182 @@
+//! Faults of hosts, the network and disks. A fault lasts until the test ends it.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use lictor_core::time::Duration;
+
+use super::{Cluster, Disks, MAX_HOSTS, index};
+use crate::kernel::net::LossyNetwork;
+
+/// Longest additional latency of a delayed packet, in milliseconds.
+const LONGEST_DELAY_MS: u64 = 3_000;
+
+/// The network faults in progress.
+#[derive(Debug, Default)]
+pub(super) struct NetworkFaults {
+    /// Blocked links, each from one host to another.
+    cut: BTreeSet<(usize, usize)>,
+    lossy: Option<LossyNetwork>,
+}
+
+impl Cluster {
+    /// Cuts the power of a host. Any part of its unsynced data may be lost, and its peers get no sign. Open calls to its agent never
+    /// get a reply. Does nothing if the agent is not running.
+    pub fn power_off(&mut self, host: u64) {
+        self.stop(host, true);
+    }
+
+    /// Kills the agent on a host. The page cache survives, and peers see their connections close. Does nothing if the agent is not
+    /// running.
+    pub fn kill(&mut self, host: u64) {
+        self.stop(host, false);
+    }
+
+    fn stop(&mut self, host: u64, loses_power: bool) {
+        if self.is_running(host) {
+            let outcome = self.world.stop_host(index(host), loses_power);
+            self.settle(outcome);
+        }
+    }
+
+    /// Starts the agent on a host with its last configuration, unless it is running.
+    ///
+    /// # Panics
+    /// If no agent was ever [started](Self::start) on the host.
+    #[track_caller]
+    pub fn power_on(&mut self, host: u64) {
+        let target = &self.world.hosts[index(host)];
+        assert!(target.generation > 0, "host {host} has no configuration: start an agent on it first");
+        if target.agent.is_none() {
+            self.start(target.config.clone());
+        }
+    }
+
+    /// Cuts the power of a host if its agent is running, and starts the agent again.
+    #[track_caller]
+    pub fn restart(&mut self, host: u64) {
+        self.power_off(host);
+        self.power_on(host);
+    }
+
+    /// Cuts the power of a host and erases its disk.
+    pub fn wipe(&mut self, host: u64) {
+        self.power_off(host);
+        let outcome = self.world.erase(index(host));
+        self.settle(outcome);
+    }
+
+    /// Suspends the process on a host for the next `time`, as `SIGSTOP` does. Its clock keeps running, and its inputs are queued.
+    pub fn pause(&mut self, host: u64, time: Duration) {
+        self.world.pause_host(index(host), time);
+    }
+
+    /// Blocks the thread of an agent for the next `time`. Other threads keep answering reads from its last published view.
+    pub fn stall(&mut self, host: u64, time: Duration) {
+        self.world.stall_agent(index(host), time);
+    }
+
+    /// Drops all packets from one host to another. The opposite direction stays open.
+    pub fn cut(&mut self, from: u64, to: u64) {
+        let link = (index(from), index(to));
+        if self.network.cut.insert(link) {
+            self.world.net.block(&[link]);
+        }
+    }
+
+    /// Drops all packets between two sets of hosts, in both directions.
+    pub fn partition(&mut self, some: &[u64], others: &[u64]) {
+        for (one, other) in some.iter().flat_map(|one| others.iter().map(move |other| (*one, *other))) {
+            self.cut(one, other);
+            self.cut(other, one);
+        }
+    }
+
+    /// Partitions a host from all other hosts on which an agent has been started.
+    pub fn isolate(&mut self, host: u64) {
+        let has_run = |other: &u64| *other != host && self.world.hosts[index(*other)].generation > 0;
+        let others: Vec<u64> = (1..=MAX_HOSTS).filter(has_run).collect();
+        self.partition(&[host], &others);
+    }
+
+    /// Restores all links that were cut.
+    pub fn heal(&mut self) {
+        let links: Vec<_> = std::mem::take(&mut self.network.cut).into_iter().collect();
+        self.world.net.unblock(&links);
+        self.world.disturb();
+    }
+
+    /// Sets the range from which each packet's latency is drawn. Packets may overtake each other.
+    pub fn set_latency(&mut self, latency: Range<Duration>) {
+        self.world.net.set_latency(latency.start, latency.end.saturating_sub(latency.start));
+    }
+
+    /// Sets the percentage of packets that are lost.
+    pub fn set_packet_loss(&mut self, percent: u32) {
+        self.change_lossy(|lossy| lossy.loss_ppm = ppm(percent));
+    }
+
+    /// Sets the percentage of packets that arrive twice.
+    pub fn set_packet_duplication(&mut self, percent: u32) {
+        self.change_lossy(|lossy| lossy.duplicate_ppm = ppm(percent));
+    }
+
+    /// Sets the percentage of packets that are delayed by up to three seconds.
+    pub fn set_packet_delay(&mut self, percent: u32) {
+        self.change_lossy(|lossy| lossy.held_ppm = ppm(percent));
+    }
+
+    fn change_lossy(&mut self, change: impl FnOnce(&mut LossyNetwork)) {
+        let sound = LossyNetwork { loss_ppm: 0, duplicate_ppm: 0, held_ppm: 0, held_ms: LONGEST_DELAY_MS };
+        let mut lossy = self.network.lossy.take().unwrap_or_else(|| sound.clone());
+        self.world.net.improve(&lossy);
+        change(&mut lossy);
+        if lossy != sound {
+            self.world.net.worsen(lossy.clone());
+            self.network.lossy = Some(lossy);
+        }
+        self.world.disturb();
+    }
+
+    /// Returns the settings of all disks. Changes apply to the operations that start afterwards.
+    pub fn disks(&mut self) -> &mut Disks {
+        self.world.disturb();
+        &mut self.world.directed_mut().disks
+    }
+
+    /// Makes the disk of a host full, or frees space on it. Writes to preallocated parts of the log succeed on a full disk.
+    pub fn fill_disk(&mut self, host: u64, is_full: bool) {
+        self.world.disturb();
+        let full_disks = &mut self.world.directed_mut().full_disks;
+        match is_full {
+            true => full_disks.insert(index(host)),
+            false => full_disks.remove(&index(host)),
+        };
+    }
+
+    /// Adds a delay to each log write of a host. The disk does not group writes, so they can pile up. A delay of zero ends the fault.
+    pub fn delay_disk(&mut self, host: u64, delay: Duration) {
+        self.world.disturb();
+        self.world.hosts[index(host)].disk.syncs_each_write = !delay.is_zero();
+        let delays = &mut self.world.directed_mut().disk_delays;
+        match delay.is_zero() {
+            true => delays.remove(&index(host)),
+            false => delays.insert(index(host), delay),
+        };
+    }
+
+    /// Ends all faults of the network and the disks. Latency ranges stay as they are, and so do hosts that are down.
+    pub fn end_faults(&mut self) {
+        self.heal();
+        self.change_lossy(|lossy| (lossy.loss_ppm, lossy.duplicate_ppm, lossy.held_ppm) = (0, 0, 0));
+        let directed = self.world.directed_mut();
+        (directed.disks.stall_percent, directed.disks.no_room_percent, directed.disks.full) = (0, 0, false);
+        directed.full_disks.clear();
+        (1..=MAX_HOSTS).for_each(|host| self.delay_disk(host, Duration::ZERO));
+    }
+}
+
+/// Converts a percentage to parts per million. More than 100 counts as 100.
+fn ppm(percent: u32) -> u32 {
+    percent.min(100) * 10_000
+}

@@ -1,0 +1,10 @@
+//! Directed tests of whole agents on the simulator's [`Cluster`](lictor_sim::Cluster). They are one binary, because each further
+//! binary would link the engine and the simulator again.
+
+mod api;
+mod hostile_peers;
+mod pool;
+mod registrations;
+mod servers;
+mod support;
+mod wan;

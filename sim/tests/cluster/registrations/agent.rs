@@ -1,0 +1,138 @@
+//! Services and checks that are registered with a single server through the API. These tests cover the integration of the
+//! registrations' state machine with the agent.
+
+use lictor_core::api::agent::{CheckDefinition, Request, ServiceDefinition};
+use lictor_core::api::{Error, Reply, Response, catalog};
+use lictor_core::id::Index;
+use lictor_core::io::{CheckResult, Input};
+use lictor_core::time::Duration;
+use lictor_sim::Cluster;
+use lictor_sim::cluster::{client, initial_servers};
+
+use crate::support::{ClusterExt as _, DONE, SECOND};
+
+/// Starts a single server and runs until it leads.
+fn lone_server(seed: u64) -> Cluster {
+    let mut cluster = Cluster::new(seed);
+    initial_servers(1).into_iter().for_each(|config| cluster.start(config));
+    cluster.run(SECOND);
+    cluster
+}
+
+fn ask_at_once(cluster: &mut Cluster, request: Request) -> Reply {
+    let call = cluster.call(1, request);
+    cluster.take_reply(call).expect("a reply at once").1
+}
+
+fn instances(cluster: &mut Cluster, name: &str) -> usize {
+    let (name, tag) = (name.to_owned(), None);
+    let request = catalog::Request::Service { name, tag, filter: Default::default(), read: Default::default() };
+    match cluster.ask(1, request) {
+        Ok(Response::Instances(read)) => read.value.len(),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Returns the registered checks and their statuses.
+fn checks(cluster: &mut Cluster) -> Vec<(String, String)> {
+    match ask_at_once(cluster, Request::Checks) {
+        Ok(Response::LocalChecks(checks)) => checks.into_iter().map(|check| (check.id, check.status)).collect(),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn web() -> Request {
+    let check = CheckDefinition { ttl: SECOND * 30, ..CheckDefinition::default() };
+    let web = ServiceDefinition { name: "web".into(), checks: vec![check], ..ServiceDefinition::default() };
+    Request::RegisterService(Box::new(web))
+}
+
+#[test]
+fn registration_is_in_the_catalog_once_answered() {
+    let mut cluster = lone_server(1);
+    assert_eq!(ask_at_once(&mut cluster, web()), DONE);
+    assert_eq!(instances(&mut cluster, "web"), 1);
+    let update = Request::UpdateCheck { id: "service:web".into(), status: "passing".into(), output: String::new() };
+    assert_eq!(ask_at_once(&mut cluster, update), DONE);
+    cluster.restart(1);
+    cluster.run(SECOND);
+    assert_eq!(checks(&mut cluster), [("service:web".to_owned(), "passing".to_owned())]);
+    assert_eq!(ask_at_once(&mut cluster, Request::DeregisterService { id: "web".into() }), DONE);
+    assert_eq!(instances(&mut cluster, "web"), 0);
+    cluster.restart(1);
+    assert_eq!(checks(&mut cluster), []);
+}
+
+/// A crash may or may not lose a registration that was not acknowledged.
+#[test]
+fn registration_is_durable_once_answered() {
+    let mut lost = 0;
+    for seed in 0..8 {
+        let mut cluster = lone_server(seed);
+        cluster.disks().task_latency = SECOND * 25..SECOND * 25;
+        let call = cluster.call(1, web());
+        cluster.run(SECOND * 20);
+        assert!(!cluster.has_reply(call));
+        cluster.run(SECOND * 5);
+        assert_eq!(cluster.take_reply(call).map(|(_, reply)| reply), Some(DONE));
+        let call = cluster.call(1, Request::NodeMaintenance { enable: true, reason: String::new() });
+        assert!(!cluster.has_reply(call));
+        cluster.disks().task_latency = Duration::ZERO..Duration::ZERO;
+        cluster.restart(1);
+        let checks = checks(&mut cluster);
+        assert!(checks.iter().any(|(id, _)| id == "service:web"), "what was answered is kept: {checks:?}");
+        lost += usize::from(checks.len() == 1);
+        cluster.disks().full = true;
+        assert_eq!(ask_at_once(&mut cluster, web()), Err(Error::DiskFull));
+    }
+    assert!(lost > 0, "no crash ever lost anything");
+}
+
+#[test]
+fn request_without_effect_is_answered_at_once() {
+    let mut cluster = lone_server(1);
+    cluster.disks().task_latency = SECOND * 1000..SECOND * 1000;
+    let off = Request::NodeMaintenance { enable: false, reason: String::new() };
+    for request in [off, Request::DeregisterCheck { id: "nosuch".into() }, Request::Redefine(Box::default())] {
+        assert_eq!(ask_at_once(&mut cluster, request), DONE);
+    }
+}
+
+#[test]
+fn check_run_result_sets_the_status() {
+    let mut cluster = lone_server(1);
+    let (name, tcp) = ("c".into(), "h:1".into());
+    let check = CheckDefinition { name, tcp, interval: SECOND * 5, ..CheckDefinition::default() };
+    assert_eq!(ask_at_once(&mut cluster, Request::RegisterCheck(Box::new(check))), DONE);
+    cluster.run(SECOND * 5);
+    let (_, run) = cluster.take_check_runs().remove(0);
+    cluster.input(1, Input::CheckDone { id: run.id, finding: CheckResult::Connected });
+    assert_eq!(checks(&mut cluster), [("c".to_owned(), "passing".to_owned())]);
+}
+
+/// The serf check and the `consul` service belong to the servers, in any letter case.
+#[test]
+fn entries_of_the_servers_are_not_for_clients_to_remove() {
+    let mut cluster = lone_server(5);
+    let index = cluster.last_index();
+    assert_eq!(ask_at_once(&mut cluster, Request::DeregisterCheck { id: "SERFHEALTH".into() }), DONE);
+    for id in ["consul", "Consul"] {
+        let reply = ask_at_once(&mut cluster, Request::DeregisterService { id: id.into() });
+        assert_eq!(reply, Err(Error::ProtectedService));
+    }
+    cluster.run(SECOND * 5);
+    assert_eq!(cluster.log_after(index), [""; 0]);
+}
+
+/// An agent that has backed off for lack of servers syncs as soon as it finds one.
+#[test]
+fn services_are_in_the_catalog_as_soon_as_there_is_a_server() {
+    let mut cluster = lone_server(6);
+    cluster.start(client(9));
+    assert_eq!(cluster.ask(9, web()), DONE);
+    cluster.run(SECOND * 30);
+    cluster.join(9, 1);
+    assert!(
+        cluster.run_until(SECOND, |cluster| cluster.log_after(Index(0)).iter().any(|command| command.contains("web")))
+    );
+}

@@ -1,0 +1,83 @@
+//! A server and a client agent under default deny, with narrow tokens.
+
+use lictor_core::acl::Enforced;
+use lictor_core::api::acl::{self, NewToken};
+use lictor_core::api::agent::{Request, ServiceDefinition};
+use lictor_core::config::{Acl, Config, DefaultPolicy};
+use lictor_core::protocol::Protocol;
+use lictor_sim::Cluster;
+use lictor_sim::cluster::{client, initial_servers};
+
+use super::{service, ttl};
+use crate::support::SECOND;
+
+pub(super) const ROOT: &str = "root";
+/// The client agent, and the name of its node.
+pub(super) const ME: u64 = 9;
+pub(super) const NODE: &str = "n9";
+
+/// Secrets and their rules.
+const TOKENS: [(&str, &str); 6] = [
+    ("agent", r#"node "n9" { policy = "write" } service_prefix "" { policy = "read" }"#),
+    ("web", r#"service "web" { policy = "write" } key_prefix "none" { policy = "deny" }"#),
+    ("pay", r#"service "pay" { policy = "write" } key_prefix "none" { policy = "deny" }"#),
+    (
+        "reader",
+        r#"service "web" { policy = "write" } service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }"#,
+    ),
+    ("operator", r#"service "web" { policy = "write" } agent_prefix "" { policy = "write" }"#),
+    ("node", r#"node_prefix "n9" { policy = "write" }"#),
+];
+
+fn acl(agent_token: &str) -> Acl {
+    Acl {
+        datacenter: Some("dc1".to_owned()),
+        by_default: DefaultPolicy::Deny,
+        agent_token: Some(agent_token.to_owned()),
+        enforced: Enforced { version_8: true, key_list: false },
+        refuses_openly: true,
+        ..Acl::default()
+    }
+}
+
+/// Returns the configuration of the client agent, whose token has the rules of a node identity.
+pub(super) fn client_config() -> Config {
+    Config { acl: acl("agent"), ..client(ME) }
+}
+
+/// Starts a server that has the tokens and knows `protocol`, and a client agent with a changed configuration.
+pub(super) fn start_cluster(protocol: Protocol, change: impl FnOnce(&mut Config)) -> Cluster {
+    let mut cluster = Cluster::new(1);
+    let acl = Acl { master_token: Some(ROOT.to_owned()), ..acl(ROOT) };
+    cluster.start(Config { acl, protocol, ..initial_servers(1).remove(0) });
+    cluster.run(SECOND * 2);
+    for (id, rules) in TOKENS {
+        let token = NewToken { id: id.into(), name: id.into(), kind: "client".into(), rules: rules.into() };
+        cluster.ask_as(1, ROOT, acl::Request::Set(token)).unwrap();
+    }
+    start_client(&mut cluster, change);
+    cluster
+}
+
+/// Starts the client agent, or starts it again, with a changed configuration.
+pub(super) fn start_client(cluster: &mut Cluster, change: impl FnOnce(&mut Config)) {
+    let mut config = client_config();
+    change(&mut config);
+    cluster.start(config);
+    cluster.join(ME, 1);
+    cluster.run(SECOND * 5);
+}
+
+/// Returns a service with a TTL check whose ID is generated.
+pub(super) fn checked(id: &str, name: &str) -> ServiceDefinition {
+    ServiceDefinition { checks: vec![ttl("", 3_600)], ..service(id, name) }
+}
+
+pub(super) fn register(definition: ServiceDefinition) -> Request {
+    Request::RegisterService(Box::new(definition))
+}
+
+/// Returns the names of the client agent's services in the catalog.
+pub(super) fn in_catalog(cluster: &Cluster) -> Vec<String> {
+    cluster.agent(1).store().services_of(NODE).map(|service| service.name.clone()).collect()
+}

@@ -1,0 +1,21 @@
+//! Services and checks that are registered with an agent, and their way into the catalog.
+
+mod agent;
+mod guarded;
+mod permissions;
+mod tokens;
+
+use lictor_core::api::agent::{CheckDefinition, ServiceDefinition};
+use lictor_core::time::Duration;
+
+fn seconds(n: u64) -> Duration {
+    Duration::from_secs(n)
+}
+
+fn service(id: &str, name: &str) -> ServiceDefinition {
+    ServiceDefinition { id: id.to_owned(), name: name.to_owned(), ..ServiceDefinition::default() }
+}
+
+fn ttl(name: &str, ttl: u64) -> CheckDefinition {
+    CheckDefinition { name: name.to_owned(), ttl: seconds(ttl), ..CheckDefinition::default() }
+}

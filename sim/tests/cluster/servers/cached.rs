@@ -1,0 +1,143 @@
+//! Cached reads: cache entries, outages, limits and tokens.
+
+use lictor_core::api::cached::{Freshness, Request as Cached};
+use lictor_core::api::catalog::{self, Check, Node, Registration, Service};
+use lictor_core::api::{Error, ReadOptions, Reply, Response};
+use lictor_core::config::DownPolicy;
+use lictor_core::time::Duration;
+use lictor_sim::Cluster;
+
+use super::guarded::{
+    CLIENT, READ_ALL, ROOT, TTL, blocking, create_query, destroy_token, execute, guarded, health_of, nodes_in,
+    register, set_token,
+};
+use crate::support::SECOND;
+
+fn health(name: &str) -> Cached {
+    Cached::new(health_of(name, ReadOptions::default()))
+}
+
+fn is_hit(reply: &Reply) -> bool {
+    matches!(reply, Ok(Response::Cached(answer)) if answer.age.is_some())
+}
+
+/// Returns a cluster with one instance of `db`, the query `q` for it, and the token `t` that may read it.
+fn with_db(seed: u64, when_down: DownPolicy) -> Cluster {
+    let mut cluster = guarded(seed, when_down);
+    set_token(&mut cluster, "t", READ_ALL);
+    register(&mut cluster, "x", "db");
+    create_query(&mut cluster, "db", "");
+    cluster
+}
+
+#[test]
+fn copy_follows_the_catalog_and_wakes_blocked_reads() {
+    let mut cluster = with_db(1, DownPolicy::ExtendCache);
+    let first = cluster.ask_as(CLIENT, "t", health("db"));
+    let (nodes, index) = nodes_in(&first);
+    assert!(nodes == ["x"] && !is_hit(&first) && is_hit(&cluster.ask_as(CLIENT, "t", health("db"))));
+    let waiting = cluster.call_as(CLIENT, "t", Cached::new(health_of("db", blocking(index))));
+    cluster.run(SECOND * 45);
+    assert!(!cluster.has_reply(waiting));
+    register(&mut cluster, "y", "db");
+    assert_eq!(nodes_in(&cluster.wait_for_reply(waiting)).0, ["x", "y"]);
+    assert!(
+        nodes_in(&cluster.ask(CLIENT, health("db"))).0.is_empty(),
+        "a caller without a token gets neither copy nor agent token"
+    );
+}
+
+#[test]
+fn copies_answer_during_an_outage_also_after_a_long_pause() {
+    for pause in [SECOND, SECOND * 700] {
+        let mut cluster = with_db(2, DownPolicy::ExtendCache);
+        for request in [health("db"), Cached::new(execute(0))] {
+            cluster.ask_as(CLIENT, "t", request).unwrap();
+        }
+        cluster.run(pause);
+        cluster.isolate(CLIENT);
+        cluster.run(SECOND * 60);
+        let mut young = Freshness::default();
+        young.max_age = Some(SECOND);
+        for request in [health("db"), health("db").with_freshness(young), Cached::new(execute(0))] {
+            let reply = cluster.ask_as(CLIENT, "t", request);
+            assert!(is_hit(&reply) && nodes_in(&reply).0 == ["x"], "{reply:?}");
+        }
+        assert!(cluster.ask_as(CLIENT, "t", Cached::new(execute(0)).with_freshness(young)).is_err());
+        young.stale_if_error = Duration::from_secs(3600);
+        assert!(is_hit(&cluster.ask_as(CLIENT, "t", Cached::new(execute(0)).with_freshness(young))));
+    }
+}
+
+#[test]
+fn copy_follows_its_token() {
+    let mut cluster = with_db(3, DownPolicy::ExtendCache);
+    let leader = cluster.leader().unwrap();
+    for (at, delay) in [(leader, Duration::ZERO), (CLIENT, TTL)] {
+        for (rules, expected) in [(READ_ALL, 1), ("", 0), (READ_ALL, 1)] {
+            set_token(&mut cluster, "t", rules);
+            cluster.run(delay);
+            for request in [health("db"), Cached::new(execute(0))] {
+                assert_eq!(nodes_in(&cluster.ask_as(at, "t", request)).0.len(), expected, "{at} {rules}");
+            }
+        }
+        destroy_token(&mut cluster, "t");
+        cluster.run(delay);
+        for request in [health("db"), Cached::new(execute(0))] {
+            assert_eq!(cluster.ask_as(at, "t", request), Err(Error::UnknownToken), "{at}");
+        }
+    }
+}
+
+#[test]
+fn copy_of_a_query_follows_its_stored_token() {
+    let mut cluster = guarded(4, DownPolicy::ExtendCache);
+    set_token(&mut cluster, "stored", READ_ALL);
+    register(&mut cluster, "x", "db");
+    create_query(&mut cluster, "db", "stored");
+    let leader = cluster.leader().unwrap();
+    for at in [leader, CLIENT] {
+        assert_eq!(nodes_in(&cluster.ask(at, Cached::new(execute(0)))).0, ["x"]);
+    }
+    destroy_token(&mut cluster, "stored");
+    assert_eq!(cluster.ask(leader, Cached::new(execute(0))), Err(Error::UnknownToken));
+    cluster.run(TTL);
+    assert_eq!(cluster.ask(CLIENT, Cached::new(execute(0))), Err(Error::UnknownToken));
+}
+
+#[test]
+fn down_policy_decides_whether_a_copy_is_served() {
+    for (when_down, is_served) in [(DownPolicy::Deny, false), (DownPolicy::Allow, true)] {
+        let mut cluster = with_db(5, when_down);
+        cluster.ask_as(CLIENT, "t", health("db")).unwrap();
+        cluster.isolate(CLIENT);
+        cluster.run(TTL);
+        let reply = cluster.ask_as(CLIENT, "t", health("db"));
+        assert_eq!(is_hit(&reply), is_served, "{reply:?}");
+        assert!(is_served || reply.is_err_and(|error| error.is_permission_denied()));
+    }
+}
+
+#[test]
+fn large_copies_are_kept_and_evicted_by_their_total_size() {
+    let mut cluster = guarded(6, DownPolicy::ExtendCache);
+    let leader = cluster.leader().unwrap();
+    for number in 0..4 {
+        let node = Node { name: format!("x{number}"), address: "10.0.0.1".to_owned(), ..Node::default() };
+        let service = Some(Service { name: "big".to_owned(), ..Service::default() });
+        let check = Check { id: "c".to_owned(), output: "x".repeat(256 << 10), ..Check::default() };
+        let registration = Registration { node, service, checks: vec![check] };
+        cluster.ask_as(leader, ROOT, catalog::Request::Register(Box::new(registration))).unwrap();
+    }
+    // Each response is a little over 1 MiB, and each sort order is a separate cache entry.
+    let mut ask = |order: usize| {
+        let mut request = health_of("big", ReadOptions::default());
+        if let lictor_core::api::health::Request::Service { filter, .. } = &mut request {
+            filter.near = Some(order.to_string());
+        }
+        cluster.run(Duration::from_millis(1));
+        is_hit(&cluster.ask_as(leader, ROOT, Cached::new(request)))
+    };
+    assert!((0..63).all(|order| !ask(order)) && ask(0));
+    assert!(!ask(63) && ask(63) && ask(0) && !ask(1), "the least recently used copy has made room");
+}

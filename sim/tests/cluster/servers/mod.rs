@@ -1,0 +1,19 @@
+//! Servers and client agents in one datacenter, and the calls of their clients.
+
+mod acl;
+mod acl_effects;
+mod bootstrap;
+mod cached;
+mod client_agents;
+mod commits;
+mod exec;
+mod guarded;
+mod linearizability;
+mod operator;
+mod reconcile;
+mod reloads;
+mod restarts;
+mod restores;
+mod revocation;
+mod sessions;
+mod upgrade;

@@ -1,0 +1,259 @@
+//! Reconciliation: raft's members and the catalog follow the gossip pool.
+
+use std::collections::BTreeMap;
+
+use lictor_core::api::agent::{self, ServiceDefinition};
+use lictor_core::api::catalog::{self, Node, Registration};
+use lictor_core::config::Config;
+use lictor_core::io::ServerEvent;
+use lictor_core::rng::Rng;
+use lictor_sim::Cluster;
+use lictor_sim::cluster::{client, expecting_server, peer_id};
+
+use crate::support::{ClusterExt as _, DONE, SECOND, three_servers};
+
+fn nodes(servers: &[u64], clients: &[u64]) -> BTreeMap<String, (String, bool)> {
+    let node = |n: &u64, serves| (format!("n{n}"), ("passing".to_owned(), serves));
+    servers.iter().map(|n| node(n, true)).chain(clients.iter().map(|n| node(n, false))).collect()
+}
+
+#[test]
+fn late_server_is_promoted_and_left_server_removed() {
+    let mut cluster = three_servers(1);
+    cluster.start(expecting_server(4, 3));
+    cluster.start(client(9));
+    cluster.join(4, 1);
+    cluster.join(9, 2);
+    assert!(cluster.run_until(SECOND * 3, |cluster| cluster.members() == (vec![1, 2, 3], vec![4])), "not added");
+    assert!(cluster.run_until(SECOND * 15, |cluster| cluster.members().0 == [1, 2, 3, 4]), "not promoted");
+    assert_eq!(cluster.catalog(), nodes(&[1, 2, 3, 4], &[9]));
+    let leaver = cluster.follower();
+    cluster.call(leaver, agent::Request::Leave);
+    cluster.run(SECOND * 12);
+    cluster.power_off(leaver);
+    let stay: Vec<u64> = (1..=4).filter(|n| *n != leaver).collect();
+    assert!(cluster.run_until(SECOND * 20, |cluster| cluster.leader().is_some() && cluster.members().0 == stay));
+    assert_eq!(cluster.catalog(), nodes(&stay, &[9]));
+    assert_eq!(cluster.put_at(9, "a", "1"), DONE);
+}
+
+#[test]
+fn failed_agent_is_critical_until_it_is_back() {
+    let mut cluster = three_servers(1);
+    cluster.start(client(9));
+    cluster.join(9, 1);
+    cluster.run(SECOND * 3);
+    let failing = cluster.follower();
+    for n in [failing, 9] {
+        let name = format!("n{n}");
+        cluster.isolate(n);
+        let is = |state: &'static str| {
+            let name = name.clone();
+            move |cluster: &Cluster| cluster.leader().is_some_and(|_| cluster.catalog()[&name].0 == state)
+        };
+        assert!(cluster.run_until(SECOND * 40, is("critical")), "{name} is {:?}", cluster.catalog());
+        assert_eq!(cluster.members().0, [1, 2, 3], "autopilot decides about that");
+        cluster.heal();
+        assert!(cluster.run_until(SECOND * 60, is("passing")), "{name} is {:?}", cluster.catalog());
+    }
+}
+
+#[test]
+fn second_bootstrap_server_stays_outside() {
+    let mut cluster = Cluster::new(1);
+    for n in [1, 2] {
+        let mut config = expecting_server(n, 0);
+        config.settings.bootstrap = true;
+        if n == 1 {
+            config.bootstrap = Some(lictor_core::raft::Configuration::new([(config.id, config.address)]));
+        }
+        cluster.start(config);
+    }
+    cluster.run(SECOND);
+    cluster.join(2, 1);
+    cluster.run(SECOND * 150);
+    assert_eq!(cluster.members(), (vec![1], vec![]));
+    let second = ServerEvent::SecondBootstrap { name: "n2".into() };
+    assert_eq!(cluster.server_events().filter(|told| *told == (1, &second)).count(), 1);
+}
+
+/// A server with a wiped disk has a new ID at the old address.
+#[test]
+fn wiped_server_replaces_its_former_self() {
+    let mut cluster = three_servers(1);
+    let wiped = cluster.follower();
+    cluster.wipe(wiped);
+    cluster.run(SECOND * 3);
+    let mut anew = expecting_server(wiped, 3);
+    anew.id = peer_id(7);
+    cluster.start(anew);
+    cluster.join(wiped, cluster.leader().unwrap());
+    let mut want: Vec<u64> = (1..=3).filter(|n| *n != wiped).collect();
+    want.push(7);
+    assert!(cluster.run_until(SECOND * 120, |cluster| cluster.leader().is_some() && cluster.members().0 == want));
+    assert_eq!(cluster.catalog().len(), 3);
+}
+
+/// The server also has a new name. It is added as soon as the old server has failed, long before the next full reconciliation.
+#[test]
+fn renamed_server_takes_over_its_address() {
+    let mut cluster = three_servers(1);
+    let wiped = cluster.follower();
+    cluster.wipe(wiped);
+    let mut anew = expecting_server(wiped, 3);
+    (anew.id, anew.name) = (peer_id(7), "n7".to_owned());
+    cluster.start(anew);
+    cluster.join(wiped, cluster.leader().unwrap());
+    let mut want: Vec<u64> = (1..=3).filter(|n| *n != wiped).collect();
+    want.push(7);
+    assert!(cluster.run_until(SECOND * 40, |cluster| cluster.leader().is_some() && cluster.members().0 == want));
+}
+
+/// After any sequence of joins and failures, the catalog matches the pool and the log stops growing.
+#[test]
+fn catalog_converges_and_is_then_silent() {
+    for seed in 0..4 {
+        let mut rng = Rng::seeded(seed);
+        let mut cluster = three_servers(seed);
+        for n in 10..14 {
+            cluster.start(client(n));
+            cluster.join(n, 1 + rng.below(3));
+        }
+        for _ in 0..12 {
+            cluster.run(rng.duration(SECOND / 10, SECOND * 8));
+            let n = 10 + rng.below(4);
+            match rng.below(4) {
+                0 => drop(cluster.is_running(n).then(|| cluster.call(n, agent::Request::Leave))),
+                1 => cluster.isolate(n),
+                2 => cluster.heal(),
+                _ => {
+                    cluster.wipe(n);
+                    cluster.run(SECOND);
+                    cluster.start(client(n));
+                    cluster.join(n, 1 + rng.below(3));
+                }
+            }
+        }
+        cluster.heal();
+        cluster.run(SECOND * 120);
+        let leader = cluster.leader().expect("there is a leader");
+        let pool = cluster
+            .agent(leader)
+            .gossip()
+            .members()
+            .filter(|member| member.status() != lictor_core::gossip::Status::Left);
+        let want: BTreeMap<String, (String, bool)> = pool
+            .map(|member| {
+                let state = if member.status().is_live() { "passing" } else { "critical" };
+                (member.name.to_string(), (state.to_owned(), member.tags["role"] == "consul"))
+            })
+            .collect();
+        assert_eq!(cluster.catalog(), want, "seed {seed}");
+        let index = cluster.last_index();
+        cluster.run(SECOND * 130);
+        assert!(cluster.log_after(index).is_empty(), "seed {seed}: {:?}", cluster.log_after(index));
+    }
+}
+
+/// Names are case-insensitive in the catalog but not in the pool, which remembers left and failed members.
+#[test]
+fn left_node_does_not_affect_one_named_alike() {
+    for leaves in [true, false] {
+        let mut cluster = three_servers(1);
+        cluster.start(Config { name: "Web".into(), ..client(8) });
+        cluster.join(8, 1);
+        cluster.run(SECOND * 3);
+        assert_eq!(cluster.catalog()["Web"].0, "passing");
+        if leaves {
+            cluster.call(8, agent::Request::Leave);
+            cluster.run(SECOND * 12);
+        } else {
+            cluster.power_off(8);
+            cluster.run(SECOND * 30);
+            assert_eq!(cluster.catalog()["Web"].0, "critical");
+        }
+        cluster.start(Config { name: "web".into(), ..client(9) });
+        cluster.join(9, 1);
+        cluster.run(SECOND * 3);
+        for _ in 0..200 {
+            let nodes = cluster.catalog();
+            assert_eq!(nodes.len(), 4, "{nodes:?}");
+            assert_eq!(nodes["web"].0, "passing", "it is there, even if another has left: {leaves}");
+            cluster.run(SECOND);
+        }
+    }
+}
+
+/// Returns an agent's first registration of its node, which has no serf check yet.
+fn first_registration(n: u64) -> catalog::Request {
+    let (name, address) = (format!("n{n}"), format!("10.0.0.{n}"));
+    let node = Node { name, id: peer_id(n).0.to_string(), address, ..Node::default() };
+    catalog::Request::Register(Box::new(Registration { node, service: None, checks: Vec::new() }))
+}
+
+/// All hosts lose power right after an agent's first registration, and the agent's disk is lost. No agent remembers it as a member.
+#[test]
+fn node_of_an_agent_that_nobody_remembers_is_removed() {
+    let mut cluster = three_servers(1);
+    cluster.start(client(9));
+    cluster.join(9, 1);
+    cluster.run(SECOND * 3);
+    let leader = cluster.leader().unwrap();
+    let nothing = catalog::Deregistration { node: "n9".into(), ..catalog::Deregistration::default() };
+    assert_eq!(cluster.ask(leader, catalog::Request::Deregister(nothing)), DONE);
+    assert_eq!(cluster.ask(leader, first_registration(9)), DONE);
+    cluster.wipe(9);
+    for n in 1..=3 {
+        cluster.power_off(n);
+    }
+    for n in 1..=3 {
+        cluster.restart(n);
+    }
+    assert!(
+        cluster.run_until(SECOND * 10, |cluster| cluster.leader().is_some() && cluster.catalog().contains_key("n9"))
+    );
+    assert!(
+        cluster.run_until(SECOND * 250, |cluster| !cluster.catalog().contains_key("n9")),
+        "{:?}",
+        cluster.catalog()
+    );
+}
+
+/// A registration may reach the leader after its agent has left, and bring the node back.
+#[test]
+fn late_registration_does_not_revive_a_left_node() {
+    let mut cluster = three_servers(1);
+    cluster.start(client(9));
+    cluster.join(9, 1);
+    cluster.run(SECOND * 3);
+    cluster.call(9, agent::Request::Leave);
+    assert!(cluster.run_until(SECOND * 10, |cluster| !cluster.is_running(9)), "it does not leave");
+    assert!(cluster.run_until(SECOND * 10, |cluster| !cluster.catalog().contains_key("n9")), "it was not removed");
+    let leader = cluster.leader().unwrap();
+    assert_eq!(cluster.ask(leader, first_registration(9)), DONE);
+    assert!(cluster.catalog().contains_key("n9"));
+    assert!(cluster.run_until(SECOND * 10, |cluster| !cluster.catalog().contains_key("n9")), "{:?}", cluster.catalog());
+}
+
+/// An agent that leaves while there is no leader drops the changes that it could not sync.
+#[test]
+fn left_agent_does_not_sync_unsent_changes() {
+    let mut cluster = three_servers(1);
+    cluster.start(client(9));
+    cluster.join(9, 1);
+    cluster.run(SECOND * 3);
+    cluster.partition(&[1], &[2, 3]);
+    cluster.partition(&[2], &[3]);
+    assert!(cluster.run_until(SECOND * 10, |cluster| cluster.leader().is_none()), "somebody still leads");
+    let service = ServiceDefinition { name: "web".into(), ..ServiceDefinition::default() };
+    assert_eq!(cluster.ask(9, agent::Request::RegisterService(Box::new(service))), DONE);
+    cluster.run(SECOND);
+    let index = cluster.agent(1).raft().log().last().index;
+    cluster.call(9, agent::Request::Leave);
+    cluster.heal();
+    assert!(cluster.run_until(SECOND * 15, |cluster| !cluster.is_running(9) && cluster.leader().is_some()));
+    cluster.run(SECOND * 3);
+    let said = cluster.log_after(index);
+    assert!(!said.iter().any(|command| command.contains("web")), "{said:?}");
+    assert!(said.iter().any(|command| command.contains("n9")), "it was not removed: {said:?}");
+}

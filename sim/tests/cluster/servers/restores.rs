@@ -1,0 +1,93 @@
+//! A restore is applied once, invalidates sessions with their lock delays, and makes agents sync the catalog again.
+
+use lictor_core::api::snapshot::{Request, Step, conditional_id};
+use lictor_core::api::{Error, ReadOptions, Reply, Response, agent, kv, session};
+use lictor_core::config::DownPolicy;
+use lictor_core::id::Index;
+use lictor_sim::Cluster;
+use uuid::Uuid;
+
+use super::guarded::{CLIENT, ROOT, guarded};
+use crate::support::{DONE, SECOND, put};
+
+fn save(cluster: &mut Cluster) -> Vec<Step> {
+    let Ok(Response::Snapshot(image)) = cluster.ask_as(1, ROOT, Request::Save { read: ReadOptions::default() }) else {
+        panic!("no snapshot")
+    };
+    let mut steps: Vec<Step> =
+        (0..).zip(image.value.pieces()).map(|(number, bytes)| Step::Piece { number, bytes }).collect();
+    steps.push(Step::Finish { pieces: steps.len() as u32 });
+    steps
+}
+
+/// Returns the generation as the HTTP API and the command read it.
+fn generation(cluster: &mut Cluster) -> Index {
+    let request = session::Request::Info { id: Uuid::nil().to_string(), read: ReadOptions::default() };
+    let Ok(Response::Sessions(read)) = cluster.ask(CLIENT, request) else { panic!("no index") };
+    read.meta.index
+}
+
+fn restore(cluster: &mut Cluster, id: Uuid, steps: &[Step]) -> Reply {
+    steps
+        .iter()
+        .try_fold(Response::Done(true), |_, step| cluster.ask_as(1, ROOT, Request::Restore { id, step: step.clone() }))
+}
+
+fn restore_now(cluster: &mut Cluster, steps: &[Step]) -> Uuid {
+    let id = conditional_id(generation(cluster), 1);
+    assert_eq!(cluster.ask_as(1, ROOT, put("ordinary", "write")), DONE);
+    assert_eq!(restore(cluster, id, steps), DONE);
+    id
+}
+
+#[test]
+fn restore_that_another_has_overtaken_has_no_effect() {
+    let mut cluster = guarded(1, DownPolicy::ExtendCache);
+    let steps = save(&mut cluster);
+    let abandoned = conditional_id(generation(&mut cluster), 2);
+    let [first, _, last] = [(); 3].map(|()| restore_now(&mut cluster, &steps));
+    assert_eq!(cluster.ask_as(1, ROOT, put("after", "1")), DONE);
+    for late in [abandoned, first] {
+        assert!(matches!(restore(&mut cluster, late, &steps), Err(Error::Invalid(_))));
+    }
+    assert_eq!(restore(&mut cluster, last, &steps), DONE);
+    cluster.run(SECOND);
+    assert_eq!(cluster.agent(1).store().kv_len(), 1);
+}
+
+#[test]
+fn locks_that_a_restore_removes_get_their_lock_delay() {
+    let mut cluster = guarded(2, DownPolicy::ExtendCache);
+    let steps = save(&mut cluster);
+    let lock = |cluster: &mut Cluster| {
+        let new = session::NewSession { lock_delay: SECOND * 15, checks: Some(Vec::new()), ..Default::default() };
+        let Ok(Response::SessionCreated(id)) = cluster.ask_as(1, ROOT, session::Request::Create(new)) else {
+            panic!("no session")
+        };
+        let mode = kv::PutMode::Acquire(id.to_string());
+        cluster.ask_as(1, ROOT, kv::Request::Put { key: "job".into(), value: "".into(), flags: 0, mode })
+    };
+    assert_eq!(lock(&mut cluster), DONE);
+    // The second restore does not lift the delay that the first has started.
+    for _ in 0..2 {
+        restore_now(&mut cluster, &steps);
+        cluster.run(SECOND * 10);
+        assert_eq!(lock(&mut cluster), Ok(Response::Done(false)));
+    }
+    cluster.run(SECOND * 6);
+    assert_eq!(lock(&mut cluster), DONE);
+}
+
+#[test]
+fn agents_resynchronize_within_five_seconds() {
+    let mut cluster = guarded(3, DownPolicy::ExtendCache);
+    let steps = save(&mut cluster);
+    let web = agent::ServiceDefinition { name: "web".to_owned(), ..Default::default() };
+    cluster.ask_as(CLIENT, ROOT, agent::Request::RegisterService(Box::new(web))).unwrap();
+    let has_web = |cluster: &Cluster| cluster.agent(1).store().service("n9", "web").is_some();
+    for _ in 0..3 {
+        assert!(cluster.run_until(SECOND * 5, has_web));
+        restore_now(&mut cluster, &steps);
+        assert!(cluster.run_until(SECOND, |cluster| !has_web(cluster)));
+    }
+}

@@ -1,0 +1,152 @@
+//! Agents of two releases in one cluster. An agent of the earlier release is simulated by limiting its protocol version.
+
+use bytes::Bytes;
+use lictor_core::api::catalog::Meta;
+use lictor_core::api::prepared::{Query, Request, Service};
+use lictor_core::api::snapshot::{self, Step};
+use lictor_core::api::{Error, ReadOptions, Response};
+use lictor_core::config::Config;
+use lictor_core::io::ServerEvent;
+use lictor_core::protocol::Protocol;
+use lictor_core::store::Store;
+use lictor_core::store::image::Encoder;
+use lictor_sim::Cluster;
+use lictor_sim::cluster::{client, expecting_server, peer_id};
+use uuid::Uuid;
+
+use crate::support::{ClusterExt as _, DONE, SECOND, three_servers};
+
+fn earlier(mut config: Config) -> Config {
+    config.protocol = Protocol::V7;
+    config
+}
+
+/// Starts the agent of a host with the new build.
+fn upgrade(cluster: &mut Cluster, n: u64) {
+    cluster.start(expecting_server(n, 3));
+}
+
+fn in_force(cluster: &Cluster) -> Vec<Protocol> {
+    cluster.agents().map(|(_, agent)| agent.store().protocol()).collect()
+}
+
+/// Returns a request that needs protocol version 8.
+fn by_rack() -> Request {
+    let node_meta = Meta::from([("rack".to_owned(), "7".to_owned())]);
+    let service = Service { service: "web".to_owned(), node_meta, ..Service::default() };
+    Request::Create(Box::new(Query { service, ..Query::default() }))
+}
+
+#[test]
+fn last_server_puts_the_new_version_in_force() {
+    let mut cluster = Cluster::servers_with(1, 3, |config| config.protocol = Protocol::V7);
+    for n in [1, 2] {
+        upgrade(&mut cluster, n);
+        cluster.run(SECOND * 5);
+        assert_eq!(cluster.put_at(n, "k", "v"), DONE);
+        assert_eq!(in_force(&cluster), [Protocol::V7; 3]);
+    }
+    let behind = vec!["n3 is at protocol 7".to_owned()];
+    assert_eq!(cluster.ask(1, by_rack()), Err(Error::NotYet { behind }));
+    upgrade(&mut cluster, 3);
+    assert!(
+        cluster.run_until(SECOND * 5, |cluster| in_force(cluster) == [Protocol::NEWEST; 3]),
+        "{:?}",
+        in_force(&cluster)
+    );
+    let Ok(Response::QueryCreated(id)) = cluster.ask(2, by_rack()) else { panic!("it is not created") };
+    let read = Request::Get { id: id.to_string(), read: ReadOptions::default() };
+    let Ok(Response::Queries(read)) = cluster.ask(3, read) else { panic!("it is not read") };
+    assert_eq!(read.value[0].service.node_meta.len(), 1);
+}
+
+#[test]
+fn missing_server_holds_the_others_back_until_it_is_removed() {
+    let mut cluster = Cluster::servers_with(2, 3, |config| config.protocol = Protocol::V7);
+    cluster.power_off(3);
+    for n in [1, 2] {
+        upgrade(&mut cluster, n);
+        cluster.run(SECOND * 5);
+    }
+    assert_eq!(in_force(&cluster), [Protocol::V7; 2]);
+    let remove =
+        lictor_core::api::operator::Request::RemovePeer(lictor_core::api::operator::Peer::Id(peer_id(3).0.to_string()));
+    assert_eq!(cluster.ask(1, remove), DONE);
+    assert!(
+        cluster.run_until(SECOND * 5, |cluster| in_force(cluster) == [Protocol::NEWEST; 2]),
+        "{:?}",
+        in_force(&cluster)
+    );
+    // The removed server returns with its earlier build.
+    cluster.restart(3);
+    cluster.run(SECOND * 20);
+    assert!(!cluster.members().0.contains(&3) && !cluster.members().1.contains(&3));
+    let too_old = ServerEvent::TooOld { name: "n3".into(), knows: Protocol::V7, needed: Protocol::NEWEST };
+    assert!(cluster.server_events().any(|(_, event)| *event == too_old));
+    upgrade(&mut cluster, 3);
+    assert!(
+        cluster.run_until(SECOND * 60, |cluster| in_force(cluster) == [Protocol::NEWEST; 3]),
+        "{:?}",
+        in_force(&cluster)
+    );
+}
+
+#[test]
+fn clients_of_a_new_cluster_never_see_the_earlier_version() {
+    for seed in 0..10 {
+        let mut cluster = Cluster::new(seed);
+        (1..=3).for_each(|n| cluster.start(expecting_server(n, 3)));
+        cluster.join(2, 1);
+        cluster.join(3, 1);
+        assert!(matches!(cluster.ask(1, by_rack()), Ok(Response::QueryCreated(_))));
+    }
+}
+
+#[test]
+fn client_agent_of_the_earlier_release_goes_on() {
+    let mut cluster = three_servers(3);
+    cluster.start(earlier(client(9)));
+    cluster.join(9, 1);
+    cluster.run(SECOND * 3);
+    assert_eq!(in_force(&cluster)[..3], [Protocol::NEWEST; 3]);
+    assert_eq!(cluster.put_at(9, "k", "v"), DONE);
+    assert!(matches!(cluster.ask(1, by_rack()), Ok(Response::QueryCreated(_))));
+    let Ok(Response::Queries(read)) = cluster.ask(9, Request::List { read: ReadOptions::default() }) else {
+        panic!("an earlier agent gets what it knows");
+    };
+    assert!(read.value[0].service.node_meta.is_empty());
+}
+
+#[test]
+fn archive_of_a_newer_version_is_refused_and_none_changes_the_version() {
+    let image_of = |protocol| {
+        let mut store = Store::default();
+        store.note_applied(lictor_core::id::Index(1));
+        store.apply(lictor_core::id::Index(2), lictor_core::store::Command::Upgrade { to: protocol });
+        Encoder::new(Bytes::new(), store, 1000).collect::<Vec<_>>()
+    };
+    let restore = |cluster: &mut Cluster, image: Vec<Bytes>| {
+        let (id, pieces) = (Uuid::from_u128(cluster.rng().u64().into()), u32::try_from(image.len()).unwrap());
+        let steps = (0..).zip(image).map(|(number, bytes)| Step::Piece { number, bytes });
+        steps
+            .chain([Step::Finish { pieces }])
+            .map(|step| cluster.ask(1, snapshot::Request::Restore { id, step }))
+            .find(Result::is_err)
+            .unwrap_or(DONE)
+    };
+    let mut cluster = Cluster::servers_with(4, 3, |config| config.protocol = Protocol::V7);
+    // The new build must refuse the same archives as the earlier builds.
+    upgrade(&mut cluster, 1);
+    cluster.run(SECOND * 5);
+    let refused = restore(&mut cluster, image_of(Protocol::NEWEST));
+    let newest = format!("protocol version {}", Protocol::NEWEST);
+    assert!(matches!(&refused, Err(Error::MalformedImage(why)) if why.contains(&newest)), "{refused:?}");
+    assert_eq!(restore(&mut cluster, image_of(Protocol::V7)), DONE);
+    for n in [2, 3] {
+        upgrade(&mut cluster, n);
+        cluster.run(SECOND * 5);
+    }
+    assert_eq!(in_force(&cluster), [Protocol::NEWEST; 3]);
+    assert_eq!(restore(&mut cluster, image_of(Protocol::V7)), DONE);
+    assert_eq!(in_force(&cluster), [Protocol::NEWEST; 3]);
+}

@@ -1,0 +1,180 @@
+//! Requests and views of a cluster that many tests share.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lictor_core::agent::Agent;
+use lictor_core::api::health::SERF_CHECK_ID;
+use lictor_core::api::{Consistency, ReadOptions, Reply, Response, event, kv};
+use lictor_core::exec::JobEvent;
+use lictor_core::id::{Index, SessionId};
+use lictor_core::io::{Notice, PoolEvent, ServerEvent};
+use lictor_core::protocol::Protocol;
+use lictor_core::raft::Payload;
+use lictor_core::store::Command;
+use lictor_core::time::Duration;
+use lictor_sim::Cluster;
+
+pub(crate) const SECOND: Duration = Duration::from_secs(1);
+
+/// The reply to a successful request that has no other result.
+pub(crate) const DONE: Reply = Ok(Response::Done(true));
+
+/// Starts three servers and runs until they have formed a cluster.
+pub(crate) fn three_servers(seed: u64) -> Cluster {
+    Cluster::servers_with(seed, 3, |_| {})
+}
+
+pub(crate) fn put(key: &'static str, value: &'static str) -> kv::Request {
+    kv::Request::Put { key: key.into(), value: value.into(), flags: 0, mode: kv::PutMode::Set }
+}
+
+pub(crate) fn get(key: &'static str, consistency: Consistency) -> kv::Request {
+    kv::Request::Get { key: key.into(), read: ReadOptions { consistency, ..ReadOptions::default() } }
+}
+
+/// Returns the value in the reply to a read, or `None` if the key does not exist.
+pub(crate) fn value(reply: &Reply) -> Option<String> {
+    match reply {
+        Ok(Response::KvEntries(read)) => {
+            read.value.first().map(|entry| String::from_utf8_lossy(&entry.value).into_owned())
+        }
+        other => panic!("no entries: {other:?}"),
+    }
+}
+
+/// Shorthands for calls, and views of the leader and of notices.
+pub(crate) trait ClusterExt {
+    /// Returns the leader's agent.
+    fn leading_agent(&self) -> &Agent;
+
+    /// Writes a key through the agent on a host.
+    fn put_at(&mut self, n: u64, key: &'static str, value: &'static str) -> Reply;
+
+    /// Returns the names of the user events that an agent has received since it started.
+    fn heard(&mut self, n: u64) -> Vec<String>;
+
+    /// Returns the voters and the non-voters in the leader's configuration.
+    fn members(&self) -> (Vec<u64>, Vec<u64>);
+
+    /// Returns the catalog's nodes, each with the status of its serf check and whether it is a server.
+    fn catalog(&self) -> BTreeMap<String, (String, bool)>;
+
+    fn last_index(&self) -> Index;
+
+    /// Describes the leader's log entries after an index.
+    fn log_after(&self, index: Index) -> Vec<String>;
+
+    /// Returns whether there is a leader and its store lacks the session.
+    fn session_is_gone(&self, id: SessionId) -> bool;
+
+    /// Returns the number of keys with a lock delay.
+    fn lock_delays(&self) -> usize;
+
+    /// Returns the initial members of every cluster that was bootstrapped.
+    fn clusters(&self) -> BTreeSet<String>;
+
+    fn server_events(&self) -> impl Iterator<Item = (u64, &ServerEvent)>;
+
+    /// Returns the agents' notices about `exec` jobs.
+    fn exec_events(&self) -> Vec<(u64, &JobEvent)>;
+
+    /// Returns an agent's notices about its LAN pool.
+    fn pool_events(&self, n: u64) -> Vec<PoolEvent>;
+}
+
+impl ClusterExt for Cluster {
+    fn leading_agent(&self) -> &Agent {
+        self.agent(self.leader().expect("there is a leader"))
+    }
+
+    fn put_at(&mut self, n: u64, key: &'static str, value: &'static str) -> Reply {
+        self.ask(n, put(key, value))
+    }
+
+    fn heard(&mut self, n: u64) -> Vec<String> {
+        let list = event::Request::List {
+            name: String::new(),
+            node_filter: String::new(),
+            service_filter: String::new(),
+            tag_filter: String::new(),
+            index: 0,
+            wait: None,
+        };
+        match self.ask(n, list) {
+            Ok(Response::Events(listed)) => listed.events.into_iter().map(|event| event.name).collect(),
+            other => panic!("no events: {other:?}"),
+        }
+    }
+
+    fn members(&self) -> (Vec<u64>, Vec<u64>) {
+        let members = self.leading_agent().raft().members();
+        let numbers = |voters| {
+            let servers = members.servers.iter().filter(|(_, server)| server.voter == voters);
+            servers.map(|(id, _)| u64::try_from(id.0.as_u128()).unwrap()).collect()
+        };
+        (numbers(true), numbers(false))
+    }
+
+    fn catalog(&self) -> BTreeMap<String, (String, bool)> {
+        let store = self.leading_agent().store();
+        let of = |name: &str| {
+            let check = store.checks_of(name).find(|check| check.id == SERF_CHECK_ID);
+            let serves = store.services_of(name).any(|service| service.name == "consul");
+            (check.map_or_else(String::new, |check| check.status.clone()), serves)
+        };
+        store.nodes().map(|node| (node.name.clone(), of(&node.name))).collect()
+    }
+
+    fn last_index(&self) -> Index {
+        self.leading_agent().raft().log().last().index
+    }
+
+    fn log_after(&self, index: Index) -> Vec<String> {
+        let entries = self.leading_agent().raft().log().from(index.next());
+        let text = |payload: &Payload| match payload {
+            Payload::Command(bytes) => Command::decode(bytes, Protocol::NEWEST).unwrap().to_string(),
+            other => format!("{other:?}"),
+        };
+        entries.map(|entry| text(&entry.payload)).collect()
+    }
+
+    fn session_is_gone(&self, id: SessionId) -> bool {
+        self.leader().is_some_and(|n| self.agent(n).store().session(id).is_none())
+    }
+
+    fn lock_delays(&self) -> usize {
+        self.leading_agent().store().lock_delays().count()
+    }
+
+    fn clusters(&self) -> BTreeSet<String> {
+        let first = self.agents().filter_map(|(_, agent)| agent.raft().log().get(Index(1)));
+        first
+            .map(|entry| match &entry.payload {
+                Payload::Configuration(configuration) => configuration.to_string(),
+                other => panic!("{other:?}"),
+            })
+            .collect()
+    }
+
+    fn server_events(&self) -> impl Iterator<Item = (u64, &ServerEvent)> {
+        self.notices().iter().filter_map(|(n, notice)| match notice {
+            Notice::Servers(event) => Some((*n, event)),
+            _ => None,
+        })
+    }
+
+    fn exec_events(&self) -> Vec<(u64, &JobEvent)> {
+        let events = self.notices().iter().filter_map(|(n, notice)| match notice {
+            Notice::Exec(event) => Some((*n, event)),
+            _ => None,
+        });
+        events.collect()
+    }
+
+    fn pool_events(&self, n: u64) -> Vec<PoolEvent> {
+        let of_host = self.notices().iter().filter(|(at, _)| *at == n);
+        of_host
+            .filter_map(|(_, notice)| if let Notice::Pool(event) = notice { Some(event.clone()) } else { None })
+            .collect()
+    }
+}

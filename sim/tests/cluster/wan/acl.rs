@@ -1,0 +1,152 @@
+//! Access control across datacenters: `dc1` stores the tokens, and each datacenter uses them to authorize requests for its own data.
+
+use lictor_core::api::acl::{NewToken, Replication, Request};
+use lictor_core::api::prepared::{Query, Service};
+use lictor_core::api::{Call, Consistency, Error, ReadOptions, Reply, Response, catalog, prepared};
+use lictor_core::config::{Acl, Config, DefaultPolicy, DownPolicy};
+use lictor_sim::Cluster;
+
+use super::neighbours;
+use crate::support::{DONE, SECOND, get, put};
+
+const ROOT: &str = "root";
+
+fn guarded(when_down: DownPolicy) -> impl Fn(&mut Config) {
+    move |config: &mut Config| {
+        config.acl = Acl {
+            datacenter: Some("dc1".to_owned()),
+            by_default: DefaultPolicy::Deny,
+            when_down,
+            master_token: Some(ROOT.to_owned()),
+            ttl: Some(SECOND * 30),
+            ..Acl::default()
+        };
+    }
+}
+
+fn token(cluster: &mut Cluster, at: u64) -> String {
+    let rules = r#"key "k" { policy = "write" }"#.to_owned();
+    match cluster.ask_as(at, ROOT, Request::Set(NewToken { kind: "client".to_owned(), rules, ..NewToken::default() })) {
+        Ok(Response::TokenSet { id, .. }) => id,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn may_write(cluster: &mut Cluster, at: u64, token: &str) -> Reply {
+    cluster.ask_as(at, token, put("k", "1"))
+}
+
+#[test]
+fn tokens_are_kept_by_one_datacenter_and_work_in_all() {
+    let mut cluster = neighbours(1, guarded(DownPolicy::ExtendCache));
+    // The token is created through the secondary datacenter.
+    let id = token(&mut cluster, 14);
+    for at in [1, 2, 4, 11, 12, 13, 14] {
+        assert_eq!(may_write(&mut cluster, at, &id), DONE, "{at}");
+        assert_eq!(cluster.ask_as(at, &id, put("other", "1")), Err(Error::PermissionDenied), "{at}");
+        assert_eq!(may_write(&mut cluster, at, "nobody's"), Err(Error::UnknownToken), "{at}");
+        assert!(cluster.ask_as(at, &id, get("k", Consistency::Default)).is_ok());
+    }
+    // The target datacenter authorizes a call, wherever the call comes from.
+    let call = Call { datacenter: Some("dc2".to_owned()), token: Some(id.clone()), ..Call::new(put("other", "1")) };
+    let call = cluster.call_with(4, call);
+    assert_eq!(cluster.wait_for_reply(call), Err(Error::PermissionDenied));
+    assert_eq!(cluster.ask_as(14, ROOT, Request::Destroy { id: id.clone() }), DONE);
+    assert_eq!(may_write(&mut cluster, 4, &id), Err(Error::UnknownToken));
+    cluster.run(SECOND * 31);
+    for at in [11, 12, 13, 14] {
+        assert_eq!(may_write(&mut cluster, at, &id), Err(Error::UnknownToken), "{at}");
+    }
+}
+
+#[test]
+fn servers_give_their_own_token_to_nobody_else() {
+    let mut cluster = neighbours(3, |config| {
+        guarded(DownPolicy::ExtendCache)(config);
+        config.acl.token = config.server.then(|| ROOT.to_owned());
+    });
+    // The servers of `dc2` were denied access before the datacenters were joined.
+    cluster.wait_for("the token counts in both", SECOND * 90, |cluster| cluster.ask(11, put("k", "1")) == DONE);
+    let query = Query {
+        name: "web".to_owned(),
+        service: Service { service: "web".to_owned(), ..Service::default() },
+        ..Query::default()
+    };
+    for (server, client) in [(1, 4), (11, 14)] {
+        let service = catalog::Service { name: "web".to_owned(), ..catalog::Service::default() };
+        let node = catalog::Node { name: "a".to_owned(), address: "10.0.0.99".to_owned(), ..catalog::Node::default() };
+        let registration = catalog::Registration { node, service: Some(service), ..catalog::Registration::default() };
+        assert_eq!(cluster.ask(server, catalog::Request::Register(Box::new(registration))), DONE);
+        assert!(cluster.ask(server, prepared::Request::Create(Box::new(query.clone()))).is_ok());
+        assert_eq!(cluster.ask(server, put("k", "1")), DONE);
+        // The client agent has no token, and forwarding does not add one to its calls.
+        assert_eq!(cluster.ask(client, put("k", "2")), Err(Error::PermissionDenied));
+        let (name, agent, read) = ("web".to_owned(), String::new(), ReadOptions::default());
+        match cluster.ask(client, prepared::Request::Execute { name, limit: 0, near: None, agent, client: None, read })
+        {
+            Ok(Response::Executed(read)) => assert!(read.value.instances.is_empty(), "seen without a token"),
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn down_policy_decides_while_the_tokens_are_out_of_reach() {
+    for (when_down, known, unknown) in
+        [(DownPolicy::Allow, true, true), (DownPolicy::Deny, false, false), (DownPolicy::ExtendCache, true, false)]
+    {
+        let mut cluster = neighbours(2, guarded(when_down));
+        let id = token(&mut cluster, 1);
+        (11..=13).for_each(|at| assert_eq!(may_write(&mut cluster, at, &id), DONE));
+        cluster.partition(&[1, 2, 3, 4], &[11, 12, 13, 14]);
+        // Cached tokens stay valid for their TTL under every down policy.
+        (11..=13).for_each(|at| assert_eq!(may_write(&mut cluster, at, &id), DONE));
+        cluster.run(SECOND * 31);
+        for at in 11..=13 {
+            assert_eq!(may_write(&mut cluster, at, &id).is_ok(), known, "{when_down:?}");
+            assert_eq!(may_write(&mut cluster, at, "never seen").is_ok(), unknown, "{when_down:?}");
+        }
+        cluster.heal();
+        cluster.wait_for("the tokens count again", SECOND * 90, |cluster| {
+            may_write(cluster, 11, &id) == DONE && may_write(cluster, 11, "never seen") == Err(Error::UnknownToken)
+        });
+    }
+}
+
+/// Returns the status of token replication in a datacenter.
+fn replication(cluster: &mut Cluster, at: u64) -> Replication {
+    match cluster.ask(at, Request::Replication) {
+        Ok(Response::TokenReplication(status)) => status,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn copies_decide_while_the_tokens_are_out_of_reach() {
+    let mut cluster = neighbours(4, |config| {
+        guarded(DownPolicy::ExtendCache)(config);
+        config.acl.replication_token = config.server.then(|| ROOT.to_owned());
+    });
+    let (id, other) = (token(&mut cluster, 1), token(&mut cluster, 1));
+    let all = cluster.ask_as(1, ROOT, Request::List { read: ReadOptions::default() });
+    let Ok(Response::Tokens(all)) = all else { panic!("{all:?}") };
+    cluster.wait_for("dc2 has all tokens", SECOND * 30, |cluster| {
+        let status = replication(cluster, 14);
+        status.source.as_deref() == Some("dc1") && status.index == all.meta.index && status.succeeded.is_some()
+    });
+    assert_eq!(replication(&mut cluster, 4), Replication::default(), "dc1 copies nothing");
+
+    cluster.partition(&[1, 2, 3, 4], &[11, 12, 13, 14]);
+    for at in 11..=14 {
+        assert_eq!(may_write(&mut cluster, at, &id), DONE, "{at} never saw it");
+        assert_eq!(may_write(&mut cluster, at, "never made"), Err(Error::PermissionDenied), "{at}");
+    }
+    cluster.heal();
+    cluster.wait_for("the tokens can be changed from there", SECOND * 90, |cluster| {
+        cluster.ask_as(14, ROOT, Request::Destroy { id: other.clone() }) == DONE
+    });
+    cluster.wait_for("the copy is destroyed, too", SECOND * 90, |cluster| {
+        (11..=13).all(|n| cluster.agent(n).store().token(&other).is_none())
+    });
+    assert!((11..=13).all(|n| cluster.agent(n).store().token(&id).is_some()));
+}

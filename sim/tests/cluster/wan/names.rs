@@ -1,0 +1,296 @@
+//! Two datacenters with the same name: calls go to the datacenter that had the name first.
+
+use std::collections::BTreeSet;
+
+use lictor_core::api::agent::{Member, Request};
+use lictor_core::api::{Consistency, Error, Response};
+use lictor_core::config::{Config, DATACENTER_ID_TAG, OTHER_DATACENTER_TAG};
+use lictor_core::id::PeerId;
+use lictor_core::io::{Notice, PoolEvent};
+use lictor_core::raft::Configuration;
+use lictor_sim::Cluster;
+use lictor_sim::cluster::{address, expecting_server, in_datacenter, peer_id, server, wan_address};
+use uuid::Uuid;
+
+use super::Datacenters as _;
+use super::{neighbours, strangers};
+use crate::support::{ClusterExt as _, DONE, SECOND, get, put, value};
+
+/// The host of the server that claims a taken name.
+const NEWCOMER: u64 = 21;
+
+/// Returns the configuration of a single-server datacenter that has the name of another datacenter.
+fn namesake(datacenter: &str) -> Config {
+    let members = Configuration::new([(peer_id(NEWCOMER), address(NEWCOMER))]);
+    // The LAN pool has a name of its own; only the datacenter's name is taken.
+    let config = in_datacenter("elsewhere", Config { bootstrap: Some(members), ..server(NEWCOMER) });
+    Config { datacenter: datacenter.to_owned(), ..config }
+}
+
+/// Views of datacenter IDs, and the start of a server under a taken name.
+trait Namesakes {
+    /// Returns the datacenter IDs in the tags of a datacenter's servers, as server `n` sees them in the WAN pool.
+    fn shown_ids(&mut self, n: u64, datacenter: &str) -> BTreeSet<Option<String>>;
+
+    /// Returns the datacenter IDs in the tags of the members of an agent's LAN pool.
+    fn lan_ids(&self, n: u64) -> BTreeSet<Uuid>;
+
+    fn knows_datacenter(&self, n: u64, name: &str) -> bool;
+
+    /// Starts a server under the name of a datacenter, and joins it to the WAN pool through another server.
+    fn start_namesake(&mut self, config: Config, through: u64);
+
+    fn servers_of(&self, n: u64, datacenter: &str) -> BTreeSet<PeerId>;
+
+    fn has_named(&self, n: u64, is_it: impl Fn(&PoolEvent) -> bool) -> bool;
+}
+
+impl Namesakes for Cluster {
+    fn shown_ids(&mut self, n: u64, datacenter: &str) -> BTreeSet<Option<String>> {
+        let members = self.wan_members(n).into_iter().filter(|member| member.tags["dc"] == datacenter);
+        members.map(|member| member.tags.get(DATACENTER_ID_TAG).cloned()).collect()
+    }
+
+    fn lan_ids(&self, n: u64) -> BTreeSet<Uuid> {
+        let Some((_, agent)) = self.agents().find(|(at, _)| *at == n) else { return BTreeSet::new() };
+        let tags = agent.gossip().members().flat_map(|member| member.tags.iter());
+        let ids = tags.filter(|(name, _)| name.starts_with(DATACENTER_ID_TAG));
+        ids.filter_map(|(_, id)| Uuid::try_parse(id).ok()).collect()
+    }
+
+    fn knows_datacenter(&self, n: u64, name: &str) -> bool {
+        self.agent(n).datacenter_ids().any(|(known, _)| known == name)
+    }
+
+    fn start_namesake(&mut self, config: Config, through: u64) {
+        self.start(config);
+        self.wait_for("it leads itself", SECOND * 20, |cluster| cluster.agent(NEWCOMER).raft().is_leader());
+        assert_eq!(self.join_wan(NEWCOMER, through), Ok(Response::Joined(1)));
+        self.wait_for("all see it", SECOND * 60, |cluster| {
+            [1, 2, 3, 11, 12, 13].iter().all(|n| {
+                !cluster.is_running(*n) || cluster.wan_members(*n).iter().any(|member| member.name.starts_with("n21."))
+            })
+        });
+    }
+
+    fn servers_of(&self, n: u64, datacenter: &str) -> BTreeSet<PeerId> {
+        self.agent(n).servers_of(datacenter).into_iter().collect()
+    }
+
+    fn has_named(&self, n: u64, is_it: impl Fn(&PoolEvent) -> bool) -> bool {
+        self.notices().iter().any(|(at, notice)| *at == n && matches!(notice, Notice::Wan(event) if is_it(event)))
+    }
+}
+
+fn first_three() -> BTreeSet<PeerId> {
+    [1, 2, 3].map(peer_id).into()
+}
+
+/// Starts two datacenters whose servers know each other's datacenter IDs.
+fn acquainted(seed: u64) -> Cluster {
+    let mut cluster = neighbours(seed, |_| {});
+    cluster.wait_for("the names are bound", SECOND * 60, |cluster| {
+        [1, 2, 3].iter().all(|n| cluster.knows_datacenter(*n, "dc2"))
+            && [11, 12, 13].iter().all(|n| cluster.knows_datacenter(*n, "dc1"))
+    });
+    cluster
+}
+
+#[test]
+fn newcomer_under_a_taken_name_gets_no_calls() {
+    let mut cluster = acquainted(1);
+    cluster.start_namesake(namesake("dc1"), 12);
+    assert_eq!(cluster.put_at(NEWCOMER, "k", "newcomer"), DONE);
+    for at in [11, 12, 13, 14] {
+        assert_eq!(cluster.ask_in(at, "dc1", put("k", "right")), DONE);
+        assert_eq!(value(&cluster.ask_in(at, "dc1", get("k", Consistency::Default))).as_deref(), Some("right"));
+    }
+    assert_eq!(value(&cluster.ask(1, get("k", Consistency::Default))).as_deref(), Some("right"));
+    assert_eq!(value(&cluster.ask(NEWCOMER, get("k", Consistency::Default))).as_deref(), Some("newcomer"));
+    for n in [11, 12, 13] {
+        assert!(cluster.has_named(n, |event| matches!(event, PoolEvent::NameTaken { name, .. } if name == "n21.dc1")));
+    }
+    for n in [1, 2, 3] {
+        assert!(
+            cluster.has_named(n, |event| matches!(event, PoolEvent::SameDatacenter { name, .. } if name == "n21.dc1"))
+        );
+    }
+    let marked = |members: Vec<Member>| -> Vec<String> {
+        let marked = members.into_iter().filter(|member| member.tags.contains_key(OTHER_DATACENTER_TAG));
+        marked.map(|member| member.name).collect()
+    };
+    for n in [1, 11, 12] {
+        assert_eq!(marked(cluster.wan_members(n)), ["n21.dc1"], "{n}");
+    }
+    // The name stays bound to the original datacenter across restarts on both sides.
+    (11..=14).for_each(|n| cluster.power_off(n));
+    (1..=3).for_each(|n| cluster.power_off(n));
+    cluster.run(SECOND * 60);
+    (11..=14).for_each(|n| cluster.restart(n));
+    let is_called =
+        |cluster: &Cluster| [11, 12, 13].iter().any(|n| cluster.servers_of(*n, "dc1").contains(&peer_id(NEWCOMER)));
+    assert!(!cluster.run_until(SECOND * 60, is_called));
+    cluster.wait_for("they see the newcomer alone", SECOND * 300, |cluster| cluster.live_servers(11) == 4);
+    let lost = cluster.ask_in(11, "dc1", get("k", Consistency::Default));
+    assert!(matches!(lost, Err(Error::NoPathToDatacenter | Error::DatacenterUnreachable(_))), "{lost:?}");
+    (1..=3).for_each(|n| cluster.restart(n));
+    cluster.wait_for("it is found again", SECOND * 60, |cluster| {
+        [11, 12, 13].iter().all(|n| cluster.servers_of(*n, "dc1") == first_three())
+    });
+    assert_eq!(value(&cluster.ask_in(14, "dc1", get("k", Consistency::Default))).as_deref(), Some("right"));
+}
+
+/// The newcomer's datacenter gets its ID during the join, when the newcomer knows few members to gossip it to.
+#[test]
+fn newcomer_that_joins_at_its_start_is_named_soon() {
+    // The time depends on the seed: a tag that changes during the first join spreads only with the next push/pull, which is due
+    // within 20 seconds.
+    let mut cluster = acquainted(13);
+    let mut config = namesake("dc1");
+    config.wan.as_mut().unwrap().retry.join = vec![wan_address(12).to_string()];
+    cluster.start(config);
+    cluster.wait_for("all name it", SECOND * 10, |cluster| {
+        let is_it = |event: &PoolEvent| {
+            matches!(event, PoolEvent::NameTaken { name, .. } | PoolEvent::SameDatacenter { name, .. } if name == "n21.dc1")
+        };
+        [1, 2, 3, 11, 12, 13].iter().all(|n| cluster.has_named(*n, is_it))
+    });
+}
+
+#[test]
+fn server_that_lost_its_disk_learns_from_its_neighbours_who_has_a_name() {
+    let mut cluster = acquainted(2);
+    cluster.start_namesake(namesake("dc1"), 1);
+    cluster.wipe(13);
+    let mut empty = in_datacenter("dc2", server(15));
+    empty.name = "n15".to_owned();
+    cluster.start(empty);
+    cluster.join(15, 11);
+    cluster.wait_for("it is brought along", SECOND * 60, |cluster| cluster.live_servers(15) == 7);
+    assert_eq!(cluster.servers_of(15, "dc1"), first_three());
+    assert!(cluster.knows_datacenter(15, "dc1"));
+}
+
+#[test]
+fn datacenter_that_was_built_anew_takes_its_place_once_an_operator_says_so() {
+    let mut cluster = acquainted(3);
+    let id = cluster.agent(11).datacenter_ids().find(|(name, _)| *name == "dc1").unwrap().1;
+    (1..=4).for_each(|n| cluster.wipe(n));
+    cluster.start_namesake(namesake("dc1"), 12);
+    cluster.wait_for("the former servers are missed", SECOND * 300, |cluster| cluster.servers_of(11, "dc1").is_empty());
+    let expected = |event: &PoolEvent| matches!(event, PoolEvent::NameTaken { expected, .. } if *expected == id);
+    assert!(cluster.has_named(11, expected));
+    cluster.start(Config { datacenter_id: Some(id), ..namesake("dc1") });
+    cluster.wait_for("it gets calls", SECOND * 60, |cluster| {
+        [11, 12, 13].iter().all(|n| cluster.servers_of(*n, "dc1") == [peer_id(NEWCOMER)].into())
+    });
+    // The server keeps the ID when it restarts without the setting.
+    cluster.start(namesake("dc1"));
+    cluster.wait_for("it leads itself", SECOND * 20, |cluster| cluster.agent(NEWCOMER).raft().is_leader());
+    cluster.run(SECOND * 30);
+    assert_eq!(cluster.shown_ids(11, "dc1").into_iter().flatten().next_back(), Some(id.to_string()));
+    assert_eq!(cluster.servers_of(12, "dc1"), [peer_id(NEWCOMER)].into());
+}
+
+/// The new server does not know the others, but they have its address in `retry_join`.
+#[test]
+fn datacenter_whose_servers_were_replaced_is_sought_at_the_configured_addresses() {
+    let joins = |config: &mut Config| {
+        if let Some(wan) = &mut config.wan {
+            wan.retry.join = vec![wan_address(1).to_string(), wan_address(NEWCOMER).to_string()];
+        }
+    };
+    let mut cluster = neighbours(6, joins);
+    cluster.wait_for("it has an ID", SECOND * 60, |cluster| cluster.knows_datacenter(11, "dc1"));
+    let id = cluster.agent(11).datacenter_ids().find(|(name, _)| *name == "dc1").unwrap().1;
+    (1..=4).for_each(|n| cluster.wipe(n));
+    cluster.wait_for("the former servers are missed", SECOND * 300, |cluster| cluster.servers_of(11, "dc1").is_empty());
+    cluster.start(Config { datacenter_id: Some(id), ..namesake("dc1") });
+    cluster.wait_for("it gets calls", SECOND * 90, |cluster| {
+        [11, 12, 13].iter().all(|n| cluster.servers_of(*n, "dc1") == [peer_id(NEWCOMER)].into())
+    });
+}
+
+#[test]
+fn name_is_free_once_all_its_servers_have_left() {
+    let mut cluster = acquainted(4);
+    for n in 1..=3 {
+        cluster.ask(n, Request::Leave).unwrap();
+        cluster
+            .wait_for("the others know", SECOND * 30, |cluster| cluster.servers_of(11, "dc1").len() == 3 - n as usize);
+    }
+    cluster.start_namesake(namesake("dc1"), 12);
+    cluster.wait_for("it has the name", SECOND * 60, |cluster| {
+        [11, 12, 13].iter().all(|n| cluster.servers_of(*n, "dc1") == [peer_id(NEWCOMER)].into())
+    });
+}
+
+#[test]
+fn name_of_servers_without_a_disk_is_free_once_they_are_gone() {
+    let mut cluster = acquainted(5);
+    let config = |id| {
+        let mut config = namesake("dc3");
+        config.settings.dev_mode = true;
+        config.id = peer_id(id);
+        config.gossip.options.pool = format!("lan:{id}");
+        config.bootstrap = Some(Configuration::new([(peer_id(id), address(NEWCOMER))]));
+        config
+    };
+    cluster.start_namesake(config(NEWCOMER), 12);
+    cluster.wait_for("its name is bound", SECOND * 60, |cluster| cluster.knows_datacenter(11, "dc3"));
+    // The server returns with an empty disk before any peer has noticed its failure.
+    cluster.wipe(NEWCOMER);
+    cluster.start_namesake(config(31), 12);
+    cluster.wait_for("it is found again", SECOND * 60, |cluster| {
+        [1, 2, 3, 11, 12, 13].iter().all(|n| cluster.servers_of(*n, "dc3") == [peer_id(31)].into())
+    });
+}
+
+#[test]
+fn servers_agree_on_one_id_however_often_their_leader_crashes() {
+    let mut several = 0;
+    for seed in 0..20 {
+        let mut cluster = Cluster::new(100 + seed);
+        cluster.disks().task_latency = SECOND / 1000..SECOND;
+        let all: Vec<u64> = vec![1, 2, 3];
+        for n in &all {
+            cluster.start(in_datacenter("dc1", expecting_server(*n, 3)));
+            cluster.join(*n, 1);
+        }
+        let mut made: BTreeSet<Uuid> = BTreeSet::new();
+        for _ in 0..6 {
+            let pause = cluster.rng().duration(SECOND / 100, SECOND * 3);
+            cluster.run_until(SECOND * 20, |cluster| cluster.agents().any(|(_, agent)| agent.raft().is_leader()));
+            cluster.run(pause);
+            let leader = cluster.agents().find(|(_, agent)| agent.raft().is_leader()).map(|(n, _)| n);
+            if let Some(leader) = leader {
+                cluster.power_off(leader);
+                cluster.run(pause);
+                cluster.restart(leader);
+            }
+            made.extend(all.iter().flat_map(|n| cluster.lan_ids(*n)));
+        }
+        several += usize::from(made.len() > 1);
+        cluster.wait_for("all show the same one", SECOND * 120, |cluster| {
+            let shown: BTreeSet<Option<String>> = all.iter().flat_map(|n| cluster.shown_ids(*n, "dc1")).collect();
+            shown.len() == 1 && !shown.contains(&None)
+        });
+    }
+    println!("in {several} of 20 runs, several leaders made an ID");
+}
+
+#[test]
+fn two_datacenters_that_come_under_one_name_are_named() {
+    let mut cluster = strangers(6, |_| {});
+    cluster.start(namesake("dc1"));
+    cluster.wait_for("it leads itself", SECOND * 20, |cluster| cluster.agent(NEWCOMER).raft().is_leader());
+    assert_eq!(cluster.join_wan(NEWCOMER, 1), Ok(Response::Joined(1)));
+    cluster.run(SECOND * 30);
+    assert_eq!(cluster.join_wan(12, 1), Ok(Response::Joined(1)));
+    cluster.wait_for("somebody tells", SECOND * 60, |cluster| {
+        [11, 12, 13].iter().all(|n| {
+            cluster
+                .has_named(*n, |event| matches!(event, PoolEvent::NameUndecided { .. } | PoolEvent::NameTaken { .. }))
+        })
+    });
+}

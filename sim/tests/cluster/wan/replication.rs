@@ -1,0 +1,160 @@
+//! Replication of tokens, policies and roles from `dc1` to `dc2`.
+
+use lictor_core::api::acl::{Change, Policy, Replication, Request, RuleSet, TokenSpec};
+use lictor_core::api::{Call, Error, ReadOptions, Response, snapshot};
+use lictor_core::io::ServerEvent;
+use lictor_core::protocol::Protocol;
+use lictor_core::store::Candidate;
+use lictor_sim::Cluster;
+use lictor_sim::cluster::{expecting_server, in_datacenter};
+use uuid::Uuid;
+
+use super::neighbours;
+use super::outage::Tokens as _;
+use super::outage::{ROOT, replicating, with_policy};
+use crate::support::{ClusterExt as _, DONE, SECOND};
+
+/// Views of token replication.
+trait Replicas {
+    fn replication(&mut self) -> Replication;
+
+    fn await_replication(&mut self);
+
+    fn leader_among(&self, servers: [u64; 3]) -> u64;
+}
+
+impl Replicas for Cluster {
+    fn replication(&mut self) -> Replication {
+        match self.ask(14, Request::Replication) {
+            Ok(Response::TokenReplication(status)) => status,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn await_replication(&mut self) {
+        self.wait_for("dc2 is up to date", SECOND * 90, |cluster| {
+            let listed = cluster.ask_as(1, ROOT, Request::List { read: ReadOptions::default() });
+            let status = cluster.ask(14, Request::Replication);
+            matches!((listed, status), (Ok(Response::Tokens(all)), Ok(Response::TokenReplication(status)))
+                if status.index == all.meta.index && status.error.is_none())
+        });
+    }
+
+    fn leader_among(&self, servers: [u64; 3]) -> u64 {
+        servers.into_iter().find(|n| self.is_running(*n) && self.agent(*n).raft().is_leader()).unwrap()
+    }
+}
+
+#[test]
+fn policy_is_stored_once_and_its_changes_survive_new_leaders() {
+    let mut cluster = neighbours(1, replicating);
+    let policy = cluster.create_policy("app");
+    let token = cluster.create_token(with_policy("app"));
+    cluster.await_replication();
+    let replica = cluster.agent(cluster.leader_among([11, 12, 13])).store().contents();
+    assert_eq!(replica.policies.len(), 1);
+    assert!(replica.tokens.iter().all(|token| token.details.as_ref().is_some_and(|it| it.resolved.is_none())));
+    for servers in [[1, 2, 3], [11, 12, 13]] {
+        cluster.restart(cluster.leader_among(servers));
+    }
+    cluster.run(SECOND * 10);
+    cluster.change_acl(Change::SetPolicy(Policy { rules: RuleSet::new(String::new(), vec![]), ..policy }));
+    cluster.await_replication();
+    cluster.cut_off_primary();
+    (11..=14).for_each(|at| assert!(matches!(cluster.use_token(at, &token.id), Err(Error::Lacks { .. }))));
+}
+
+#[test]
+fn list_is_used_until_both_datacenters_are_upgraded() {
+    for (old, servers) in [("dc1", 1..=3), ("dc2", 11..=13)] {
+        let mut cluster = neighbours(2, |config| {
+            replicating(config);
+            if config.datacenter == old {
+                config.protocol = Protocol::V9;
+            }
+        });
+        cluster.create_policy("app");
+        let [kept, deleted] = [(); 2].map(|()| cluster.create_token(with_policy("app")));
+        cluster.await_replication();
+        cluster.await_copy(&kept.id, true);
+        assert!(cluster.agent(11).store().replica_cursor().is_none());
+        cluster.change_acl(Change::DeleteToken(deleted.accessor()));
+        cluster.await_copy(&deleted.id, false);
+        for n in servers {
+            let mut config = in_datacenter(old, expecting_server(n, 3));
+            replicating(&mut config);
+            cluster.start(config);
+            cluster.run(SECOND * 5);
+        }
+        cluster.wait_for("the policy is replicated", SECOND * 120, |cluster| {
+            (11..=13).all(|n| cluster.agent(n).store().contents().policies.len() == 1)
+        });
+        cluster.cut_off_primary();
+        assert_eq!(cluster.use_token(14, &kept.id), DONE, "{old}");
+    }
+}
+
+#[test]
+fn failure_is_reported_with_its_cause() {
+    let mut cluster = neighbours(3, replicating);
+    cluster.await_replication();
+    cluster.set_replication_token("mistyped");
+    cluster.run(SECOND * 30);
+    assert!(cluster.replication().error.is_some_and(|cause| cause.contains("acl.tokens.replication")));
+    let repeats = cluster.server_events().filter_map(|(_, event)| match event {
+        ServerEvent::ReplicationFailed { reason, is_repeated, .. } if reason.contains("ACL not found") => {
+            Some(*is_repeated)
+        }
+        _ => None,
+    });
+    let repeats: Vec<bool> = repeats.collect();
+    assert!(repeats.len() > 3 && !repeats[0] && repeats[1..].iter().all(|is_repeated| *is_repeated), "{repeats:?}");
+    cluster.set_replication_token(ROOT);
+    cluster.await_replication();
+}
+
+#[test]
+fn snapshots_of_a_secondary_have_no_tokens() {
+    let mut cluster = neighbours(4, replicating);
+    let local =
+        cluster.create_token(TokenSpec { local_to: Some("dc2".to_owned()), ..with_policy("global-management") });
+    cluster.await_copy(&local.id, true);
+    let count_tokens = |pieces: Vec<bytes::Bytes>| {
+        let mut candidate = Candidate::default();
+        pieces.iter().for_each(|piece| candidate.feed(piece).unwrap());
+        candidate.finish().unwrap().tokens().count()
+    };
+    for (at, token, has_tokens) in [(11, &*local.id, false), (12, &local.id, false), (13, ROOT, false), (1, ROOT, true)]
+    {
+        let saved = cluster.ask_as(at, token, snapshot::Request::Save { read: ReadOptions::default() });
+        let Ok(Response::Snapshot(image)) = saved else { panic!("{saved:?}") };
+        assert_eq!(count_tokens(image.value.pieces().collect()) > 0, has_tokens, "{at}");
+    }
+    for at in [14, 4] {
+        let mut pieces = Vec::new();
+        for number in 0.. {
+            let read = snapshot::Request::Read { id: Uuid::from_u128(at.into()), number, read: ReadOptions::default() };
+            let call = Call { datacenter: Some("dc2".to_owned()), token: Some(local.id.clone()), ..Call::new(read) };
+            let call = cluster.call_with(at, call);
+            let Ok(Response::SnapshotPiece(piece)) = cluster.wait_for_reply(call) else { panic!("{at}") };
+            pieces.push(piece.value.bytes);
+            if piece.value.is_last {
+                break;
+            }
+        }
+        assert_eq!(count_tokens(pieces), 0, "{at}");
+    }
+    let changes = Request::Changes { cursor: Box::default(), read: ReadOptions::default() };
+    assert_eq!(cluster.ask_as(14, &local.id, changes), Err(Error::UnknownToken));
+}
+
+#[test]
+fn recreated_management_token_is_reported() {
+    let mut cluster = neighbours(5, replicating);
+    let other = cluster.create_token(with_policy("global-management"));
+    assert_eq!(cluster.ask_as(1, &other.id, Request::Destroy { id: ROOT.to_owned() }), DONE);
+    cluster.power_off(cluster.leader_among([1, 2, 3]));
+    cluster.wait_for("the new leader reports it", SECOND * 20, |cluster| {
+        cluster.server_events().any(|(_, event)| *event == ServerEvent::InitialTokenCreated)
+    });
+}
