@@ -1,21 +1,21 @@
-//! Names the commit that a release build is made from: `lictor version` shows it, and agents tell each other. Whoever builds without git sets
-//! `LICTOR_REVISION`.
+//! Embeds the commit of a release build, which `lictor version` prints and agents announce to each other. To build
+//! without git, set `LICTOR_REVISION`.
 
 use std::env;
 use std::path::Path;
 use std::process::Command;
 
-/// What the binary is made from, beside this package.
+/// The sources of the binary, relative to this package.
 const SOURCES: [&str; 6] = ["../Cargo.toml", "../Cargo.lock", "../core", "../http", "../runtime", "src"];
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rerun-if-env-changed=LICTOR_REVISION");
-    // Tests do not need it, and would be built again after each commit.
+    // Debug builds skip the revision, so that a commit does not rebuild the tests.
     if env::var_os("LICTOR_REVISION").is_some() || env::var("PROFILE").as_deref() != Ok("release") {
         return;
     }
-    // The sources may also lie in a repository of something else.
+    // The sources may be vendored in another project's repository.
     if git(&["rev-parse", "--show-prefix"]).as_deref() != Some("cli/") {
         return;
     }
@@ -29,7 +29,7 @@ fn main() {
     }
 }
 
-/// Returns what git prints; `None` if it fails or is not there.
+/// Returns the output of git, or `None` if git fails or is not installed.
 fn git(args: &[&str]) -> Option<String> {
     let output = Command::new("git").args(args).output().ok()?;
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())

@@ -1,10 +1,10 @@
-//! Child process that a command runs for its user: while a lock is held, or on a change.
+//! A child process that runs a user's command, while a lock is held or when a watch fires.
 //!
-//! It has a process group of its own. Its descendants end with it if it is killed, and a signal from a terminal reaches it
-//! only once, through this program. It stays in this program's group only if it reads from a terminal, because no other
-//! group may do that.
+//! The child gets its own process group, so that killing it also kills its descendants, and a terminal signal reaches
+//! it only once, through this program. A child that reads from a terminal stays in this program's group, because only
+//! the foreground group may read.
 //!
-//! If this program is killed without a chance to react, the guard process kills the child and its group.
+//! If this program is killed with SIGKILL, the guard process kills the child and its group.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, IsTerminal as _, PipeWriter};
@@ -35,7 +35,7 @@ enum Process {
 }
 
 impl Child {
-    /// Starts a command with additional variables in its environment, below a guard process if one is given.
+    /// Starts a command with additional environment variables, under a guard process if one is given.
     pub(crate) async fn start(
         program: &[String],
         input: Option<BorrowedFd<'_>>,
@@ -116,7 +116,7 @@ impl Child {
         };
     }
 
-    /// Asks the process to end, even if it is stopped.
+    /// Sends SIGTERM, and SIGCONT in case the process is stopped.
     pub(crate) fn terminate(&self) {
         self.signal(Signal::TERM);
         self.signal(Signal::CONT);
@@ -127,8 +127,8 @@ impl Child {
         self.signal(Signal::KILL);
     }
 
-    /// Kills the remaining processes of the group after the child has ended. As long as there are any, the group's ID
-    /// cannot be reused.
+    /// Kills the remaining processes of the group after the child has exited. The group's ID cannot be reused while any
+    /// remain.
     pub(crate) fn kill_group(&self) {
         if self.grouped {
             self.send(Signal::KILL);
@@ -174,8 +174,8 @@ mod tests {
     async fn signals_reach_the_whole_process_group() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let path = file.path().display();
-        // The inner shell notes that it got the signal; the outer one waits for it.
-        // A shell tells of each child that a signal has ended.
+        // The inner shell records the signal, and the outer shell waits for the inner one. Standard error is closed
+        // because shells report children that a signal has killed.
         let line = format!(
             "exec 2>/dev/null; sh -c 'trap \"echo inner >> {path}; exit\" TERM; echo up >> {path}; while :; do sleep 0.01; done' & wait; wait"
         );

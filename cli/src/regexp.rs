@@ -1,10 +1,11 @@
-//! Regular expressions of users, with errors in Go's wording, which Consul's users know.
+//! Compiles user-supplied regular expressions, with syntax errors in Go's wording as Consul prints them.
 
 use regex::Regex;
 use regex_syntax::ast;
 use regex_syntax::ast::parse::Parser;
 
-/// Memory limit of an expression. It comes from a user of this machine, so it guards against mistakes only.
+/// The memory limit of a compiled expression. Expressions come from a local user, so the limit only guards against
+/// mistakes.
 const SIZE: usize = 10 << 20;
 
 /// Compiles an expression.

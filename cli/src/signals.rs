@@ -1,4 +1,4 @@
-//! Signals to the agent, and to the commands that run until they are stopped.
+//! Signal handling for the agent and for long-running commands.
 
 use std::future::poll_fn;
 use std::io;
@@ -7,7 +7,7 @@ use std::task::Poll;
 use rustix::process::{Signal, getpid, kill_process};
 use tokio::signal::unix::{Signal as Stream, SignalKind, signal};
 
-/// Signals that end every command.
+/// The signals that stop every command.
 pub(crate) const ENDING: [Signal; 2] = [Signal::INT, Signal::TERM];
 
 /// Streams of the handled signals. All others keep their default effect.

@@ -1,4 +1,4 @@
-//! Access control settings of configuration files, in the keys of Consul 0.7 and in the `acl` object of later releases.
+//! Access control settings, from the keys of Consul 0.7 and from the `acl` object of later releases.
 
 use lictor_core::acl::Enforced;
 use lictor_core::config::{Acl, DefaultPolicy, DownPolicy};
@@ -9,13 +9,13 @@ use super::validate::datacenter;
 /// Error for an invalid name of the ACL datacenter.
 const INVALID_DATACENTER: &str = "ACL datacenter must be alpha-numeric with underscores and hypens only";
 
-/// Error of a server whose configuration denies everything by default, and has no access control that would do it.
+/// The error for a server that denies by default but has access control disabled.
 const UNPROTECTED: &str = "acl_default_policy is \"deny\", but access control is disabled, so that everybody may do everything: \
                            set acl_datacenter to the datacenter that keeps the tokens, or acl.enabled to true; if everybody \
                            is to be allowed everything, set acl.enabled to false";
 
-/// Makes the core's configuration for an agent of the datacenter `own`. Without access control, a server refuses what would
-/// deny everything to strangers if there were any. All else that has no effect then is a warning.
+/// Builds the ACL configuration for an agent in the datacenter `own`. If access control is disabled, a server rejects a
+/// default policy of `deny`, and other ineffective ACL settings cause warnings.
 pub(super) fn plan(
     config: &PartialConfig,
     own: &str,
@@ -41,7 +41,7 @@ pub(super) fn plan(
         dns_token: given(&config.acl_dns_token),
         config_file_token: given(&config.acl_config_file_token),
         enforced: Enforced {
-            // Whoever writes the object of later releases expects what they do.
+            // Users of the `acl` object expect the behaviour of the releases that introduced it.
             version_8: config.acl_enforce_version_8.unwrap_or(config.acl_enabled == Some(true)),
             key_list: config.acl_enable_key_list_policy()?,
         },
@@ -94,13 +94,13 @@ fn when_down(policy: &str) -> Result<DownPolicy, String> {
     match policy {
         "allow" => Ok(DownPolicy::Allow),
         "deny" => Ok(DownPolicy::Deny),
-        // The latter differs in when a cached token is refreshed, and nothing is cached here.
+        // `async-cache` differs only in when a cached token is refreshed.
         "extend-cache" | "async-cache" => Ok(DownPolicy::ExtendCache),
         other => Err(format!("Unsupported down ACL policy: {other}")),
     }
 }
 
-/// Returns the datacenter and both policies for `/v1/agent/self`. Tokens are never shown.
+/// Returns the ACL datacenter, the default policy and the down policy for `/v1/agent/self`. Tokens are never shown.
 pub(crate) fn settings_texts(acl: &Acl) -> [String; 3] {
     let by_default = match acl.by_default {
         DefaultPolicy::Allow => "allow",

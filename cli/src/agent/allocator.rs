@@ -1,10 +1,10 @@
-//! Gives memory that is not needed any more back to the system.
+//! Returns unused memory to the operating system.
 
 use std::panic::resume_unwind;
 use std::thread;
 use std::time::Duration;
 
-/// The time between two collections. The allocator keeps what was freed within the last second.
+/// The interval between collections. The allocator keeps memory that was freed within the last second.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Runs for ever. By itself, the allocator gives memory back only while more is asked for: an idle agent would keep all that its

@@ -47,7 +47,7 @@ impl Args {
         config
     }
 
-    /// Returns whether `log_json` is set in those parts of the configuration that can be read.
+    /// Returns whether `log_json` is set in the readable parts of the configuration.
     pub(super) fn asks_for_json(&self) -> bool {
         let format = files::Format::parse(&self.config_format).unwrap_or_default();
         let files = files::read(&self.config_file, format).unwrap_or_default().config;

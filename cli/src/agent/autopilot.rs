@@ -1,10 +1,10 @@
-//! Settings of autopilot that a new cluster begins with.
+//! The initial autopilot settings of a new cluster.
 
 use lictor_core::api::operator::Autopilot;
 
 use super::settings::PartialConfig;
 
-/// Returns the settings of a new cluster; `None` if none is given.
+/// Returns the initial settings, or `None` if the configuration has none.
 pub(super) fn settings(config: &PartialConfig) -> Result<Option<Autopilot>, String> {
     let is_given = config.cleanup_dead_servers.is_some()
         || config.last_contact_threshold.is_some()

@@ -5,11 +5,11 @@ use std::sync::mpsc::channel;
 use std::thread;
 use std::time::Duration;
 
-/// Longest wait for each.
+/// The timeout for an operation that may block forever.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs a task on a thread of its own, and waits for it no longer than [`TIMEOUT`]. Returns whether the system had a thread
-/// for it.
+/// Runs `task` on a new thread and waits for it for at most [`TIMEOUT`]. Returns `false` if the thread could not be
+/// spawned.
 pub(super) fn run(task: impl FnOnce() + Send + 'static) -> bool {
     let (running, ended) = channel::<()>();
     let task = move || {

@@ -1,4 +1,4 @@
-//! Certificates of a running agent, which a reload replaces.
+//! The certificates of a running agent, which a reload replaces.
 
 use lictor_http::listener::Handshake;
 use lictor_runtime::tls::{Acceptor, Files, Material, PeerTls, Policy};
@@ -18,7 +18,7 @@ pub(super) struct Certificates {
 }
 
 impl Certificates {
-    /// Loads the certificates of a plan, and checks that they suffice for its settings.
+    /// Loads the certificates that the plan names, and checks that they satisfy its settings.
     pub(super) fn load(plan: &Plan) -> Result<Self, String> {
         let Tls { policy, verify_clients, .. } = &plan.tls;
         let (material, https_material) = load(plan)?;
@@ -30,7 +30,8 @@ impl Certificates {
         })
     }
 
-    /// Replaces the certificates and the `verify_*` settings by those of a new plan. Open connections stay. After an error nothing has changed.
+    /// Replaces the certificates and the `verify_*` settings with those of a new plan. Open connections are not
+    /// affected. On error, nothing changes.
     pub(super) fn reload(&self, plan: &Plan) -> Result<(), String> {
         let (material, https_material) = load(plan)?;
         let https = self.https.as_ref().map(|acceptor| Ok((acceptor, https_material.server(plan.tls.verify_clients)?)));
@@ -44,7 +45,8 @@ impl Certificates {
         Ok(())
     }
 
-    /// Returns whether a plan enables TLS between agents, although this agent has started without it. That needs a restart.
+    /// Returns whether the plan enables TLS between agents although this agent started without it, which requires a
+    /// restart.
     pub(super) fn needs_restart_for(&self, plan: &Plan) -> bool {
         self.peers.is_none() && uses_tls(&plan.tls)
     }

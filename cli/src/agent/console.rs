@@ -1,6 +1,8 @@
-//! Standard output, standard error and the log file of the agent. Threads of their own write them: a paused terminal, a pipe that
-//! nobody reads or a disk that hangs must not stop the agent, nor keep it from its end. Output for which there is no room is dropped,
-//! and the reader learns how much once it reads again.
+//! Writes the agent's output to standard output, standard error and the log file.
+//!
+//! Dedicated threads do the writing, so a paused terminal, an unread pipe or a hanging disk can neither block the agent
+//! nor prevent its exit. When a queue is full, lines are dropped, and their number is reported once the reader catches
+//! up.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::Write as _;
@@ -17,22 +19,22 @@ use super::bounded;
 use super::json_line::json_line;
 use super::log::RotatingFile;
 
-/// Most texts that wait for the reader.
+/// The maximum number of queued writes per destination.
 const WAITING: usize = 8192;
 
-/// Time between looks for room for a flush.
+/// The interval at which a flush retries while the queue is full.
 const PAUSE: Duration = Duration::from_millis(5);
 
 enum Task {
     Print(String),
-    /// Tells when everything before it is printed.
+    /// Signals that all earlier text has been written.
     Flush(Sender<()>),
 }
 
-/// The way to a thread that writes.
+/// The queue of a writer thread.
 struct Sink {
     queue: SyncSender<Task>,
-    /// Number of texts that found no room, of which the reader has not been told.
+    /// The number of dropped writes that have not been reported yet.
     dropped: Arc<AtomicU64>,
 }
 
@@ -48,7 +50,7 @@ pub(super) fn print(text: String) {
     }
 }
 
-/// Writes all that is printed from now on to a file, too. Standard output tells when that begins to fail.
+/// Copies all further output to `file`. When writing to the file starts to fail, a warning goes to standard output.
 pub(super) fn copy_to(mut file: RotatingFile) -> Result<(), String> {
     let mut is_failing = false;
     let write = move |text: &str| {
@@ -63,7 +65,7 @@ pub(super) fn copy_to(mut file: RotatingFile) -> Result<(), String> {
     Ok(())
 }
 
-/// Prints a line that is not one of the log.
+/// Prints a status line, which is not a log record.
 pub(super) fn say(line: &str) {
     print(said(line));
 }
@@ -76,12 +78,12 @@ fn said(line: &str) -> String {
     json_line(level, text).unwrap_or_else(|| format!("{line}\n"))
 }
 
-/// Waits until everything is printed, unless the reader is stuck.
+/// Waits until all queued output is written, or until the timeout if the reader is stuck.
 pub(super) fn flush() {
     FILE.get().into_iter().chain(stdout()).for_each(Sink::flush);
 }
 
-/// Prints a line on standard error and into the file, and waits for each unless it is stuck.
+/// Writes a line to standard error and to the log file, and waits for both with a timeout.
 pub(super) fn print_error(line: &str) {
     let json = json_line(Level::ERROR, line.trim_start_matches("==> "));
     let line = json.as_deref().map_or(line, str::trim_end);
@@ -95,26 +97,26 @@ pub(super) fn print_error(line: &str) {
     }
 }
 
-/// Prints panics from now on as the standard library does, except that no thread is stuck for lack of a reader.
+/// Installs a panic hook that prints like the standard one, but does not block if standard error is stuck.
 pub(super) fn print_panics() {
     std::panic::set_hook(Box::new(|panic| {
         let thread = thread::current();
         let mut text = format!("thread '{}' {panic}", thread.name().unwrap_or("<unnamed>"));
         let backtrace = Backtrace::capture();
         if backtrace.status() == BacktraceStatus::Captured {
-            // A text takes everything.
+            // Writing to a `String` cannot fail.
             let _ = write!(text, "\nstack backtrace:\n{backtrace}");
         }
         print_error(&text);
     }));
 }
 
-/// Returns the way to standard output; `None` if the system has no thread for it.
+/// Returns the queue for standard output, or `None` if its thread could not be spawned.
 fn stdout() -> Option<&'static Sink> {
     static STDOUT: OnceLock<Option<Sink>> = OnceLock::new();
     let write = |text: &str| {
         let mut out = io::stdout().lock();
-        // The agent runs on without a reader.
+        // The agent keeps running if standard output is closed.
         let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
     };
     STDOUT.get_or_init(|| Sink::start("lictor-console", write).ok()).as_ref()
@@ -138,7 +140,7 @@ impl Sink {
         let end = Instant::now() + bounded::TIMEOUT;
         let (done, printed) = channel();
         let mut task = Task::Flush(done);
-        // A reader that is only slow makes room.
+        // A slow reader eventually frees a slot.
         while let Err(TrySendError::Full(refused)) = self.queue.try_send(task) {
             if Instant::now() >= end {
                 return;
@@ -160,7 +162,7 @@ fn carry_out(tasks: &Receiver<Task>, dropped: &AtomicU64, mut write: impl FnMut(
                     write(&said(&format!("==> WARNING: {dropped} lines were dropped, because nobody read them")));
                 }
             }
-            // Nobody may wait any more.
+            // The caller may have timed out.
             Task::Flush(done) => drop(done.send(())),
         }
     }

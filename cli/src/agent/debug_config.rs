@@ -1,4 +1,4 @@
-//! The part of `DebugConfig` in `/v1/agent/self` that only this process knows.
+//! The keys of `DebugConfig` in `/v1/agent/self` that the core does not know.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use super::settings::PartialConfig;
 use super::tls::Tls;
 
-/// The limit that clients can rely on without a setting. It is Consul's default.
+/// The connection limit that is reported if none is configured: Consul's default.
 const CONNECTIONS_PER_CLIENT: usize = 200;
 
 /// Keys of `DebugConfig`. Clones share them.
@@ -17,7 +17,7 @@ const CONNECTIONS_PER_CLIENT: usize = 200;
 pub(super) struct DebugConfig(Arc<Mutex<Map<String, Value>>>);
 
 impl DebugConfig {
-    /// Returns the keys for an agent that starts with these settings, and serves DNS at these addresses.
+    /// Returns the keys for an agent that starts with these settings and serves DNS on the addresses `dns`.
     pub(super) fn new(config: &PartialConfig, tls: &Tls, dns: &[SocketAddr]) -> Result<Self, String> {
         let dns = ["tcp", "udp"].iter().flat_map(|protocol| dns.iter().map(move |at| format!("{protocol}://{at}")));
         let retention = duration::format(config.prometheus_retention_time()?);

@@ -53,8 +53,8 @@ impl Kind for Vec<CheckDefinition> {
     }
 }
 
-/// Refuses a duration of a check that is a small number without a unit. It would mean nanoseconds, which nobody intends. A
-/// number that is plausible as nanoseconds is accepted with a remark.
+/// Rejects a check duration that is a small number without a unit, because it would be read as nanoseconds. A number
+/// that is plausible as nanoseconds is accepted with a remark.
 fn check_units(check: &Value, name: &str, remarks: &mut Vec<String>) -> Result<(), String> {
     const PLAUSIBLE_NANOS: f64 = 1e8;
     for (key, value) in fields(check, &["ttl", "interval", "timeout", "deregistercriticalserviceafter"]) {
@@ -71,13 +71,13 @@ fn check_units(check: &Value, name: &str, remarks: &mut Vec<String>) -> Result<(
     Ok(())
 }
 
-/// Returns the fields of an object with these names, in any case and with or without underscores.
+/// Returns the fields of `object` that have one of the `names`, ignoring case and underscores.
 fn fields<'v>(object: &'v Value, names: &'v [&str]) -> impl Iterator<Item = (&'v String, &'v Value)> {
     let is_named = |key: &str| names.contains(&&*key.replace('_', "").to_ascii_lowercase());
     object.as_object().into_iter().flatten().filter(move |(key, _)| is_named(key))
 }
 
-/// Returns the objects of a key: a list if its name is in the plural, or else a single one.
+/// Returns the objects under `key`: a list if the key is plural, and a single object otherwise.
 fn objects<'v>(key: &str, value: &'v Value) -> Result<&'v [Value], String> {
     match value {
         Value::Array(all) if key.ends_with('s') => Ok(all),
@@ -86,13 +86,13 @@ fn objects<'v>(key: &str, value: &'v Value) -> Result<&'v [Value], String> {
     }
 }
 
-/// Returns what has all these keys: a service or a check. Returns `None` if neither has.
+/// Returns `"service"` or `"check"` if all `keys` are fields of that kind of definition.
 pub(super) fn owner(keys: &[&str]) -> Option<&'static str> {
     let definition = Value::from_iter(keys.iter().map(|key| ((*key).to_owned(), Value::Null)));
     let name = "any".to_owned();
     let service = ServiceDefinition { name: name.clone(), ..ServiceDefinition::default() };
     let check = CheckDefinition { name, ttl: Duration::from_secs(1), ..CheckDefinition::default() };
-    // Unknown keys are remarked on.
+    // An unknown key causes a remark.
     if definition::judge_service(&definition, &service, Origin::File).is_ok_and(|remarks| remarks.is_empty()) {
         Some("service")
     } else if definition::judge_check(&definition, &check, Origin::File).is_ok_and(|remarks| remarks.is_empty()) {

@@ -10,20 +10,20 @@ use super::listeners::Address;
 use super::plan::{api_addresses, parse_ip};
 use super::settings::PartialConfig;
 
-/// Port for DNS of other servers.
+/// The default port of a recursor.
 const RECURSOR_PORT: u16 = 53;
 
-/// The plan of the interface.
+/// The validated DNS settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
-    /// Addresses to listen on; none if it is disabled.
+    /// The addresses to listen on. Empty if DNS is disabled.
     pub(crate) addresses: Vec<SocketAddr>,
-    /// Whether the port was chosen. Otherwise the agent does without if it is taken.
+    /// Whether the port was set explicitly. If the default port is taken, the agent starts without DNS.
     pub(crate) is_required: bool,
     pub(crate) options: Options,
 }
 
-/// Makes the plan of an agent that clients reach at `client_addr`, which may be several addresses. Names of recursors are looked up, which
+/// Validates the DNS settings. `client_addr` may list several addresses. Resolves the host names of recursors, which
 /// may block.
 pub(super) fn plan(config: &PartialConfig, client_addr: &str, domain: &str, datacenter: &str) -> Result<Plan, String> {
     let own = config.dns_addr.as_deref().filter(|address| !address.is_empty());
@@ -35,7 +35,7 @@ pub(super) fn plan(config: &PartialConfig, client_addr: &str, domain: &str, data
             Address::Unix(_) if own.is_some() => {
                 return Err(format!("'addresses.dns' must be an IP address, not \"{address}\""));
             }
-            // HTTP is served there. DNS does not go over unix sockets.
+            // Unix sockets serve HTTP only.
             Address::Unix(_) => {}
         }
     }
@@ -67,8 +67,8 @@ pub(super) fn plan(config: &PartialConfig, client_addr: &str, domain: &str, data
     Ok(Plan { addresses, is_required: config.dns_port.is_some(), options })
 }
 
-/// Reads the address or the name of a DNS server, with or without its port. Of several addresses behind a name, the first one counts, and
-/// those of version 4 come first.
+/// Parses the address or host name of a recursor, with an optional port. A host name resolves to its first address,
+/// preferring IPv4.
 fn recursor(text: &str) -> Result<SocketAddr, String> {
     if let Some(address) = text.parse().ok().or_else(|| parse_ip(text).map(|ip| SocketAddr::new(ip, RECURSOR_PORT))) {
         return Ok(address);

@@ -1,4 +1,4 @@
-//! Reads configuration files in JSON and HCL: single ones, or all of a directory in the order of their names.
+//! Reads JSON and HCL configuration files, either one by one or from a directory in the order of their names.
 
 use std::fs;
 use std::io;
@@ -13,7 +13,7 @@ use super::plan::Plan;
 use super::settings::{NAMED, ParsedFile, PartialConfig, consequence};
 use crate::client::go_file_reason;
 
-/// Most bytes of a file. One that defines a hundred thousand services has less.
+/// The maximum size of a file, which is enough for a hundred thousand services.
 const LONGEST: u64 = 64 << 20;
 
 /// Merged content of all configuration files.
@@ -24,7 +24,7 @@ pub(crate) struct Files {
     pub(crate) warnings: Vec<String>,
 }
 
-/// Language of a file.
+/// The format of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
     Json,
@@ -32,7 +32,7 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    /// Parses the value of `-config-format`. An empty one says nothing.
+    /// Parses the value of `-config-format`. An empty value selects no format.
     pub(crate) fn parse(name: &str) -> Result<Option<Self>, String> {
         match name {
             "" => Ok(None),
@@ -42,7 +42,7 @@ impl Format {
         }
     }
 
-    /// Returns the language that a file's name tells.
+    /// Returns the format that a file's extension indicates.
     fn of(file: &Path) -> Option<Self> {
         match &*file.extension()?.to_str()?.to_ascii_lowercase() {
             "json" => Some(Self::Json),
@@ -53,7 +53,7 @@ impl Format {
 }
 
 impl Files {
-    /// Adds the settings of a file, which take precedence over those before.
+    /// Adds the settings of a file, which take precedence over those added earlier.
     fn add(&mut self, name: &str, parsed: ParsedFile) {
         self.config = std::mem::take(&mut self.config).overlaid(parsed.config);
         // Keys without effect for the same reason share a line.
@@ -71,8 +71,8 @@ impl Files {
     }
 }
 
-/// Reads files, and the `.json` and `.hcl` files of directories. Later files take precedence. With a `format`, all files are
-/// of that one, whatever their names.
+/// Reads the given files, and the `.json` and `.hcl` files of the given directories. Later files take precedence. If
+/// `format` is set, it applies to all files regardless of their names.
 pub(crate) fn read(paths: &[PathBuf], format: Option<Format>) -> Result<Files, String> {
     let mut files = Files::default();
     for path in paths {
@@ -84,7 +84,7 @@ pub(crate) fn read(paths: &[PathBuf], format: Option<Format>) -> Result<Files, S
     Ok(files)
 }
 
-/// Reads pieces of HCL from the command line.
+/// Parses the HCL fragments of `-hcl` options.
 pub(crate) fn read_pieces(pieces: &[String]) -> Result<Files, String> {
     let mut files = Files::default();
     for piece in pieces {
@@ -107,8 +107,9 @@ pub(crate) fn validated(files: Files) -> Result<Vec<String>, String> {
     Ok([files.warnings, plan.warnings].concat())
 }
 
-/// Lists a file itself, or the files of a directory. Empty files in a directory are skipped, as Consul does; others that are not read
-/// are named. A file that cannot be looked at is an error: it may be the one with the tokens, which a link leads to.
+/// Returns `path` if it is a file, or the configuration files in it if it is a directory. Empty files in a directory
+/// are skipped silently, as in Consul, and other skipped files cause a warning. An inaccessible file is an error,
+/// because it may be a broken link to the file with the tokens.
 pub(super) fn list_files(
     path: &Path,
     format: Option<Format>,
@@ -128,7 +129,7 @@ pub(super) fn list_files(
         match (fs::metadata(&file), fs::symlink_metadata(&file)) {
             (Ok(there), _) if !there.is_file() || there.len() == 0 => {}
             (Ok(_), _) if is_read => files.push(file),
-            // An editor has it open, or it was there for a moment, while one saved it.
+            // Ignore the lock files and temporary files of editors.
             (Err(_), Ok(link)) if link.is_symlink() && is_lock(&file) => {}
             (_, Err(gone)) if gone.kind() == io::ErrorKind::NotFound => {}
             (Err(error), link) if is_read => {
@@ -143,7 +144,7 @@ pub(super) fn list_files(
     Ok(files)
 }
 
-/// Returns whether a link has the name of those by which editors tell others that a file is open: `.#agent.json`.
+/// Returns whether a link is named like an editor's lock file: `.#agent.json`.
 fn is_lock(link: &Path) -> bool {
     link.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".#"))
 }
@@ -156,7 +157,7 @@ fn read_file(file: &Path, format: Option<Format>) -> Result<ParsedFile, String> 
     parse(&name.to_string(), &text, format.or(Format::of(file)).unwrap_or(Format::Json))
 }
 
-/// Parses the text of a file. Errors name the file. An empty one has no settings.
+/// Parses the text of a file, which may be empty. An error names the file.
 fn parse(name: &str, text: &str, format: Format) -> Result<ParsedFile, String> {
     if text.trim().is_empty() {
         return Ok(ParsedFile::default());
@@ -181,8 +182,8 @@ fn parse(name: &str, text: &str, format: Format) -> Result<ParsedFile, String> {
     }
 }
 
-/// Lists the first unknown keys, each with a suggestion if there is a similar known one. Those of a service or a check are told to belong
-/// into one: people have bodies of requests in files.
+/// Lists the first unknown keys, each with a similar known key as a suggestion. If the keys are the fields of a service
+/// or check, says so instead: users often put the body of an API request into a file.
 fn unknown_keys(unknown: &[(String, Option<&str>)]) -> String {
     let owner = definitions::owner(&unknown.iter().map(|(key, _)| &**key).collect::<Vec<_>>());
     let name = |(key, suggestion): &(String, Option<&str>)| match suggestion {

@@ -4,7 +4,7 @@ use lictor_core::gossip::Options;
 
 use super::settings::PartialConfig;
 
-/// Makes the options of the pool of this datacenter.
+/// Builds the options of the LAN pool.
 pub(super) fn lan(config: &PartialConfig, default: Options) -> Result<Options, String> {
     let options = Options {
         probe_interval: config.lan_probe_interval()?,
@@ -19,7 +19,7 @@ pub(super) fn lan(config: &PartialConfig, default: Options) -> Result<Options, S
     checked(options, "gossip_lan")
 }
 
-/// Makes the options of the pool of all datacenters' servers.
+/// Builds the options of the WAN pool.
 pub(super) fn wan(config: &PartialConfig, default: Options) -> Result<Options, String> {
     let options = Options {
         probe_interval: config.wan_probe_interval()?,

@@ -1,32 +1,34 @@
-//! Texts of configuration files in HCL and JSON, as one object. What is given several times is merged alike in both.
+//! Parses HCL and JSON configuration into a JSON object. Repeated keys are merged by the same rules in both formats.
 
 use lictor_core::hcl::Tree;
 use serde_json::{Map, Value};
 
 use super::settings::NAMED;
 
-/// Keys of lists. A block with such a name is one element. Everywhere else a list with one object stands for the object.
+/// Keys whose value is a list, to which each block of that name adds an element. Under any other key, a list of one
+/// object is treated as that object.
 const LISTS: [&str; 5] = ["checks", "segments", "services", "upstreams", "watches"];
 
-/// Keys that may be repeated, with those of the lists that their elements belong to.
+/// Keys that may be repeated, each with the key of the list that collects the values.
 const REPEATED: [(&str, &str); 3] = [("check", "checks"), ("service", "services"), ("watch", "watches")];
 
-/// Keys of objects whose names are the user's. All other names are in small letters, as their case does not matter.
+/// Keys of objects with user-defined field names, which keep their case. All other names are converted to lowercase.
 const NAMED_BY_USERS: [&str; 7] =
     ["header", "http_api_response_headers", "meta", "node_meta", "response_headers", "service_ttl", "tagged_addresses"];
 
-/// Keys of commands, whose words have an order. Other lists that are given twice add up.
+/// Keys that hold a command line. A repeated command replaces the earlier one, while other repeated lists are
+/// concatenated.
 const COMMANDS: [&str; 3] = ["args", "script_args", "scriptargs"];
 
-/// Content of a file.
+/// The parsed content of a file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Content {
     pub(super) value: Value,
-    /// Remarks on keys of which only the last value counts.
+    /// Remarks about repeated keys for which only the last value is used.
     pub(super) remarks: Vec<String>,
 }
 
-/// Parses HCL. As in Consul, a text that begins with a brace is JSON. An error names line and column.
+/// Parses HCL. As in Consul, text that starts with a brace is parsed as JSON. An error gives the line and column.
 pub(super) fn parse(text: &str) -> Result<Content, String> {
     if text.trim_start().starts_with('{') {
         return parse_json(text).map_err(|error| error.to_string());
@@ -34,7 +36,7 @@ pub(super) fn parse(text: &str) -> Result<Content, String> {
     lictor_core::hcl::read_config(text).map(Content::of).map_err(|error| error.to_string())
 }
 
-/// Parses JSON, which is no deeper than HCL may be.
+/// Parses JSON, with the same nesting limit as HCL.
 pub(super) fn parse_json(text: &str) -> serde_json::Result<Content> {
     serde_json::from_str(text).map(Content::of)
 }
@@ -46,7 +48,7 @@ impl Content {
         content
     }
 
-    /// Converts what a key has. The keys of a path have dots between them.
+    /// Converts the value at `path`, a dot-separated list of keys.
     fn value_of(&mut self, tree: Tree, path: &str) -> Value {
         match tree {
             Tree::Null => Value::Null,
@@ -67,7 +69,7 @@ impl Content {
         }
     }
 
-    /// Adds a field. Objects and lists of one name are merged.
+    /// Adds a field to `object`, merging objects and lists that have the same name.
     fn put(&mut self, object: &mut Map<String, Value>, path: &str, name: String, value: Value) {
         let key = if NAMED_BY_USERS.contains(&last(path)) { "" } else { &*name };
         let list = REPEATED.iter().find(|(one, _)| *one == key).map(|(_, list)| *list);

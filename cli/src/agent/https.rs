@@ -1,4 +1,4 @@
-//! HTTPS: what each connection to the API begins with on a port with TLS.
+//! The TLS handshake for connections to the HTTPS port.
 
 use std::io::Cursor;
 use std::sync::Arc;
@@ -9,10 +9,10 @@ use lictor_runtime::tls::{self, Acceptor};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-/// Longest wait for the first byte of a connection.
+/// The timeout for the first byte of a connection.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Answer to a request in plain text, in the words of Go's server.
+/// The response to a plaintext request, in the wording of Go's HTTP server.
 const PLAIN_TEXT: &[u8] = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
 
 /// Returns the handshake for connections that are accepted by `acceptor`.
@@ -25,7 +25,7 @@ async fn secure(acceptor: Acceptor, mut stream: BoxedStream) -> Secured {
     match timeout(FIRST_BYTE_TIMEOUT, stream.read(&mut first)).await {
         Ok(Ok(1)) if first[0] == tls::HELLO => {}
         Ok(Ok(1)) => {
-            // The client may have gone.
+            // The client may have disconnected.
             let _ = stream.write_all(PLAIN_TEXT).await;
             tls::close_after_refusal(stream).await;
             return Err("it does not use TLS, which this port requires".to_owned());

@@ -1,8 +1,8 @@
-//! The agent as the first process of a container. That one inherits all processes that lose their parent, and has to reap
-//! them: so it runs the agent as its child, and does nothing but pass on signals and reap.
+//! Runs the agent as PID 1 of a container. PID 1 inherits all orphaned processes and must reap them, so it starts the
+//! agent as a child and only forwards signals and reaps.
 //!
-//! The agent has a process group of its own. A terminal sends its signals to a whole group, and the agent would get each of them twice: the second
-//! Ctrl-C stops it while it leaves the cluster.
+//! The agent gets its own process group. Otherwise it would receive each terminal signal twice, and the second Ctrl-C
+//! would stop it while it leaves the cluster.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
@@ -12,14 +12,14 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
 
 use crate::signals::Signals;
 
-/// Signals that the agent handles, and that of a process that has ended.
+/// The signals that the agent handles, and SIGCHLD.
 const HANDLED: [Signal; 8] =
     [Signal::CHILD, Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2, Signal::ALARM];
 
-/// Exit status of a program that a signal has ended, less the signal's number.
+/// The offset that is added to the signal number in the exit status of a killed process.
 const BY_SIGNAL: i32 = 128;
 
-/// Returns whether this is the first process.
+/// Returns whether this process is PID 1.
 pub(super) fn is_first() -> bool {
     std::process::id() == 1
 }
@@ -38,7 +38,7 @@ pub(super) fn run() -> Result<ExitCode, String> {
         loop {
             let signal = signals.next().await;
             if signal != Signal::CHILD {
-                // It may have ended, which the next signal tells.
+                // If the child has exited, SIGCHLD follows.
                 let _ = kill_process(number, signal);
                 continue;
             }

@@ -1,4 +1,4 @@
-//! Lines of standard output as JSON objects, with the fields of Consul's logs (`log_json`).
+//! Formats output lines as JSON objects with the fields of Consul's logs (`log_json`).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -10,13 +10,13 @@ use super::log::timestamp;
 
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 
-/// Makes each line an object from now on.
+/// Switches all further output to JSON.
 pub(super) fn enable() {
     IS_ENABLED.store(true, Ordering::Relaxed);
 }
 
-/// Returns a text as an object on a line of its own; `None` if lines are text. The word before the first colon is the module:
-/// `http: GET /v1/kv/a`.
+/// Formats `text` as one line of JSON, or returns `None` if JSON output is disabled. The word before the first colon,
+/// as in `http: GET /v1/kv/a`, becomes the module.
 pub(super) fn json_line(level: Level, text: &str) -> Option<String> {
     IS_ENABLED.load(Ordering::Relaxed).then(|| object(level, text))
 }
@@ -36,11 +36,11 @@ fn object(level: Level, text: &str) -> String {
     format!("{object}\n")
 }
 
-/// Returns lines of the text log as JSON, for a client that streams it.
+/// Converts lines of the text log to JSON, for `/v1/agent/monitor?logjson`.
 pub(super) fn converted(lines: &[u8]) -> Bytes {
     let convert = |line: &str| {
         let (level, text) = line.split_once(" [").and_then(|(_, rest)| rest.split_once("] ")).unwrap_or(("WARN", line));
-        // The text has `ERR`, as Consul's does.
+        // The text log spells the level `ERR`, as Consul does, which `Level` does not parse.
         object(level.parse().unwrap_or(Level::ERROR), text)
     };
     String::from_utf8_lossy(lines).lines().map(convert).collect::<String>().into()

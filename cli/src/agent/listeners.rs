@@ -37,7 +37,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// Open listeners, and the addresses that they have.
+/// The open listeners and their addresses.
 pub(super) struct Listeners {
     pub(super) open: Vec<Listener>,
     pub(super) addresses: Addresses,
@@ -53,7 +53,7 @@ pub(super) struct Addresses {
 }
 
 impl Listeners {
-    /// Opens all listeners of a plan. Those for HTTPS begin with `handshake`.
+    /// Opens all listeners of a plan. The HTTPS listeners use `handshake`.
     pub(super) fn open(plan: &Plan, handshake: Option<&Handshake>) -> Result<Self, String> {
         let mut listeners = Self { open: Vec::new(), addresses: Addresses::default() };
         for address in &plan.http {
@@ -72,7 +72,7 @@ impl Listeners {
     }
 }
 
-/// Opens a listener, and returns it with its address. The system may have chosen the port.
+/// Opens a listener and returns it with its bound address, which has the actual port if port 0 was requested.
 fn listen(address: &Address, plan: &Plan) -> Result<(Listener, Address), String> {
     match address {
         Address::Tcp(address) => {

@@ -1,5 +1,5 @@
-//! The agent's log, in Consul's format: time, level in brackets, text. It goes to standard output and the log file, and to the listeners
-//! (`lictor monitor`), each of which has a level of its own.
+//! The agent's log, in Consul's format: time, level in brackets, message. Lines go to standard output, the log file and
+//! the listeners (`lictor monitor`). Each listener has its own level.
 
 mod file;
 mod listeners;
@@ -29,10 +29,10 @@ use crate::line::one_line;
 /// Prefix of the targets of Lictor's own crates.
 const OWN_TARGETS: &str = "lictor";
 
-/// Most lines that wait for the banner.
+/// The maximum number of lines that are held back until the banner is printed.
 const MOST_HELD: usize = 4096;
 
-/// Most bytes of the text of a line.
+/// The maximum length of a message.
 const LINE_BYTES: usize = 16 << 10;
 
 /// Log level, ordered by verbosity.
@@ -100,7 +100,7 @@ impl Level {
         }
     }
 
-    /// Returns whether this level includes a line. Lines of dependencies are included from warnings on only.
+    /// Returns whether this level includes a line. Dependencies contribute only warnings and errors.
     fn includes(self, line: &Metadata<'_>) -> bool {
         let limit = if line.target().starts_with(OWN_TARGETS) { self } else { self.min(Self::Warn) };
         Self::of(*line.level()) <= limit
@@ -115,7 +115,7 @@ pub(crate) struct Log(Arc<Shared>);
 struct Shared {
     /// Level of standard output.
     console: AtomicU8,
-    /// Lines that wait for the banner; `None` once it is printed.
+    /// The lines held back until the banner is printed, or `None` afterwards.
     held: Mutex<Option<Vec<String>>>,
     listeners: Listeners,
     rate_limit: RateLimit,
@@ -131,11 +131,11 @@ impl Log {
         }))
     }
 
-    /// Starts logging to standard output. Must be called once per process.
+    /// Installs the log as the global `tracing` subscriber. Must be called at most once per process.
     pub(crate) fn start(level: Level) -> Self {
         let log = Self::new(level);
         let subscriber = tracing_subscriber::registry().with(Printer(log.clone()));
-        // Refused only where a log is there already.
+        // This fails only if a subscriber is installed already.
         let _ = tracing::subscriber::set_global_default(subscriber);
         log
     }
@@ -149,7 +149,7 @@ impl Log {
         }
     }
 
-    /// Prints all lines that were held back, and from now on each one at once.
+    /// Prints the lines that were held back, and stops holding lines back.
     pub(crate) fn release(&self) {
         let held = self.0.held.lock().unwrap_or_else(PoisonError::into_inner).take();
         held.into_iter().flatten().for_each(console::print);
@@ -161,7 +161,7 @@ impl Log {
         tracing::callsite::rebuild_interest_cache();
     }
 
-    /// Subscribes to lines from now on, with a level of its own. Returns `None` if there are too many listeners.
+    /// Subscribes to the log at `level`. Returns `None` if there are too many listeners.
     pub(crate) fn subscribe(&self, level: Level) -> Option<Subscription> {
         let subscription = self.0.listeners.add(level);
         tracing::callsite::rebuild_interest_cache();
@@ -207,13 +207,13 @@ impl<S: Subscriber> Layer<S> for Printer {
             self.0.print(json_line(severity, &text).unwrap_or_else(|| line.clone()));
         }
         if shared.listeners.send(event.metadata(), &line) {
-            // A listener has gone, and callsites that only it needed can be disabled.
+            // A listener has disconnected, so the callsites that only it needed can be disabled.
             tracing::callsite::rebuild_interest_cache();
         }
     }
 }
 
-/// Returns the text of an event with its fields, without secrets. Every line of the output, the log file and the monitors passes here.
+/// Returns the message and fields of an event, with secrets redacted. Every log line passes through this function.
 fn text(event: &Event<'_>) -> Option<String> {
     let mut text = String::new();
     DefaultFields::new().format_fields(Writer::new(&mut text), event).ok()?;
@@ -223,14 +223,14 @@ fn text(event: &Event<'_>) -> Option<String> {
 /// Formats a text as a line in Consul's format. The time is in UTC, so that the logs of a cluster agree.
 fn line(severity: Severity, text: &str) -> String {
     let time = timestamp().trim_end_matches('Z').replace('-', "/").replace('T', " ");
-    // Names, outputs and paths of others are in it: an event is one line, for whoever reads or searches the log.
+    // The message may contain untrusted names and output, which must not be able to forge a log line.
     format!("    {time} [{}] {}\n", Level::of(severity).name(), one_line(text))
 }
 
 /// Returns the time in UTC, `2016-12-21T10:30:00.123456Z`.
 pub(super) fn timestamp() -> String {
     let mut time = String::new();
-    // A text takes everything.
+    // Writing to a `String` cannot fail.
     let _ = SystemTime.format_time(&mut Writer::new(&mut time));
     time
 }
@@ -266,7 +266,7 @@ mod tests {
         let log = Log::new(Level::Error);
         let subscriber = tracing_subscriber::registry().with(Printer(log.clone()));
         tracing::subscriber::with_default(subscriber, || {
-            // Lines that nobody wanted were never written.
+            // A line is recorded only if the console or a listener wants it.
             let _first = log.subscribe(Level::Info).unwrap();
             (0..600).for_each(|n| tracing::info!(target: "lictor::test", n, "line"));
             let mut late = log.subscribe(Level::Info).unwrap();
@@ -293,7 +293,7 @@ mod tests {
 
     #[test]
     fn listeners_have_levels_of_their_own() {
-        // The console's level is such that nothing of this is printed.
+        // At this level, the test prints nothing.
         let log = Log::new(Level::Error);
         let subscriber = tracing_subscriber::registry().with(Printer(log.clone()));
         tracing::subscriber::with_default(subscriber, || {

@@ -59,19 +59,19 @@ use crate::line::one_line;
 use crate::signals::{ENDING, Signals, go_name};
 use crate::version::VERSION;
 
-/// Timeout for leaving the cluster: gossip's two steps, each with a timeout of its own, and the removal of a server
-/// from raft.
+/// The timeout for leaving the cluster. It covers both gossip steps, which have their own timeouts, and the removal of
+/// a server from raft.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Timeout for threads and tasks that are left when the agent has stopped. What must be on disk is there by then, and a name
-/// server or a file may never answer.
+/// The timeout for threads and tasks that remain after the agent has stopped. All data is durable by then, and a name
+/// lookup or a file read may never return.
 const REST_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Time for a new server to be added to the cluster that it joins.
+/// The time that a new server is given to be added to the cluster that it joins.
 const JOIN_GRACE: Duration = Duration::from_secs(10);
 
-/// Signals that are handled and do not end the agent. SIGUSR1 prints the metrics; the last two have no effect, so that a
-/// script that sends them does not end the agent either.
+/// The handled signals that do not stop the agent. SIGHUP reloads, and SIGUSR1 prints statistics. The other two are
+/// ignored, so that a script that sends them does not kill the agent.
 const REQUESTS: [Signal; 4] = [Signal::HUP, Signal::USR1, Signal::USR2, Signal::ALARM];
 
 /// Reason why an agent exits.
@@ -141,13 +141,13 @@ fn try_run(args: Args, ignored: &[&str]) -> Result<ExitReason, String> {
     if let Some(path) = &plan.pid_file {
         pid_file::remove(path);
     }
-    // Without a banner, the reason may be among them.
+    // If the start failed, the held-back lines may explain why.
     log.release();
     ended
 }
 
-/// Starts an agent and runs it until its end. From here on the signals that end a process are handled, so nothing that may
-/// block is done on this task: it goes to [`beside`], and the next of these signals ends the wait for it.
+/// Starts an agent and runs it until it exits. SIGINT and SIGTERM are handled from here on, so this task must not
+/// block: blocking work goes to [`beside`], and a signal cancels the wait for it.
 async fn start(args: Args, plan: Arc<Plan>, log: Log, files: Option<u64>) -> Result<ExitReason, String> {
     let failed = |why: String| format!("Error starting agent: {why}");
     let handle = |signals: &[Signal]| Signals::new(signals).map_err(|error| failed(error.to_string()));
@@ -170,7 +170,7 @@ async fn beside<T: Send + 'static>(task: impl FnOnce() -> T + Send + 'static) ->
     spawn_blocking(task).await.unwrap_or_else(|error| resume_unwind(error.into_panic()))
 }
 
-/// Reports a signal that ends an agent before it has started.
+/// Reports a signal that stops the agent during its start.
 fn interrupted(signal: Signal) -> ExitReason {
     say(&format!("==> Caught signal: {}", signal_name(signal)));
     ExitReason::Stopped
@@ -253,7 +253,8 @@ impl Agent {
         }
     }
 
-    /// Waits for a reason to exit, and serves requests meanwhile. Their files may block, which does not delay the end.
+    /// Serves reloads and signals until there is a reason to exit. A reload that blocks on a file does not delay the
+    /// exit.
     async fn wait_for_end(&mut self, ending: &mut Signals) -> ExitReason {
         let ended = self.running.runtime.ended();
         let signal = tokio::select! {
@@ -267,7 +268,7 @@ impl Agent {
         if leave { self.leave(ending).await } else { ExitReason::Stopped }
     }
 
-    /// Serves reloads, by signal, by the API or after a change to a file, and requests for metrics.
+    /// Serves reloads (from SIGHUP, the API or a changed file) and requests for statistics.
     async fn serve(&mut self) -> Infallible {
         let mut polls = interval(reload::POLL_INTERVAL);
         polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -313,7 +314,7 @@ impl Agent {
     }
 }
 
-/// Tells a server that belongs to no cluster, and will found none, how to get one.
+/// Warns if this server neither belongs to a cluster nor is configured to bootstrap one.
 async fn warn_without_cluster(plan: Arc<Plan>, agent: Handle) {
     let settings = &plan.core.settings;
     if !settings.server || settings.dev_mode || settings.bootstrap || settings.bootstrap_expect > 0 {
@@ -343,8 +344,8 @@ fn signal_name(signal: Signal) -> &'static str {
     go_name(signal).unwrap_or("unknown")
 }
 
-/// Raises the limit of open files, mostly connections, to its maximum. Returns the one before, if it was another: programs
-/// that the agent starts may take long with a high one.
+/// Raises the soft limit of open files to the hard limit. Returns the previous limit if it was lower. Child processes
+/// get that limit back, because some programs are slow under a high one.
 fn raise_file_limit() -> Option<u64> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current == maximum {
@@ -356,7 +357,7 @@ fn raise_file_limit() -> Option<u64> {
     current
 }
 
-/// Returns the lines that report a started agent. They list only ports on which the agent listens.
+/// Returns the startup banner, which lists only the ports on which the agent listens.
 fn banner(plan: &Plan, running: &Running) -> String {
     let server = running.ports.server.map_or_else(String::new, |port| format!(", Server: {port}"));
     let wan = running.ports.wan.map_or_else(String::new, |port| format!(", WAN: {port}"));

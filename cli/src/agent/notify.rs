@@ -1,4 +1,4 @@
-//! Tells systemd how the agent is, for units with `Type=notify`.
+//! Reports the agent's state to systemd, for units with `Type=notify`.
 
 use std::ffi::OsStr;
 use std::io;
@@ -10,19 +10,19 @@ use std::time::Duration;
 use rustix::time::{ClockId, clock_gettime};
 use tracing::warn;
 
-/// Longest wait for systemd to read. It may be busy while a machine starts, but the agent's signals wait meanwhile.
+/// The timeout for a notification. Systemd may be busy during boot, and the agent handles no signals while it waits.
 const TIMEOUT: Duration = Duration::from_millis(200);
 
 /// State of the agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// It serves requests, at first or after a reload.
+    /// The agent serves requests, after its start or a reload.
     Ready,
     Reloading,
     Stopping,
 }
 
-/// Tells the state, if anybody wants to know it.
+/// Sends the state to systemd if `NOTIFY_SOCKET` is set.
 pub(super) fn tell(state: State) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else { return };
     if let Err(error) = send(&socket, state) {

@@ -8,7 +8,7 @@ use tracing::warn;
 
 use super::bounded;
 
-/// Most bytes of the file.
+/// The maximum size of the file.
 const LONGEST: u64 = 64;
 
 /// Writes the file.
@@ -16,7 +16,7 @@ pub(super) fn write(path: &Path) -> Result<(), String> {
     fs::write(path, content()).map_err(|error| format!("cannot write the PID file {}: {error}", path.display()))
 }
 
-/// Removes the file if it is that of this process. Does not wait for a disk that does not answer.
+/// Removes the file if it contains the ID of this process. Gives up after a timeout if the disk hangs.
 pub(super) fn remove(path: &Path) {
     let path = path.to_owned();
     bounded::run(move || {

@@ -59,7 +59,7 @@ pub(crate) struct Plan {
     pub(crate) wan: Option<wan::Plan>,
     /// The core's configuration. Its ID, addresses and ports are filled in once they are known.
     pub(crate) core: Config,
-    /// The settings as given, to tell what a reload has changed.
+    /// The settings as given, for detecting what a reload changes.
     pub(crate) given: Given,
     /// The files that the settings were read from.
     pub(crate) sources: Sources,
@@ -71,7 +71,7 @@ pub(crate) struct Plan {
     pub(crate) warnings: Vec<String>,
 }
 
-/// Settings as given. They hold keys and tokens, and a plan may be printed.
+/// The settings as given. `Debug` hides them, because they contain keys and tokens.
 #[derive(Clone, PartialEq)]
 pub(crate) struct Given(pub(crate) PartialConfig);
 
@@ -86,7 +86,7 @@ impl fmt::Debug for Given {
 pub(crate) struct Leaving {
     pub(crate) on_interrupt: bool,
     pub(crate) on_terminate: bool,
-    /// Time for which the agent still serves requests after it has left.
+    /// The time for which the agent keeps serving requests after it has left.
     pub(crate) drain: Duration,
 }
 
@@ -107,7 +107,7 @@ pub(crate) struct Ports {
 }
 
 impl Plan {
-    /// Returns whether this agent believes anybody who reaches its ports for other agents.
+    /// Returns whether the ports for other agents are reachable from the network and accept unauthenticated peers.
     pub(crate) fn believes_anybody(&self, has_keyring: bool) -> bool {
         let verifies = self.tls.policy.verify_incoming || has_keyring && self.core.gossip.encryption.verify_incoming;
         !verifies && !self.peer_addresses.gossip_bind.ip().is_loopback()
@@ -229,7 +229,7 @@ impl Plan {
         })
     }
 
-    /// Makes the core's configuration, once the node ID and the sockets are known.
+    /// Builds the core's configuration once the node ID and the bound ports are known.
     pub(crate) fn config(&self, id: PeerId, ports: Ports) -> Config {
         let mut config = self.core.clone();
         let advertised = &self.peer_addresses.advertised;
@@ -262,7 +262,8 @@ impl Plan {
     }
 }
 
-/// Returns the addresses for HTTPS. Without a certificate there are none: test harnesses set the port without one.
+/// Returns the addresses for HTTPS. A port without a certificate only causes a warning, because test harnesses
+/// configure that.
 fn https_addresses(
     config: &PartialConfig,
     client_addr: &str,
@@ -287,7 +288,7 @@ fn https_addresses(
     Ok(https)
 }
 
-/// Makes the gossip options.
+/// Builds the gossip configuration.
 fn gossip_options(config: &PartialConfig, address: SocketAddr, settings: &Settings) -> Result<Gossip, String> {
     let default = Gossip::new(address, &settings.datacenter);
     let encryption = Encryption {
@@ -309,7 +310,7 @@ fn gossip_options(config: &PartialConfig, address: SocketAddr, settings: &Settin
     })
 }
 
-/// Makes the configuration of local services and checks.
+/// Builds the configuration of local services and checks.
 fn local(config: &PartialConfig, addresses: &PeerAddresses) -> Result<Local, String> {
     let node_meta = config.node_meta.clone().unwrap_or_default();
     validate::node_meta(&node_meta)?;

@@ -26,12 +26,12 @@ use super::metrics::Metrics;
 use super::plan::{Plan, Ports};
 use super::{json_line, pid_file};
 
-/// Time for requests in progress when the agent stops.
+/// The grace period for requests in progress when the agent stops.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
-/// Limit of queued reloads.
+/// The maximum number of queued reloads.
 const MAX_RELOADS: usize = 16;
 
-/// Reload requested by a client, as the sender of its result.
+/// A client's request to reload, represented by the channel for the result.
 pub(super) type ReloadRequest = oneshot::Sender<Result<Vec<String>, String>>;
 
 /// Running agent with its front end.
@@ -40,7 +40,7 @@ pub(super) struct Running {
     pub(super) http: lictor_http::Server,
     pub(super) dns: dns::Server,
     pub(super) metrics: Arc<Metrics>,
-    /// The way to the HTTP API for this process.
+    /// Opens in-process connections to the HTTP API.
     pub(super) connector: Connector,
     pub(super) addresses: Addresses,
     pub(super) ports: Ports,
@@ -170,7 +170,7 @@ impl Running {
     }
 }
 
-/// Opens the sockets for DNS. An agent whose port nobody has chosen does without if another process has it.
+/// Opens the DNS sockets. If the default port is taken, the agent starts without DNS.
 fn listen_for_dns(plan: &super::dns::Plan) -> Result<Vec<dns::Sockets>, String> {
     let mut open = Vec::new();
     for address in &plan.addresses {
@@ -183,8 +183,7 @@ fn listen_for_dns(plan: &super::dns::Plan) -> Result<Vec<dns::Sockets>, String> 
     Ok(open)
 }
 
-/// Opens the sockets for gossip between datacenters. An agent whose port nobody has chosen does without if another process
-/// has it.
+/// Opens the WAN gossip sockets. If the default port is taken, the server starts without the WAN pool.
 fn listen_for_wan(plan: Option<&super::wan::Plan>) -> Result<Option<GossipSockets>, String> {
     let Some(plan) = plan else { return Ok(None) };
     match GossipSockets::bind(plan.bind) {
@@ -242,7 +241,7 @@ fn hooks(log: &Log, requests: mpsc::Sender<ReloadRequest>) -> Hooks {
         .on_json_line(json_line::converted)
 }
 
-/// Streams the log from now on, or the reason why there are too many listeners.
+/// Streams the log, or a single line of refusal if there are too many listeners.
 fn lines(log: &Log, level: tracing::Level) -> impl Stream<Item = Bytes> + Send + use<> {
     let subscription = log.subscribe(Level::of(level));
     let refusal = subscription.is_none().then_some(Bytes::from_static(b"too many clients stream this agent's log\n"));

@@ -49,7 +49,7 @@ impl Sources {
     }
 }
 
-/// Returns the entries of a directory in order, or the path itself if it is no directory.
+/// Returns the sorted entries of a directory, or the path itself if it is not a directory.
 fn with_entries(path: &Path) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(path) else { return vec![path.to_owned()] };
     let mut entries: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
@@ -80,8 +80,8 @@ impl ChangeDetector {
         &self.loaded
     }
 
-    /// Takes the current state of the files, and returns whether to reload. A change must stay the same for two polls, so
-    /// that a file is not read while it is written, and a certificate not before its key.
+    /// Records the current state of the files and returns whether to reload. A change must be stable for two polls, so
+    /// that the agent reads neither a half-written file nor a new certificate without its key.
     pub(super) fn poll(&mut self, current: Sources) -> bool {
         let is_due = current != self.loaded && current == self.polled;
         if is_due {

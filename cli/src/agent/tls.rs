@@ -1,4 +1,4 @@
-//! TLS settings of configuration files, in the keys of Consul up to 1.11 and in the `tls` object of later releases.
+//! TLS settings, from the keys of Consul up to 1.11 and from the `tls` object of later releases.
 
 use std::path::PathBuf;
 
@@ -7,7 +7,7 @@ use lictor_runtime::tls::{Files, MinVersion, Policy};
 
 use super::settings::PartialConfig;
 
-/// TLS of an agent.
+/// The validated TLS settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tls {
     /// Files for connections between agents.
@@ -20,7 +20,7 @@ pub(crate) struct Tls {
     pub(crate) verify_clients: bool,
 }
 
-/// Makes the TLS settings of an agent in this datacenter and domain.
+/// Validates the TLS settings of an agent in the given datacenter and domain.
 pub(super) fn plan(
     config: &PartialConfig,
     datacenter: &str,
@@ -64,7 +64,7 @@ pub(super) fn plan(
     Ok(Tls { files, https_files, policy, verify_clients: config.https_verify_incoming.unwrap_or(verify_https) })
 }
 
-/// Returns the path of a file for one purpose: its own, or else that for all.
+/// Returns the purpose-specific path if it is set, and the default path otherwise.
 fn path(own: &Option<String>, of_all: &Option<String>) -> Option<PathBuf> {
     own.as_ref().or(of_all.as_ref()).filter(|text| !text.is_empty()).map(PathBuf::from)
 }
@@ -83,7 +83,7 @@ impl Tls {
     }
 }
 
-/// Parses a version in the words of either generation of Consul.
+/// Parses a TLS version in either of Consul's spellings.
 fn min_version(text: &str) -> Result<MinVersion, String> {
     match text {
         "tls12" | "TLSv1_2" | "TLS_AUTO" => Ok(MinVersion::Tls12),

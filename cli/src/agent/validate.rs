@@ -1,4 +1,4 @@
-//! Validates names, IDs and keys. Errors have Consul's wording, where it has any.
+//! Validates names, IDs and keys. Errors use Consul's wording where Consul has the same check.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use uuid::Uuid;
 /// Supported protocol versions.
 pub(super) const PROTOCOLS: std::ops::RangeInclusive<i64> = 2..=3;
 
-/// Validates the datacenter's name and returns it in lower case, as Consul does.
+/// Validates a datacenter name and returns it in lowercase, as Consul does.
 pub(super) fn datacenter(name: &str) -> Result<String, String> {
     let name = name.to_lowercase();
     match name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-') {
@@ -41,7 +41,7 @@ pub(super) fn protocol(version: Option<i64>, server: bool) -> Result<(), String>
     ))
 }
 
-/// Reads a gossip encryption key; an empty one counts as absent.
+/// Parses a gossip encryption key. An empty string means no key.
 pub(super) fn encryption_key(text: Option<&str>) -> Result<Option<Key>, String> {
     let key = text.filter(|text| !text.is_empty()).map(parse_key).transpose();
     key.map_err(|error| format!("Invalid encryption key: {error}"))

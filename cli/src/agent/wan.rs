@@ -1,4 +1,4 @@
-//! Settings of the pool of all datacenters' servers.
+//! Settings of the WAN pool, which connects the servers of all datacenters.
 
 use std::net::SocketAddr;
 
@@ -8,19 +8,19 @@ use super::gossip;
 use super::plan::{PeerAddresses, ip, joinable};
 use super::settings::PartialConfig;
 
-/// The plan of a server's part in the pool.
+/// The validated WAN settings of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
     pub(crate) bind: SocketAddr,
-    /// Whether the port was chosen. Otherwise the agent does without if it is taken.
+    /// Whether the port was set explicitly. If the default port is taken, the server starts without the WAN pool.
     pub(crate) is_required: bool,
     /// Servers to join at startup. At least one must answer.
     pub(crate) start_join: Vec<String>,
-    /// The address that other datacenters are told, with the options. The port is filled in once it is known.
+    /// The advertised address and the gossip options. The port is filled in after binding.
     pub(crate) pool: Wan,
 }
 
-/// Makes the plan of a server with these addresses. Returns `None` if the pool is disabled.
+/// Validates the WAN settings. Returns `None` if the pool is disabled.
 pub(super) fn plan(config: &PartialConfig, addresses: &PeerAddresses) -> Result<Option<Plan>, String> {
     let (start_join, join) = (joinable(&config.start_join_wan)?, joinable(&config.retry_join_wan)?);
     let has_others = !start_join.is_empty() || !join.is_empty();

@@ -1,4 +1,4 @@
-//! Watches of the configuration files: handlers that run on each change, as long as the agent does.
+//! Runs the watches of the configuration files for as long as the agent runs.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tracing::{debug, info, warn};
 use crate::client::Client;
 use crate::watch::{Change, Definition, Follower, Handler, HandlerKind};
 
-/// Pause after an answer that cannot be understood.
+/// The delay after an unparsable response.
 const PAUSE: Duration = Duration::from_secs(5);
 
 /// Running watches. Dropping them ends their handlers.
@@ -40,8 +40,8 @@ impl Watches {
         Self { connector, tasks: JoinSet::new(), running: Vec::new() }
     }
 
-    /// Replaces the running watches by these. Unchanged watches go on, and the handler of a removed one may finish.
-    /// If the agent `has_new_token` as its default, the watches that use that token start again.
+    /// Replaces the running watches with `definitions`. Unchanged watches keep running, and the handler of a removed
+    /// watch may finish. If `has_new_token` is set, the watches that use the agent's default token are restarted.
     pub(super) fn set(&mut self, definitions: &[Definition], has_new_token: bool) {
         while self.tasks.try_join_next().is_some() {}
         let (mut removed, mut added) = (std::mem::take(&mut self.running), Vec::new());

@@ -1,4 +1,4 @@
-//! Watches of an agent's configuration files.
+//! Parses the `watches` of configuration files.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 
 use super::subject::{Subject, SubjectOptions};
 
-/// Time for a request to an HTTP handler, if none is given.
+/// The default timeout of an HTTP handler.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A watch with its handler.
@@ -22,14 +22,14 @@ pub(crate) struct Definition {
     pub(crate) handler: HandlerKind,
 }
 
-/// What is done on each change.
+/// The action that runs on each change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum HandlerKind {
-    /// A line for the shell.
+    /// A shell command.
     Line(String),
     /// A program with its arguments.
     Program(Vec<String>),
-    /// A request, to which the new value is added as its body.
+    /// An HTTP request and its timeout. The new value is sent as the body.
     Http(Box<CheckKind>, Duration),
 }
 
@@ -128,7 +128,7 @@ fn http_handler(value: &Value) -> Result<HandlerKind, String> {
     Ok(HandlerKind::Http(Box::new(request), timeout))
 }
 
-/// Fields of an object. Names match in any case.
+/// The fields of an object, looked up case-insensitively.
 struct Fields<'v>(&'v Map<String, Value>);
 
 impl<'v> Fields<'v> {
@@ -137,7 +137,7 @@ impl<'v> Fields<'v> {
         found.map(|(_, value)| value).filter(|value| !value.is_null())
     }
 
-    /// Reads a text, or a boolean as one. A list may have a single text.
+    /// Reads a string, a boolean as a string, or a list with a single string.
     fn text(&self, name: &str) -> Result<String, String> {
         match self.get(name) {
             None => Ok(String::new()),

@@ -1,4 +1,4 @@
-//! Handler command, which runs on each change.
+//! Runs a watch's handler command.
 
 use std::io::{self, PipeWriter};
 use std::os::fd::AsFd as _;
@@ -13,7 +13,7 @@ use crate::client::go_file_reason;
 /// The longest line of a command's output. A longer one is split.
 const LINE_BYTES: u64 = 4096;
 
-/// Command that receives JSON.
+/// A command that receives each change as JSON on its standard input.
 #[derive(Debug)]
 pub(crate) struct Handler {
     program: Vec<String>,
@@ -31,8 +31,8 @@ impl Handler {
         Self { log: Some(log), ..self }
     }
 
-    /// Runs the command and waits for its end. It ends with this program, whatever ends that. The error is a message for
-    /// the user.
+    /// Runs the command and waits for it to exit. With a `guard`, the command is also killed if this program is killed.
+    /// The error is a message for the user.
     pub(crate) async fn run(&self, index: u64, json: &str, guard: Option<&Guard>) -> Result<(), String> {
         let (input, writer) = std::io::pipe().map_err(|error| error.to_string())?;
         let index = [("CONSUL_INDEX", index.to_string())];

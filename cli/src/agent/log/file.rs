@@ -1,4 +1,5 @@
-//! The log file and its rotation. Lines go to `lictor.log`; an earlier file is `lictor-<nanoseconds since 1970>.log`, as with Consul.
+//! The log file and its rotation. As in Consul, the current file is `lictor.log` and rotated files are `lictor-<Unix
+//! time in nanoseconds>.log`.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
@@ -9,10 +10,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::agent::settings::PartialConfig;
 
-/// Name of the file if only its directory is given.
+/// The file name that is used if `log_file` names a directory.
 const NAME: &str = "lictor.log";
 
-/// Digits of the time in the name of a rotated file, so that names are in the order of times.
+/// The width of the timestamp in the name of a rotated file. A fixed width makes the names sort chronologically.
 const DIGITS: usize = 19;
 
 /// Settings of the log file.
@@ -21,7 +22,7 @@ pub(crate) struct LogFile {
     path: PathBuf,
     max_bytes: Option<u64>,
     max_age: Duration,
-    /// Number of rotated files that are kept; `None` for all.
+    /// The number of rotated files to keep, or `None` to keep all.
     kept: Option<usize>,
 }
 
@@ -34,7 +35,7 @@ pub(crate) struct RotatingFile {
 }
 
 impl LogFile {
-    /// Reads the settings. Returns `None` if there is to be no file.
+    /// Reads the settings. Returns `None` if no log file is configured.
     pub(crate) fn of(config: &PartialConfig) -> Result<Option<Self>, String> {
         let Some(path) = config.log_file.as_ref().filter(|path| !path.is_empty()) else { return Ok(None) };
         let age = config.log_rotate_duration()?;
@@ -48,7 +49,7 @@ impl LogFile {
         }))
     }
 
-    /// Opens the file, to go on behind what it has.
+    /// Opens the file for appending.
     pub(crate) fn open(&self) -> Result<RotatingFile, String> {
         let is_directory = self.path.as_os_str().as_encoded_bytes().ends_with(b"/") || self.path.is_dir();
         let path = if is_directory { self.path.join(NAME) } else { self.path.clone() };
@@ -58,18 +59,18 @@ impl LogFile {
 }
 
 impl RotatingFile {
-    /// Appends whole lines. They are written even if the file could not be rotated; the error tells of either failure.
+    /// Appends whole lines, even if rotation fails. Returns an error if either rotating or writing failed.
     pub(crate) fn write(&mut self, lines: &str, now: SystemTime) -> io::Result<()> {
         let rotated = self.maybe_rotate(lines.len() as u64, now);
         self.file.write_all(lines.as_bytes()).and(rotated)
     }
 
-    /// Begins another file if this one is too old, would grow too large, or was moved away by somebody else.
+    /// Starts a new file if the current one is too old, would grow too large, or has been moved by another program.
     fn maybe_rotate(&mut self, more: u64, now: SystemTime) -> io::Result<()> {
         let LogFile { path, max_bytes, max_age, .. } = &self.settings;
         let own = self.file.metadata()?;
         if !own.is_file() {
-            // A device or a pipe, such as /dev/stderr, must keep its name.
+            // A device or pipe, such as /dev/stderr, must not be renamed.
             return Ok(());
         }
         if !fs::metadata(path).is_ok_and(|named| (named.dev(), named.ino()) == (own.dev(), own.ino())) {
@@ -90,7 +91,7 @@ impl RotatingFile {
         Ok(())
     }
 
-    /// Removes the rotated files beyond those that are kept, and nothing that has any other name.
+    /// Removes the oldest rotated files beyond the limit. Files with other names are left alone.
     fn remove_oldest(&self) -> io::Result<()> {
         let LogFile { path, kept: Some(kept), .. } = &self.settings else { return Ok(()) };
         let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -106,14 +107,15 @@ impl RotatingFile {
     }
 }
 
-/// Opens a file for appending, and returns when it was made. Logs have names and addresses, and so are not for all users.
+/// Opens a file for appending and returns it with its creation time. The file is not world-readable, because logs
+/// contain names and addresses.
 fn open(path: &Path) -> io::Result<(File, SystemTime)> {
     let file = OpenOptions::new().append(true).create(true).mode(0o640).open(path)?;
     let begun = file.metadata()?.created().unwrap_or_else(|_| SystemTime::now());
     Ok((file, begun))
 }
 
-/// Returns the path of a file that was rotated at a time.
+/// Returns the path for a file that is rotated at the given time.
 fn rotated(path: &Path, nanoseconds: u128) -> PathBuf {
     let mut name = path.file_stem().unwrap_or_default().to_owned();
     name.push(format!("-{nanoseconds:0DIGITS$}."));
@@ -130,7 +132,7 @@ mod tests {
         LogFile::of(&config).unwrap().unwrap().open().unwrap()
     }
 
-    /// Returns what the files of a directory hold, in the order of their names.
+    /// Returns the contents of a directory's files, sorted by file name.
     fn contents(directory: &Path) -> Vec<String> {
         let mut files: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
         files.sort();

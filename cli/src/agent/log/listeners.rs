@@ -1,5 +1,5 @@
-//! Listeners of the log. They neither block the agent nor make it buffer much: a slow listener misses lines, and is
-//! sent their number. A new one receives the latest lines first.
+//! Subscribers to the log. A slow listener never blocks the agent: it misses lines and is sent their number. A new
+//! listener first receives the most recent lines.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
@@ -10,12 +10,12 @@ use tracing::Metadata;
 
 use super::Level;
 
-/// Limit of listeners.
+/// The maximum number of listeners.
 const MAX_LISTENERS: usize = 64;
-/// Limit of lines that are buffered for a listener.
+/// The maximum number of lines buffered for one listener.
 const BUFFERED_LINES: usize = 512;
 
-/// Number of earlier lines for a new listener, as in Consul.
+/// The number of recent lines that a new listener receives, as in Consul.
 const EARLIER_LINES: usize = 512;
 
 /// All listeners.
@@ -76,7 +76,7 @@ impl Listeners {
         self.lock().all.iter().map(|listener| listener.level).max()
     }
 
-    /// Sends a line to the listeners whose level includes it. Returns true if a listener has gone.
+    /// Sends a line to the listeners whose level includes it. Returns whether a listener has disconnected.
     pub(super) fn send(&self, metadata: &'static Metadata<'static>, line: &str) -> bool {
         let mut shared = self.lock();
         let before = shared.all.len();
@@ -95,7 +95,7 @@ impl Listeners {
 }
 
 impl Listener {
-    /// Sends a line, or counts it as missed. Returns false if the listener has gone.
+    /// Sends a line, or counts it as missed. Returns `false` if the listener has disconnected.
     fn send(&mut self, line: &str) -> bool {
         let text = match self.missed {
             0 => line.to_owned(),

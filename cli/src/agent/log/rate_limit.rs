@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use tracing::callsite::Identifier;
 use tracing::{Level, Metadata, debug, warn};
 
-/// The time for which a budget lasts.
+/// The period after which a budget is reset.
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// The lines of one call site in a period: at the default levels, and at the debug level.
+/// The number of lines that one call site may log per period, at the default levels and at the debug level.
 const LINES: u64 = 20;
 const DEBUG_LINES: u64 = 200;
 

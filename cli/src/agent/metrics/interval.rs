@@ -1,4 +1,4 @@
-//! What has happened between two readings of the metrics. Consul's JSON and statsd tell that, and not totals.
+//! The difference between two readings of the metrics. Consul's JSON and statsd report intervals instead of totals.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -9,10 +9,10 @@ use serde_json::{Map, json};
 use super::table::{Kind, Metric, Snapshot, Value};
 use super::telemetry::Telemetry;
 
-/// Most durations of one series that statsd is sent for an interval. It is told which share of all they are.
+/// The maximum number of durations sent to statsd per series and interval. The sample rate is sent with them.
 const SENT_DURATIONS: usize = 100;
 
-/// Metrics of a span of time.
+/// The metrics of one interval.
 #[derive(Debug)]
 pub(super) struct Interval {
     span: Range<SystemTime>,
@@ -29,16 +29,17 @@ struct Row {
 
 #[derive(Debug)]
 enum Change {
-    /// Value of a gauge at the end.
+    /// The value of a gauge at the end of the interval.
     Level(f64),
-    /// Rise of a counter.
+    /// The increase of a counter.
     Rise(f64),
-    /// Operations that have ended: their number, the sum of their milliseconds, and those of the latest.
+    /// Completed operations: their count, their total duration and the latest durations, in milliseconds.
     Operations { count: u64, sum: f64, latest: Vec<f64> },
 }
 
 impl Interval {
-    /// Compares the readings at both ends of a span. Histograms are left out: summaries have the same durations.
+    /// Subtracts the readings at the start of an interval from those at its end. Histograms are omitted, because
+    /// summaries cover the same durations.
     pub(super) fn between(earlier: &Snapshot, later: &Snapshot, span: Range<SystemTime>) -> Self {
         let earlier: HashMap<_, _> = earlier
             .iter()
@@ -72,7 +73,7 @@ impl Interval {
             match &row.change {
                 Change::Level(value) => gauges.push(json!({ "Name": name, "Value": value, "Labels": labels })),
                 Change::Rise(rise) => {
-                    // Whole numbers rise by one at a time, processor time in one step.
+                    // An integer counter rises by one per event. Processor time is reported as a single increase.
                     let count = if rise.fract() == 0.0 { *rise } else { 1.0 };
                     counters.push(aggregate(count as u64, *rise, &[rise / count.max(1.0)]));
                 }
@@ -86,7 +87,7 @@ impl Interval {
         })
     }
 
-    /// Returns the lines for statsd, which has no labels: their values end the name, as with Consul.
+    /// Returns the lines for statsd. Statsd has no labels, so label values are appended to the name, as in Consul.
     pub(super) fn statsd_lines(&self, telemetry: &Telemetry) -> Vec<String> {
         let mut lines = Vec::new();
         for (name, row) in self.shown(telemetry) {
@@ -148,7 +149,7 @@ mod tests {
     use crate::agent::metrics::table::tests::{named, series, times};
     use crate::agent::metrics::telemetry::tests::telemetry;
 
-    /// Returns ten seconds with 30 proposals, and writes that took so many seconds.
+    /// Returns a ten-second interval with 30 proposals, and writes with the given durations in seconds.
     fn interval(writes: &[u64]) -> Interval {
         let snapshot = |proposals: u64, writes: &[u64]| {
             vec![

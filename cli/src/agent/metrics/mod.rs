@@ -1,17 +1,17 @@
-//! Metrics. Requests are counted as they come; all else is read when somebody asks.
+//! The agent's metrics. Requests are counted as they arrive, and all other values are read on demand.
 //!
 //! | file | subject |
 //! |---|---|
-//! | `table.rs` | all metrics: names, kinds, and how each follows from the readings. `docs/reference/metrics.md` is printed from it |
-//! | `readings.rs` | what is read from the store and the system |
-//! | `requests.rs` | counts of HTTP requests |
-//! | `telemetry.rs` | the settings: which metrics are shown, and by which names |
+//! | `table.rs` | the name, kind and source of every metric; `docs/reference/metrics.md` is generated from it |
+//! | `readings.rs` | raw data from the store and the system |
+//! | `requests.rs` | HTTP request counters |
+//! | `telemetry.rs` | the settings that filter and name metrics |
 //! | `scrape.rs` | totals since the start, for Prometheus |
-//! | `interval.rs` | what has happened within ten seconds, as JSON and for statsd |
-//! | `statsd.rs` | datagrams to a statsd server |
-//! | `signal.rs` | statistics on SIGUSR1 |
+//! | `interval.rs` | ten-second intervals, for JSON and statsd |
+//! | `statsd.rs` | the statsd sender |
 //!
-//! No label has text that a client has chosen, so no client can raise the number of time series beyond what the table of routes allows.
+//! No label contains text that a client chooses, so clients cannot increase the number of time series beyond the size
+//! of the route table.
 
 mod interval;
 mod readings;
@@ -44,14 +44,14 @@ use super::plan::Plan;
 /// Length of an interval, as in Consul.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// Time after the last request for JSON at which no more intervals are made for it.
+/// The time without a JSON request after which the agent stops computing intervals.
 const UNWANTED_AFTER: Duration = Duration::from_mins(10);
 
-/// Answer to Prometheus without its setting. It begins with Consul's words.
+/// The response to a scrape while Prometheus is disabled. It starts with Consul's wording.
 const NOT_ENABLED: &str = "Prometheus is not enabled since its retention time is not positive: set \
                            telemetry.prometheus_retention_time, for example to \"1m\"";
 
-/// Metrics of this process.
+/// The metrics of one agent.
 pub(super) struct Metrics {
     agent: Handle,
     requests: Requests,
@@ -61,11 +61,11 @@ pub(super) struct Metrics {
     data_dir: Option<PathBuf>,
     started: SystemTime,
     telemetry: Mutex<Telemetry>,
-    /// One permit: however many clients ask, one thread counts the store.
+    /// A single permit, so that only one thread scans the store however many clients ask.
     turn: Arc<Semaphore>,
-    /// The last complete interval; `None` while nobody wants any.
+    /// The last complete interval, or `None` while intervals are not computed.
     interval: watch::Receiver<Option<Arc<Interval>>>,
-    /// Tells of a request for JSON.
+    /// Notified on each JSON request.
     wanted: Notify,
 }
 
@@ -89,7 +89,7 @@ impl Metrics {
         metrics
     }
 
-    /// Adds the hooks that count requests and answer those for metrics.
+    /// Adds the hooks that count requests and serve the metrics.
     pub(super) fn hooked(self: &Arc<Self>, hooks: Hooks) -> Hooks {
         let (counted, asked) = (Arc::clone(self), Arc::clone(self));
         hooks
@@ -97,7 +97,7 @@ impl Metrics {
             .on_metrics(move |format| Arc::clone(&asked).answer(format))
     }
 
-    /// Names the connections of the HTTP server, which needs the hooks before it has any.
+    /// Registers the connections of the HTTP server, which can be created only after the hooks.
     pub(super) fn follow(&self, connections: Connections) {
         self.connections.get_or_init(|| connections);
     }
@@ -127,7 +127,7 @@ impl Metrics {
         }
     }
 
-    /// Reads all metrics and converts them, on a thread that nobody else waits for. Returns `None` if the agent has stopped.
+    /// Reads and converts all metrics on a blocking thread. Returns `None` if the agent has stopped.
     async fn gather<T: Send + 'static>(
         self: &Arc<Self>,
         convert: impl FnOnce(Snapshot) -> T + Send + 'static,
@@ -135,7 +135,7 @@ impl Metrics {
         let turn = Arc::clone(&self.turn).acquire_owned().await.ok()?;
         let (agent, metrics) = (self.agent.statistics().await?, Arc::clone(self));
         let read = move || {
-            // The reading goes on if the client does not wait for it.
+            // The thread keeps the permit even if the client disconnects.
             let _turn = turn;
             convert(table::read(&Readings {
                 catalog: agent.raft.map(|_| Catalog::count(agent.view.store())),
@@ -150,8 +150,9 @@ impl Metrics {
         Some(beside(read).await)
     }
 
-    /// Makes intervals until the agent stops: always for statsd, and for JSON while somebody asks for it. So an agent that nobody
-    /// watches does nothing. The first interval after a pause begins where the last one ended, or at the start.
+    /// Computes intervals until the agent stops: always if statsd is configured, and otherwise only while clients
+    /// request JSON, so that an unobserved agent stays idle. The first interval after a pause starts where the previous
+    /// one ended.
     async fn make_intervals(self: Arc<Self>, publish: watch::Sender<Option<Arc<Interval>>>) {
         let mut statsd = self.telemetry().statsd.map(Statsd::new);
         let (mut earlier, mut begin) = (Snapshot::new(), self.started);

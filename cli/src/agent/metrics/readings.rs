@@ -1,4 +1,5 @@
-//! What the metrics follow from. Reading it goes through the catalog and asks the system, and so may take a while.
+//! The raw data from which metrics are computed. Reading it scans the catalog and makes system calls, so it may be
+//! slow.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,7 +15,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 use super::requests::RequestCounts;
 
-/// All that is read at one moment.
+/// All raw data at one point in time.
 pub(super) struct Readings<'m> {
     pub(super) agent: Statistics,
     /// `None` on a client agent.
@@ -27,7 +28,7 @@ pub(super) struct Readings<'m> {
     pub(super) disk: Option<Disk>,
 }
 
-/// Numbers of things in a server's store.
+/// Object counts of a server's store.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Catalog {
     pub(super) nodes: usize,
@@ -60,7 +61,7 @@ impl Catalog {
     }
 }
 
-/// Resources of this process. What the system does not tell is `None`.
+/// Resource usage of this process. A value that the system does not report is `None`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Process {
     pub(super) start_seconds: f64,
@@ -86,14 +87,14 @@ impl Process {
             resident_bytes: number("VmRSS:").map(|kibibytes| kibibytes << 10),
             virtual_bytes: number("VmSize:").map(|kibibytes| kibibytes << 10),
             threads: number("Threads:"),
-            // One of them is open for this list.
+            // Listing the directory uses one descriptor.
             open_files: fs::read_dir("/proc/self/fd").ok().map(|files| files.count().saturating_sub(1)),
             max_files: getrlimit(Resource::Nofile).current,
         }
     }
 }
 
-/// Space of the file system that has the data directory.
+/// The capacity of the file system that holds the data directory.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Disk {
     pub(super) size_bytes: u64,

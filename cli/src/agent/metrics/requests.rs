@@ -1,4 +1,5 @@
-//! Counts of HTTP requests. This runs for each of them: it finds its counters by a number, and allocates only for the first.
+//! HTTP request counters. This code runs for every request, so it looks counters up by index and allocates only on
+//! first use.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +12,7 @@ use lictor_runtime::timer::{Timer, Times};
 #[derive(Debug)]
 pub(super) struct Requests {
     by_number: Box<[OnceLock<Arc<Endpoint>>]>,
-    /// The same by method and path. Routes that differ only behind a name share one.
+    /// The same counters by method and path. Routes that differ only after a name segment share their counters.
     by_labels: Mutex<BTreeMap<[String; 2], Arc<Endpoint>>>,
     refusals: [AtomicU64; Served::REFUSALS.len()],
 }
@@ -20,12 +21,12 @@ pub(super) struct Requests {
 #[derive(Debug, Default)]
 struct Endpoint {
     timer: Timer,
-    /// Responses with status 200, which are spared the lock.
+    /// Responses with status 200, which are counted without locking.
     ok: AtomicU64,
     other_statuses: Mutex<BTreeMap<u16, u64>>,
 }
 
-/// Content of [`Requests`] at one moment.
+/// A snapshot of [`Requests`].
 #[derive(Debug)]
 pub(super) struct RequestCounts {
     /// Durations by method and path.
@@ -58,7 +59,7 @@ impl Requests {
         }
     }
 
-    /// Finds or makes the counts for the first request with its number. Paths are written as Consul does: `v1_kv_`.
+    /// Finds or creates the counters on the first request for a route. Paths use Consul's format: `v1_kv_`.
     fn endpoint_of(&self, served: &Served) -> Arc<Endpoint> {
         let path = served.path.map_or_else(|| "other".to_owned(), |path| format!("v1_{}", path.replace('/', "_")));
         let mut all = self.by_labels.lock().unwrap_or_else(PoisonError::into_inner);

@@ -28,7 +28,7 @@ pub(super) fn text(snapshot: Snapshot, telemetry: &Telemetry) -> String {
     TextEncoder.encode_to_string(&families.collect::<Vec<_>>()).expect("each family has a name and a series")
 }
 
-/// Returns a name in the characters that Prometheus allows.
+/// Converts a dotted name to a valid Prometheus name.
 pub(super) fn name(dotted: &str) -> String {
     let name = dotted.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
     if name.starts_with(|c: char| c.is_ascii_digit()) { format!("_{name}") } else { name }
@@ -59,7 +59,7 @@ fn converted(metric: &Metric, Series { labels, value }: Series) -> proto::Metric
     series
 }
 
-/// Returns a summary in milliseconds. Without a recent operation its quantiles are no number, as in Consul.
+/// Returns a summary in milliseconds. As in Consul, the quantiles are NaN if there was no recent operation.
 fn summary(Times { histogram, mut recent }: Times) -> proto::Summary {
     recent.sort_unstable_by(f64::total_cmp);
     let quantiles = QUANTILES.map(|share| {

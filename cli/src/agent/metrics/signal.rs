@@ -1,4 +1,4 @@
-//! Statistics on SIGUSR1, in the form in which Consul's agents print their metrics.
+//! Prints statistics on SIGUSR1, in the format of Consul's metrics dump.
 
 use lictor_core::api::agent::Request;
 use lictor_core::api::{Call, Response};
@@ -7,8 +7,7 @@ use crate::agent::console::say;
 use crate::agent::log::go_time;
 use crate::agent::running::Running;
 
-/// Prints every number of the agent's statistics as a gauge, and as counters since its start what its front ends have refused
-/// and answered.
+/// Prints the request counters of the HTTP and DNS servers, and every numeric statistic of the agent as a gauge.
 pub(in crate::agent) async fn print(running: &Running) {
     let dns = running.dns.counts().all().into_iter().map(|(kind, code, count)| (format!("dns.{kind}.{code}"), count));
     for (name, count) in std::iter::once(("http.refused".to_owned(), running.http.refused())).chain(dns) {

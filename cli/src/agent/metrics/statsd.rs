@@ -1,4 +1,4 @@
-//! Datagrams to a statsd server.
+//! Sends metrics to a statsd server over UDP.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -8,10 +8,10 @@ use tokio::net::{UdpSocket, lookup_host};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-/// Most bytes of a datagram, so that it passes any usual network in one piece.
+/// The maximum size of a datagram, chosen to avoid fragmentation on common networks.
 const DATAGRAM_BYTES: usize = 1400;
 
-/// Timeout for finding the server and sending to it.
+/// The timeout for resolving the server and sending to it.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sender to one server.
@@ -27,7 +27,7 @@ impl Statsd {
         Self { address, is_failing: false }
     }
 
-    /// Sends lines, or drops them. The log tells when that begins and ends.
+    /// Sends lines, and drops them on failure. Logs when sending starts to fail and when it recovers.
     pub(super) async fn send(&mut self, lines: &[String]) {
         let sent = timeout(TIMEOUT, self.try_send(lines)).await.unwrap_or_else(|late| Err(late.into()));
         match (&sent, std::mem::replace(&mut self.is_failing, sent.is_err())) {
@@ -37,14 +37,14 @@ impl Statsd {
         }
     }
 
-    /// Looks the server up anew, as it may have moved, and sends the lines.
+    /// Resolves the server again, because its address may have changed, and sends the lines.
     async fn try_send(&self, lines: &[String]) -> io::Result<()> {
-        // `localhost` has both kinds of addresses, and statsd listens on the older one by default.
+        // Prefer IPv4: `localhost` resolves to both families, and statsd listens on IPv4 by default.
         let server =
             lookup_host(&self.address).await?.min_by_key(SocketAddr::is_ipv6).ok_or(io::ErrorKind::NotFound)?;
         let any = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
         let socket = UdpSocket::bind(SocketAddr::new(any, 0)).await?;
-        // So that the system reports a port on which nobody listens.
+        // A connected socket reports an error if nothing listens on the port.
         socket.connect(server).await?;
         for datagram in datagrams(lines) {
             socket.send(datagram.as_bytes()).await?;

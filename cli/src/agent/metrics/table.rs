@@ -1,5 +1,5 @@
-//! Table of all metrics. What Consul has keeps its name and kind, with times in milliseconds. All else is named as Prometheus
-//! advises, with times in seconds.
+//! The table of all metrics. A metric that Consul also has keeps Consul's name and kind, with times in milliseconds.
+//! The other metrics follow Prometheus' naming conventions, with times in seconds.
 
 use lictor_core::agent::Operation;
 use lictor_core::api::operator::ServerHealth;
@@ -11,7 +11,7 @@ use super::readings::Readings;
 use crate::version::{REVISION, VERSION};
 use Kind::{Counter, Gauge, Histogram, Summary};
 
-/// Kind of a metric, as Prometheus has them.
+/// The Prometheus type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Gauge,
@@ -24,12 +24,12 @@ pub(super) enum Kind {
 #[derive(Debug)]
 pub(super) struct Metric {
     pub(super) kind: Kind,
-    /// Name with dots, as JSON, statsd and `prefix_filter` have it.
+    /// The dotted name, as used by JSON, statsd and `prefix_filter`.
     pub(super) name: &'static str,
     /// Names of its labels, separated by spaces.
     labels: &'static str,
     read: fn(&Readings<'_>) -> Vec<Series>,
-    /// Meaning, for users.
+    /// The description for users.
     pub(super) help: &'static str,
 }
 
@@ -48,7 +48,8 @@ pub(super) enum Value {
     Times(Times),
 }
 
-/// All metrics at one moment. One that this agent does not have, such as a leader's, has no series.
+/// All metrics at one point in time. A metric that does not apply to this agent, such as a leader metric on a follower,
+/// has no series.
 pub(super) type Snapshot = Vec<(&'static Metric, Vec<Series>)>;
 
 /// All metrics by subject.
@@ -284,7 +285,7 @@ impl Metric {
     }
 }
 
-/// Returns all metrics that follow from the readings.
+/// Computes all metrics from the readings.
 pub(super) fn read(readings: &Readings<'_>) -> Snapshot {
     let snapshot: Snapshot = all().map(|metric| (metric, (metric.read)(readings))).collect();
     let fits = |metric: &Metric, series: &Series| {
@@ -316,14 +317,14 @@ values! {
     Times: |times| Self::Times(times);
 }
 
-/// Makes a series of each list of labels and its value.
+/// Creates one series for each pair of label values and value.
 fn each<L: Into<String>, V: Into<Value>, const N: usize>(all: impl IntoIterator<Item = ([L; N], V)>) -> Vec<Series> {
     all.into_iter()
         .map(|(labels, value)| Series { labels: labels.map(Into::into).into(), value: value.into() })
         .collect()
 }
 
-/// Makes a series of each value of one label.
+/// Creates one series for each value of a single label.
 fn by<V: Into<Value>, const N: usize>(labels: [&str; N], values: impl IntoIterator<Item = V>) -> Vec<Series> {
     each(labels.into_iter().map(|label| [label]).zip(values))
 }
@@ -356,13 +357,13 @@ fn count(readings: &Readings<'_>, operation: Operation) -> Vec<Series> {
     one(readings.agent.activity.of(operation).histogram.get_sample_count())
 }
 
-/// Makes a series of each follower to which this leader replicates.
+/// Creates one series for each follower to which this leader replicates.
 fn replication<V: Into<Value>>(readings: &Readings<'_>, value: fn(&Replication) -> V) -> Vec<Series> {
     each(readings.agent.activity.replication.iter().map(|(id, follower)| ([id.0.to_string()], value(follower))))
 }
 
-/// Makes a series of each follower of this leader. `value` also gets the last index of the leader's log. A server and its
-/// replacement may have one name, so the ID is a label, too.
+/// Creates one series for each follower of this leader. `value` also receives the last index of the leader's log. The
+/// ID is a label, because a server and its replacement may have the same name.
 fn followers<V: Into<Value>>(readings: &Readings<'_>, value: fn(&ServerHealth, u64) -> V) -> Vec<Series> {
     let last = readings.agent.raft.map_or(0, |raft| raft.last.index.0);
     let followers = readings.agent.health.iter().flat_map(|health| &health.servers).filter(|server| !server.leader);
@@ -372,7 +373,7 @@ fn followers<V: Into<Value>>(readings: &Readings<'_>, value: fn(&ServerHealth, u
     }))
 }
 
-/// Makes the series of each pool, with its name before their labels.
+/// Creates the series of each gossip pool, with the pool's name as the first label.
 fn pools(readings: &Readings<'_>, read: fn(&Pool) -> Vec<Series>) -> Vec<Series> {
     let mut all = Vec::new();
     for (name, pool) in [("lan", Some(&readings.agent.lan)), ("wan", readings.agent.wan.as_ref())] {
@@ -419,7 +420,7 @@ pub(super) mod tests {
     use super::*;
     use crate::agent::metrics::scrape;
 
-    /// Line of the reference behind which the tables stand.
+    /// The line of the reference page after which the generated tables start.
     const MARK: &str =
         "<!-- From cli/src/agent/metrics/table.rs, by LICTOR_WRITE=1 cargo test -p lictor reference -->\n";
 
@@ -431,7 +432,7 @@ pub(super) mod tests {
         Series { labels: labels.iter().map(|label| (*label).to_owned()).collect(), value: value.into() }
     }
 
-    /// Returns operations of so many seconds, which stay recent however slow the test is.
+    /// Returns operations with the given durations in seconds, which count as recent however slowly the test runs.
     pub(in crate::agent::metrics) fn times(seconds: impl IntoIterator<Item = u64>) -> Times {
         let (timer, end) = (Timer::default(), Instant::now() + Duration::from_hours(1));
         seconds.into_iter().for_each(|seconds| timer.record(Duration::from_secs(seconds), end));

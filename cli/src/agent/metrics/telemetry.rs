@@ -1,4 +1,4 @@
-//! The settings `telemetry`: where metrics go, which of them, and by which names.
+//! The `telemetry` settings: where metrics are sent, how they are filtered, and how they are named.
 
 use super::table::{Kind, Metric};
 use crate::agent::settings::PartialConfig;
@@ -9,23 +9,23 @@ pub(crate) struct Telemetry {
     pub(super) serves_prometheus: bool,
     /// Host and port of a statsd server.
     pub(super) statsd: Option<String>,
-    /// What stands for `consul` at the beginning of names.
+    /// The prefix that replaces `consul` in metric names.
     prefix: String,
-    /// What the names of gauges have after their first word, except for Prometheus.
+    /// The host name that is inserted after the prefix of gauge names, except for Prometheus.
     host_name: Option<String>,
     pub(super) filter: Filter,
 }
 
-/// Choice of metrics by the beginning of their names.
+/// A filter on the prefixes of metric names.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Filter {
-    /// Beginnings, each with whether it is blocked.
+    /// Prefixes, each with whether it is blocked.
     rules: Vec<(String, bool)>,
     blocks_others: bool,
 }
 
 impl Telemetry {
-    /// Reads the settings. Rules of the filter that say nothing are skipped with a warning, as in Consul.
+    /// Reads the settings. As in Consul, a malformed filter rule is skipped with a warning.
     pub(crate) fn of(config: &PartialConfig, host_name: String, warnings: &mut Vec<String>) -> Result<Self, String> {
         let mut rules = Vec::new();
         for rule in config.prefix_filter.iter().flatten() {
@@ -43,8 +43,8 @@ impl Telemetry {
         })
     }
 
-    /// Returns the name of a metric, with dots; `None` if the filter blocks it. The longest rule that fits decides, and of two
-    /// the one that blocks.
+    /// Returns the dotted name of a metric, or `None` if the filter blocks it. The longest matching rule wins, and a
+    /// blocking rule wins a tie.
     pub(super) fn name(&self, metric: &Metric) -> Option<String> {
         let name = match metric.name.strip_prefix("consul.") {
             Some(rest) => format!("{}.{rest}", self.prefix),
@@ -55,7 +55,8 @@ impl Telemetry {
         (!rule.map_or(self.filter.blocks_others, |(_, blocks)| blocks)).then_some(name)
     }
 
-    /// Returns the same for JSON and statsd, where the gauges of several agents would replace each other without the host's name.
+    /// Returns the name for JSON and statsd. Gauges include the host name, so that the values of different agents do
+    /// not overwrite each other.
     pub(super) fn name_on_host(&self, metric: &Metric) -> Option<String> {
         let name = self.name(metric)?;
         let Some(host) = self.host_name.as_ref().filter(|_| metric.kind == Kind::Gauge) else { return Some(name) };

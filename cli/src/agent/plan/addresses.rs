@@ -8,20 +8,20 @@ use nix::unistd::{Group, User};
 use super::super::listeners::Address;
 use super::super::settings::{AddressTemplate, PartialConfig};
 
-/// Addresses of an agent for other agents.
+/// The addresses that an agent binds and advertises for other agents.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerAddresses {
     pub(crate) bind: IpAddr,
     pub(crate) gossip_bind: SocketAddr,
     pub(crate) advertise: IpAddr,
-    /// Address of the agent's gossip. The port is filled in once it is known.
+    /// The advertised gossip address. The port is filled in after binding.
     pub(super) gossip: SocketAddr,
-    /// Address that other datacenters are told, if it is another.
+    /// The address advertised to other datacenters, if it differs.
     pub(crate) advertise_wan: Option<IpAddr>,
     pub(super) advertised: AdvertisedAddresses,
 }
 
-/// Addresses that others are told for one purpose, with ports that may differ from those here.
+/// Per-protocol advertised addresses, whose ports may differ from the bound ports.
 #[derive(Clone, Debug)]
 pub(super) struct AdvertisedAddresses {
     pub(super) rpc: Option<SocketAddr>,
@@ -60,7 +60,7 @@ pub(crate) fn ip(what: &str, text: Option<&str>) -> Result<Option<IpAddr>, Strin
     parse_ip(text).map(Some).ok_or_else(|| format!("the {what} must be an IP address, not \"{text}\""))
 }
 
-/// Parses an IP address. One of version 6 may stand in brackets: `[::]`.
+/// Parses an IP address. An IPv6 address may be in brackets: `[::]`.
 pub(crate) fn parse_ip(text: &str) -> Option<IpAddr> {
     match text.strip_prefix('[').and_then(|text| text.strip_suffix(']')) {
         Some(inner) => inner.parse::<Ipv6Addr>().ok().map(IpAddr::V6),
@@ -68,7 +68,7 @@ pub(crate) fn parse_ip(text: &str) -> Option<IpAddr> {
     }
 }
 
-/// Parses an address with its port, which others are told.
+/// Parses an advertised address with its port.
 fn socket_address(purpose: &str, text: Option<&str>) -> Result<Option<SocketAddr>, String> {
     let Some(text) = text.filter(|text| !text.is_empty()) else { return Ok(None) };
     let address = text.parse().ok().filter(|address: &SocketAddr| !address.ip().is_unspecified() && address.port() > 0);
@@ -77,7 +77,7 @@ fn socket_address(purpose: &str, text: Option<&str>) -> Result<Option<SocketAddr
         .ok_or_else(|| format!("advertise_addrs.{purpose} must be an IP address with a port, not \"{text}\""))
 }
 
-/// Returns the address to advertise. An unspecified one is unreachable, so a concrete one is chosen.
+/// Returns the address to advertise. If the bind address is unspecified, a concrete address is chosen.
 fn advertised(advertise: Option<IpAddr>, bind: IpAddr) -> Result<IpAddr, String> {
     let chosen = match advertise {
         Some(address) => address,
@@ -91,8 +91,8 @@ fn advertised(advertise: Option<IpAddr>, bind: IpAddr) -> Result<IpAddr, String>
     }
 }
 
-/// Returns the source address that the system would choose for a packet to an address reserved for documentation.
-/// Nothing is sent.
+/// Returns the source address of the default route, by connecting a UDP socket to an address reserved for
+/// documentation. No packet is sent.
 pub(super) fn outward(bind: IpAddr) -> Option<IpAddr> {
     let target = if bind.is_ipv4() { "192.0.2.1:9" } else { "[2001:db8::1]:9" };
     let socket = UdpSocket::bind(SocketAddr::new(bind, 0)).ok()?;
@@ -100,7 +100,7 @@ pub(super) fn outward(bind: IpAddr) -> Option<IpAddr> {
     socket.local_addr().ok().map(|address| address.ip()).filter(|ip| !ip.is_unspecified())
 }
 
-/// Returns the addresses for HTTP or HTTPS, which are separated by spaces; none if the port is disabled.
+/// Parses the space-separated addresses for HTTP or HTTPS. Returns an empty list if the port is disabled.
 pub(crate) fn api_addresses(addresses: &str, port: i32) -> Result<Vec<Address>, String> {
     let Ok(port) = u16::try_from(port) else { return Ok(Vec::new()) };
     let one = |text: &str| match (parse_ip(text), text.strip_prefix("unix://")) {
@@ -112,7 +112,7 @@ pub(crate) fn api_addresses(addresses: &str, port: i32) -> Result<Vec<Address>, 
     if found.is_empty() { Err("the client address is empty".to_owned()) } else { Ok(found) }
 }
 
-/// Parses the owner and mode of unix sockets. Users and groups have names or numbers.
+/// Parses the owner and mode of unix sockets. Users and groups are given by name or ID.
 pub(super) fn socket_permissions(config: &PartialConfig) -> Result<SocketPermissions, String> {
     let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
     let user = given(&config.socket_user).map(|user| {

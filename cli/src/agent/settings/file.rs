@@ -1,4 +1,4 @@
-//! Reads the object of a configuration file: its settings, keys without effect, and unknown ones.
+//! Sorts the keys of a configuration file into settings, ignored keys and unknown keys.
 
 use serde_json::{Map, Value};
 
@@ -6,7 +6,7 @@ use super::kinds::wrong;
 use super::{PartialConfig, SETTINGS, without_effect};
 use crate::flags::nearest;
 
-/// How many unknown keys a user is told.
+/// The maximum number of unknown keys that an error lists.
 pub(crate) const NAMED: usize = 20;
 
 /// Keys of definitions.
@@ -16,27 +16,30 @@ const DEFINITIONS: [&str; 4] = ["check", "checks", "service", "services"];
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct ParsedFile {
     pub(crate) config: PartialConfig,
-    /// Keys of Consul without effect.
+    /// Keys that Consul has and Lictor ignores.
     pub(crate) without_effect: Vec<String>,
-    /// Other things that a user may want to know.
+    /// Other warnings for the user.
     pub(crate) remarks: Vec<String>,
-    /// Unknown keys, each with a similar known one. Only the first [`NAMED`] are compared with those.
+    /// Unknown keys, each with a similar known key if there is one. Only the first [`NAMED`] keys get a suggestion.
     pub(crate) unknown: Vec<(String, Option<&'static str>)>,
 }
 
-/// Returns the names of all keys, with and without effect.
+/// Returns all known keys, including ignored ones.
 fn known_keys() -> impl Iterator<Item = &'static str> {
     SETTINGS.iter().flat_map(|setting| setting.keys).copied().chain(without_effect::keys())
 }
 
-/// Returns whether the keys of an object are read one by one.
+/// Returns whether `key` is a section whose fields are separate settings.
 fn is_object(key: &str) -> bool {
     known_keys().any(|known| known.strip_prefix(key).is_some_and(|rest| rest.starts_with('.')))
 }
 
 impl ParsedFile {
-    /// Parses the object of a file. Keys match in any case, as in Consul. An error names the key and the expected type. Definitions are
-    /// judged only in a file without unknown keys, as what is missing in them may be among those.
+    /// Parses the top-level object of a file. As in Consul, keys are case-insensitive. An error names the key and the
+    /// expected type.
+    ///
+    /// Services and checks are validated only if the file has no unknown keys, because a field that seems missing may
+    /// be among those.
     pub(crate) fn of(object: &Map<String, Value>) -> Result<Self, String> {
         let mut parsed = Self::default();
         let keys = object.iter().map(|(key, value)| (key.to_ascii_lowercase(), value));
@@ -45,12 +48,12 @@ impl ParsedFile {
         if parsed.unknown.is_empty() {
             definitions.into_iter().try_for_each(|(key, value)| parsed.take_all(&key, value))?;
         }
-        // As in Consul 0.7, zero says nothing here.
+        // As in Consul 0.7, port 0 in a file means the default.
         parsed.config.http_port.take_if(|port| *port == 0);
         Ok(parsed)
     }
 
-    /// Reads a key, or each key of an object.
+    /// Reads one setting, or every setting in a section.
     fn take_all(&mut self, key: &str, value: &Value) -> Result<(), String> {
         if !is_object(key) {
             return self.take(key, value);
@@ -229,7 +232,7 @@ mod tests {
         for key in SETTINGS.iter().flat_map(|setting| setting.keys) {
             let object = key.rsplit('.').fold(json!([7]), |value, word| json!({ word: value }));
             let error = read(&object).unwrap_err();
-            // Errors about secrets do not contain them, and those about a list of services are about its first element.
+            // An error never contains a secret, and an error about a list of services refers to its first element.
             let is_wrong = error.starts_with(&format!("'{key}' must be "))
                 && (error.ends_with(", not [7]") || error.ends_with("must be a text"));
             let mistyped = error.starts_with(&format!("1 error(s) decoding:\n\n* '{key}' expected type '"))

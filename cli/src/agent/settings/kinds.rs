@@ -1,4 +1,4 @@
-//! Types of settings: how files and options write their values, and the errors for other values.
+//! The types of settings: how their values are parsed from files and options, and the errors for invalid values.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Deref, RangeBounds};
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::{flags, watch};
 
-/// Bounds of times that cannot be zero.
+/// The bounds of a duration that must be positive.
 pub(super) const ABOVE_ZERO: (Bound<Duration>, Bound<Duration>) = (Bound::Excluded(Duration::ZERO), Bound::Unbounded);
 
 /// Type of a setting in configuration files.
@@ -18,21 +18,21 @@ pub(crate) trait Kind: Sized {
     /// Name in the reference.
     const NAME: &'static str;
 
-    /// Reads a value. An error names the key and what is allowed. What else a user may want to know is added to `remarks`.
+    /// Parses a value and appends any warnings to `remarks`. An error names the key and the allowed values.
     fn read(key: &str, value: &Value, remarks: &mut Vec<String>) -> Result<Self, String>;
 
-    /// Returns both values as one, in which `over` takes precedence.
+    /// Merges two values, with `over` taking precedence.
     fn overlaid(self, over: Self) -> Self {
         over
     }
 
-    /// Returns the texts that may have templates.
+    /// Returns the strings that may contain address templates.
     fn templates(&mut self) -> Vec<&mut String> {
         Vec::new()
     }
 }
 
-/// IP address or host name. A template may stand for an address of this machine: `{{ GetPrivateIP }}`.
+/// An IP address, a host name, or a template such as `{{ GetPrivateIP }}` that expands to an address of this machine.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd)]
 pub(crate) struct AddressTemplate(String);
 
@@ -54,7 +54,7 @@ impl From<&str> for AddressTemplate {
 pub(super) trait Argument: Kind + Clone + Send + Sync + 'static {
     fn parse(text: &str) -> Result<Self, String>;
 
-    /// Defines the value of an option.
+    /// Configures the value of the command-line option.
     fn define(argument: Arg) -> Arg {
         argument.value_parser(Self::parse)
     }
@@ -83,7 +83,7 @@ pub(super) fn read<T: Kind>(
     Ok(())
 }
 
-/// Adds a value that takes precedence.
+/// Merges `over` into `setting`, with `over` taking precedence.
 pub(super) fn overlay<T: Kind>(setting: &mut Option<T>, over: Option<T>) {
     *setting = match (setting.take(), over) {
         (Some(below), Some(over)) => Some(below.overlaid(over)),
@@ -91,7 +91,7 @@ pub(super) fn overlay<T: Kind>(setting: &mut Option<T>, over: Option<T>) {
     };
 }
 
-/// Returns the value of a key that holds: the given one, which must be within its bounds, or the default.
+/// Returns the effective value: the given value, which must be within its bounds, or the default.
 pub(super) fn holding<T: Scalar>(
     key: &str,
     given: Option<&T>,
@@ -105,7 +105,7 @@ pub(super) fn holding<T: Scalar>(
     }
 }
 
-/// Describes bounds as a part of a sentence.
+/// Describes bounds for use in a sentence.
 pub(super) fn described<T: Scalar>(bounds: &impl RangeBounds<T>) -> String {
     match (bounds.start_bound(), bounds.end_bound()) {
         (Bound::Included(least), Bound::Included(most)) => format!("from {} to {}", least.written(), most.written()),
@@ -116,7 +116,8 @@ pub(super) fn described<T: Scalar>(bounds: &impl RangeBounds<T>) -> String {
     }
 }
 
-/// Makes the error for a value of another type. At the top level it has Consul's wording, which does not repeat the value.
+/// Builds the error for a value of the wrong type. For a top-level key it uses Consul's wording, which does not include
+/// the value.
 fn mistyped(key: &str, expected: &str, kind: &str, value: &Value) -> String {
     let other = match value {
         Value::Null => "",
@@ -197,7 +198,7 @@ macro_rules! numbers {
                 if !value.is_number() {
                     return Err(mistyped(key, expected, "int", value));
                 }
-                // As Go's decoder does, which knows no other numbers in JSON, decimals are cut off.
+                // Truncate decimals, as Go's decoder does: it reads every JSON number as a float.
                 let whole = value.as_i64().or_else(|| value.as_f64().map(|number| number as i64));
                 whole.and_then(|whole| whole.try_into().ok()).ok_or_else(|| wrong(key, expected, value))
             }
@@ -246,7 +247,7 @@ impl Scalar for Duration {
 impl Kind for Vec<String> {
     const NAME: &'static str = "list of texts";
 
-    /// Reads a list. A single text counts as a list of one.
+    /// Parses a list. A single string is treated as a list of one.
     fn read(key: &str, value: &Value, _: &mut Vec<String>) -> Result<Self, String> {
         let read = match value {
             Value::String(text) => Some(vec![text.clone()]),

@@ -1,14 +1,17 @@
-//! Settings of the agent: one row for each. Configuration files, options, help and the reference page follow from it.
+//! The table of the agent's settings, with one row per setting. The configuration file parser, the command-line
+//! options, the help text and the reference page are generated from it.
 //!
 //! ```text
-//! /// Sentence for users.
-//! field as "key" | "other name of the key": Type = default, in bounds, "-option=<value>", on reload;
+//! /// Description for users.
+//! field as "key" | "alias": Type = default, in bounds, "-option=<value>", on reload;
 //! ```
 //!
-//! All but the field and its type may be absent. Without `as`, the key is the field's name. `default "words"` describes a default that
-//! follows from other settings. `config.field` is the value as given. `config.field()?` is the value that holds: within its
-//! bounds, or the default. A default without a use is a warning of the compiler. Settings are used in the file of their subject beside this
-//! folder: `dns.rs`, `tls.rs`, `plan.rs` and so on. `kinds.rs` has their types.
+//! Only the field and its type are required. Without `as`, the key is the name of the field. `default "words"`
+//! describes a default that depends on other settings.
+//!
+//! `config.field` is the value as given. `config.field()?` is the effective value: the given value checked against its
+//! bounds, or the default. The compiler warns about a default that is never used. The `plan` module consumes the
+//! settings, and `kinds.rs` defines their types.
 
 mod file;
 mod kinds;
@@ -36,11 +39,11 @@ const HOUR: Duration = Duration::from_hours(1);
 
 settings! {
     "Node" {
-        /// Name of the machine in the cluster, where it is called a node. No two nodes may have the same.
+        /// Name of this node, which must be unique in the cluster.
         node_name: String, default "the host name", "-node=<name>";
-        /// ID of this node, a UUID. No two nodes may have the same.
+        /// ID of this node, a UUID that must be unique in the cluster.
         node_id: String, default "generated once and stored in the data directory", "-node-id=<uuid>";
-        /// Facts about this node, such as its rack. Queries can filter by them.
+        /// Metadata of this node, such as its rack. Queries can filter by it.
         node_meta: BTreeMap<String, String>, "-node-meta=<key:value>", on reload;
         /// Directory in which the agent keeps its data. It is required, except with `-dev`.
         data_dir: String, "-data-dir=<path>";
@@ -48,11 +51,11 @@ settings! {
         pid_file: String, "-pid-file=<path>";
         /// Reloads the configuration within about two seconds after a configuration file or a certificate has changed.
         auto_reload_config: bool = false, "-auto-reload-config";
-        /// Least severe messages that are logged: `TRACE`, `DEBUG`, `INFO`, `WARN` or `ERR`, in any letter case.
+        /// Minimum level of logged messages: `TRACE`, `DEBUG`, `INFO`, `WARN` or `ERR`, in any letter case.
         log_level: String = "INFO".into(), "-log-level=<level>", on reload;
         /// Writes each line of the output as a JSON object, for programs that collect logs.
         log_json: bool = false, "-log-json";
-        /// File that gets the output, too. In a directory, or after a `/` at the end, it is called `lictor.log`.
+        /// File to which the output is also written. If the path is a directory or ends in `/`, the file is called `lictor.log`.
         log_file: String, "-log-file=<path>";
         /// Size in bytes at which the log file is rotated. 0 means no limit.
         log_rotate_bytes: usize = 0, "-log-rotate-bytes=<number>";
@@ -62,21 +65,21 @@ settings! {
         log_rotate_max_files: i32 = 0, "-log-rotate-max-files=<number>";
     }
     "Metrics" {
-        /// Lets Prometheus read the metrics, if it is above 0s. Its length does not matter, as no metric expires.
+        /// Enables the Prometheus format if it is above 0s. The exact value does not matter, because metrics never expire.
         prometheus_retention_time as "telemetry.prometheus_retention_time": Duration = Duration::ZERO;
-        /// Host and port of a statsd server, which is sent the metrics every 10 seconds (UDP).
+        /// Host and port of a statsd server, which receives the metrics over UDP every 10 seconds.
         statsd_address as "telemetry.statsd_address" | "statsd_addr": String;
         /// Leaves the host name out of the names of gauges, in JSON and for statsd. Names for Prometheus never have it.
         disable_hostname as "telemetry.disable_hostname": bool = false;
-        /// Beginnings of names, with dots, after `+` to show such metrics or `-` to hide them: `["-consul.api"]`. The longest that fits decides.
+        /// Dotted name prefixes, preceded by `+` to show or `-` to hide the metrics: `["-consul.api"]`. The longest match wins.
         prefix_filter as "telemetry.prefix_filter": Vec<String>, on reload;
         /// Shows the metrics for which `telemetry.prefix_filter` has no rule.
         filter_default as "telemetry.filter_default": bool = true, on reload;
-        /// What stands for `consul` at the beginning of names.
+        /// Prefix that replaces `consul` in metric names.
         metrics_prefix as "telemetry.metrics_prefix" | "telemetry.statsite_prefix" | "statsite_prefix": String = "consul".into();
     }
     "Cluster" {
-        /// Name of the datacenter. All agents of a cluster have the same.
+        /// Name of the datacenter, which must be the same on all agents of a cluster.
         datacenter: String = "dc1".into(), "-datacenter=<name>";
         /// Makes this agent a server, which stores the cluster's data. Other agents are clients, which pass requests on to servers.
         server: bool = false, "-server";
@@ -108,11 +111,11 @@ settings! {
         advertise_addr: AddressTemplate, default "`bind_addr`, or the address of the default route", "-advertise=<address>";
         /// IP addresses on which the agent serves HTTP, HTTPS and DNS, separated by spaces. `unix:///path` stands for a unix socket.
         client_addr: AddressTemplate = "127.0.0.1".into(), "-client=<address>";
-        /// Addresses for HTTP, if they are others than for HTTPS and DNS.
+        /// Addresses for HTTP, if they differ from those for HTTPS and DNS.
         http_addr as "addresses.http": AddressTemplate, default "`client_addr`";
-        /// Addresses for HTTPS, if they are others than for HTTP and DNS.
+        /// Addresses for HTTPS, if they differ from those for HTTP and DNS.
         https_addr as "addresses.https": AddressTemplate, default "`client_addr`";
-        /// IP addresses for DNS, if they are others than for HTTP and HTTPS.
+        /// IP addresses for DNS, if they differ from those for HTTP and HTTPS.
         dns_addr as "addresses.dns": AddressTemplate, default "`client_addr`";
         /// IP address on which the agent listens for gossip, the messages by which agents find each other and notice failures.
         serf_lan_bind as "serf_lan" | "serf_lan_bind": AddressTemplate, default "`bind_addr`", "-serf-lan-bind=<address>";
@@ -140,7 +143,7 @@ settings! {
         ui as "ui_config.enabled" | "ui": bool, default "only with `-dev`", "-ui";
         /// Host names by which web browsers may reach the API, besides `localhost` and the node's name.
         http_allowed_hosts: Vec<String>;
-        /// Headers that the API adds to each answer.
+        /// Headers that the API adds to each response.
         http_api_response_headers | "http_config.response_headers": BTreeMap<String, String>;
         /// Number of connections that one IP address may have open to the HTTP API.
         http_max_conns_per_client as "limits.http_max_conns_per_client": usize, default "three quarters of all", on reload;
@@ -156,23 +159,23 @@ settings! {
         domain: String = "consul".into(), "-domain=<name>";
         /// Second domain with the same names.
         alt_domain: String, "-alt-domain=<name>";
-        /// DNS servers, by address or name, that are asked for names of other domains, one after the other. Without any, such questions are refused.
+        /// Upstream DNS servers, by address or name, which are tried in order for names outside the domain. Without any, such queries are refused.
         recursors | "recursor": Vec<String>, "-recursor=<address>", on reload;
         /// Time that each of the `recursors` has to answer.
         dns_recursor_timeout as "dns_config.recursor_timeout": Duration = Duration::from_secs(2), on reload;
         /// Leaves out services that have a check with a warning. Those with a critical check are always left out.
         dns_only_passing as "dns_config.only_passing": bool = false, on reload;
-        /// Time for which clients may remember the address of a node.
+        /// TTL of DNS records for nodes.
         dns_node_ttl as "dns_config.node_ttl": Duration = Duration::ZERO, on reload;
-        /// Time for which clients may remember a service, by its name: `{"web": "10s", "db*": "5s", "*": "1s"}`.
+        /// TTL of DNS records for services, by service name: `{"web": "10s", "db*": "5s", "*": "1s"}`.
         dns_service_ttl as "dns_config.service_ttl": BTreeMap<String, String>, default "0s for each", on reload;
-        /// Lets each server answer, not only the leader. Answers may then be slightly old.
+        /// Lets any server answer, not only the leader. Answers may then be slightly stale.
         dns_allow_stale as "dns_config.allow_stale": bool = true, on reload;
-        /// Oldest answer that a server may give without asking the leader.
+        /// Maximum staleness of an answer that a server gives without asking the leader.
         dns_max_stale as "dns_config.max_stale": Duration = 87_600 * HOUR, on reload;
-        /// Number of addresses in an answer to a client that does not say how much it can take (over UDP, without EDNS). 0 means the default.
+        /// Maximum number of addresses in a UDP answer to a client without EDNS. 0 means the default.
         dns_udp_answer_limit as "dns_config.udp_answer_limit": usize = 3, on reload;
-        /// Marks answers that were cut, so that clients ask again over TCP.
+        /// Sets the TC flag on truncated answers, so that clients retry over TCP.
         dns_enable_truncate as "dns_config.enable_truncate": bool = false, on reload;
         /// Sends answers without compression, for clients that cannot read it.
         dns_disable_compression as "dns_config.disable_compression": bool = false, on reload;
@@ -182,15 +185,15 @@ settings! {
         services | "service": Vec<ServiceDefinition>, on reload;
         /// Checks of the node itself, or of services that are registered by HTTP.
         checks | "check": Vec<CheckDefinition>, on reload;
-        /// Commands that the agent runs when a key, a service or the like changes.
+        /// Handlers that the agent runs when a key, a service or another watched object changes.
         watches: Vec<watch::Definition>, on reload;
         /// Allows checks that run commands, from files and over HTTP. If neither script setting is given, files may define them, and registering one over HTTP needs `agent` write.
         enable_script_checks: bool, default "not set", "-enable-script-checks";
         /// Allows checks that run commands from files only, unless `enable_script_checks` is true.
         enable_local_script_checks: bool, default "not set", "-enable-local-script-checks";
-        /// Time after which the servers get a new output of a check whose status has not changed.
+        /// Delay before a check's new output is sent to the servers if its status has not changed.
         check_update_interval: Duration = Duration::from_mins(5);
-        /// How often the agent looks for services that it has to deregister, as they have been critical for too long.
+        /// How often the agent deregisters services that have been critical for too long.
         check_reap_interval: Duration = Duration::from_secs(15), in ABOVE_ZERO;
         /// Refuses to run the commands of `lictor exec` on this node.
         disable_remote_exec: bool, default "true, or false with `-dev`";
@@ -204,33 +207,33 @@ settings! {
         acl_enabled as "acl.enabled": bool, default "true if `acl_datacenter` is set, else false";
         /// Datacenter whose servers store the tokens, if `acl.enabled` is true.
         primary_datacenter: String, default "`datacenter`";
-        /// What holds where a token has no rule: `allow` or `deny`.
+        /// Policy that applies where a token has no rule: `allow` or `deny`.
         acl_default_policy | "acl.default_policy": String = "allow".into();
-        /// What holds while no server can be asked about a token: `allow`, `deny`, or `extend-cache`, which keeps to the last answer.
+        /// Policy that applies while no server can resolve a token: `allow`, `deny`, or `extend-cache`, which keeps using cached permissions.
         acl_down_policy | "acl.down_policy": String = "extend-cache".into();
-        /// Token with all rights. Choose a long secret, and set it on servers only: the leader creates the token.
+        /// Initial management token. Choose a long secret, and set it on servers only: the leader creates the token.
         acl_master_token | "acl.tokens.master" | "acl.tokens.initial_management": String;
-        /// Token that counts for requests without one.
+        /// Token that is used for requests without one.
         acl_token | "acl.tokens.default": String, default "the anonymous token", on reload;
         /// Token that the agent uses for its own work, such as registering its node.
         acl_agent_token | "acl.tokens.agent": String, default "`acl_token`", on reload;
         /// Secret that gives control over this agent alone, even while no server answers.
         acl_agent_master_token | "acl.tokens.agent_master" | "acl.tokens.agent_recovery": String, on reload;
-        /// Token with all rights, with which servers of other datacenters copy the tokens.
+        /// Management token that servers of other datacenters use to replicate the tokens.
         acl_replication_token | "acl.tokens.replication": String, on reload;
         /// Token for DNS queries.
         acl_dns_token as "acl.tokens.dns": String, default "`acl_token`", on reload;
         /// Token that registers the services and checks in configuration files that have no `token`.
         acl_config_file_token as "acl.tokens.config_file_service_registration": String, default "`acl_token`", on reload;
-        /// Time for which an agent remembers what a token allows.
+        /// Time for which an agent caches the permissions of a token.
         acl_ttl | "acl.token_ttl": Duration, default "30s";
-        /// Shortens `acl_ttl`: a token is remembered together with its policies.
+        /// Shortens `acl_ttl`, because a token is cached together with its policies.
         acl_policy_ttl as "acl.policy_ttl": Duration, default "`acl_ttl`";
-        /// Shortens `acl_ttl`: a token is remembered together with its roles.
+        /// Shortens `acl_ttl`, because a token is cached together with its roles.
         acl_role_ttl as "acl.role_ttl": Duration, default "`acl_ttl`";
-        /// Keep the tokens of `lictor acl set-agent-token` in the data directory. They count in place of the configured ones.
+        /// Stores the tokens of `lictor acl set-agent-token` in the data directory. Stored tokens override the configured ones.
         acl_enable_token_persistence as "acl.enable_token_persistence": bool = false;
-        /// Also restricts access to nodes, agents and sessions. Without it, everybody can have commands run, as checks.
+        /// Also restricts access to nodes, agents and sessions. Without it, any client can run commands by registering checks.
         acl_enforce_version_8: bool, default "true if `acl.enabled` is true, else false";
         /// Lets only tokens with a `list` rule list keys.
         acl_enable_key_list_policy | "acl.enable_key_list_policy": bool = false;
@@ -246,17 +249,17 @@ settings! {
         key_file | "tls.defaults.key_file": String, on reload;
         /// Oldest version of TLS that is accepted: `tls12` or `tls13`.
         tls_min_version | "tls.defaults.tls_min_version": String = "tls12".into(), on reload;
-        /// Requires a certificate of all who connect: other agents, and clients of HTTPS.
+        /// Requires a certificate on all incoming connections: from other agents and from HTTPS clients.
         verify_incoming | "tls.defaults.verify_incoming": bool = false, on reload;
-        /// Requires a certificate of other agents that connect.
+        /// Requires a certificate on incoming connections from other agents.
         verify_incoming_rpc: bool = false, on reload;
-        /// Requires a certificate of clients of HTTPS.
+        /// Requires a certificate from HTTPS clients.
         verify_incoming_https: bool = false, on reload;
         /// Encrypts connections to other agents, and requires their certificates.
         verify_outgoing | "tls.defaults.verify_outgoing" | "tls.internal_rpc.verify_outgoing": bool = false, on reload;
         /// Accepts as servers only agents with a certificate for `server.<datacenter>.<domain>`. Includes `verify_outgoing`.
         verify_server_hostname | "tls.defaults.verify_server_hostname" | "tls.internal_rpc.verify_server_hostname": bool = false, on reload;
-        /// Promises a certificate of the servers' making, which no server of Lictor makes. The agent needs `cert_file` and `key_file`.
+        /// Lictor's servers do not issue certificates, so an agent with this setting also needs `cert_file` and `key_file`.
         auto_encrypt_tls as "auto_encrypt.tls": bool = false;
     }
     "Certificates for HTTPS alone" {
@@ -300,15 +303,15 @@ settings! {
         lan_probe_interval as "gossip_lan.probe_interval": Duration = Duration::from_secs(1), in ABOVE_ZERO;
         /// Time that the other agent has to answer, at most `gossip_lan.probe_interval`.
         lan_probe_timeout as "gossip_lan.probe_timeout": Duration = Duration::from_millis(500), in ABOVE_ZERO;
-        /// How long a silent agent may defend itself before it counts as failed. Higher numbers mean fewer false alarms, and later true ones.
+        /// Multiplier for the time in which a suspected agent can refute the suspicion. Higher values mean fewer false alarms and slower failure detection.
         lan_suspicion_mult as "gossip_lan.suspicion_mult": u32 = 4, in 1..;
-        /// How often the agent passes news on.
+        /// How often the agent gossips updates.
         lan_gossip_interval as "gossip_lan.gossip_interval": Duration = Duration::from_millis(200), in ABOVE_ZERO;
-        /// Number of agents to which it passes them each time.
+        /// Number of agents to which the agent gossips in each round.
         lan_gossip_nodes as "gossip_lan.gossip_nodes": u16 = 3, in 1..;
-        /// How often it repeats news. The number is multiplied by the logarithm of the cluster's size.
+        /// Number of times an update is retransmitted, multiplied by the logarithm of the cluster size.
         lan_retransmit_mult as "gossip_lan.retransmit_mult": u32 = 4, in 1..;
-        /// Keeps the agent from telling how far it is from other nodes. `?near=` then sorts it last.
+        /// Stops the agent from publishing its network coordinate. `?near=` then sorts this node last.
         disable_coordinates: bool = false;
     }
     "Other datacenters" {
@@ -328,7 +331,7 @@ settings! {
         serf_wan_bind as "serf_wan" | "serf_wan_bind": AddressTemplate, default "`bind_addr`", "-serf-wan-bind=<address>";
         /// Answers requests about other datacenters with the addresses of `advertise_addr_wan` there.
         translate_wan_addrs: bool = false;
-        /// ID of a lost datacenter that this one replaces under the same name. Other datacenters' logs tell it.
+        /// ID of a lost datacenter that this one replaces under the same name. The logs of other datacenters show the ID.
         datacenter_id: String, "-datacenter-id=<uuid>";
         /// Time after which this datacenter forgets a failed server of another one.
         reconnect_timeout_wan: Duration = 72 * HOUR, in 8 * HOUR..;
@@ -352,7 +355,7 @@ settings! {
         rpc_max_conns_per_client as "limits.rpc_max_conns_per_client": usize, default "three quarters of all", on reload;
         /// Version of Consul's protocol. It changes nothing: 2 and 3 mean the same here.
         protocol: i64, default "2", in PROTOCOLS, "-protocol=<number>";
-        /// Newest version of the protocol between agents that this one uses. An older one on one server lets you return to an earlier release.
+        /// Newest version of the protocol between agents that this agent uses. Keeping one server on an older version allows a downgrade.
         max_protocol: u16 = Protocol::NEWEST.0, default "the newest that it knows", in Protocol::default().0.., "-max-protocol=<number>";
     }
     "Autopilot of a new cluster" {
@@ -360,7 +363,7 @@ settings! {
         cleanup_dead_servers as "autopilot.cleanup_dead_servers": bool = true;
         /// Time without contact to the leader after which a server counts as unhealthy.
         last_contact_threshold as "autopilot.last_contact_threshold": Duration = Duration::from_millis(200);
-        /// Number of entries of the log by which a server may lag behind the leader and still count as healthy.
+        /// Number of log entries by which a server may lag behind the leader and still count as healthy.
         max_trailing_logs as "autopilot.max_trailing_logs": u32 = 250;
         /// Time for which a new server must be healthy before it may vote.
         server_stabilization_time as "autopilot.server_stabilization_time": Duration = Duration::from_secs(10);

@@ -1,4 +1,4 @@
-//! Options of `lictor agent` that follow from the table.
+//! The options of `lictor agent` that are generated from the table of settings.
 
 use clap::error::Error;
 use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches};
@@ -7,7 +7,7 @@ use super::kinds::{Argument, overlay};
 use super::table::Setting;
 use super::{PartialConfig, SETTINGS};
 
-/// Returns the value of an option. Repeated lists and maps add up.
+/// Returns the value of an option. The values of a repeated list or map option are merged.
 pub(super) fn given<T: Argument>(matches: &ArgMatches, id: &str) -> Option<T> {
     let mut given = None;
     matches.get_many(id).into_iter().flatten().cloned().for_each(|value| overlay(&mut given, Some(value)));

@@ -1,4 +1,4 @@
-//! The reference of all settings, `docs/reference/configuration.md`. What stands there below the mark follows from the tables.
+//! Generates the tables of `docs/reference/configuration.md`.
 
 use std::fs;
 use std::path::Path;
@@ -7,7 +7,7 @@ use super::SETTINGS;
 use super::table::Setting;
 use super::without_effect::{PROMISES, WITHOUT_EFFECT};
 
-/// Line after which everything follows from the tables.
+/// The line after which the generated tables start.
 const MARK: &str = "<!-- From cli/src/agent/settings, by LICTOR_WRITE=1 cargo test -p lictor reference -->\n";
 
 /// Makes a row of a table.

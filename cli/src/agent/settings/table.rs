@@ -1,4 +1,4 @@
-//! What follows from the rows of the table: a struct with all settings, and a description of each.
+//! The macro that turns the table of settings into a struct with all values and a description of each setting.
 
 use clap::{Arg, ArgMatches};
 use serde_json::Value;
@@ -7,17 +7,17 @@ use super::{PartialConfig, SETTINGS};
 
 /// Setting of the agent.
 pub(crate) struct Setting {
-    /// Heading in the reference, which a test writes.
+    /// The heading under which the generated reference page lists the setting.
     #[cfg(test)]
     pub(super) subject: &'static str,
-    /// What the setting does, for users. Names are in backticks, as in documents.
+    /// The description for users, in Markdown.
     pub(super) sentence: &'static str,
-    /// Key in configuration files, and its other names. A dot separates the name of an object from its key.
+    /// The key in configuration files, followed by its aliases. A dot separates a section from a key within it.
     pub(super) keys: &'static [&'static str],
     /// Name of the type in the reference.
     #[cfg(test)]
     pub(super) kind: &'static str,
-    /// Default, or how it follows from other settings.
+    /// The default, or a description of how it is derived from other settings.
     pub(super) default: fn() -> String,
     pub(super) bounds: fn() -> String,
     pub(super) option: Option<CommandOption>,
@@ -25,10 +25,10 @@ pub(crate) struct Setting {
     pub(super) is_reloaded: bool,
     /// Reads the value of a key in a file.
     pub(super) read: fn(&mut PartialConfig, &str, &Value, &mut Vec<String>) -> Result<(), String>,
-    /// Adds the value of a configuration that takes precedence.
+    /// Merges in the value of a configuration that takes precedence.
     pub(super) overlay: fn(&mut PartialConfig, &mut PartialConfig),
     pub(super) is_same: fn(&PartialConfig, &PartialConfig) -> bool,
-    /// Returns the texts that may have templates.
+    /// Returns the strings that may contain address templates.
     pub(super) templates: fn(&mut PartialConfig) -> Vec<&mut String>,
 }
 
@@ -54,7 +54,7 @@ impl PartialConfig {
         self
     }
 
-    /// Fills in the templates of addresses. Errors name the key.
+    /// Expands the address templates. An error names the key.
     pub(crate) fn fill_templates(&mut self, fill: impl Fn(&str) -> Result<String, String>) -> Result<(), String> {
         for setting in SETTINGS {
             for text in (setting.templates)(self).into_iter().filter(|text| text.contains("{{")) {
@@ -76,21 +76,22 @@ impl PartialConfig {
 }
 
 impl CommandOption {
-    /// Returns the option's name, and what stands for its value in the help.
+    /// Returns the name of the option and the placeholder for its value.
     pub(super) fn name_and_value(&self) -> (&'static str, &'static str) {
         let (name, value) = self.text.split_once('=').unwrap_or((self.text, ""));
         (name.trim_start_matches('-'), value.trim_matches(['<', '>']))
     }
 }
 
-/// Makes `PartialConfig` and `SETTINGS` of the rows.
+/// Generates `PartialConfig` and `SETTINGS` from the rows.
 macro_rules! settings {
     ($($subject:literal { $(
         $(#[doc = $sentence:literal])+
         $field:ident $(as $key:literal)? $(| $alias:literal)*: $type:ty $(= $value:expr)? $(, default $words:literal)?
             $(, in $bounds:expr)? $(, $option:literal)? $(, on $reload:ident)?;
     )+ })+) => {
-        /// Settings as given. Later files take precedence over earlier ones, and options over all files. Lists and maps add up.
+        /// The settings as given, without defaults. Later files take precedence over earlier ones, and options over all
+        /// files. Lists and maps are merged.
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
         pub(crate) struct PartialConfig {
             /// Development mode, which only an option sets.
@@ -129,7 +130,7 @@ macro_rules! settings {
     };
 }
 
-/// Makes the method that returns the value that holds, for a setting with a default.
+/// Generates the method that returns the effective value of a setting with a default.
 macro_rules! value {
     ($field:ident: $type:ty, $key:expr, [], $bounds:expr) => {};
     ($field:ident: $type:ty, $key:expr, [$value:expr], $bounds:expr) => {
@@ -139,7 +140,7 @@ macro_rules! value {
     };
 }
 
-/// Chooses what is in brackets, or else what follows them.
+/// Expands to the tokens in brackets, or to the following tokens if the brackets are empty.
 macro_rules! or {
     ([] $($other:tt)+) => { $($other)+ };
     ([$given:expr] $($other:tt)+) => { $given };

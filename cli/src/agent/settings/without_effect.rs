@@ -1,4 +1,4 @@
-//! Keys and options of Consul that are accepted and have no effect here, each with the reason.
+//! Keys and options of Consul that Lictor accepts and ignores, each with the reason.
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::help;
 
-/// Keys and options without effect for one reason.
+/// Keys and options that are ignored for the same reason.
 pub(super) struct WithoutEffect {
     pub(super) why: &'static str,
     pub(super) keys: &'static [&'static str],
@@ -113,10 +113,11 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
     ], &[]),
 ];
 
-/// Key that promises a protection which Lictor does not have. It is accepted only without its promise.
+/// A key that enables a protection which Lictor does not implement. The key is accepted only if it leaves the
+/// protection off.
 pub(super) struct Promise {
     pub(super) key: &'static str,
-    /// Names within the key's object that promise it; without any, the key itself does.
+    /// The fields of the key's object that enable the protection. If there are none, the key itself enables it.
     pub(super) names: &'static [&'static str],
     pub(super) instead: &'static str,
 }
@@ -134,18 +135,18 @@ pub(super) const PROMISES: &[Promise] = &[
 
 const SUITES: &str = "only suites without known weaknesses are offered, and they cannot be chosen";
 
-/// Returns all keys without effect.
+/// Returns all ignored keys.
 pub(super) fn keys() -> impl Iterator<Item = &'static str> {
     let promises = PROMISES.iter().map(|promise| promise.key);
     WITHOUT_EFFECT.iter().flat_map(|some| some.keys).copied().chain(promises)
 }
 
-/// Returns why a key has no effect. There is no reason for a promise that a user did not want.
+/// Returns why a key is ignored. Returns `None` for a protection that is switched off, which needs no warning.
 pub(crate) fn consequence(key: &str) -> Option<&'static str> {
     WITHOUT_EFFECT.iter().find(|some| some.keys.contains(&key)).map(|some| some.why)
 }
 
-/// Refuses a key that promises a protection which Lictor does not have.
+/// Rejects a key that enables a protection which Lictor does not implement.
 pub(super) fn refuse_promise(key: &str, value: &Value) -> Result<(), String> {
     let is_given = |value: &Value| match value {
         Value::Null | Value::Bool(false) => false,
@@ -165,7 +166,7 @@ pub(super) fn refuse_promise(key: &str, value: &Value) -> Result<(), String> {
     }
 }
 
-/// Returns the names of all options without effect, and whether each takes a value.
+/// Returns the name of each ignored option, and whether the option takes a value.
 fn options() -> impl Iterator<Item = (&'static str, bool)> {
     let all = WITHOUT_EFFECT.iter().flat_map(|some| some.options);
     all.map(|option| option.strip_suffix('=').map_or((*option, false), |name| (name, true)))

@@ -1,4 +1,4 @@
-//! Functions of templates: those of the library go-sockaddr, and the general ones of Go that make sense for addresses.
+//! Template functions: those of go-sockaddr, and the built-in functions of Go that are useful for addresses.
 
 use std::cmp::Ordering;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -7,12 +7,12 @@ use super::Found;
 use super::run::Value;
 use crate::regexp;
 
-/// Calls a function on a machine with these addresses.
+/// Calls a function. `machine` lists the addresses of this machine.
 pub(super) fn call(name: &str, mut arguments: Vec<Value>, machine: &[Found]) -> Result<Value, String> {
     if let Some(value) = general(name, &arguments)? {
         return Ok(value);
     }
-    // What is chosen from comes last.
+    // The list to select from is the last argument.
     let from = match arguments.last() {
         Some(Value::Addresses(all)) => Some(all.clone()),
         Some(Value::Address(one)) => Some(vec![one.clone()]),
@@ -30,11 +30,11 @@ pub(super) fn call(name: &str, mut arguments: Vec<Value>, machine: &[Found]) -> 
     }
 }
 
-/// Functions that need addresses.
+/// Functions that take a list of addresses.
 const CHOOSING: [&str; 10] =
     ["attr", "Attr", "exclude", "include", "join", "limit", "math", "offset", "sort", "unique"];
 
-/// Calls a function that is not about addresses; returns `None` if there is none of this name.
+/// Calls a built-in function. Returns `None` if there is no built-in function of that name.
 fn general(name: &str, arguments: &[Value]) -> Result<Option<Value>, String> {
     let shown = || arguments.iter().map(Value::shown).collect::<Result<Vec<_>, _>>();
     Ok(Some(match (name, arguments) {
@@ -75,7 +75,7 @@ fn general(name: &str, arguments: &[Value]) -> Result<Option<Value>, String> {
     }))
 }
 
-/// Formats values as Go does by `%s`, `%v`, `%d`, `%q` and `%x`.
+/// Formats values like Go's `%s`, `%v`, `%d`, `%q` and `%x`.
 fn printf(format: &str, arguments: &[Value]) -> Result<String, String> {
     let (mut text, mut chars, mut arguments) = (String::new(), format.chars(), arguments.iter());
     while let Some(c) = chars.next() {
@@ -99,7 +99,7 @@ fn printf(format: &str, arguments: &[Value]) -> Result<String, String> {
     if arguments.next().is_some() { Err("printf has too many values".to_owned()) } else { Ok(text) }
 }
 
-/// Finds addresses of the machine.
+/// Calls a function that looks up addresses of this machine.
 fn find(name: &str, arguments: &[&str], mut all: Vec<Found>) -> Result<Value, String> {
     let reachable = |found: &Found| found.is_up && is_forwardable(found.address);
     match (name, arguments) {
@@ -122,7 +122,7 @@ fn find(name: &str, arguments: &[&str], mut all: Vec<Found>) -> Result<Value, St
     })
 }
 
-/// Chooses among addresses, changes them or tells something about them.
+/// Calls a function that filters, sorts, transforms or describes a list of addresses.
 fn refine(name: &str, arguments: &[&str], mut found: Vec<Found>) -> Result<Value, String> {
     let count = |text: &str| text.parse::<usize>().map_err(|_| format!("{name} needs a number, not \"{text}\""));
     match (name, arguments) {
@@ -136,7 +136,7 @@ fn refine(name: &str, arguments: &[&str], mut found: Vec<Found>) -> Result<Value
             found = kept;
         }
         ("sort", [keys]) => {
-            // The first key counts most: it is sorted by last.
+            // The first key is the most significant, so it is applied last.
             for key in keys.rsplit(',') {
                 sort(&mut found, key.trim())?;
             }
@@ -144,7 +144,7 @@ fn refine(name: &str, arguments: &[&str], mut found: Vec<Found>) -> Result<Value
         ("unique", ["address"]) => found.dedup_by_key(|one| one.address),
         ("unique", ["name"]) => found.dedup_by(|one, other| one.interface == other.interface),
         ("limit", [number]) => found.truncate(count(number)?),
-        // A negative one is the distance from the end.
+        // A negative offset counts from the end.
         ("offset", [number]) if number.starts_with('-') => {
             drop(found.drain(..found.len().saturating_sub(count(&number[1..])?)));
         }
@@ -163,7 +163,7 @@ fn refine(name: &str, arguments: &[&str], mut found: Vec<Found>) -> Result<Value
     Ok(Value::Addresses(found))
 }
 
-/// Returns an address with its network as a number, and the bits of the network's part.
+/// Returns the address as an integer, and its netmask.
 fn bits(one: &Found) -> (u128, u128) {
     let (address, width) = match one.address {
         IpAddr::V4(address) => (u128::from(address.to_bits()), 32),
@@ -172,7 +172,7 @@ fn bits(one: &Found) -> (u128, u128) {
     (address, network_bits(width, u32::from(one.prefix)))
 }
 
-/// Returns the bits of a network's part in an address of this width.
+/// Returns the netmask for a prefix length and an address width in bits.
 fn network_bits(width: u32, prefix: u32) -> u128 {
     let of_hosts = 1_u128.checked_shl(width.saturating_sub(prefix)).map_or(u128::MAX, |hosts| hosts - 1);
     !of_hosts & 1_u128.checked_shl(width).map_or(u128::MAX, |all| all - 1)
@@ -186,7 +186,7 @@ fn with_bits(one: &Found, bits: u128) -> Found {
     Found { address, ..one.clone() }
 }
 
-/// Returns the address that an operation makes of another: `"address" "+1"`, `"network" "-2"` or `"mask" "24"`.
+/// Applies an arithmetic operation to an address: `"address" "+1"`, `"network" "-2"` or `"mask" "24"`.
 fn calculated(one: &Found, operation: &str, value: &str) -> Result<Found, String> {
     let malformed = || format!("math does not know \"{operation}\" \"{value}\"");
     let (address, network) = bits(one);
@@ -200,7 +200,7 @@ fn calculated(one: &Found, operation: &str, value: &str) -> Result<Found, String
     let added = |to: u128| to.wrapping_add_signed(i128::from(number));
     match &*operation.to_ascii_lowercase() {
         "address" => Ok(with_bits(one, added(address))),
-        // Within the network, where one before the first address is the last.
+        // The result wraps around within the network.
         "network" => Ok(with_bits(one, address & network | added(address & network) & !network)),
         _ => Err(malformed()),
     }
@@ -219,7 +219,7 @@ fn attribute_of(one: &Found, attribute: &str) -> Result<String, String> {
         "netmask" => text(network),
         "mask_bits" => one.prefix.to_string(),
         "broadcast" | "last_usable" if one.address.is_ipv4() => {
-            // The last address of a network is for all of its machines.
+            // The last address of a network is its broadcast address.
             let is_usable = attribute == "last_usable" && hosts > 1;
             text((address & network | hosts) - u128::from(is_usable))
         }
@@ -237,7 +237,7 @@ fn sort(found: &mut [Found], key: &str) -> Result<(), String> {
     let name = key.trim_start_matches('-');
     let is_descending = !(key.len() - name.len()).is_multiple_of(2);
     if is_descending {
-        // Sorting is stable: reversed before and after, equal addresses keep the order that later keys gave them.
+        // Reversing before and after a stable sort keeps equal addresses in the order of the less significant keys.
         found.reverse();
     }
     match name.trim_start_matches('+') {
@@ -266,7 +266,7 @@ fn is_selected(one: &Found, selector: &str, wanted: &str) -> Result<bool, String
         "link-local unicast" => Ok(is_link_local(one.address)),
         _ => Err(format!("there is no flag \"{flag}\"")),
     };
-    // Several networks and the like may be given, one of which has to match.
+    // These selectors accept alternatives separated by `|`.
     if wanted.contains('|') && matches!(selector, "network" | "rfc" | "rfcs" | "type") {
         return wanted
             .split('|')
@@ -300,10 +300,10 @@ fn is_within(address: IpAddr, network: &str) -> Result<bool, String> {
     Ok(base.is_ipv4() == address.is_ipv4() && bits(base) & mask == bits(address) & mask)
 }
 
-/// Returns whether an address is one of a private network.
+/// Returns whether an address is in a private range.
 fn is_private(address: IpAddr) -> bool {
     match address {
-        // 100.64.0.0/10 is shared by the customers of a provider.
+        // 100.64.0.0/10 is the shared address space for carrier-grade NAT.
         IpAddr::V4(address) => address.is_private() || address.octets()[0] == 100 && address.octets()[1] & 0xC0 == 64,
         IpAddr::V6(address) => address.is_unique_local(),
     }

@@ -1,10 +1,10 @@
-//! Address templates such as `{{ GetInterfaceIP "eth0" }}`, which Consul fills in by the library go-sockaddr.
+//! Address templates such as `{{ GetInterfaceIP "eth0" }}`, compatible with go-sockaddr, the library that Consul uses.
 //!
 //! | file | subject |
 //! |---|---|
-//! | `syntax.rs` | the language of templates |
-//! | `run.rs` | blocks, variables and values |
-//! | `functions.rs` | functions that find addresses of this machine, choose among them and change them |
+//! | `syntax.rs` | the parser |
+//! | `run.rs` | the interpreter: blocks, variables and values |
+//! | `functions.rs` | functions that look up, filter and transform addresses |
 
 mod functions;
 mod run;
@@ -28,11 +28,11 @@ struct Found {
     /// Length of the network's prefix.
     prefix: u8,
     is_up: bool,
-    /// Whether packets to other networks leave from here.
+    /// Whether the default route uses this address.
     is_default: bool,
 }
 
-/// Fills in the templates of all settings that have addresses.
+/// Expands the templates in all address settings.
 pub(super) fn filled(mut config: PartialConfig) -> Result<PartialConfig, String> {
     config.fill_templates(|text| fill(text, &addresses()))?;
     Ok(config)
@@ -63,11 +63,11 @@ fn addresses() -> Vec<Found> {
     found.collect()
 }
 
-/// Stands for the result of a template that finds nothing. No text has it.
+/// A placeholder for a template that matches no address. It cannot occur in a setting.
 const NOTHING: &str = "\0";
 
-/// Fills in the templates of a text. Those that find nothing leave nothing, which is an error only if there is nothing else, or if something
-/// belongs to it, such as a port.
+/// Expands the templates in `text`. A template that matches no address expands to nothing. That is an error only if no
+/// address remains, or if the template has a suffix such as a port.
 fn fill(text: &str, addresses: &[Found]) -> Result<String, String> {
     let named = |why: String| format!("the template {text}: {why}");
     let filled = syntax::parse(text).and_then(|nodes| Runner::new(addresses).run(&nodes)).map_err(named)?;

@@ -1,13 +1,13 @@
-//! Runs templates: blocks, variables and values.
+//! The template interpreter: blocks, variables and values.
 
 use super::functions::call;
 use super::syntax::{BlockKind, Node, Operand, Pipeline};
 use super::{Found, NOTHING};
 
-/// Most parts of a template that are run. Blocks within blocks multiply.
+/// The maximum number of evaluation steps. Nested loops multiply the steps.
 const MOST_STEPS: usize = 100_000;
 
-/// Value of a part of a template.
+/// The value of an expression.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Value {
     Addresses(Vec<Found>),
@@ -31,7 +31,7 @@ impl Value {
         }
     }
 
-    /// Returns the text that the value leaves in a template.
+    /// Returns the value as template output.
     pub(super) fn shown(&self) -> Result<String, String> {
         match self {
             Self::Addresses(_) => Err("attr \"address\" is missing at its end".to_owned()),
@@ -44,10 +44,10 @@ impl Value {
     }
 }
 
-/// Runner of a template on a machine with these addresses.
+/// The state of one template evaluation.
 pub(super) struct Runner<'a> {
     machine: &'a [Found],
-    /// Variables with their values. The last of a name counts.
+    /// The variables in scope. A later variable shadows an earlier one of the same name.
     variables: Vec<(String, Value)>,
     output: String,
     steps: usize,
@@ -55,12 +55,12 @@ pub(super) struct Runner<'a> {
 
 impl<'a> Runner<'a> {
     pub(super) fn new(machine: &'a [Found]) -> Self {
-        // `$` stands for the value at the beginning.
+        // `$` is the initial value of dot.
         let variables = vec![(String::new(), Value::Addresses(machine.to_vec()))];
         Self { machine, variables, output: String::new(), steps: 0 }
     }
 
-    /// Returns the text with all templates filled in. [`NOTHING`] is where one outside of blocks finds nothing.
+    /// Returns the output of the template. [`NOTHING`] marks each top-level action that matched no address.
     pub(super) fn run(mut self, nodes: &[Node]) -> Result<String, String> {
         for node in nodes {
             let before = self.output.len();
@@ -73,7 +73,7 @@ impl<'a> Runner<'a> {
         Ok(self.output)
     }
 
-    /// Adds what these nodes leave. `dot` is the value of the innermost block.
+    /// Appends the output of `nodes`. `dot` is the value of the innermost block.
     fn put(&mut self, nodes: &[Node], dot: &Value) -> Result<(), String> {
         for node in nodes {
             self.steps += 1;
@@ -91,7 +91,7 @@ impl<'a> Runner<'a> {
                     }
                 }
                 Node::Block { kind, pipeline, then, otherwise } => {
-                    // Variables of a block end with it.
+                    // A variable goes out of scope at the end of its block.
                     let outer = self.variables.len();
                     let value = self.evaluate(pipeline, dot)?;
                     self.put_block(*kind, pipeline, value, (then, otherwise), dot)?;

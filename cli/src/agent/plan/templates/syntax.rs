@@ -1,18 +1,17 @@
-//! Parser of templates, which are written in the language of Go's package text/template.
+//! The parser for templates, which use the syntax of Go's text/template.
 
 use std::iter::Peekable;
 use std::vec::IntoIter;
 
 use lictor_core::hcl::Level;
 
-/// Part of a template.
+/// A node of a template's syntax tree.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Node {
     Text(String),
     /// `{{ pipeline }}`
     Output(Pipeline),
-    /// `{{ if pipeline }}`, `{{ with pipeline }}` or `{{ range pipeline }}`, with what follows up to the end or to `{{ else }}`, and what
-    /// follows that.
+    /// `{{ if pipeline }}`, `{{ with pipeline }}` or `{{ range pipeline }}`, with its body and its `{{ else }}` branch.
     Block {
         kind: BlockKind,
         pipeline: Pipeline,
@@ -28,7 +27,8 @@ pub(super) enum BlockKind {
     Range,
 }
 
-/// Commands, each of which gets the value of the one before as its last argument, and the variables that get the last value.
+/// A chain of commands, and the variables to which the result is assigned. Each command receives the previous result as
+/// its last argument.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Pipeline {
     pub(super) variables: Vec<String>,
@@ -39,7 +39,7 @@ pub(super) struct Pipeline {
 pub(super) enum Operand {
     /// Function or one of the words `true`, `false` and `nil`.
     Name(String),
-    /// `$name`, or `$` for the value at the beginning.
+    /// `$name`, or `$` for the initial value of dot.
     Variable(String),
     /// The value of the innermost block.
     Dot,
@@ -58,7 +58,7 @@ enum Token {
     Sign(char),
 }
 
-/// Text or action, as they follow each other.
+/// Literal text, or an action in braces.
 enum Piece {
     Text(String),
     Action(Vec<Token>),
@@ -71,7 +71,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Node>, String> {
     if end.is_empty() { Ok(nodes) } else { Err("there is an end or else too many".to_owned()) }
 }
 
-/// Splits a text into its actions and what is between them. A minus within the braces removes the white space beyond them.
+/// Splits `text` into actions and literal text. `{{-` and `-}}` trim the adjacent whitespace.
 fn pieces(text: &str) -> Result<Vec<Piece>, String> {
     let (mut pieces, mut rest, mut is_trimmed) = (Vec::new(), text, false);
     loop {
@@ -92,7 +92,8 @@ fn pieces(text: &str) -> Result<Vec<Piece>, String> {
     }
 }
 
-/// Reads an action up to its braces. Returns what follows them, and whether white space there is removed.
+/// Tokenizes an action up to its closing braces. Also returns the remaining text, and whether to trim its leading
+/// whitespace.
 fn action(text: &str) -> Result<(Vec<Token>, &str, bool), String> {
     let (mut tokens, mut rest) = (Vec::new(), text);
     if let Some(comment) = text.trim_start().strip_prefix("/*") {
@@ -125,7 +126,7 @@ fn action(text: &str) -> Result<(Vec<Token>, &str, bool), String> {
     }
 }
 
-/// Reads a text in quotes. One in backquotes has no escapes.
+/// Reads a quoted string. A string in backquotes has no escapes.
 fn quoted(text: &str, quote: char) -> Result<(String, &str), String> {
     let (mut content, mut chars) = (String::new(), text[1..].char_indices());
     while let Some((at, c)) = chars.next() {
@@ -157,7 +158,8 @@ fn operand(word: &str, first: char) -> Result<Operand, String> {
     })
 }
 
-/// Parses what is up to the end of a block. Returns the action there, which is `end` or begins with `else`; none at the end of the text.
+/// Parses nodes up to the end of a block. Also returns the tokens of the closing `end` or `else` action, which are
+/// empty at the end of the text.
 fn nodes(pieces: &mut IntoIter<Piece>, level: Level) -> Result<(Vec<Node>, Vec<Token>), String> {
     let mut nodes = Vec::new();
     while let Some(piece) = pieces.next() {
@@ -180,7 +182,7 @@ fn nodes(pieces: &mut IntoIter<Piece>, level: Level) -> Result<(Vec<Node>, Vec<T
     Ok((nodes, Vec::new()))
 }
 
-/// Parses the rest of a block that begins with these tokens.
+/// Parses the rest of a block whose opening action has the tokens `head`.
 fn block(kind: BlockKind, head: Vec<Token>, pieces: &mut IntoIter<Piece>, level: Level) -> Result<Node, String> {
     let level = level.below().map_err(|error| error.to_string())?;
     let pipeline = whole_pipeline(head, level)?;
@@ -224,7 +226,7 @@ fn whole_pipeline(tokens: Vec<Token>, level: Level) -> Result<Pipeline, String> 
     if tokens.next().is_some() { Err("a ) has no (".to_owned()) } else { Ok(pipeline) }
 }
 
-/// Parses a pipeline up to a closing parenthesis, which is left, or the end.
+/// Parses a pipeline up to the end of the action or a closing parenthesis, which is not consumed.
 fn pipeline(tokens: &mut Peekable<IntoIter<Token>>, level: Level) -> Result<Pipeline, String> {
     let (mut pipeline, mut command) = (Pipeline::default(), Vec::new());
     while let Some(token) = tokens.next_if(|token| *token != Token::Sign(')')) {
@@ -236,7 +238,7 @@ fn pipeline(tokens: &mut Peekable<IntoIter<Token>>, level: Level) -> Result<Pipe
                 tokens.next().ok_or("a ) is missing")?;
                 command.push(Operand::Nested(inner));
             }
-            // Variables stand before a comma or an assignment.
+            // A comma or an assignment must follow a variable.
             Token::Sign(_) => match (&command[..], pipeline.commands.is_empty()) {
                 ([Operand::Variable(name)], true) if !name.is_empty() => {
                     pipeline.variables.push(name.clone());
