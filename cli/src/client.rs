@@ -7,7 +7,7 @@ mod options;
 mod process;
 mod transport;
 
-use std::io::{self, Read, Write};
+use std::io::{Read, Write};
 use std::path::Path;
 
 use api_client::transport::{Body, TransportError};
@@ -16,6 +16,8 @@ use bytes::Bytes;
 use connection::Target;
 pub use error::Error;
 use hyper::{Method, StatusCode};
+#[doc(inline)]
+pub use lictor_agent::support::go::file_reason as go_file_reason;
 use lictor_http::Connector;
 pub use lictor_http::parse::go_boolean;
 pub use options::{Agent, AgentOptions, Options};
@@ -301,16 +303,6 @@ fn token_in(file: &Path) -> Result<String, Error> {
         .ok_or_else(|| failed("it is empty".to_owned()))
 }
 
-/// Returns the reason of a file error in Go's wording.
-pub fn go_file_reason(error: &io::Error) -> String {
-    match error.kind() {
-        io::ErrorKind::NotFound => "no such file or directory".to_owned(),
-        io::ErrorKind::PermissionDenied => "permission denied".to_owned(),
-        io::ErrorKind::IsADirectory => "is a directory".to_owned(),
-        _ => error.to_string(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -325,7 +317,7 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         options.agent.http_addr = Some(listener.local_addr().unwrap().to_string());
         let agent = std::thread::spawn(move || {
-            let lines = io::BufRead::lines(io::BufReader::new(listener.accept().unwrap().0));
+            let lines = std::io::BufRead::lines(std::io::BufReader::new(listener.accept().unwrap().0));
             lines.map(Result::unwrap).take_while(|line| !line.is_empty()).map(|line| line + "\n").collect()
         });
         assert!(matches!(client(options, variables).get(path, query), Err(Error::Broken { .. })));

@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::agent::files;
 use crate::error::{self, CommandError};
 
 /// Validates configuration files without starting an agent
@@ -65,8 +64,6 @@ fn check(paths: &[PathBuf], format: &str) -> Result<Vec<String>, CommandError> {
     if paths.is_empty() {
         return Err(CommandError("Must specify config using -config-file or -config-dir".to_owned()));
     }
-    files::Format::parse(format)
-        .and_then(|format| files::read(paths, format))
-        .and_then(files::validated)
+    lictor_agent::daemon::validate(paths, format)
         .map_err(|why| CommandError(format!("Config validation failed: {why}")))
 }

@@ -5,6 +5,7 @@ use std::ffi::OsString;
 
 use clap::builder::ArgAction;
 use clap::{Arg, Command};
+pub(crate) use lictor_agent::support::go::number;
 pub(crate) use lictor_http::spelling::nearest;
 
 use crate::client::go_boolean;
@@ -121,27 +122,6 @@ pub(crate) fn names(arg: &Arg) -> impl Iterator<Item = &str> {
 /// Returns whether an option takes a value.
 pub(crate) fn takes_value(arg: &Arg) -> bool {
     arg.get_num_args().is_some_and(|number| number.min_values() > 0)
-}
-
-/// Parses an integer as Go's flags do: decimal, or with the prefix 0x, 0o, 0b or 0 for base 16, 8, 2 and 8.
-pub(crate) fn number<N: TryFrom<i128>>(text: &str) -> Result<N, String> {
-    let (sign, digits) = match text.as_bytes() {
-        [b'-', ..] => (-1, &text[1..]),
-        [b'+', ..] => (1, &text[1..]),
-        _ => (1, text),
-    };
-    let lower = digits.to_ascii_lowercase();
-    let (base, digits) = match lower.as_bytes() {
-        [b'0', b'x', ..] => (16, &lower[2..]),
-        [b'0', b'o', ..] => (8, &lower[2..]),
-        [b'0', b'b', ..] => (2, &lower[2..]),
-        [b'0', _, ..] => (8, &lower[1..]),
-        _ => (10, &*lower),
-    };
-    let plain = digits.chars().all(|digit| digit.is_digit(base));
-    let read = i128::from_str_radix(digits, base).ok().filter(|_| plain);
-    read.and_then(|read| N::try_from(sign * read).ok())
-        .ok_or_else(|| "expected an integer in the option's range".to_owned())
 }
 
 fn unknown_option(command: &Command, path: &[String], name: &str) -> String {

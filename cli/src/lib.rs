@@ -2,5 +2,6 @@
 //! escaping of untrusted text in [`line`](mod@line). Other programs should use the package `lictor-client`.
 
 pub mod client;
-pub mod line;
+#[doc(inline)]
+pub use lictor_agent::support::line;
 pub mod lock_client;

@@ -6,7 +6,6 @@ mod out;
 mod acl;
 mod agent;
 mod catalog;
-mod child;
 mod completion;
 mod configtest;
 mod error;
@@ -27,9 +26,7 @@ mod man;
 mod members;
 mod monitor;
 mod operator;
-mod regexp;
 mod rtt;
-mod signals;
 mod snapshot;
 mod status;
 mod table;
@@ -42,6 +39,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use lictor_agent::support::{child, regexp, signals};
 use lictor_client::{client, line, lock_client};
 use lictor_runtime::guard;
 #[cfg(test)]
@@ -134,7 +132,7 @@ fn run(args: Vec<OsString>) -> ExitCode {
     };
     match cli.command {
         Commands::Acl(args) => acl::run(*args),
-        Commands::Agent(args) => agent::run(*args, &agent::ignored_options(&matches)),
+        Commands::Agent(args) => agent::run(*args, &matches),
         Commands::Catalog(args) => catalog::run(args),
         Commands::Completion(args) => completion::run(&args),
         Commands::Configtest(args) => configtest::run(args),

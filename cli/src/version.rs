@@ -3,17 +3,9 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+pub(crate) use lictor_agent::{REVISION, VERSION};
 use lictor_core::gossip::packet::VERSION as GOSSIP;
 use lictor_core::protocol::Protocol;
-
-/// Version of this build.
-pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
-
-/// Commit of this build, if it was given at build time.
-pub(crate) const REVISION: &str = match option_env!("LICTOR_REVISION") {
-    Some(revision) => revision,
-    None => "",
-};
 
 /// Prints the version
 #[derive(Debug, clap::Args)]

@@ -9,6 +9,7 @@ pub(crate) mod put;
 use std::process::ExitCode;
 
 use clap::Subcommand;
+pub(crate) use lictor_agent::support::go::clean_key as normalized;
 
 use crate::error::{self, CommandError};
 
@@ -53,20 +54,6 @@ fn only_argument(args: Vec<String>) -> Result<String, CommandError> {
         Err(_) if number == 0 => Ok(String::new()),
         Err(_) => Err(CommandError(format!("Too many arguments (expected 1, got {number})"))),
     }
-}
-
-/// Returns the key that the agent redirects a name to: without empty segments, `.` and `..`. A trailing slash stays.
-pub(crate) fn normalized(name: &str) -> String {
-    let mut segments = Vec::new();
-    for segment in name.split('/') {
-        match segment {
-            "" | "." => {}
-            ".." => drop(segments.pop()),
-            segment => segments.push(segment),
-        }
-    }
-    segments.extend((name.ends_with('/') && !segments.is_empty()).then_some(""));
-    segments.join("/")
 }
 
 #[cfg(test)]

@@ -1,0 +1,37 @@
+//! Embeds the commit of a release build, which `lictor version` prints and agents announce to each other. To build
+//! without git, set `LICTOR_REVISION`.
+
+use std::env;
+use std::path::Path;
+use std::process::Command;
+
+/// The sources of the binary, relative to this package.
+const SOURCES: [&str; 7] =
+    ["../../Cargo.toml", "../../Cargo.lock", "../../core", "../../http", "../../runtime", "../src", "src"];
+
+fn main() {
+    println!("cargo::rerun-if-changed=build.rs");
+    println!("cargo::rerun-if-env-changed=LICTOR_REVISION");
+    // Debug builds skip the revision, so that a commit does not rebuild the tests.
+    if env::var_os("LICTOR_REVISION").is_some() || env::var("PROFILE").as_deref() != Ok("release") {
+        return;
+    }
+    // The sources may be vendored in another project's repository.
+    if git(&["rev-parse", "--show-prefix"]).as_deref() != Some("cli/agent/") {
+        return;
+    }
+    let Some(commit) = git(&["rev-parse", "--short=7", "HEAD"]) else { return };
+    let changed = git(&[&["status", "--porcelain", "--"], &SOURCES[..]].concat()).is_none_or(|files| !files.is_empty());
+    println!("cargo::rustc-env=LICTOR_REVISION={commit}{}", if changed { "-dirty" } else { "" });
+    // Each commit and each checkout adds a line to this file.
+    let log = git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|log| Path::new(log).exists());
+    for path in SOURCES.into_iter().chain(log.as_deref()) {
+        println!("cargo::rerun-if-changed={path}");
+    }
+}
+
+/// Returns the output of git, or `None` if git fails or is not installed.
+fn git(args: &[&str]) -> Option<String> {
+    let output = Command::new("git").args(args).output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}

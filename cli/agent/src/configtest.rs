@@ -1,0 +1,55 @@
+//! Validates configuration files without starting an agent.
+
+use std::path::PathBuf;
+
+use crate::plan::Plan;
+use crate::running::Certificates;
+use crate::settings::files::{self, Format};
+
+/// Validates files and directories as the agent does at its start, and returns the warnings. `format` is the value of
+/// `-config-format`.
+///
+/// # Errors
+/// A message for the user if a file is unreadable or the configuration is invalid.
+pub fn validate(paths: &[PathBuf], format: &str) -> Result<Vec<String>, String> {
+    let files = files::read(paths, Format::parse(format)?)?;
+    let mut config = files.config;
+    // The data directory may be given on the command line instead.
+    config.data_dir.get_or_insert_with(|| ".".to_owned());
+    let plan = Plan::of(config)?;
+    if let Some(why) = plan.start_error {
+        return Err(why);
+    }
+    Certificates::load(&plan)?;
+    Ok([files.warnings, plan.warnings].concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn files_are_validated_as_at_the_start() {
+        let validated = |text: &str| {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            fs::write(file.path(), text).unwrap();
+            validate(&[file.path().to_owned()], "")
+        };
+        assert_eq!(validated(r#"{"node_name": "a", "bind_addr": "127.0.0.1"}"#), Ok(vec![]));
+        let warnings =
+            validated(r#"{"server": true, "Bootstrap": true, "bootstrap_expect": 1, "bind_addr": "127.0.0.1"}"#);
+        assert!(warnings.unwrap().iter().any(|warning| warning.contains("the same as Bootstrap mode")));
+        for (text, why) in [
+            (r#"{"datacenter": "Old Town"}"#, "Datacenter must be alpha-numeric"),
+            (r#"{"acl_default_policy": "maybe"}"#, "Unsupported default ACL policy: maybe"),
+            (r#"{"log_level": "loud"}"#, "Invalid log level"),
+            (r#"{"retry_join": ["provider=aws tag_key=a tag_value=b"]}"#, "cannot be joined"),
+            (r#"{"services": [{"id": "mail-1"}]}"#, "Failed to register service 'mail-1': Service name missing"),
+        ] {
+            let error = validated(text).unwrap_err();
+            assert!(error.contains(why), "{text}: {error}");
+        }
+    }
+}

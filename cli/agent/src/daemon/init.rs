@@ -1,0 +1,53 @@
+//! Runs the agent as PID 1 of a container. PID 1 inherits all orphaned processes and must reap them, so it starts the
+//! agent as a child and only forwards signals and reaps.
+//!
+//! The agent gets its own process group. Otherwise it would receive each terminal signal twice, and the second Ctrl-C
+//! would stop it while it leaves the cluster.
+
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, ExitCode};
+
+use lictor_runtime::guard::this_program;
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
+
+use crate::support::signals::Signals;
+
+/// The signals that the agent handles, and SIGCHLD.
+const HANDLED: [Signal; 8] =
+    [Signal::CHILD, Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2, Signal::ALARM];
+
+/// The offset that is added to the signal number in the exit status of a killed process.
+const BY_SIGNAL: i32 = 128;
+
+/// Returns whether this process is PID 1.
+pub(crate) fn is_first() -> bool {
+    std::process::id() == 1
+}
+
+/// Runs this program again as a child with the same arguments, and returns its exit status.
+pub(crate) fn run() -> Result<ExitCode, String> {
+    let failed = |error: std::io::Error| format!("Error starting agent: {error}");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
+    runtime.block_on(async {
+        let mut signals = Signals::new(&HANDLED).map_err(failed)?;
+        let program = this_program().map_err(failed)?;
+        let mut command = Command::new(program);
+        let child = command.args(std::env::args_os().skip(1)).process_group(0).spawn().map_err(failed)?;
+        let number =
+            i32::try_from(child.id()).ok().and_then(Pid::from_raw).ok_or("Error starting agent: it has no number")?;
+        loop {
+            let signal = signals.next().await;
+            if signal != Signal::CHILD {
+                // If the child has exited, SIGCHLD follows.
+                let _ = kill_process(number, signal);
+                continue;
+            }
+            while let Ok(Some((ended, status))) = wait(WaitOptions::NOHANG) {
+                if ended == number {
+                    let code = status.exit_status().or(status.terminating_signal().map(|signal| BY_SIGNAL + signal));
+                    return Ok(ExitCode::from(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)));
+                }
+            }
+        }
+    })
+}

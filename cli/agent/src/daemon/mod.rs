@@ -1,0 +1,351 @@
+//! `lictor agent`: an agent that owns its process.
+//!
+//! In addition to what an embedded [`Agent`](crate::Agent) does, the daemon handles signals, installs the global logger and a
+//! panic hook, raises the limit of open files, prints a banner and reports to systemd.
+
+mod allocator;
+mod args;
+mod init;
+mod statistics;
+
+use std::convert::Infallible;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub use args::Args;
+use lictor_core::api::agent::Request;
+use lictor_core::api::{Call, Response};
+use lictor_core::io::Notice;
+use lictor_runtime::guard::Guard;
+use lictor_runtime::{Handle, Runtime};
+use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+use crate::blocking::unblock;
+pub use crate::configtest::validate;
+use crate::inputs::Inputs;
+use crate::instance::Instance;
+use crate::log::console::{self, say};
+use crate::log::{Log, json_line};
+use crate::notify::{self, State};
+use crate::pid_file;
+use crate::plan::Plan;
+use crate::running::{Process, REST_TIMEOUT, Running};
+pub use crate::settings::{ignored_options, with_ignored_options};
+use crate::support::line::one_line;
+use crate::support::signals::{ENDING, Signals, go_name};
+use crate::version::VERSION;
+
+/// The timeout for leaving the cluster. It covers both gossip steps, which have their own timeouts, and the removal of
+/// a server from raft.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The time that a new server is given to be added to the cluster that it joins.
+const JOIN_GRACE: Duration = Duration::from_secs(10);
+
+/// The handled signals that do not stop the agent. SIGHUP reloads, and SIGUSR1 prints statistics. The other two are
+/// ignored, so that a script that sends them does not kill the agent.
+const REQUESTS: [Signal; 4] = [Signal::HUP, Signal::USR1, Signal::USR2, Signal::ALARM];
+
+/// Reason why an agent exits.
+#[derive(Debug, PartialEq, Eq)]
+enum ExitReason {
+    /// Graceful leave from the cluster.
+    Left,
+    /// Shutdown without leaving. The other members will detect a failure.
+    Stopped,
+    /// Fatal error.
+    Failed(String),
+}
+
+/// Runs an agent until it is stopped. As with Consul, only an agent that has left the cluster exits with status 0.
+///
+/// `ignored` is the result of [`ignored_options`]. `release_memory` is called every second, and should make the program's
+/// allocator return unused memory to the system. The program must be usable as a [`Guard`].
+#[must_use]
+pub fn run(args: Args, ignored: &[&'static str], release_memory: fn()) -> ExitCode {
+    if init::is_first() {
+        return init::run().unwrap_or_else(|why| {
+            console::print_error(&format!("==> {why}"));
+            ExitCode::FAILURE
+        });
+    }
+    let reason = try_run(args, ignored, release_memory);
+    console::flush();
+    match reason {
+        Ok(ExitReason::Left) => ExitCode::SUCCESS,
+        Ok(ExitReason::Stopped) => ExitCode::FAILURE,
+        Ok(ExitReason::Failed(why)) | Err(why) => {
+            console::print_error(&format!("==> {why}"));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn try_run(args: Args, ignored: &[&str], release_memory: fn()) -> Result<ExitReason, String> {
+    let (deprecation, inputs) = (args.deprecation(), args.into_inputs());
+    let mut plan = inputs.plan().inspect_err(|_| {
+        if inputs.asks_for_json() {
+            json_line::enable();
+        }
+    })?;
+    if plan.given.0.log_json()? {
+        json_line::enable();
+    }
+    if let Some(file) = &plan.log_file {
+        file.open().and_then(console::copy_to).map_err(|why| format!("Error starting agent: {why}"))?;
+    }
+    plan.warnings.splice(0..0, deprecation.map(str::to_owned));
+    if !ignored.is_empty() {
+        plan.warnings.push(format!("no effect in this release: -{}", ignored.join(", -")));
+    }
+    for warning in &plan.warnings {
+        say(&format!("==> WARNING: {warning}"));
+    }
+    // Programs may wait for these lines, so their form is that of Consul's.
+    say("==> Starting Lictor agent...");
+    let log = Log::start(plan.log_level);
+    console::print_panics();
+    let last = log.clone();
+    Runtime::before_fatal_exit(move || {
+        last.release();
+        console::flush();
+    });
+    let files = raise_file_limit();
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| format!("Error starting agent: {error}"))?;
+    let plan = Arc::new(plan);
+    let ended = runtime.block_on(start(inputs, plan.clone(), log.clone(), files, release_memory));
+    runtime.shutdown_timeout(REST_TIMEOUT);
+    if let Some(path) = &plan.pid_file {
+        pid_file::remove(path);
+    }
+    // If the start failed, the held-back lines may explain why.
+    log.release();
+    ended
+}
+
+/// Starts an agent and runs it until it exits. SIGINT and SIGTERM are handled from here on, so this task must not
+/// block: blocking work goes to [`unblock`], and a signal cancels the wait for it.
+async fn start(
+    inputs: Inputs,
+    plan: Arc<Plan>,
+    log: Log,
+    files: Option<u64>,
+    release_memory: fn(),
+) -> Result<ExitReason, String> {
+    let failed = |why: String| format!("Error starting agent: {why}");
+    let handle = |signals: &[Signal]| Signals::new(signals).map_err(|error| failed(error.to_string()));
+    let (requests, mut ending) = (handle(&REQUESTS)?, handle(&ENDING)?);
+    let guard = Guard::of_this_program()
+        .map_err(|error| failed(format!("cannot find the program's own executable: {error}")))?;
+    let process = Process { log: log.clone(), guard: guard.with_file_limit(files) };
+    let starting = {
+        let (plan, process) = (plan.clone(), process.clone());
+        move || allocator::on_own_thread(|| Running::start(&plan, Some(&process)))
+    };
+    let running = tokio::select! {
+        running = unblock(starting) => running.map_err(failed)?,
+        signal = ending.next_ending() => return Ok(interrupted(signal)),
+    };
+    tokio::spawn(allocator::collect(release_memory));
+    let daemon = Daemon { agent: Instance::new(inputs, plan, running, Some(process)), log, requests };
+    Ok(daemon.run(ending).await)
+}
+
+/// Reports a signal that stops the agent during its start.
+fn interrupted(signal: Signal) -> ExitReason {
+    say(&format!("==> Caught signal: {}", signal_name(signal)));
+    ExitReason::Stopped
+}
+
+/// A started agent with the signals and the log of its process.
+struct Daemon {
+    agent: Instance,
+    log: Log,
+    /// The signals that do not stop the agent.
+    requests: Signals,
+}
+
+impl Daemon {
+    /// Runs the agent until it ends by itself or by a signal.
+    async fn run(mut self, mut ending: Signals) -> ExitReason {
+        let mut end = self.join(&mut ending).await;
+        if end.is_none() {
+            say(&banner(&self.agent.plan, &self.agent.running));
+            self.log.release();
+            tokio::spawn(warn_without_cluster(self.agent.plan.clone(), self.agent.running.handle()));
+            if self.agent.plan.believes_anybody(self.agent.running.has_keyring) {
+                warn!(
+                    "agent: whoever reaches the ports of the cluster controls it: set encrypt or verify_incoming, as \
+                     docs/guide/security.md shows"
+                );
+            }
+            self.agent.start_watches();
+            notify::tell(State::Ready);
+            end = Some(self.wait_for_end(&mut ending).await);
+        }
+        notify::tell(State::Stopping);
+        let end = end.unwrap_or(ExitReason::Stopped);
+        if end == ExitReason::Left && !self.agent.plan.leaving.drain.is_zero() {
+            info!("agent: serving requests for another {:?}", self.agent.plan.leaving.drain);
+            tokio::select! {
+                () = tokio::time::sleep(self.agent.plan.leaving.drain) => {}
+                _ = ending.next_ending() => {}
+            }
+        }
+        tokio::select! {
+            () = self.agent.running.stop() => info!("agent: shutdown complete"),
+            _ = ending.next_ending() => warn!("agent: stopped immediately by a second signal"),
+        }
+        end
+    }
+
+    /// Joins the agents of `start_join` and `start_join_wan` before anything else. Returns the reason to exit, if there is
+    /// one.
+    async fn join(&self, ending: &mut Signals) -> Option<ExitReason> {
+        for (addresses, wan) in self.agent.plan.initial_joins() {
+            if let Some(end) = self.join_pool(addresses, wan, ending).await {
+                return Some(end);
+            }
+        }
+        None
+    }
+
+    async fn join_pool(&self, addresses: Vec<String>, wan: bool, ending: &mut Signals) -> Option<ExitReason> {
+        let pool = if wan { " -wan" } else { "" };
+        say(&format!("==> Joining{pool} cluster..."));
+        let request = Request::Join { addresses, wan };
+        let handle = self.agent.running.handle();
+        let joined = tokio::select! {
+            joined = handle.call(Call::new(request)) => joined,
+            signal = ending.next_ending() => return Some(interrupted(signal)),
+        };
+        match joined {
+            Ok(Response::Joined(number)) => {
+                say(&format!("    Join{pool} completed. Synced with {number} initial agents"));
+                None
+            }
+            Ok(_) => None,
+            Err(error) => Some(ExitReason::Failed(error.to_string())),
+        }
+    }
+
+    /// Serves reloads and signals until there is a reason to exit. A reload that blocks on a file does not delay the
+    /// exit.
+    async fn wait_for_end(&mut self, ending: &mut Signals) -> ExitReason {
+        let ended = self.agent.running.runtime.ended();
+        let signal = tokio::select! {
+            why = ended => return exit_reason(&why),
+            signal = ending.next_ending() => signal,
+            never = self.serve() => match never {},
+        };
+        say(&format!("==> Caught signal: {}", signal_name(signal)));
+        let leaving = &self.agent.plan.leaving;
+        let leave = if signal == Signal::INT { leaving.on_interrupt } else { leaving.on_terminate };
+        if leave { self.leave(ending).await } else { ExitReason::Stopped }
+    }
+
+    /// Serves reloads (from SIGHUP, the API or a changed file) and requests for statistics.
+    async fn serve(&mut self) -> Infallible {
+        loop {
+            let signal = tokio::select! {
+                trigger = self.agent.next_trigger() => {
+                    self.agent.handle_trigger(trigger).await;
+                    continue;
+                }
+                signal = self.requests.next() => signal,
+            };
+            match signal {
+                Signal::USR1 => statistics::print(&self.agent.running).await,
+                Signal::HUP => {
+                    say(&format!("==> Caught signal: {}", signal_name(signal)));
+                    say("==> Reloading configuration...");
+                    // An error is logged.
+                    let _ = self.agent.reload().await;
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Leaves the cluster. A second signal interrupts that.
+    async fn leave(&self, ending: &mut Signals) -> ExitReason {
+        say("==> Gracefully shutting down agent...");
+        let handle = self.agent.running.handle();
+        tokio::select! {
+            left = timeout(LEAVE_TIMEOUT, handle.call(Call::new(Request::Leave))) => match left {
+                Ok(Ok(_)) => ExitReason::Left,
+                Ok(Err(error)) => ExitReason::Failed(format!("Error on leave: {error}")),
+                Err(_) => ExitReason::Failed(format!("Error on leave: timed out after {LEAVE_TIMEOUT:?}")),
+            },
+            _ = ending.next_ending() => ExitReason::Stopped,
+        }
+    }
+}
+
+/// Warns if this server neither belongs to a cluster nor is configured to bootstrap one.
+async fn warn_without_cluster(plan: Arc<Plan>, agent: Handle) {
+    let settings = &plan.core.settings;
+    if !settings.server || settings.dev_mode || settings.bootstrap || settings.bootstrap_expect > 0 {
+        return;
+    }
+    if !plan.start_join.is_empty() || !plan.core.gossip.retry_join.is_empty() {
+        tokio::time::sleep(JOIN_GRACE).await;
+    }
+    if agent.statistics().await.and_then(|statistics| statistics.raft).is_some_and(|raft| raft.term.0 == 0) {
+        warn!(
+            "agent: this server belongs to no cluster and waits to be added to one. To found one: -bootstrap-expect=N on N servers \
+             that join each other"
+        );
+    }
+}
+
+/// Converts the agent's last notice to the reason to exit.
+fn exit_reason(why: &Notice) -> ExitReason {
+    match why {
+        Notice::Left => ExitReason::Left,
+        Notice::Pool(event) => ExitReason::Failed(one_line(&event.to_string()).into_owned()),
+        _ => ExitReason::Stopped,
+    }
+}
+
+fn signal_name(signal: Signal) -> &'static str {
+    go_name(signal).unwrap_or("unknown")
+}
+
+/// Raises the soft limit of open files to the hard limit. Returns the previous limit if it was lower. Child processes
+/// get that limit back, because some programs are slow under a high one.
+fn raise_file_limit() -> Option<u64> {
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    if current == maximum {
+        return None;
+    }
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
+        warn!("agent: cannot raise the limit of open files: {error}");
+    }
+    current
+}
+
+/// Returns the startup banner, which lists only the ports on which the agent listens.
+fn banner(plan: &Plan, running: &Running) -> String {
+    let server = running.ports.server.map_or_else(String::new, |port| format!(", Server: {port}"));
+    let wan = running.ports.wan.map_or_else(String::new, |port| format!(", WAN: {port}"));
+    let (settings, tls) = (&plan.core.settings, &plan.tls.policy);
+    let rows = [
+        ("Version", format!("'v{VERSION}'")),
+        ("Node name", format!("'{}'", settings.node_name)),
+        ("Datacenter", format!("'{}'", settings.datacenter)),
+        ("Server", format!("{} (bootstrap: {})", settings.server, settings.bootstrap)),
+        ("Client Addr", running.addresses.to_string()),
+        ("Cluster Addr", format!("{} (LAN: {}{wan}{server})", plan.peer_addresses.advertise, running.ports.gossip)),
+        (
+            "Gossip encrypt",
+            format!("{}, RPC-TLS: {}, TLS-Incoming: {}", running.has_keyring, tls.verify_outgoing, tls.verify_incoming),
+        ),
+    ];
+    let rows: String = rows.iter().map(|(name, value)| format!("{name:>18}: {value}\n")).collect();
+    format!("==> Lictor agent running!\n{rows}\n==> Log data will now stream in as it occurs:\n")
+}

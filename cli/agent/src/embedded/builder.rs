@@ -1,0 +1,141 @@
+//! The configuration of an embedded agent.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::path::{Path, PathBuf};
+
+use lictor_runtime::random_seed;
+
+use super::{Agent, Error, thread};
+use crate::inputs::Inputs;
+use crate::plan::Plan;
+use crate::settings::PartialConfig;
+
+/// Configures and starts an embedded [`Agent`].
+///
+/// By default the agent is a single in-memory server with a unique node name, on free ports of 127.0.0.1. Every key of the
+/// configuration files can override these defaults.
+///
+/// ```
+/// use lictor_agent::Agent;
+///
+/// let directory = tempfile::tempdir()?;
+/// let server = Agent::builder().hcl(r#"datacenter = "test""#).start()?;
+/// let client = Agent::builder().hcl(r#"datacenter = "test""#).data_dir(directory.path()).join(&server).start()?;
+/// client.wait_until_registered()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone)]
+#[must_use = "a builder does nothing until `start` is called"]
+pub struct Builder {
+    inputs: Inputs,
+    data_dir: Option<PathBuf>,
+}
+
+impl Builder {
+    pub(super) fn new() -> Self {
+        let defaults = PartialConfig {
+            bind_addr: Some("127.0.0.1".into()),
+            http_port: Some(0),
+            dns_port: Some(0),
+            server_port: Some(0),
+            serf_lan_port: Some(0),
+            serf_wan_port: Some(0),
+            raft_multiplier: Some(1),
+            ..PartialConfig::default()
+        };
+        Self { inputs: Inputs { defaults, ..Inputs::default() }, data_dir: None }
+    }
+
+    /// Adds settings in HCL or JSON, like `-hcl`. They take precedence over configuration files and earlier calls.
+    pub fn hcl(mut self, settings: impl Into<String>) -> Self {
+        self.inputs.hcl.push(settings.into());
+        self
+    }
+
+    /// Adds a configuration file or a directory of them, like `-config-file`. A reload reads the files again.
+    pub fn config_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.inputs.files.push(path.into());
+        self
+    }
+
+    /// Stores the agent's state in a directory, and switches development mode off. The agent is then a client agent, unless
+    /// the settings contain `server = true`.
+    ///
+    /// The default node name is derived from the path, so an agent that restarts on the same directory keeps its name.
+    pub fn data_dir(mut self, path: impl Into<PathBuf>) -> Self {
+        self.data_dir = Some(path.into());
+        self
+    }
+
+    /// Joins the cluster of another embedded agent during the start, like `-join`.
+    pub fn join(mut self, other: &Agent) -> Self {
+        let address = other.gossip_address().to_string();
+        self.inputs.options.start_join.get_or_insert_default().push(address.as_str().into());
+        self
+    }
+
+    /// Starts the agent, and blocks until it serves requests and has joined.
+    ///
+    /// In development mode, this also waits until the server is the leader and has registered its node. Other agents may
+    /// depend on servers that have not started yet, so call [`Agent::wait_until_registered`] once all are running.
+    ///
+    /// # Errors
+    /// If the configuration is invalid, or the agent cannot start or join.
+    pub fn start(self) -> Result<Agent, Error> {
+        let is_dev = self.data_dir.is_none();
+        let inputs = self.into_inputs()?;
+        let plan = inputs.plan().map_err(Error::Config)?;
+        reject_process_settings(&plan)?;
+        let (started, stop, thread) = thread::spawn(inputs, plan).map_err(Error::Start)?;
+        let agent = Agent { started, control: Some((stop, thread)) };
+        if is_dev {
+            agent.wait_until_registered()?;
+        }
+        Ok(agent)
+    }
+
+    fn into_inputs(self) -> Result<Inputs, Error> {
+        let Self { mut inputs, data_dir } = self;
+        inputs.defaults.node_name = Some(node_name(data_dir.as_deref()));
+        inputs.options.dev = Some(data_dir.is_none());
+        let data_dir = data_dir.map(|path| path.into_os_string().into_string()).transpose();
+        inputs.options.data_dir = data_dir
+            .map_err(|path| Error::Config(format!("the data directory {} is not valid UTF-8", path.display())))?;
+        Ok(inputs)
+    }
+}
+
+impl std::fmt::Debug for Builder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        // The HCL fragments may contain keys and tokens.
+        f.debug_struct("Builder")
+            .field("files", &self.inputs.files)
+            .field("data_dir", &self.data_dir)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Returns the default node name, which is random unless there is a data directory.
+fn node_name(data_dir: Option<&Path>) -> String {
+    let number = data_dir.map_or_else(random_seed, |path| {
+        let mut hasher = DefaultHasher::new();
+        path.hash(&mut hasher);
+        hasher.finish()
+    });
+    format!("agent-{:012x}", number >> 16)
+}
+
+/// Rejects the settings that only an agent with its own process can honour.
+fn reject_process_settings(plan: &Plan) -> Result<(), Error> {
+    let settings = [
+        ("log_file", plan.log_file.is_some()),
+        ("log_json", plan.given.0.log_json == Some(true)),
+        ("pid_file", plan.pid_file.is_some()),
+    ];
+    match settings.into_iter().find(|(_, is_set)| *is_set) {
+        Some((key, _)) => {
+            Err(Error::Config(format!("{key} applies to a whole process: remove it for an embedded agent")))
+        }
+        None => Ok(()),
+    }
+}

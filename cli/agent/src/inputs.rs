@@ -1,0 +1,48 @@
+//! The origins of an agent's settings, which are read at the start and again on each reload.
+
+use std::path::PathBuf;
+
+use crate::plan::Plan;
+use crate::plan::sources::Sources;
+use crate::settings::PartialConfig;
+use crate::settings::files::{self, Format};
+
+/// The origins of the settings, in order of increasing precedence.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Inputs {
+    /// Replacements for the built-in defaults.
+    pub(crate) defaults: PartialConfig,
+    /// Configuration files and directories.
+    pub(crate) files: Vec<PathBuf>,
+    /// The value of `-config-format`.
+    pub(crate) format: String,
+    /// The settings of command-line options.
+    pub(crate) options: PartialConfig,
+    /// HCL fragments.
+    pub(crate) hcl: Vec<String>,
+}
+
+impl Inputs {
+    /// Reads the files and builds a plan from all origins. This may block.
+    pub(crate) fn plan(&self) -> Result<Plan, String> {
+        let format = Format::parse(&self.format)?;
+        let sources = Sources::of(&self.files, format);
+        let files = files::read(&self.files, format)?;
+        let fragments = files::read_pieces(&self.hcl)?;
+        let mut plan = Plan::of(self.merged(files.config, fragments.config))?;
+        plan.sources = sources.with_certificates(&plan.tls);
+        plan.warnings.extend(files.warnings.into_iter().chain(fragments.warnings));
+        Ok(plan)
+    }
+
+    /// Returns whether `log_json` is set in the readable parts of the configuration.
+    pub(crate) fn asks_for_json(&self) -> bool {
+        let files = files::read(&self.files, Format::parse(&self.format).unwrap_or_default()).unwrap_or_default();
+        let fragments = files::read_pieces(&self.hcl).unwrap_or_default();
+        self.merged(files.config, fragments.config).log_json == Some(true)
+    }
+
+    fn merged(&self, files: PartialConfig, fragments: PartialConfig) -> PartialConfig {
+        self.defaults.clone().overlaid(files).overlaid(self.options.clone()).overlaid(fragments)
+    }
+}

@@ -1,0 +1,47 @@
+//! The Lictor agent as a library.
+//!
+//! [`Agent`] starts a complete agent inside the current process, on free ports, and stops it when it is dropped. Use it to test
+//! code that talks to Lictor or Consul:
+//!
+//! ```
+//! let agent = lictor_agent::Agent::dev()?;
+//! println!("CONSUL_HTTP_ADDR={}", agent.http_address().expect("HTTP is enabled by default"));
+//! # Ok::<(), lictor_agent::Error>(())
+//! ```
+//!
+//! [`Builder`] configures access control, data directories and clusters of several agents. The [`daemon`] module runs an agent
+//! that owns its process, and implements `lictor agent`.
+
+// Each module imports only modules that come before it in this order:
+//
+// 1. `version`, `blocking`, `support`, `notify`, `pid_file`: small helpers
+// 2. `watch`: watch definitions and handlers
+// 3. `settings`: the table of settings, and the parsers of files and options
+// 4. `log`, `metrics`
+// 5. `plan`, `inputs`: defaults and validation
+// 6. `running`, `configtest`: sockets, certificates, and the start of the servers
+// 7. `instance`: reloads
+// 8. `embedded`, `daemon`: the two entry points
+mod blocking;
+mod configtest;
+pub mod daemon;
+mod embedded;
+mod inputs;
+mod instance;
+mod log;
+mod metrics;
+mod notify;
+mod pid_file;
+mod plan;
+mod running;
+mod settings;
+#[doc(hidden)]
+pub mod support;
+mod version;
+#[doc(hidden)]
+pub mod watch;
+
+pub use embedded::{Agent, Builder, Error};
+#[cfg(test)]
+use lictor_test_signals as _;
+pub use version::{REVISION, VERSION};

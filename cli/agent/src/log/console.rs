@@ -1,0 +1,174 @@
+//! Writes the agent's output to standard output, standard error and the log file.
+//!
+//! Dedicated threads do the writing, so a paused terminal, an unread pipe or a hanging disk can neither block the agent
+//! nor prevent its exit. When a queue is full, lines are dropped, and their number is reported once the reader catches
+//! up.
+
+use std::backtrace::{Backtrace, BacktraceStatus};
+use std::fmt::Write as _;
+use std::io::{self, Write as _};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, Sender, SyncSender, TrySendError, channel, sync_channel};
+use std::sync::{Arc, OnceLock};
+use std::thread;
+use std::time::{Duration, Instant, SystemTime};
+
+use tracing::Level;
+
+use super::file::RotatingFile;
+use super::json_line::json_line;
+use crate::blocking;
+
+/// The maximum number of queued writes per destination.
+const WAITING: usize = 8192;
+
+/// The interval at which a flush retries while the queue is full.
+const PAUSE: Duration = Duration::from_millis(5);
+
+enum Task {
+    Print(String),
+    /// Signals that all earlier text has been written.
+    Flush(Sender<()>),
+}
+
+/// The queue of a writer thread.
+struct Sink {
+    queue: SyncSender<Task>,
+    /// The number of dropped writes that have not been reported yet.
+    dropped: Arc<AtomicU64>,
+}
+
+static FILE: OnceLock<Sink> = OnceLock::new();
+
+/// Prints text, without an additional newline. Never blocks.
+pub(crate) fn print(text: String) {
+    if let Some(file) = FILE.get() {
+        file.send(text.clone());
+    }
+    if let Some(stdout) = stdout() {
+        stdout.send(text);
+    }
+}
+
+/// Copies all further output to `file`. When writing to the file starts to fail, a warning goes to standard output.
+pub(crate) fn copy_to(mut file: RotatingFile) -> Result<(), String> {
+    let mut is_failing = false;
+    let write = move |text: &str| {
+        let written = file.write(text, SystemTime::now());
+        if let (Err(error), false, Some(stdout)) = (&written, is_failing, stdout()) {
+            stdout.send(said(&format!("==> WARNING: cannot write or rotate log_file: {error}")));
+        }
+        is_failing = written.is_err();
+    };
+    let sink = Sink::start("lictor-log-file", write).map_err(|error| format!("cannot write log_file: {error}"))?;
+    FILE.get_or_init(|| sink);
+    Ok(())
+}
+
+/// Prints a status line, which is not a log record.
+pub(crate) fn say(line: &str) {
+    print(said(line));
+}
+
+fn said(line: &str) -> String {
+    let (level, text) = match line.strip_prefix("==> WARNING: ") {
+        Some(warning) => (Level::WARN, warning),
+        None => (Level::INFO, line.trim_start_matches("==> ").trim()),
+    };
+    json_line(level, text).unwrap_or_else(|| format!("{line}\n"))
+}
+
+/// Waits until all queued output is written, or until the timeout if the reader is stuck.
+pub(crate) fn flush() {
+    FILE.get().into_iter().chain(stdout()).for_each(Sink::flush);
+}
+
+/// Writes a line to standard error and to the log file, and waits for both with a timeout.
+pub(crate) fn print_error(line: &str) {
+    let json = json_line(Level::ERROR, line.trim_start_matches("==> "));
+    let line = json.as_deref().map_or(line, str::trim_end);
+    if let Some(file) = FILE.get() {
+        file.send(format!("{line}\n"));
+        file.flush();
+    }
+    let text = line.to_owned();
+    if !blocking::run_with_timeout(move || write_to_stderr(&text)) {
+        write_to_stderr(line);
+    }
+}
+
+fn write_to_stderr(line: &str) {
+    // There is no other place to report a failure.
+    let _ = writeln!(io::stderr().lock(), "{line}");
+}
+
+/// Installs a panic hook that prints like the standard one, but does not block if standard error is stuck.
+pub(crate) fn print_panics() {
+    std::panic::set_hook(Box::new(|panic| {
+        let thread = thread::current();
+        let mut text = format!("thread '{}' {panic}", thread.name().unwrap_or("<unnamed>"));
+        let backtrace = Backtrace::capture();
+        if backtrace.status() == BacktraceStatus::Captured {
+            // Writing to a `String` cannot fail.
+            let _ = write!(text, "\nstack backtrace:\n{backtrace}");
+        }
+        print_error(&text);
+    }));
+}
+
+/// Returns the queue for standard output, or `None` if its thread could not be spawned.
+fn stdout() -> Option<&'static Sink> {
+    static STDOUT: OnceLock<Option<Sink>> = OnceLock::new();
+    let write = |text: &str| {
+        let mut out = io::stdout().lock();
+        // The agent keeps running if standard output is closed.
+        let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+    };
+    STDOUT.get_or_init(|| Sink::start("lictor-console", write).ok()).as_ref()
+}
+
+impl Sink {
+    fn start(thread: &str, write: impl FnMut(&str) + Send + 'static) -> io::Result<Self> {
+        let ((queue, tasks), dropped) = (sync_channel(WAITING), Arc::default());
+        let counted = Arc::clone(&dropped);
+        thread::Builder::new().name(thread.to_owned()).spawn(move || carry_out(&tasks, &counted, write))?;
+        Ok(Self { queue, dropped })
+    }
+
+    fn send(&self, text: String) {
+        if self.queue.try_send(Task::Print(text)).is_err() {
+            self.dropped.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    fn flush(&self) {
+        let end = Instant::now() + blocking::TIMEOUT;
+        let (done, printed) = channel();
+        let mut task = Task::Flush(done);
+        // A slow reader eventually frees a slot.
+        while let Err(TrySendError::Full(refused)) = self.queue.try_send(task) {
+            if Instant::now() >= end {
+                return;
+            }
+            task = refused;
+            thread::sleep(PAUSE);
+        }
+        let _ = printed.recv_timeout(end.saturating_duration_since(Instant::now()));
+    }
+}
+
+fn carry_out(tasks: &Receiver<Task>, dropped: &AtomicU64, mut write: impl FnMut(&str)) {
+    for task in tasks {
+        match task {
+            Task::Print(text) => {
+                write(&text);
+                let dropped = dropped.swap(0, Ordering::Relaxed);
+                if dropped > 0 {
+                    write(&said(&format!("==> WARNING: {dropped} lines were dropped, because nobody read them")));
+                }
+            }
+            // The caller may have timed out.
+            Task::Flush(done) => drop(done.send(())),
+        }
+    }
+}

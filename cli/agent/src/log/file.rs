@@ -1,0 +1,182 @@
+//! The log file and its rotation. As in Consul, the current file is `lictor.log` and rotated files are `lictor-<Unix
+//! time in nanoseconds>.log`.
+
+use std::ffi::OsString;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use crate::settings::PartialConfig;
+
+/// The file name that is used if `log_file` names a directory.
+const NAME: &str = "lictor.log";
+
+/// The width of the timestamp in the name of a rotated file. A fixed width makes the names sort chronologically.
+const DIGITS: usize = 19;
+
+/// Settings of the log file.
+#[derive(Clone, Debug)]
+pub(crate) struct LogFile {
+    path: PathBuf,
+    max_bytes: Option<u64>,
+    max_age: Duration,
+    /// The number of rotated files to keep, or `None` to keep all.
+    kept: Option<usize>,
+}
+
+/// Open log file.
+#[derive(Debug)]
+pub(crate) struct RotatingFile {
+    settings: LogFile,
+    file: File,
+    begun: SystemTime,
+}
+
+impl LogFile {
+    /// Reads the settings. Returns `None` if no log file is configured.
+    pub(crate) fn of(config: &PartialConfig) -> Result<Option<Self>, String> {
+        let Some(path) = config.log_file.as_ref().filter(|path| !path.is_empty()) else { return Ok(None) };
+        let age = config.log_rotate_duration()?;
+        Ok(Some(Self {
+            path: path.into(),
+            max_bytes: Some(config.log_rotate_bytes()? as u64).filter(|bytes| *bytes > 0),
+            max_age: if age.is_zero() { PartialConfig::default().log_rotate_duration()? } else { age },
+            kept: Some(config.log_rotate_max_files()?)
+                .filter(|most| *most != 0)
+                .map(|most| most.try_into().unwrap_or(0)),
+        }))
+    }
+
+    /// Opens the file for appending.
+    pub(crate) fn open(&self) -> Result<RotatingFile, String> {
+        let is_directory = self.path.as_os_str().as_encoded_bytes().ends_with(b"/") || self.path.is_dir();
+        let path = if is_directory { self.path.join(NAME) } else { self.path.clone() };
+        let (file, begun) = open(&path).map_err(|error| format!("cannot open log_file {}: {error}", path.display()))?;
+        Ok(RotatingFile { settings: Self { path, ..self.clone() }, file, begun })
+    }
+}
+
+impl RotatingFile {
+    /// Appends whole lines, even if rotation fails. Returns an error if either rotating or writing failed.
+    pub(crate) fn write(&mut self, lines: &str, now: SystemTime) -> io::Result<()> {
+        let rotated = self.maybe_rotate(lines.len() as u64, now);
+        self.file.write_all(lines.as_bytes()).and(rotated)
+    }
+
+    /// Starts a new file if the current one is too old, would grow too large, or has been moved by another program.
+    fn maybe_rotate(&mut self, more: u64, now: SystemTime) -> io::Result<()> {
+        let LogFile { path, max_bytes, max_age, .. } = &self.settings;
+        let own = self.file.metadata()?;
+        if !own.is_file() {
+            // A device or pipe, such as /dev/stderr, must not be renamed.
+            return Ok(());
+        }
+        if !fs::metadata(path).is_ok_and(|named| (named.dev(), named.ino()) == (own.dev(), own.ino())) {
+            (self.file, self.begun) = open(path)?;
+            return Ok(());
+        }
+        let is_old = now.duration_since(self.begun).is_ok_and(|age| age >= *max_age);
+        let is_due = is_old || max_bytes.is_some_and(|most| own.len() + more > most);
+        if own.len() == 0 {
+            self.begun = now;
+        } else if is_due && !path.is_symlink() {
+            let nanoseconds = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
+            let mut free = (nanoseconds..).map(|time| rotated(path, time)).filter(|name| !name.exists());
+            fs::rename(path, free.next().expect("there is no end of numbers"))?;
+            (self.file, self.begun) = (open(path)?.0, now);
+            self.remove_oldest()?;
+        }
+        Ok(())
+    }
+
+    /// Removes the oldest rotated files beyond the limit. Files with other names are left alone.
+    fn remove_oldest(&self) -> io::Result<()> {
+        let LogFile { path, kept: Some(kept), .. } = &self.settings else { return Ok(()) };
+        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let start = path.file_stem().unwrap_or_default().len() + 1;
+        let time_of = |name: OsString| {
+            let time = str::from_utf8(name.as_encoded_bytes().get(start..start + DIGITS)?).ok()?.parse().ok()?;
+            (rotated(path, time).file_name() == Some(&name)).then_some(time)
+        };
+        let mut times: Vec<u128> =
+            fs::read_dir(directory)?.filter_map(|entry| time_of(entry.ok()?.file_name())).collect();
+        times.sort_unstable();
+        times.iter().rev().skip(*kept).try_for_each(|time| fs::remove_file(rotated(path, *time)))
+    }
+}
+
+/// Opens a file for appending and returns it with its creation time. The file is not world-readable, because logs
+/// contain names and addresses.
+fn open(path: &Path) -> io::Result<(File, SystemTime)> {
+    let file = OpenOptions::new().append(true).create(true).mode(0o640).open(path)?;
+    let begun = file.metadata()?.created().unwrap_or_else(|_| SystemTime::now());
+    Ok((file, begun))
+}
+
+/// Returns the path for a file that is rotated at the given time.
+fn rotated(path: &Path, nanoseconds: u128) -> PathBuf {
+    let mut name = path.file_stem().unwrap_or_default().to_owned();
+    name.push(format!("-{nanoseconds:0DIGITS$}."));
+    name.push(path.extension().unwrap_or("log".as_ref()));
+    path.with_file_name(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn opened(path: &Path, config: PartialConfig) -> RotatingFile {
+        let config = PartialConfig { log_file: Some(path.display().to_string()), ..config };
+        LogFile::of(&config).unwrap().unwrap().open().unwrap()
+    }
+
+    /// Returns the contents of a directory's files, sorted by file name.
+    fn contents(directory: &Path) -> Vec<String> {
+        let mut files: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
+        files.sort();
+        files.iter().map(|file| fs::read_to_string(file).unwrap()).collect()
+    }
+
+    #[test]
+    fn large_file_is_rotated_and_the_oldest_are_removed() {
+        for (most, expected) in [
+            (0, &["a\nb\n", "too long\n", "c\nd\n", "foreign", "e\n"][..]),
+            (2, &["too long\n", "c\nd\n", "foreign", "e\n"]),
+            (-1, &["foreign", "e\n"]),
+        ] {
+            let (directory, now) = (tempfile::tempdir().unwrap(), SystemTime::now());
+            fs::write(directory.path().join("lictor-9000000000000000000.log.gz"), "foreign").unwrap();
+            let config =
+                PartialConfig { log_rotate_bytes: Some(4), log_rotate_max_files: Some(most), ..Default::default() };
+            let mut file = opened(directory.path(), config);
+            for (nanoseconds, line) in (0..).zip(["a\n", "b\n", "too long\n", "c\n", "d\n", "e\n"]) {
+                file.write(line, now + Duration::from_nanos(nanoseconds)).unwrap();
+            }
+            assert_eq!(contents(directory.path()), expected);
+        }
+    }
+
+    #[test]
+    fn file_outlives_a_restart_and_is_rotated_after_a_day() {
+        let (directory, now) = (tempfile::tempdir().unwrap(), SystemTime::now());
+        let path = directory.path().join("agent.txt");
+        opened(&path, PartialConfig::default()).write("a\n", now).unwrap();
+        let mut file = opened(&path, PartialConfig::default());
+        for (hours, line) in [(23, "b\n"), (25, "c\n"), (48, "d\n")] {
+            file.write(line, now + Duration::from_hours(hours)).unwrap();
+        }
+        assert_eq!(contents(directory.path()), ["a\nb\n", "c\nd\n"]);
+    }
+
+    #[test]
+    fn file_that_was_moved_away_is_begun_anew() {
+        let (directory, now) = (tempfile::tempdir().unwrap(), SystemTime::now());
+        let mut file = opened(directory.path(), PartialConfig::default());
+        file.write("a\n", now).unwrap();
+        fs::rename(directory.path().join(NAME), directory.path().join("earlier")).unwrap();
+        file.write("b\n", now).unwrap();
+        assert_eq!(contents(directory.path()), ["a\n", "b\n"]);
+    }
+}

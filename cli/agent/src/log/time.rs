@@ -1,0 +1,17 @@
+//! Timestamps for the output.
+
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
+
+/// Returns the time in UTC, `2016-12-21T10:30:00.123456Z`.
+pub(crate) fn timestamp() -> String {
+    let mut time = String::new();
+    // Writing to a `String` cannot fail.
+    let _ = SystemTime.format_time(&mut Writer::new(&mut time));
+    time
+}
+
+/// Returns the time in UTC as Go prints it, `2016-12-21 10:30:00.123456 +0000 UTC`.
+pub(crate) fn go_time() -> String {
+    timestamp().replace('T', " ").replace('Z', " +0000 UTC")
+}

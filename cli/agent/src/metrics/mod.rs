@@ -1,0 +1,184 @@
+//! The agent's metrics. Requests are counted as they arrive, and all other values are read on demand.
+//!
+//! | file | subject |
+//! |---|---|
+//! | `table.rs` | the name, kind and source of every metric; `docs/reference/metrics.md` is generated from it |
+//! | `readings.rs` | raw data from the store and the system |
+//! | `requests.rs` | HTTP request counters |
+//! | `telemetry.rs` | the settings that filter and name metrics |
+//! | `scrape.rs` | totals since the start, for Prometheus |
+//! | `interval.rs` | ten-second intervals, for JSON and statsd |
+//! | `statsd.rs` | the statsd sender |
+//!
+//! No label contains text that a client chooses, so clients cannot increase the number of time series beyond the size
+//! of the route table.
+
+mod interval;
+mod readings;
+mod requests;
+mod scrape;
+mod statsd;
+mod table;
+mod telemetry;
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+use interval::Interval;
+use lictor_http::{Connections, Hooks, MetricsBody, MetricsFormat};
+use lictor_runtime::{Handle, dns};
+use readings::{Catalog, Disk, Process, Readings};
+use requests::Requests;
+use statsd::Statsd;
+use table::Snapshot;
+pub(crate) use telemetry::Telemetry;
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::time::MissedTickBehavior;
+
+use crate::blocking::unblock;
+
+/// Length of an interval, as in Consul.
+const INTERVAL: Duration = Duration::from_secs(10);
+
+/// The time without a JSON request after which the agent stops computing intervals.
+const UNWANTED_AFTER: Duration = Duration::from_mins(10);
+
+/// The response to a scrape while Prometheus is disabled. It starts with Consul's wording.
+const NOT_ENABLED: &str = "Prometheus is not enabled since its retention time is not positive: set \
+                           telemetry.prometheus_retention_time, for example to \"1m\"";
+
+/// The metrics of one agent.
+pub(crate) struct Metrics {
+    agent: Handle,
+    requests: Requests,
+    dns: Arc<dns::Counts>,
+    /// Set once the HTTP server runs.
+    connections: OnceLock<Connections>,
+    data_dir: Option<PathBuf>,
+    started: SystemTime,
+    telemetry: Mutex<Telemetry>,
+    /// A single permit, so that only one thread scans the store however many clients ask.
+    turn: Arc<Semaphore>,
+    /// The last complete interval, or `None` while intervals are not computed.
+    interval: watch::Receiver<Option<Arc<Interval>>>,
+    /// Notified on each JSON request.
+    wanted: Notify,
+}
+
+impl Metrics {
+    /// Starts the metrics of an agent. Must be called within a tokio runtime.
+    pub(crate) fn start(
+        telemetry: Telemetry,
+        data_dir: Option<PathBuf>,
+        agent: Handle,
+        dns: Arc<dns::Counts>,
+    ) -> Arc<Self> {
+        let (publish, interval) = watch::channel(None);
+        let metrics = Arc::new(Self {
+            agent,
+            requests: Requests::new(),
+            dns,
+            connections: OnceLock::new(),
+            data_dir,
+            started: SystemTime::now(),
+            telemetry: Mutex::new(telemetry),
+            turn: Arc::new(Semaphore::new(1)),
+            interval,
+            wanted: Notify::new(),
+        });
+        tokio::spawn(Arc::clone(&metrics).make_intervals(publish));
+        metrics
+    }
+
+    /// Adds the hooks that count requests and serve the metrics.
+    pub(crate) fn hooked(self: &Arc<Self>, hooks: Hooks) -> Hooks {
+        let (counted, asked) = (Arc::clone(self), Arc::clone(self));
+        hooks
+            .on_served(move |served| counted.requests.count(served))
+            .on_metrics(move |format| Arc::clone(&asked).answer(format))
+    }
+
+    /// Registers the connections of the HTTP server, which can be created only after the hooks.
+    pub(crate) fn follow(&self, connections: Connections) {
+        self.connections.get_or_init(|| connections);
+    }
+
+    /// Applies the settings that may change while the agent runs.
+    pub(crate) fn reload(&self, new: Telemetry) {
+        self.telemetry.lock().unwrap_or_else(PoisonError::into_inner).filter = new.filter;
+    }
+
+    fn telemetry(&self) -> Telemetry {
+        self.telemetry.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns the metrics for a client; `None` if the agent has stopped.
+    async fn answer(self: Arc<Self>, format: MetricsFormat) -> Option<MetricsBody> {
+        let telemetry = self.telemetry();
+        match format {
+            MetricsFormat::Prometheus if !telemetry.serves_prometheus => Some(MetricsBody::Disabled(NOT_ENABLED)),
+            MetricsFormat::Prometheus => {
+                self.gather(move |snapshot| MetricsBody::Prometheus(scrape::text(snapshot, &telemetry))).await
+            }
+            MetricsFormat::Json => {
+                self.wanted.notify_one();
+                let interval = self.interval.clone().wait_for(Option::is_some).await.ok()?.clone()?;
+                Some(MetricsBody::Json(interval.json(&telemetry)))
+            }
+        }
+    }
+
+    /// Reads and converts all metrics on a blocking thread. Returns `None` if the agent has stopped.
+    async fn gather<T: Send + 'static>(
+        self: &Arc<Self>,
+        convert: impl FnOnce(Snapshot) -> T + Send + 'static,
+    ) -> Option<T> {
+        let turn = Arc::clone(&self.turn).acquire_owned().await.ok()?;
+        let (agent, metrics) = (self.agent.statistics().await?, Arc::clone(self));
+        let read = move || {
+            // The thread keeps the permit even if the client disconnects.
+            let _turn = turn;
+            convert(table::read(&Readings {
+                catalog: agent.raft.map(|_| Catalog::count(agent.view.store())),
+                agent,
+                requests: metrics.requests.read(),
+                dns: &metrics.dns,
+                connections: metrics.connections.get(),
+                process: Process::read(metrics.started),
+                disk: metrics.data_dir.as_deref().and_then(Disk::read),
+            }))
+        };
+        Some(unblock(read).await)
+    }
+
+    /// Computes intervals until the agent stops: always if statsd is configured, and otherwise only while clients
+    /// request JSON, so that an unobserved agent stays idle. The first interval after a pause starts where the previous
+    /// one ended.
+    async fn make_intervals(self: Arc<Self>, publish: watch::Sender<Option<Arc<Interval>>>) {
+        let mut statsd = self.telemetry().statsd.map(Statsd::new);
+        let (mut earlier, mut begin) = (Snapshot::new(), self.started);
+        let mut ticks = tokio::time::interval(INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut asked: Option<Instant> = None;
+        loop {
+            let is_wanted = statsd.is_some() || asked.is_some_and(|asked| asked.elapsed() < UNWANTED_AFTER);
+            if !is_wanted {
+                publish.send_replace(None);
+            }
+            tokio::select! {
+                () = self.wanted.notified() => asked = Some(Instant::now()),
+                _ = ticks.tick(), if is_wanted => {
+                    let Some(later) = self.gather(|snapshot| snapshot).await else { return };
+                    let end = SystemTime::now();
+                    let interval = Arc::new(Interval::between(&earlier, &later, begin..end));
+                    (earlier, begin) = (later, end);
+                    publish.send_replace(Some(Arc::clone(&interval)));
+                    if let Some(statsd) = &mut statsd {
+                        statsd.send(&interval.statsd_lines(&self.telemetry())).await;
+                    }
+                }
+            }
+        }
+    }
+}

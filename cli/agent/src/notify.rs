@@ -1,0 +1,77 @@
+//! Reports the agent's state to systemd, for units with `Type=notify`.
+
+use std::ffi::OsStr;
+use std::io;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
+
+use rustix::time::{ClockId, clock_gettime};
+use tracing::warn;
+
+/// The timeout for a notification. Systemd may be busy during boot, and the agent handles no signals while it waits.
+const TIMEOUT: Duration = Duration::from_millis(200);
+
+/// State of the agent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum State {
+    /// The agent serves requests, after its start or a reload.
+    Ready,
+    Reloading,
+    Stopping,
+}
+
+/// Sends the state to systemd if `NOTIFY_SOCKET` is set.
+pub(crate) fn tell(state: State) {
+    let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else { return };
+    if let Err(error) = send(&socket, state) {
+        warn!("agent: cannot tell systemd that it is {state:?}: {error}");
+    }
+}
+
+fn send(socket: &OsStr, state: State) -> io::Result<()> {
+    let text = match state {
+        State::Ready => "READY=1\n".to_owned(),
+        State::Reloading => {
+            let now = clock_gettime(ClockId::Monotonic);
+            format!("RELOADING=1\nMONOTONIC_USEC={}\n", now.tv_sec * 1_000_000 + now.tv_nsec / 1_000)
+        }
+        State::Stopping => "STOPPING=1\n".to_owned(),
+    };
+    let address = match socket.as_bytes() {
+        [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
+        _ => SocketAddr::from_pathname(socket)?,
+    };
+    let sender = UnixDatagram::unbound()?;
+    sender.set_write_timeout(Some(TIMEOUT))?;
+    sender.send_to_addr(text.as_bytes(), &address).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn states_reach_the_socket() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("notify");
+        let socket = UnixDatagram::bind(&path).unwrap();
+        for (state, begin) in [(State::Ready, "READY=1\n"), (State::Reloading, "RELOADING=1\nMONOTONIC_USEC=")] {
+            send(path.as_os_str(), state).unwrap();
+            let mut buffer = [0; 100];
+            let length = socket.recv(&mut buffer).unwrap();
+            assert!(std::str::from_utf8(&buffer[..length]).unwrap().starts_with(begin));
+        }
+        assert!(send(OsStr::new("/nosuch/socket"), State::Stopping).is_err());
+    }
+
+    #[test]
+    fn socket_that_nobody_reads_does_not_block() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("notify");
+        let _socket = UnixDatagram::bind(&path).unwrap();
+        let refused = std::iter::repeat_with(|| send(path.as_os_str(), State::Ready)).find_map(Result::err);
+        assert_eq!(refused.unwrap().kind(), io::ErrorKind::WouldBlock);
+    }
+}

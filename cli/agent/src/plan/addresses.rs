@@ -1,0 +1,222 @@
+//! Validates addresses and ports, and chooses defaults.
+
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::path::PathBuf;
+
+use lictor_http::listener::SocketPermissions;
+use nix::unistd::{Group, User};
+
+use crate::settings::{AddressTemplate, PartialConfig};
+
+/// Address on which the API is served.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Address {
+    Tcp(SocketAddr),
+    /// Path of a unix socket.
+    Unix(PathBuf),
+}
+
+impl Address {
+    /// Returns the socket address, unless this is a unix socket.
+    pub(crate) fn tcp(&self) -> Option<SocketAddr> {
+        match self {
+            Self::Tcp(address) => Some(*address),
+            Self::Unix(_) => None,
+        }
+    }
+
+    /// Returns the port, unless this is a unix socket.
+    pub(crate) fn port(&self) -> Option<u16> {
+        self.tcp().map(|address| address.port())
+    }
+}
+
+impl fmt::Display for Address {
+    /// Formats the address without its port.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Tcp(address) => address.ip().fmt(f),
+            Self::Unix(path) => write!(f, "unix://{}", path.display()),
+        }
+    }
+}
+
+/// The addresses that an agent binds and advertises for other agents.
+#[derive(Clone, Debug)]
+pub(crate) struct PeerAddresses {
+    pub(crate) bind: IpAddr,
+    pub(crate) gossip_bind: SocketAddr,
+    pub(crate) advertise: IpAddr,
+    /// The advertised gossip address. The port is filled in after binding.
+    pub(super) gossip: SocketAddr,
+    /// The address advertised to other datacenters, if it differs.
+    pub(crate) advertise_wan: Option<IpAddr>,
+    pub(super) advertised: AdvertisedAddresses,
+}
+
+/// Per-protocol advertised addresses, whose ports may differ from the bound ports.
+#[derive(Clone, Debug)]
+pub(super) struct AdvertisedAddresses {
+    pub(super) rpc: Option<SocketAddr>,
+    pub(super) lan: Option<SocketAddr>,
+    pub(super) wan: Option<SocketAddr>,
+}
+
+impl PeerAddresses {
+    pub(crate) fn of(config: &PartialConfig) -> Result<Self, String> {
+        let any = if config.dev == Some(true) { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
+        let bind = ip("bind address", config.bind_addr.as_deref())?.unwrap_or(any.into());
+        let own = ip("advertise address", config.advertise_addr.as_deref())?;
+        let advertise = advertised(own, bind)?;
+        let gossip_ip = ip("serf_lan bind address", config.serf_lan_bind.as_deref())?;
+        let gossip_port = config.serf_lan_port()? as u16;
+        // An agent with a gossip address of its own advertises that one, unless another is set.
+        let gossip = gossip_ip.filter(|ip| own.is_none() && !ip.is_unspecified()).unwrap_or(advertise);
+        Ok(Self {
+            bind,
+            gossip_bind: SocketAddr::new(gossip_ip.unwrap_or(bind), gossip_port),
+            advertise,
+            gossip: SocketAddr::new(gossip, gossip_port),
+            advertise_wan: ip("advertise address for other datacenters", config.advertise_addr_wan.as_deref())?,
+            advertised: AdvertisedAddresses {
+                rpc: socket_address("rpc", config.advertise_rpc.as_deref())?,
+                lan: socket_address("serf_lan", config.advertise_serf_lan.as_deref())?,
+                wan: socket_address("serf_wan", config.advertise_serf_wan.as_deref())?,
+            },
+        })
+    }
+}
+
+/// Parses an IP address. An empty string counts as absent.
+pub(crate) fn ip(what: &str, text: Option<&str>) -> Result<Option<IpAddr>, String> {
+    let Some(text) = text.filter(|text| !text.is_empty()) else { return Ok(None) };
+    parse_ip(text).map(Some).ok_or_else(|| format!("the {what} must be an IP address, not \"{text}\""))
+}
+
+/// Parses an IP address. An IPv6 address may be in brackets: `[::]`.
+pub(crate) fn parse_ip(text: &str) -> Option<IpAddr> {
+    match text.strip_prefix('[').and_then(|text| text.strip_suffix(']')) {
+        Some(inner) => inner.parse::<Ipv6Addr>().ok().map(IpAddr::V6),
+        None => text.parse().ok(),
+    }
+}
+
+/// Parses an advertised address with its port.
+fn socket_address(purpose: &str, text: Option<&str>) -> Result<Option<SocketAddr>, String> {
+    let Some(text) = text.filter(|text| !text.is_empty()) else { return Ok(None) };
+    let address = text.parse().ok().filter(|address: &SocketAddr| !address.ip().is_unspecified() && address.port() > 0);
+    address
+        .map(Some)
+        .ok_or_else(|| format!("advertise_addrs.{purpose} must be an IP address with a port, not \"{text}\""))
+}
+
+/// Returns the address to advertise. If the bind address is unspecified, a concrete address is chosen.
+fn advertised(advertise: Option<IpAddr>, bind: IpAddr) -> Result<IpAddr, String> {
+    let chosen = match advertise {
+        Some(address) => address,
+        None if !bind.is_unspecified() => bind,
+        None => outward(bind)
+            .ok_or_else(|| "cannot determine the address to advertise: set -advertise or -bind".to_owned())?,
+    };
+    match chosen.is_unspecified() {
+        true => Err(format!("{chosen} cannot be advertised: set -advertise to an address that other agents can reach")),
+        false => Ok(chosen),
+    }
+}
+
+/// Returns the source address of the default route, by connecting a UDP socket to an address reserved for
+/// documentation. No packet is sent.
+pub(super) fn outward(bind: IpAddr) -> Option<IpAddr> {
+    let target = if bind.is_ipv4() { "192.0.2.1:9" } else { "[2001:db8::1]:9" };
+    let socket = UdpSocket::bind(SocketAddr::new(bind, 0)).ok()?;
+    socket.connect(target).ok()?;
+    socket.local_addr().ok().map(|address| address.ip()).filter(|ip| !ip.is_unspecified())
+}
+
+/// Parses the space-separated addresses for HTTP or HTTPS. Returns an empty list if the port is disabled.
+pub(crate) fn api_addresses(addresses: &str, port: i32) -> Result<Vec<Address>, String> {
+    let Ok(port) = u16::try_from(port) else { return Ok(Vec::new()) };
+    let one = |text: &str| match (parse_ip(text), text.strip_prefix("unix://")) {
+        (Some(ip), _) => Ok(Address::Tcp(SocketAddr::new(ip, port))),
+        (_, Some(path)) if !path.is_empty() => Ok(Address::Unix(path.into())),
+        _ => Err(format!("the client address must be an IP address or unix:///path, not \"{text}\"")),
+    };
+    let found = addresses.split_whitespace().map(one).collect::<Result<Vec<_>, _>>()?;
+    if found.is_empty() { Err("the client address is empty".to_owned()) } else { Ok(found) }
+}
+
+/// Parses the owner and mode of unix sockets. Users and groups are given by name or ID.
+pub(super) fn socket_permissions(config: &PartialConfig) -> Result<SocketPermissions, String> {
+    let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
+    let user = given(&config.socket_user).map(|user| {
+        let named = || User::from_name(&user).ok().flatten().map(|found| found.uid.as_raw());
+        user.parse().ok().or_else(named).ok_or_else(|| format!("unix_sockets.user: there is no user \"{user}\""))
+    });
+    let group = given(&config.socket_group).map(|group| {
+        let named = || Group::from_name(&group).ok().flatten().map(|found| found.gid.as_raw());
+        group.parse().ok().or_else(named).ok_or_else(|| format!("unix_sockets.group: there is no group \"{group}\""))
+    });
+    let mode = given(&config.socket_mode).map(|mode| {
+        let bits = u32::from_str_radix(&mode, 8).ok().filter(|bits| *bits <= 0o7777);
+        bits.ok_or_else(|| format!("unix_sockets.mode must be an octal number such as 0660, not \"{mode}\""))
+    });
+    Ok(SocketPermissions { user: user.transpose()?, group: group.transpose()?, mode: mode.transpose()? })
+}
+
+/// Validates addresses to join: IP addresses or host names, which the agent resolves. Cloud providers are not
+/// supported.
+pub(crate) fn joinable(addresses: &Option<Vec<AddressTemplate>>) -> Result<Vec<String>, String> {
+    let addresses: Vec<String> = addresses.iter().flatten().map(|address| address.to_string()).collect();
+    match addresses.iter().find(|address| address.trim().is_empty() || address.contains("provider=")) {
+        Some(address) => {
+            Err(format!("\"{address}\" cannot be joined: this release supports only IP addresses and host names"))
+        }
+        None => Ok(addresses),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn several_addresses_or_none_serve_http() {
+        let http = |addr: &str, port| api_addresses(addr, port).unwrap();
+        let tcp = |text: &str| Address::Tcp(text.parse().unwrap());
+        assert_eq!(http("127.0.0.1 ::1", 80), [tcp("127.0.0.1:80"), tcp("[::1]:80")]);
+        assert_eq!(http("[::]", 80), [tcp("[::]:80")]);
+        assert!(api_addresses("[127.0.0.1]", 80).is_err());
+        assert_eq!(
+            http("127.0.0.1 unix:///run/l.sock", 80),
+            [tcp("127.0.0.1:80"), Address::Unix("/run/l.sock".into())]
+        );
+        assert_eq!(http("127.0.0.1", -1), []);
+        assert!(api_addresses("unix://", 80).unwrap_err().contains("unix:///path"));
+    }
+
+    #[test]
+    fn sockets_belong_to_users_by_name_or_number() {
+        let permissions = |user: &str, group: &str, mode: &str| {
+            let [user, group, mode] = [user, group, mode].map(|text| Some(text.to_owned()));
+            let config =
+                PartialConfig { socket_user: user, socket_group: group, socket_mode: mode, ..Default::default() };
+            socket_permissions(&config)
+        };
+        let given = permissions("root", "7", "0660").unwrap();
+        assert_eq!(given, SocketPermissions { user: Some(0), group: Some(7), mode: Some(0o660) });
+        assert_eq!(permissions("", "", ""), Ok(SocketPermissions::default()));
+        assert!(permissions("no such user", "", "").unwrap_err().contains("there is no user"));
+        assert!(permissions("", "", "rw").unwrap_err().contains("an octal number"));
+    }
+
+    #[test]
+    fn cloud_providers_are_refused() {
+        assert!(
+            joinable(&Some(vec!["provider=aws tag_key=x".into()]))
+                .unwrap_err()
+                .contains("only IP addresses and host names")
+        );
+        assert_eq!(joinable(&Some(vec!["a".into(), "10.0.0.1:9".into()])).unwrap(), ["a", "10.0.0.1:9"]);
+    }
+}

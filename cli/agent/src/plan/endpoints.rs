@@ -1,0 +1,59 @@
+//! The addresses on which an agent listens, for clients and for other agents.
+
+use super::addresses::{Address, PeerAddresses, api_addresses};
+use super::node::Node;
+use super::tls::{self, Tls};
+use super::{dns, wan};
+use crate::settings::{AddressTemplate, PartialConfig};
+
+/// The validated settings of all listeners.
+pub(super) struct Endpoints {
+    pub(super) peers: PeerAddresses,
+    pub(super) client_addr: AddressTemplate,
+    pub(super) http: Vec<Address>,
+    pub(super) https: Vec<Address>,
+    pub(super) tls: Tls,
+    pub(super) domain: String,
+    pub(super) dns: dns::Plan,
+    pub(super) wan: Option<wan::Plan>,
+}
+
+impl Endpoints {
+    pub(super) fn of(config: &PartialConfig, node: &Node, warnings: &mut Vec<String>) -> Result<Self, String> {
+        let peers = PeerAddresses::of(config)?;
+        let client_addr = config.client_addr()?;
+        let http = api_addresses(config.http_addr.as_ref().unwrap_or(&client_addr), config.http_port()?)?;
+        let domain = config.domain()?;
+        let tls = tls::plan(config, &node.datacenter, &domain, warnings)?;
+        let https = https_addresses(config, &client_addr, &tls, warnings)?;
+        let dns = dns::plan(config, &client_addr, &domain, &node.datacenter)?;
+        let wan = node.role.server.then(|| wan::plan(config, &peers)).transpose()?.flatten();
+        Ok(Self { peers, client_addr, http, https, tls, domain, dns, wan })
+    }
+}
+
+/// Returns the addresses for HTTPS. A port without a certificate only causes a warning, because test harnesses
+/// configure that.
+fn https_addresses(
+    config: &PartialConfig,
+    client_addr: &str,
+    tls: &Tls,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<Address>, String> {
+    let own = config.https_addr.as_deref().filter(|address| !address.is_empty());
+    let https = api_addresses(own.unwrap_or(client_addr), config.https_port()?)?;
+    let has_certificate = tls.https_files.cert_file.is_some() && tls.https_files.key_file.is_some();
+    if https.is_empty() && own.is_some() {
+        warnings.push("HTTPS is disabled: addresses.https needs ports.https".to_owned());
+    }
+    if !https.is_empty() && !has_certificate {
+        if config.http_port.is_some_and(|port| port < 0) {
+            return Err("no client could reach this agent: ports.http is off, and ports.https needs cert_file and \
+                        key_file"
+                .to_owned());
+        }
+        warnings.push("HTTPS is disabled: ports.https needs cert_file and key_file".to_owned());
+        return Ok(Vec::new());
+    }
+    Ok(https)
+}

@@ -1,0 +1,211 @@
+//! Turns settings into a plan: fills in defaults, validates, and chooses addresses.
+
+mod acl;
+mod addresses;
+mod autopilot;
+pub(crate) mod dns;
+mod endpoints;
+mod engine;
+mod gossip;
+mod node;
+mod role;
+pub(crate) mod sources;
+mod templates;
+pub(crate) mod tls;
+mod validate;
+pub(crate) mod wan;
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::SystemTime;
+
+pub(crate) use addresses::Address;
+use addresses::{PeerAddresses, joinable, socket_permissions};
+use endpoints::Endpoints;
+use lictor_core::config::Config;
+use lictor_core::id::PeerId;
+use lictor_core::raft::Configuration;
+use lictor_core::registrations::check_definitions;
+use lictor_http::listener::SocketPermissions;
+use node::{Leaving, Node, host_name};
+use sources::Sources;
+use tls::Tls;
+
+use crate::log::{Level, LogFile};
+use crate::metrics::Telemetry;
+use crate::settings::PartialConfig;
+
+/// Everything needed to start an agent.
+#[derive(Clone, Debug)]
+pub(crate) struct Plan {
+    pub(crate) peer_addresses: PeerAddresses,
+    /// Port for RPC from other agents; `None` for a client.
+    pub(crate) server_port: Option<u16>,
+    /// Whether this server bootstraps a cluster of its own if its log is empty.
+    bootstraps: bool,
+    pub(crate) data_dir: Option<PathBuf>,
+    pub(crate) http: Vec<Address>,
+    pub(crate) https: Vec<Address>,
+    pub(crate) unix_sockets: SocketPermissions,
+    pub(crate) tls: Tls,
+    pub(crate) log_level: Level,
+    pub(crate) log_file: Option<LogFile>,
+    pub(crate) telemetry: Telemetry,
+    pub(crate) node_id: Option<PeerId>,
+    pub(crate) pid_file: Option<PathBuf>,
+    /// Agents to join at startup. At least one must answer.
+    pub(crate) start_join: Vec<String>,
+    /// Host names by which browsers may reach the HTTP API.
+    pub(crate) allowed_hosts: Vec<String>,
+    /// Behaviour on signals.
+    pub(crate) leaving: Leaving,
+    pub(crate) dns: dns::Plan,
+    /// `None` on a client, or without gossip between datacenters.
+    pub(crate) wan: Option<wan::Plan>,
+    /// The core's configuration. Its ID, addresses and ports are filled in once they are known.
+    pub(crate) core: Config,
+    /// The settings as given, for detecting what a reload changes.
+    pub(crate) given: Given,
+    /// The files that the settings were read from.
+    pub(crate) sources: Sources,
+    /// Whether a change to those files causes a reload.
+    pub(crate) reloads_automatically: bool,
+    /// Reason why the agent cannot start although the settings are valid.
+    pub(crate) start_error: Option<String>,
+    /// Warnings for the operator.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// The settings as given. `Debug` hides them, because they contain keys and tokens.
+#[derive(Clone, PartialEq)]
+pub(crate) struct Given(pub(crate) PartialConfig);
+
+impl fmt::Debug for Given {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Given")
+    }
+}
+
+/// Ports on which the agent listens.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ports {
+    /// `None` for a client.
+    pub(crate) server: Option<u16>,
+    pub(crate) gossip: u16,
+    /// `None` without gossip between datacenters.
+    pub(crate) wan: Option<u16>,
+    /// `None` without DNS.
+    pub(crate) dns: Option<u16>,
+    /// `None` if HTTP is disabled or only served on unix sockets.
+    pub(crate) http: Option<u16>,
+    /// As for HTTP.
+    pub(crate) https: Option<u16>,
+}
+
+impl Plan {
+    /// Returns whether the ports for other agents are reachable from the network and accept unauthenticated peers.
+    pub(crate) fn believes_anybody(&self, has_keyring: bool) -> bool {
+        let verifies = self.tls.policy.verify_incoming || has_keyring && self.core.gossip.encryption.verify_incoming;
+        !verifies && !self.peer_addresses.gossip_bind.ip().is_loopback()
+    }
+
+    /// Returns the non-empty lists of agents to join at the start, each with whether it is for the WAN pool.
+    pub(crate) fn initial_joins(&self) -> impl Iterator<Item = (Vec<String>, bool)> + use<> {
+        let wan = self.wan.as_ref().map(|wan| wan.start_join.clone()).unwrap_or_default();
+        [(self.start_join.clone(), false), (wan, true)].into_iter().filter(|(addresses, _)| !addresses.is_empty())
+    }
+
+    /// Fills in defaults and validates the settings. The error is a message for the user. The steps are ordered so that
+    /// the first error is the one that Consul reports.
+    pub(crate) fn of(config: PartialConfig) -> Result<Self, String> {
+        let given = Given(config.clone());
+        let config = templates::filled(config)?;
+        let mut warnings = Vec::new();
+        let node = Node::of(&config, &mut warnings)?;
+        let endpoints = Endpoints::of(&config, &node, &mut warnings)?;
+        let leaving = Leaving::of(&config, node.role.server)?;
+        let data_dir = data_dir(&config, &mut warnings);
+        let acl = acl::plan(&config, &node.datacenter, node.role.server, &mut warnings)?;
+        let settings = engine::shown_settings(&config, &node, &endpoints, leaving, &acl)?;
+        let node_id = config.node_id.as_deref().map(validate::node_id).transpose()?;
+        let start_join = joinable(&config.start_join)?;
+        let core = engine::config(&config, &endpoints.peers, settings, acl)?;
+        let protocol_error = validate::protocol(config.protocol, node.role.server).err();
+        let definition_error = check_definitions(&core.local.definitions, &core.local).err();
+        let own_names = [node.name, host_name()];
+        Ok(Self {
+            server_port: node.role.server.then_some(config.server_port()? as u16),
+            bootstraps: node.role.bootstraps,
+            data_dir,
+            http: endpoints.http,
+            https: endpoints.https,
+            unix_sockets: socket_permissions(&config)?,
+            tls: endpoints.tls,
+            log_level: Level::parse(&node.log_level)?,
+            log_file: LogFile::of(&config)?,
+            telemetry: Telemetry::of(&config, host_name(), &mut warnings)?,
+            node_id,
+            pid_file: config.pid_file.as_ref().filter(|path| !path.is_empty()).map(PathBuf::from),
+            start_join,
+            allowed_hosts: config.http_allowed_hosts.iter().flatten().cloned().chain(own_names).collect(),
+            leaving,
+            dns: endpoints.dns,
+            wan: endpoints.wan,
+            core,
+            start_error: protocol_error.or(definition_error.map(|error| error.to_string())),
+            peer_addresses: endpoints.peers,
+            given,
+            sources: Sources::default(),
+            reloads_automatically: config.auto_reload_config()?,
+            warnings,
+        })
+    }
+
+    /// Builds the core's configuration once the node ID and the bound ports are known.
+    pub(crate) fn config(&self, id: PeerId, ports: Ports) -> Config {
+        let mut config = self.core.clone();
+        let advertised = &self.peer_addresses.advertised;
+        // A client accepts no RPC, so its address is that of its gossip.
+        let own = SocketAddr::new(self.peer_addresses.advertise, ports.server.unwrap_or(ports.gossip));
+        config.id = id;
+        config.address = advertised.rpc.filter(|_| ports.server.is_some()).unwrap_or(own);
+        config.bootstrap = self.bootstraps.then(|| Configuration::new([(id, config.address)]));
+        config.gossip.address.set_port(ports.gossip);
+        config.gossip.address = advertised.lan.unwrap_or(config.gossip.address);
+        config.wan = self.wan.as_ref().zip(ports.wan).map(|(plan, port)| {
+            let mut pool = plan.pool.clone();
+            pool.address.set_port(port);
+            pool.address = advertised.wan.unwrap_or(pool.address);
+            pool
+        });
+        config.local.time_of_day = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).ok();
+        config.settings.node_id = id.0.to_string();
+        let listening = [
+            ("RPC", None),
+            ("DNS", ports.dns),
+            ("HTTP", ports.http),
+            ("HTTPS", ports.https),
+            ("Server", ports.server),
+            ("SerfLan", Some(ports.gossip)),
+            ("SerfWan", ports.wan),
+        ];
+        config.settings.ports = listening.map(|(name, port)| (name.to_owned(), port.map_or(-1, i32::from))).into();
+        config
+    }
+}
+
+/// Returns the data directory, or `None` in development mode.
+fn data_dir(config: &PartialConfig, warnings: &mut Vec<String>) -> Option<PathBuf> {
+    let path = config.data_dir.clone().unwrap_or_default();
+    if config.dev != Some(true) {
+        return Some(path.into());
+    }
+    if !path.is_empty() {
+        warnings.push(format!("-dev keeps all state in memory: the data directory {path} is not used"));
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,119 @@
+//! Detects changes to the files that a configuration was read from, for `auto_reload_config`.
+//!
+//! The agent polls the metadata of the files. Unlike inotify, polling also sees a file that is replaced through a symbolic
+//! link, as in a Kubernetes volume, and works on network file systems.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use crate::plan::tls::Tls;
+use crate::settings::files::{self, Format};
+
+/// The identity, size and time of the last change of a file. `None` if the file cannot be inspected.
+type Stamp = Option<(u64, u64, i64, i64)>;
+
+/// The files of a configuration, and their state before they were read.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Sources {
+    /// The configuration files and directories on the command line.
+    configuration: Vec<PathBuf>,
+    format: Option<Format>,
+    /// The files and directories of certificates and keys.
+    certificates: Vec<PathBuf>,
+    stamps: Vec<(PathBuf, Stamp)>,
+}
+
+impl Sources {
+    /// Records the state of the configuration files. Call this before reading them, so that no change is missed.
+    pub(crate) fn of(configuration: &[PathBuf], format: Option<Format>) -> Self {
+        Self { configuration: configuration.to_vec(), format, ..Self::default() }.current()
+    }
+
+    /// Adds the certificates that the configuration names.
+    pub(crate) fn with_certificates(mut self, tls: &Tls) -> Self {
+        let named =
+            [&tls.files, &tls.https_files].map(|set| [&set.ca_file, &set.ca_path, &set.cert_file, &set.key_file]);
+        self.certificates = named.into_iter().flatten().flatten().cloned().collect();
+        self.stamps.extend(self.certificates.iter().flat_map(|path| with_entries(path)).map(stamped));
+        self
+    }
+
+    /// Returns the same sources with the state that the files have now. This may block.
+    pub(crate) fn current(&self) -> Self {
+        // Only files that the agent reads count: its log or PID file may be in the same directory.
+        let listed = |path: &PathBuf| files::list_files(path, self.format, &mut Vec::new()).unwrap_or_default();
+        let configuration = self.configuration.iter().flat_map(listed);
+        let certificates = self.certificates.iter().flat_map(|path| with_entries(path));
+        Self { stamps: configuration.chain(certificates).map(stamped).collect(), ..self.clone() }
+    }
+}
+
+/// Returns the sorted entries of a directory, or the path itself if it is not a directory.
+fn with_entries(path: &Path) -> Vec<PathBuf> {
+    let Ok(entries) = fs::read_dir(path) else { return vec![path.to_owned()] };
+    let mut entries: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
+    entries.sort();
+    entries
+}
+
+fn stamped(path: PathBuf) -> (PathBuf, Stamp) {
+    let stamp = fs::metadata(&path).ok().map(|file| (file.ino(), file.len(), file.ctime(), file.ctime_nsec()));
+    (path, stamp)
+}
+
+/// Decides when changed files are reloaded.
+#[derive(Debug)]
+pub(crate) struct ChangeDetector {
+    /// The state of the files at the last attempt to load them.
+    loaded: Sources,
+    /// The state at the last poll.
+    polled: Sources,
+}
+
+impl ChangeDetector {
+    pub(crate) fn new(loaded: Sources) -> Self {
+        Self { polled: loaded.clone(), loaded }
+    }
+
+    pub(crate) const fn sources(&self) -> &Sources {
+        &self.loaded
+    }
+
+    /// Records the current state of the files and returns whether to reload. A change must be stable for two polls, so
+    /// that the agent reads neither a half-written file nor a new certificate without its key.
+    pub(crate) fn poll(&mut self, current: Sources) -> bool {
+        let is_due = current != self.loaded && current == self.polled;
+        if is_due {
+            self.loaded = current.clone();
+        }
+        self.polled = current;
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_settled_change_causes_one_reload() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = |name: &str| directory.path().join(name);
+        fs::write(file("a.hcl"), "a").unwrap();
+        let mut detector = ChangeDetector::new(Sources::of(&[directory.path().to_owned()], None));
+        let mut polls = || [(); 3].map(|()| detector.poll(detector.sources().current()));
+        fs::write(file("lictor.log"), "a line").unwrap();
+        assert_eq!(polls(), [false; 3], "the agent does not read that file");
+        fs::write(file("a.hcl"), "ab").unwrap();
+        assert_eq!(polls(), [false, true, false]);
+        fs::write(file("target"), "b").unwrap();
+        std::os::unix::fs::symlink(file("target"), file("b.json")).unwrap();
+        assert_eq!(polls(), [false, true, false]);
+        fs::write(file("next"), "c").unwrap();
+        fs::rename(file("next"), file("target")).unwrap();
+        assert_eq!(polls(), [false, true, false], "the target of a link was replaced");
+        fs::remove_file(file("a.hcl")).unwrap();
+        assert_eq!(polls(), [false, true, false]);
+    }
+}

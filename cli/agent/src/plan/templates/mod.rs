@@ -1,0 +1,189 @@
+//! Address templates such as `{{ GetInterfaceIP "eth0" }}`, compatible with go-sockaddr, the library that Consul uses.
+//!
+//! | file | subject |
+//! |---|---|
+//! | `syntax.rs` | the parser |
+//! | `run.rs` | the interpreter: blocks, variables and values |
+//! | `functions.rs` | functions that look up, filter and transform addresses |
+
+mod functions;
+mod run;
+mod syntax;
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use nix::ifaddrs::getifaddrs;
+use nix::net::if_::InterfaceFlags;
+use nix::sys::socket::SockaddrStorage;
+use run::Runner;
+
+use super::addresses::outward;
+use crate::settings::PartialConfig;
+
+/// Address of a network interface.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Found {
+    interface: String,
+    address: IpAddr,
+    /// Length of the network's prefix.
+    prefix: u8,
+    is_up: bool,
+    /// Whether the default route uses this address.
+    is_default: bool,
+}
+
+/// Expands the templates in all address settings.
+pub(super) fn filled(mut config: PartialConfig) -> Result<PartialConfig, String> {
+    config.fill_templates(|text| fill(text, &addresses()))?;
+    Ok(config)
+}
+
+/// Returns the addresses of this machine.
+fn addresses() -> Vec<Found> {
+    let default = [outward(Ipv4Addr::UNSPECIFIED.into()), outward(Ipv6Addr::UNSPECIFIED.into())];
+    let ip = |address: &SockaddrStorage| {
+        let v4 = address.as_sockaddr_in().map(|address| IpAddr::from(address.ip()));
+        v4.or_else(|| address.as_sockaddr_in6().map(|address| address.ip().into()))
+    };
+    let found = getifaddrs().into_iter().flatten().filter_map(|found| {
+        let address = ip(found.address.as_ref()?)?;
+        let prefix = match found.netmask.as_ref().and_then(ip) {
+            Some(IpAddr::V4(mask)) => mask.to_bits().count_ones(),
+            Some(IpAddr::V6(mask)) => mask.to_bits().count_ones(),
+            None => 0,
+        };
+        Some(Found {
+            interface: found.interface_name,
+            address,
+            prefix: u8::try_from(prefix).unwrap_or_default(),
+            is_up: found.flags.contains(InterfaceFlags::IFF_UP),
+            is_default: default.contains(&Some(address)),
+        })
+    });
+    found.collect()
+}
+
+/// A placeholder for a template that matches no address. It cannot occur in a setting.
+const NOTHING: &str = "\0";
+
+/// Expands the templates in `text`. A template that matches no address expands to nothing. That is an error only if no
+/// address remains, or if the template has a suffix such as a port.
+fn fill(text: &str, addresses: &[Found]) -> Result<String, String> {
+    let named = |why: String| format!("the template {text}: {why}");
+    let filled = syntax::parse(text).and_then(|nodes| Runner::new(addresses).run(&nodes)).map_err(named)?;
+    let mut words = filled.split_whitespace().filter(|word| *word != NOTHING).peekable();
+    if words.peek().is_none() || words.any(|word| word.contains(NOTHING)) {
+        return Err(named("it finds no address".to_owned()));
+    }
+    Ok(filled.replace(NOTHING, "").trim().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn machine() -> Vec<Found> {
+        let found = |interface: &str, address: &str, prefix, is_default| Found {
+            interface: interface.to_owned(),
+            address: address.parse().unwrap(),
+            prefix,
+            is_up: interface != "eth2",
+            is_default,
+        };
+        vec![
+            found("lo", "127.0.0.1", 8, false),
+            found("lo", "::1", 128, false),
+            found("eth0", "fe80::1", 64, false),
+            found("eth0", "10.1.0.5", 16, false),
+            found("eth1", "192.168.0.7", 24, true),
+            found("eth1", "2001:db8::7", 64, false),
+            found("eth2", "203.0.113.9", 24, false),
+        ]
+    }
+
+    #[test]
+    fn templates_find_the_addresses_of_this_machine() {
+        for (template, expected) in [
+            ("{{ GetPrivateIP }}", "192.168.0.7"),
+            ("{{GetPrivateIPs}}", "192.168.0.7 10.1.0.5"),
+            ("{{ GetPublicIP }}", "2001:db8::7"),
+            ("127.0.0.1 {{ GetInterfaceIP \"eth0\" }}", "127.0.0.1 10.1.0.5"),
+            (
+                "{{ GetAllInterfaces | include \"name\" \"lo\" | include \"type\" \"IPv4\" | attr \"address\" }}",
+                "127.0.0.1",
+            ),
+            ("{{ GetAllInterfaces | include \"network\" \"10.0.0.0/8\" | attr \"address\" }}:8301", "10.1.0.5:8301"),
+            ("{{ GetPrivateInterfaces | sort \"-size\" | limit 1 | join \"address\" \",\" }}", "192.168.0.7"),
+            ("{{ GetAllInterfaces | sort \"-size,address\" | offset 1 | attr \"address\" }}", "2001:db8::7"),
+            ("{{ GetAllInterfaces | exclude \"flags\" \"up\" | attr `name` }}", "eth2"),
+            (
+                "{{ GetAllInterfaces | exclude \"rfc\" \"6890\" | sort \"type,address\" | attr \"address\" }}",
+                "203.0.113.9",
+            ),
+            ("10.0.0.1", "10.0.0.1"),
+            (
+                "{{range GetAllInterfaces | include \"flags\" \"loopback\" | include \"type\" \"IPv4\"}}{{. | attr \"address\"}} {{end}}",
+                "127.0.0.1",
+            ),
+            ("{{ GetInterfaceIP \"eth9\" }} 127.0.0.1", "127.0.0.1"),
+            (
+                "{{- with $x := GetPrivateInterfaces -}} {{ range $i, $a := $x }}{{ if $i }} {{ end }}{{ .Name }}={{ attr \"address\" $a }}{{ end }} {{- end -}}",
+                "eth1=192.168.0.7 eth0=10.1.0.5",
+            ),
+            ("{{ $ip := GetPrivateIP }}{{ printf \"%s:%d\" $ip 8301 }}", "192.168.0.7:8301"),
+            (
+                "{{ if eq (GetInterfaceIP `eth0`) \"\" }}127.0.0.1{{ else if true }}{{ GetInterfaceIP \"eth0\" }}{{ end }}",
+                "10.1.0.5",
+            ),
+            (
+                "{{ with GetInterfaceIP \"eth9\" }}{{ . }}{{ else }}{{ GetPrivateIP }}{{ end }}{{/* }} */}}",
+                "192.168.0.7",
+            ),
+            ("{{ GetPrivateInterfaces | math \"network\" \"+2\" | join \"address\" \" \" }}", "192.168.0.2 10.1.0.2"),
+            ("{{ GetPrivateInterfaces | math \"network\" \"-1\" | attr \"address\" }}", "192.168.0.255"),
+            ("{{ GetPrivateInterfaces | math \"address\" \"-8\" | attr \"address\" }}", "192.167.255.255"),
+            ("{{ GetPrivateInterfaces | math \"mask\" \"16\" | attr \"string\" }}", "192.168.0.0/16"),
+            (
+                "{{ . | include \"name\" \"eth1\" | include \"type\" \"ipv4\" | join \"broadcast\" \",\" }}",
+                "192.168.0.255",
+            ),
+            ("{{ GetPrivateInterfaces | offset \"-1\" | attr \"name\" }}", "eth0"),
+            (
+                "{{ GetAllInterfaces | include \"network\" \"10.0.0.0/8|127.0.0.0/8\" | join \"size\" \" \" }}",
+                "16777216 65536",
+            ),
+        ] {
+            assert_eq!(fill(template, &machine()).as_deref(), Ok(expected), "{template}");
+        }
+        let many = format!("{{{{ GetPrivateInterfaces | sort \"{}size\" | attr \"address\" }}}}", "-".repeat(100_001));
+        assert_eq!(fill(&many, &machine()).as_deref(), Ok("192.168.0.7"), "each minus turns the order");
+    }
+
+    #[test]
+    fn template_without_a_result_is_an_error() {
+        for (template, why) in [
+            ("{{ GetInterfaceIP \"eth9\" }}", "the template {{ GetInterfaceIP \"eth9\" }}: it finds no address"),
+            ("{{ GetPrivateIP", "does not end"),
+            ("{{ | }}", "a function is missing"),
+            ("{{ }}", "it finds no address"),
+            ("{{ GetInterfaceIP \"eth9\" }}:8301", "it finds no address"),
+            ("{{ range GetAllInterfaces }}", "an {{end}} is missing"),
+            ("{{ end }}", "too many"),
+            ("{{ $x }}", "there is no variable $x"),
+            ("{{ printf \"%s\" }}", "printf lacks a value"),
+            ("{{ GetMyIP }}", "there is no function GetMyIP with 0 arguments"),
+            ("{{ GetAllInterfaces }}", "attr \"address\" is missing"),
+            ("{{ GetAllInterfaces | include \"network\" \"10\" | attr \"address\" }}", "is no network"),
+            ("{{ GetPrivateIP | limit 1 }}", "cannot follow a text"),
+        ] {
+            let error = fill(template, &machine()).unwrap_err();
+            assert!(error.contains(why), "{template}: {error}");
+        }
+        let nested = |levels| "{{ range GetAllInterfaces }}".repeat(levels) + "x" + &"{{ end }}".repeat(levels);
+        assert!(fill(&nested(10), &machine()).unwrap_err().contains("too many steps"));
+        assert!(fill(&nested(10_000), &machine()).unwrap_err().contains("nested too deeply"));
+        let config =
+            PartialConfig { bind_addr: Some("{{ GetInterfaceIP \"none\" }}".into()), ..PartialConfig::default() };
+        assert!(filled(config).unwrap_err().starts_with("'bind_addr': the template"));
+    }
+}

@@ -1,0 +1,92 @@
+//! Validates names, IDs and keys. Errors use Consul's wording where Consul has the same check.
+
+use std::collections::BTreeMap;
+
+use lictor_core::gossip::Key;
+use lictor_core::id::PeerId;
+use lictor_core::keyring::parse_key;
+use uuid::Uuid;
+
+use crate::settings::PROTOCOLS;
+
+/// Validates a datacenter name and returns it in lowercase, as Consul does.
+pub(crate) fn datacenter(name: &str) -> Result<String, String> {
+    let name = name.to_lowercase();
+    match name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-') {
+        true => Ok(name),
+        false => Err("Datacenter must be alpha-numeric with underscores and hypens only".to_owned()),
+    }
+}
+
+pub(crate) fn node_id(text: &str) -> Result<PeerId, String> {
+    let id = Uuid::try_parse(text).ok().filter(|_| text.len() == 36);
+    id.map(PeerId).ok_or_else(|| format!("the node ID must be a UUID, not \"{text}\""))
+}
+
+/// Validates the ID of a datacenter.
+pub(crate) fn datacenter_id(text: &str) -> Result<Uuid, String> {
+    let id = Uuid::try_parse(text).ok().filter(|id| text.len() == 36 && !id.is_nil());
+    id.ok_or_else(|| format!("the datacenter ID must be a UUID, not \"{text}\""))
+}
+
+/// Validates the protocol version, if there is one.
+pub(crate) fn protocol(version: Option<i64>, server: bool) -> Result<(), String> {
+    let Some(version) = version.filter(|version| !PROTOCOLS.contains(version)) else { return Ok(()) };
+    let role = if server { "server" } else { "client" };
+    let how = if version < *PROTOCOLS.start() { "low" } else { "high" };
+    let (least, most) = (PROTOCOLS.start(), PROTOCOLS.end());
+    Err(format!(
+        "Failed to start Lictor {role}: Protocol version '{version}' too {how}. Must be in range: [{least}, {most}]"
+    ))
+}
+
+/// Parses a gossip encryption key. An empty string means no key.
+pub(crate) fn encryption_key(text: Option<&str>) -> Result<Option<Key>, String> {
+    let key = text.filter(|text| !text.is_empty()).map(parse_key).transpose();
+    key.map_err(|error| format!("Invalid encryption key: {error}"))
+}
+
+/// Validates node metadata against Consul's limits.
+pub(crate) fn node_meta(meta: &BTreeMap<String, String>) -> Result<(), String> {
+    if meta.len() > 64 {
+        return Err(format!("node_meta: {} entries exceed the limit of 64", meta.len()));
+    }
+    for (key, value) in meta {
+        let fit = key.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-');
+        if key.is_empty() || key.len() > 128 || !fit {
+            return Err(format!(
+                "node_meta: the key \"{key}\" must have 1 to 128 letters, digits, hyphens and underscores"
+            ));
+        }
+        if key.starts_with("consul-") {
+            return Err(format!("node_meta: the key \"{key}\" has the reserved prefix \"consul-\""));
+        }
+        if value.len() > 512 {
+            return Err(format!("node_meta: the value of \"{key}\" has more than 512 bytes"));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn encryption_key_is_optional() {
+        assert_eq!((encryption_key(None), encryption_key(Some(""))), (Ok(None), Ok(None)));
+        assert!(encryption_key(Some("pUqJrVyVRj5jsiYEkM/tFQ==")).unwrap().is_some());
+        let why = encryption_key(Some("bad")).unwrap_err();
+        assert_eq!(why, "Invalid encryption key: illegal base64 data at input byte 0");
+    }
+
+    #[test]
+    fn protocols_have_a_range() {
+        assert_eq!([None, Some(2), Some(3)].map(|version| protocol(version, true)), [Ok(()), Ok(()), Ok(())]);
+        assert_eq!(
+            protocol(Some(1), false).unwrap_err(),
+            "Failed to start Lictor client: Protocol version '1' too low. Must be in range: [2, 3]"
+        );
+        assert!(protocol(Some(99), true).unwrap_err().contains("server: Protocol version '99' too high"));
+    }
+}

@@ -1,0 +1,80 @@
+//! The certificates of a running agent, which a reload replaces.
+
+use lictor_http::listener::Handshake;
+use lictor_runtime::tls::{Acceptor, Files, Material, PeerTls, Policy};
+use tracing::warn;
+
+use crate::plan::Plan;
+use crate::plan::tls::Tls;
+use crate::running::https;
+
+/// Certificates in use. Clones share them.
+#[derive(Clone)]
+pub(crate) struct Certificates {
+    /// For connections between agents; `None` without any TLS settings.
+    pub(crate) peers: Option<PeerTls>,
+    /// For the HTTPS API; `None` if it is disabled.
+    https: Option<Acceptor>,
+}
+
+impl Certificates {
+    /// Loads the certificates that the plan names, and checks that they satisfy its settings.
+    pub(crate) fn load(plan: &Plan) -> Result<Self, String> {
+        let Tls { policy, verify_clients, .. } = &plan.tls;
+        let (material, https_material) = load(plan)?;
+        let peers = uses_tls(&plan.tls).then(|| PeerTls::new(policy.clone(), &material)).transpose();
+        let https = (!plan.https.is_empty()).then(|| https_material.server(*verify_clients)).transpose();
+        Ok(Self {
+            peers: peers.map_err(|error| error.to_string())?,
+            https: https.map_err(|error| format!("HTTPS: {error}"))?.map(Acceptor::new),
+        })
+    }
+
+    /// Replaces the certificates and the `verify_*` settings with those of a new plan. Open connections are not
+    /// affected. On error, nothing changes.
+    pub(crate) fn reload(&self, plan: &Plan) -> Result<(), String> {
+        let (material, https_material) = load(plan)?;
+        let https = self.https.as_ref().map(|acceptor| Ok((acceptor, https_material.server(plan.tls.verify_clients)?)));
+        let https = https.transpose().map_err(|error: lictor_runtime::tls::Error| format!("HTTPS: {error}"))?;
+        if let Some(peers) = &self.peers {
+            peers.replace_with(&plan.tls.policy, &material).map_err(|error| error.to_string())?;
+        }
+        if let Some((acceptor, config)) = https {
+            acceptor.replace(config);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the plan enables TLS between agents although this agent started without it, which requires a
+    /// restart.
+    pub(crate) fn needs_restart_for(&self, plan: &Plan) -> bool {
+        self.peers.is_none() && uses_tls(&plan.tls)
+    }
+
+    /// Returns the handshake for HTTPS, if it is enabled.
+    pub(crate) fn handshake(&self) -> Option<Handshake> {
+        self.https.clone().map(https::handshake)
+    }
+}
+
+/// Returns whether there is any setting for TLS between agents.
+fn uses_tls(Tls { files, policy, .. }: &Tls) -> bool {
+    *files != Files::default() || *policy != Policy { server_name: policy.server_name.clone(), ..Policy::default() }
+}
+
+/// Loads the certificates for other agents, and those for HTTPS.
+fn load(plan: &Plan) -> Result<(Material, Material), String> {
+    let Tls { files, https_files, .. } = &plan.tls;
+    let material = load_files(files)?;
+    let is_shared = files == https_files || plan.https.is_empty();
+    let https_material = if is_shared { material.clone() } else { load_files(https_files)? };
+    Ok((material, https_material))
+}
+
+fn load_files(files: &Files) -> Result<Material, String> {
+    let material = Material::load(files).map_err(|error| error.to_string())?;
+    if let Some((why, file)) = material.warning().zip(files.cert_file.as_ref()) {
+        warn!("agent: others will refuse {}: {why}", file.display());
+    }
+    Ok(material)
+}

@@ -1,0 +1,56 @@
+//! The keys of `DebugConfig` in `/v1/agent/self` that the core does not know.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use lictor_core::duration;
+use serde_json::{Map, Value, json};
+
+use crate::plan::tls::Tls;
+use crate::settings::PartialConfig;
+
+/// The connection limit that is reported if none is configured: Consul's default.
+const CONNECTIONS_PER_CLIENT: usize = 200;
+
+/// Keys of `DebugConfig`. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct DebugConfig(Arc<Mutex<Map<String, Value>>>);
+
+impl DebugConfig {
+    /// Returns the keys for an agent that starts with these settings and serves DNS on the addresses `dns`.
+    pub(crate) fn new(config: &PartialConfig, tls: &Tls, dns: &[SocketAddr]) -> Result<Self, String> {
+        let dns = ["tcp", "udp"].iter().flat_map(|protocol| dns.iter().map(move |at| format!("{protocol}://{at}")));
+        let retention = duration::format(config.prometheus_retention_time()?);
+        let telemetry = json!({
+            "DisableHostname": config.disable_hostname()?,
+            "MetricsPrefix": config.metrics_prefix()?,
+            "PrometheusOpts": { "Expiration": retention },
+            // The key before Consul 1.9.
+            "PrometheusRetentionTime": retention,
+            "StatsdAddr": config.statsd_address.clone().unwrap_or_default(),
+        });
+        let keys = Self::default();
+        keys.lock().extend([("DNSAddrs".to_owned(), dns.collect()), ("Telemetry".to_owned(), telemetry)]);
+        keys.reload(config, tls);
+        Ok(keys)
+    }
+
+    /// Updates the keys that a reload may change.
+    pub(crate) fn reload(&self, config: &PartialConfig, tls: &Tls) {
+        let limit = config.http_max_conns_per_client.filter(|most| *most > 0).unwrap_or(CONNECTIONS_PER_CLIENT);
+        let keys = [
+            ("HTTPMaxConnsPerClient", json!(limit)),
+            ("VerifyIncoming", json!(tls.policy.verify_incoming)),
+            ("VerifyOutgoing", json!(tls.policy.verify_outgoing)),
+        ];
+        self.lock().extend(keys.map(|(key, value)| (key.to_owned(), value)));
+    }
+
+    pub(crate) fn keys(&self) -> Map<String, Value> {
+        self.lock().clone()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Map<String, Value>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

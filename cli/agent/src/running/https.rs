@@ -1,0 +1,39 @@
+//! The TLS handshake for connections to the HTTPS port.
+
+use std::io::Cursor;
+use std::sync::Arc;
+use std::time::Duration;
+
+use lictor_http::listener::{BoxedStream, Handshake, Secured};
+use lictor_runtime::tls::{self, Acceptor};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::timeout;
+
+/// The timeout for the first byte of a connection.
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The response to a plaintext request, in the wording of Go's HTTP server.
+const PLAIN_TEXT: &[u8] = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
+
+/// Returns the handshake for connections that are accepted by `acceptor`.
+pub(crate) fn handshake(acceptor: Acceptor) -> Handshake {
+    Arc::new(move |stream| Box::pin(secure(acceptor.clone(), stream)))
+}
+
+async fn secure(acceptor: Acceptor, mut stream: BoxedStream) -> Secured {
+    let mut first = [0];
+    match timeout(FIRST_BYTE_TIMEOUT, stream.read(&mut first)).await {
+        Ok(Ok(1)) if first[0] == tls::HELLO => {}
+        Ok(Ok(1)) => {
+            // The client may have disconnected.
+            let _ = stream.write_all(PLAIN_TEXT).await;
+            tls::close_after_refusal(stream).await;
+            return Err("it does not use TLS, which this port requires".to_owned());
+        }
+        // A port scan or a TCP check sends nothing.
+        _ => return Ok(None),
+    }
+    let (reader, writer) = tokio::io::split(stream);
+    let stream = tokio::io::join(Cursor::new(first).chain(reader), writer);
+    Ok(Some(Box::new(acceptor.accept(stream).await?)))
+}

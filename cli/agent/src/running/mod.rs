@@ -1,0 +1,288 @@
+//! Starts and stops an agent with its front end.
+
+mod certificates;
+mod debug_config;
+mod https;
+mod listeners;
+
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::{self, Stream, StreamExt as _};
+use lictor_client::{Client, HttpTransport};
+use lictor_core::config::{Config, DefaultPolicy};
+use lictor_core::id::PeerId;
+use lictor_core::keyring;
+use lictor_http::{Connector, Hooks};
+use lictor_runtime::descriptors::http_connections;
+use lictor_runtime::dns;
+use lictor_runtime::guard::Guard;
+use lictor_runtime::{DataDir, GossipSockets, Handle, Options, Runtime, Storage, random_seed};
+use tokio::sync::{mpsc, oneshot};
+use tracing::warn;
+
+pub(crate) use self::certificates::Certificates;
+use self::debug_config::DebugConfig;
+pub(crate) use self::listeners::Addresses;
+use self::listeners::Listeners;
+use crate::log::{Level, Log, json_line};
+use crate::metrics::Metrics;
+use crate::pid_file;
+use crate::plan::{Address, Plan, Ports};
+
+/// The grace period for requests in progress when the agent stops.
+const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
+/// The timeout for threads and tasks that remain after the agent has stopped. All data is durable by then, and a name
+/// lookup or a file read may never return.
+pub(crate) const REST_TIMEOUT: Duration = Duration::from_millis(500);
+/// The maximum number of queued reloads.
+const MAX_RELOADS: usize = 16;
+
+/// A client's request to reload, represented by the channel for the result.
+pub(crate) type ReloadRequest = oneshot::Sender<Result<Vec<String>, String>>;
+
+/// The process-wide facilities of an agent that owns its process. An embedded agent has none.
+#[derive(Clone)]
+pub(crate) struct Process {
+    pub(crate) log: Log,
+    /// The program that kills the commands of checks, watches and remote execution if the agent is killed.
+    pub(crate) guard: Guard,
+}
+
+/// A running agent with its HTTP and DNS servers.
+pub(crate) struct Running {
+    pub(crate) runtime: Runtime,
+    pub(crate) http: lictor_http::Server,
+    pub(crate) dns: dns::Server,
+    pub(crate) metrics: Arc<Metrics>,
+    /// Opens in-process connections to the HTTP API.
+    pub(crate) connector: Connector,
+    pub(crate) addresses: Addresses,
+    pub(crate) dns_addresses: Vec<SocketAddr>,
+    pub(crate) ports: Ports,
+    /// Whether the agent has a gossip encryption key.
+    pub(crate) has_keyring: bool,
+    pub(crate) certificates: Certificates,
+    pub(crate) debug_config: DebugConfig,
+    pub(crate) reloads: mpsc::Receiver<ReloadRequest>,
+}
+
+impl Running {
+    /// Opens the data directory and the sockets, and starts the agent. This may block.
+    pub(crate) fn start(plan: &Plan, process: Option<&Process>) -> Result<Self, String> {
+        if let Some(why) = &plan.start_error {
+            return Err(why.clone());
+        }
+        let (storage, id) = storage(plan)?;
+        let rpc = plan.server_port.map(|port| SocketAddr::new(plan.peer_addresses.bind, port));
+        let listener = rpc.map(listen_for_rpc).transpose()?;
+        let gossip = GossipSockets::bind(plan.peer_addresses.gossip_bind)
+            .map_err(|error| format!("cannot listen for gossip on {}: {error}", plan.peer_addresses.gossip_bind))?;
+        let wan = listen_for_wan(plan.wan.as_ref())?;
+        let certificates = Certificates::load(plan)?;
+        let Listeners { open: mut listeners, mut addresses } =
+            Listeners::open(plan, certificates.handshake().as_ref())?;
+        let (within, connector) = lictor_http::within_process();
+        listeners.push(within);
+        let names = listen_for_dns(&plan.dns)?;
+        let port = |address: io::Result<SocketAddr>| address.map(|at| at.port()).map_err(|error| error.to_string());
+        let ports = Ports {
+            server: listener.as_ref().map(|listener| port(listener.local_addr())).transpose()?,
+            gossip: port(gossip.address())?,
+            wan: wan.as_ref().map(|sockets| port(sockets.address())).transpose()?,
+            dns: names.first().map(|sockets| port(sockets.address())).transpose()?,
+            http: addresses.http.iter().find_map(Address::port),
+            https: addresses.https.iter().find_map(Address::port),
+        };
+        addresses.dns = ports.dns;
+        let config = plan.config(id, ports);
+        config.check().map_err(|error| error.to_string())?;
+        let stored = plan.data_dir.as_ref().map(|directory| directory.join(keyring::LOCAL));
+        let has_keyring = config.gossip.encryption.key.is_some() || stored.is_some_and(|file| file.exists());
+        let given = &plan.given.0;
+        let dns_addresses: Vec<SocketAddr> = names.iter().filter_map(|sockets| sockets.address().ok()).collect();
+        let debug_config = DebugConfig::new(given, &plan.tls, &dns_addresses)?;
+        let http_options = http_options(plan, &config);
+        plan.pid_file.as_deref().map(pid_file::write).transpose()?;
+
+        let (tls, seed) = (certificates.peers.clone(), random_seed());
+        let connections_per_address = given.rpc_max_conns_per_client.filter(|most| *most > 0);
+        let guard = process.map(|process| process.guard.clone());
+        let options = Options { config, storage, listener, gossip, wan, tls, connections_per_address, seed, guard };
+        let runtime = Runtime::start(options).map_err(|error| error.to_string())?;
+        let handle = runtime.handle();
+        let call = move |call| {
+            let handle = handle.clone();
+            async move { handle.call(call).await }
+        };
+        let (requests, reloads) = mpsc::channel(MAX_RELOADS);
+        let dns = dns::Server::start(names, plan.dns.options.clone(), runtime.handle())
+            .map_err(|error| format!("cannot serve DNS: {error}"))?;
+        let metrics =
+            Metrics::start(plan.telemetry.clone(), plan.data_dir.clone(), runtime.handle(), Arc::clone(dns.counts()));
+        let shown = debug_config.clone();
+        let hooks = metrics
+            .hooked(hooks(process.map(|process| process.log.clone()), requests))
+            .on_debug_config(move || shown.keys());
+        let http = lictor_http::Server::start(listeners, &http_options, hooks, call);
+        metrics.follow(http.connections());
+        Ok(Self {
+            runtime,
+            http,
+            dns,
+            metrics,
+            connector,
+            addresses,
+            dns_addresses,
+            ports,
+            has_keyring,
+            certificates,
+            debug_config,
+            reloads,
+        })
+    }
+
+    /// Returns a handle for calls to the agent.
+    pub(crate) fn handle(&self) -> Handle {
+        self.runtime.handle()
+    }
+
+    /// Shuts down gracefully. If the future is dropped, the agent stops at once.
+    pub(crate) async fn stop(self) {
+        let Self { runtime, http, .. } = self;
+        // The core answers blocked queries when it stops. Only then can their connections close.
+        tokio::join!(http.shutdown(SHUTDOWN_GRACE), runtime.shutdown());
+    }
+}
+
+/// Returns a client that reaches the HTTP API through `connector`, without a socket.
+pub(crate) fn in_process_client(connector: Connector) -> Client {
+    let connect = move || {
+        let connector = connector.clone();
+        async move { connector.connect().await }
+    };
+    Client::with_transport(HttpTransport::with_connector("localhost", connect))
+}
+
+/// Builds the options of the HTTP server.
+fn http_options(plan: &Plan, config: &Config) -> lictor_http::Options {
+    let given = &plan.given.0;
+    let denies = config.acl.is_on() && config.acl.by_default == DefaultPolicy::Deny;
+    let default_policy = ("X-Consul-Default-ACL-Policy".to_owned(), if denies { "deny" } else { "allow" }.to_owned());
+    let mut options = lictor_http::Options {
+        max_connections: http_connections(!plan.dns.options.recursors.is_empty()),
+        max_connections_per_client: given.http_max_conns_per_client.filter(|most| *most > 0),
+        response_headers: given
+            .http_api_response_headers
+            .clone()
+            .into_iter()
+            .flatten()
+            .chain([default_policy])
+            .collect(),
+        remote_scripts: given.enable_script_checks == Some(true) || config.acl.guards_checks(),
+        translates_addresses: plan.dns.options.names.translates_addresses,
+        value_bytes: config.limits.value_bytes,
+        datacenter: config.datacenter.clone(),
+        acl_datacenter: config.acl.datacenter.clone(),
+        allowed_hosts: plan.allowed_hosts.clone(),
+        tls: plan.tls.shown(),
+        remote_exec: config.exec.enabled,
+        ui: given.ui.unwrap_or(config.settings.dev_mode).then(|| lictor_http::UiOptions {
+            node: config.settings.node_name.clone(),
+            domain: config.settings.domain.clone(),
+            is_server: config.server,
+        }),
+        ..Default::default()
+    };
+    if let Some(directory) = &plan.data_dir {
+        // The restored state needs space there anyway, and the system's temporary directory may be in memory.
+        options.spool.clone_from(directory);
+    }
+    options
+}
+
+/// Opens the DNS sockets. If the default port is taken, the agent starts without DNS.
+fn listen_for_dns(plan: &crate::plan::dns::Plan) -> Result<Vec<dns::Sockets>, String> {
+    let mut open = Vec::new();
+    for address in &plan.addresses {
+        match dns::Sockets::bind(*address) {
+            Ok(sockets) => open.push(sockets),
+            Err(error) if plan.is_required => return Err(format!("cannot serve DNS on {address}: {error}")),
+            Err(error) => warn!("dns: not served, as {address} cannot be used ({error}): set ports.dns"),
+        }
+    }
+    Ok(open)
+}
+
+/// Opens the WAN gossip sockets. If the default port is taken, the server starts without the WAN pool.
+fn listen_for_wan(plan: Option<&crate::plan::wan::Plan>) -> Result<Option<GossipSockets>, String> {
+    let Some(plan) = plan else { return Ok(None) };
+    match GossipSockets::bind(plan.bind) {
+        Ok(sockets) => Ok(Some(sockets)),
+        Err(error) if plan.is_required => {
+            Err(format!("cannot listen for gossip between datacenters on {}: {error}", plan.bind))
+        }
+        Err(error) => {
+            warn!(
+                "agent: no other datacenter can be joined, as {} cannot be used ({error}): set ports.serf_wan",
+                plan.bind
+            );
+            Ok(None)
+        }
+    }
+}
+
+fn listen_for_rpc(address: SocketAddr) -> Result<TcpListener, String> {
+    TcpListener::bind(address).map_err(|error| format!("cannot listen for RPC on {address}: {error}"))
+}
+
+/// Opens the data directory, if there is one, and returns the node ID.
+fn storage(plan: &Plan) -> Result<(Storage, PeerId), String> {
+    let Some(path) = &plan.data_dir else {
+        let random = u128::from(random_seed()) << 64 | u128::from(random_seed());
+        let random_id = PeerId(uuid::Builder::from_random_bytes(random.to_le_bytes()).into_uuid());
+        return Ok((Storage::Memory, plan.node_id.unwrap_or(random_id)));
+    };
+    let directory = match plan.node_id {
+        Some(id) => DataDir::open_as(path, id),
+        None => DataDir::open(path),
+    };
+    let directory = directory.map_err(|error| error.to_string())?;
+    let id = directory.node_id();
+    Ok((directory.into(), id))
+}
+
+/// Returns the hooks for `/v1/agent/reload` and, if there is a log, `/v1/agent/monitor`.
+fn hooks(log: Option<Log>, requests: mpsc::Sender<ReloadRequest>) -> Hooks {
+    let reload = move || {
+        let requests = requests.clone();
+        async move {
+            let busy = || Err("too many reloads are under way, or the agent is shutting down".to_owned());
+            let (answer, done) = oneshot::channel();
+            if requests.try_send(answer).is_err() {
+                return busy();
+            }
+            done.await.unwrap_or_else(|_| busy())
+        }
+    };
+    let hooks = Hooks::default().on_reload_with_report(reload);
+    match log {
+        Some(log) => hooks.on_monitor(move |level| lines(&log, level)).on_json_line(json_line::converted),
+        None => hooks,
+    }
+}
+
+/// Streams the log, or a single line of refusal if there are too many listeners.
+fn lines(log: &Log, level: tracing::Level) -> impl Stream<Item = Bytes> + Send + use<> {
+    let subscription = log.subscribe(Level::of(level));
+    let refusal = subscription.is_none().then_some(Bytes::from_static(b"too many clients stream this agent's log\n"));
+    let lines = stream::unfold(subscription, |subscription| async {
+        let mut subscription = subscription?;
+        let line = subscription.next().await?;
+        Some((Bytes::from(line), Some(subscription)))
+    });
+    stream::iter(refusal).chain(lines)
+}

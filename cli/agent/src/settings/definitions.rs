@@ -1,0 +1,154 @@
+//! Services and checks in configuration files.
+
+use std::time::Duration;
+
+use lictor_core::api::agent::{CheckDefinition, ServiceDefinition};
+use lictor_core::registrations::Origin;
+use lictor_http::definition;
+use serde_json::Value;
+
+use crate::settings::{Kind, wrong};
+
+impl Kind for Vec<ServiceDefinition> {
+    const NAME: &'static str = "list of objects";
+
+    /// Reads services with their checks. Errors have Consul's wording.
+    fn read(key: &str, value: &Value, remarks: &mut Vec<String>) -> Result<Self, String> {
+        let read = |value| {
+            let service = definition::service_in_file(value, key.ends_with('s'))?;
+            if service.name.is_empty() {
+                return Err(format!("Failed to register service '{}': Service name missing", service.id));
+            }
+            let checks = fields(value, &["check", "checks"]).map(|(_, checks)| checks);
+            for check in checks.flat_map(|checks| checks.as_array().map_or(std::slice::from_ref(checks), Vec::as_slice))
+            {
+                check_units(check, &service.name, remarks)?;
+            }
+            remarks.extend(definition::judge_service(value, &service, Origin::File)?);
+            Ok(service)
+        };
+        objects(key, value)?.iter().map(read).collect()
+    }
+
+    fn overlaid(self, over: Self) -> Self {
+        [self, over].concat()
+    }
+}
+
+impl Kind for Vec<CheckDefinition> {
+    const NAME: &'static str = "list of objects";
+
+    fn read(key: &str, value: &Value, remarks: &mut Vec<String>) -> Result<Self, String> {
+        let read = |value| {
+            let check = definition::check_in_file(value, key.ends_with('s'))?;
+            check_units(value, if check.name.is_empty() { &check.id } else { &check.name }, remarks)?;
+            remarks.extend(definition::judge_check(value, &check, Origin::File)?);
+            Ok(check)
+        };
+        objects(key, value)?.iter().map(read).collect()
+    }
+
+    fn overlaid(self, over: Self) -> Self {
+        [self, over].concat()
+    }
+}
+
+/// Rejects a check duration that is a small number without a unit, because it would be read as nanoseconds. A number
+/// that is plausible as nanoseconds is accepted with a remark.
+fn check_units(check: &Value, name: &str, remarks: &mut Vec<String>) -> Result<(), String> {
+    const PLAUSIBLE_NANOS: f64 = 1e8;
+    for (key, value) in fields(check, &["ttl", "interval", "timeout", "deregistercriticalserviceafter"]) {
+        match value.as_f64() {
+            Some(nanos) if nanos >= PLAUSIBLE_NANOS => {
+                remarks.push(format!("'{name}': {key} has no unit, so {value} means nanoseconds"));
+            }
+            Some(nanos) if nanos > 0.0 => {
+                return Err(format!("'{name}': {key} needs a unit: write \"{value}s\" for {value} seconds"));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Returns the fields of `object` that have one of the `names`, ignoring case and underscores.
+fn fields<'v>(object: &'v Value, names: &'v [&str]) -> impl Iterator<Item = (&'v String, &'v Value)> {
+    let is_named = |key: &str| names.contains(&&*key.replace('_', "").to_ascii_lowercase());
+    object.as_object().into_iter().flatten().filter(move |(key, _)| is_named(key))
+}
+
+/// Returns the objects under `key`: a list if the key is plural, and a single object otherwise.
+fn objects<'v>(key: &str, value: &'v Value) -> Result<&'v [Value], String> {
+    match value {
+        Value::Array(all) if key.ends_with('s') => Ok(all),
+        Value::Object(_) if !key.ends_with('s') => Ok(std::slice::from_ref(value)),
+        _ => Err(wrong(key, if key.ends_with('s') { "a list of objects" } else { "an object" }, value)),
+    }
+}
+
+/// Returns `"service"` or `"check"` if all `keys` are fields of that kind of definition.
+pub(crate) fn owner(keys: &[&str]) -> Option<&'static str> {
+    let definition = Value::from_iter(keys.iter().map(|key| ((*key).to_owned(), Value::Null)));
+    let name = "any".to_owned();
+    let service = ServiceDefinition { name: name.clone(), ..ServiceDefinition::default() };
+    let check = CheckDefinition { name, ttl: Duration::from_secs(1), ..CheckDefinition::default() };
+    // An unknown key causes a remark.
+    if definition::judge_service(&definition, &service, Origin::File).is_ok_and(|remarks| remarks.is_empty()) {
+        Some("service")
+    } else if definition::judge_check(&definition, &check, Origin::File).is_ok_and(|remarks| remarks.is_empty()) {
+        Some("check")
+    } else {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn remarks(key: &str, value: &Value) -> Result<Vec<String>, String> {
+        let mut remarks = Vec::new();
+        match key.starts_with("service") {
+            true => Vec::<ServiceDefinition>::read(key, value, &mut remarks).map(drop)?,
+            false => Vec::<CheckDefinition>::read(key, value, &mut remarks).map(drop)?,
+        }
+        Ok(remarks)
+    }
+
+    #[test]
+    fn a_check_that_is_not_complete_is_refused_with_what_was_misspelt() {
+        let mail = json!({ "name": "mail", "check": { "http": "http://127.0.62.250/", "intervall": "10s" } });
+        assert_eq!(
+            remarks("service", &mail).unwrap_err(),
+            "Failed to register service 'mail': a check that is run needs an interval (unknown key intervall of the check \
+             of service, did you mean interval?)"
+        );
+        assert_eq!(
+            remarks("checks", &json!([{ "id": "mem", "args": ["/bin/true"], "interval": "10s" }])),
+            Ok(Vec::new())
+        );
+        assert!(
+            remarks("check", &json!({ "name": "x", "os_service": "w" })).unwrap_err().contains("no OSService checks")
+        );
+    }
+
+    #[test]
+    fn small_numbers_are_not_taken_for_nanoseconds() {
+        let tcp = json!({ "name": "w", "tcp": "localhost:1", "interval": "10s", "timeout": 5 });
+        assert_eq!(remarks("check", &tcp).unwrap_err(), "'w': timeout needs a unit: write \"5s\" for 5 seconds");
+        assert!(remarks("service", &json!({ "name": "w", "checks": [tcp] })).is_err());
+        assert!(remarks("service", &json!({ "name": "w", "Check": { "TTL": 30 } })).is_err());
+        let exact = remarks("check", &json!({ "name": "w", "ttl": 30_000_000_000_u64, "timeout": 0 }));
+        assert_eq!(exact.unwrap(), ["'w': ttl has no unit, so 30000000000 means nanoseconds"]);
+    }
+
+    #[test]
+    fn what_has_no_effect_is_told() {
+        let service =
+            json!({ "name": "a", "kind": "x", "weights": { "passing": 3 }, "colour": "red", "check": { "ttl": "1s" } });
+        let told = ["'a': unknown key colour of the service", "'a': no effect in this release: kind of the service"];
+        assert_eq!(remarks("service", &service), Ok(told.map(str::to_owned).to_vec()));
+    }
+}

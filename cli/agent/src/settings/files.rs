@@ -1,0 +1,287 @@
+//! Reads JSON and HCL configuration files, either one by one or from a directory in the order of their names.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use lictor_core::text_file;
+
+use crate::settings::definitions;
+use crate::settings::hcl::{self, Content};
+use crate::settings::{NAMED, ParsedFile, PartialConfig, consequence};
+use crate::support::go::file_reason;
+
+/// The maximum size of a file, which is enough for a hundred thousand services.
+const LONGEST: u64 = 64 << 20;
+
+/// Merged content of all configuration files.
+#[derive(Debug, Default)]
+pub(crate) struct Files {
+    pub(crate) config: PartialConfig,
+    /// Warnings about keys without effect.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// The format of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Format {
+    Json,
+    Hcl,
+}
+
+impl Format {
+    /// Parses the value of `-config-format`. An empty value selects no format.
+    pub(crate) fn parse(name: &str) -> Result<Option<Self>, String> {
+        match name {
+            "" => Ok(None),
+            "json" => Ok(Some(Self::Json)),
+            "hcl" => Ok(Some(Self::Hcl)),
+            other => Err(format!("-config-format cannot be '{other}', must be 'json' or 'hcl'")),
+        }
+    }
+
+    /// Returns the format that a file's extension indicates.
+    fn of(file: &Path) -> Option<Self> {
+        match &*file.extension()?.to_str()?.to_ascii_lowercase() {
+            "json" => Some(Self::Json),
+            "hcl" => Some(Self::Hcl),
+            _ => None,
+        }
+    }
+}
+
+impl Files {
+    /// Adds the settings of a file, which take precedence over those added earlier.
+    fn add(&mut self, name: &str, parsed: ParsedFile) {
+        self.config = std::mem::take(&mut self.config).overlaid(parsed.config);
+        // Keys without effect for the same reason share a line.
+        let mut reasons: Vec<(&str, Vec<String>)> = Vec::new();
+        for key in parsed.without_effect {
+            let Some(why) = consequence(&key) else { continue };
+            match reasons.iter_mut().find(|(other, _)| *other == why) {
+                Some((_, keys)) => keys.push(key),
+                None => reasons.push((why, vec![key])),
+            }
+        }
+        let warnings = reasons.into_iter().map(|(why, keys)| (why, keys.join(", ")));
+        self.warnings.extend(warnings.map(|(why, keys)| format!("{name}: no effect in this release: {keys}: {why}")));
+        self.warnings.extend(parsed.remarks.into_iter().map(|remark| format!("{name}: {remark}")));
+    }
+}
+
+/// Reads the given files, and the `.json` and `.hcl` files of the given directories. Later files take precedence. If
+/// `format` is set, it applies to all files regardless of their names.
+pub(crate) fn read(paths: &[PathBuf], format: Option<Format>) -> Result<Files, String> {
+    let mut files = Files::default();
+    for path in paths {
+        for file in list_files(path, format, &mut files.warnings)? {
+            let parsed = read_file(&file, format)?;
+            files.add(&file.display().to_string(), parsed);
+        }
+    }
+    Ok(files)
+}
+
+/// Parses the HCL fragments of `-hcl` options.
+pub(crate) fn read_pieces(pieces: &[String]) -> Result<Files, String> {
+    let mut files = Files::default();
+    for piece in pieces {
+        let parsed = parse("-hcl", piece, Format::Hcl)?;
+        files.add("-hcl", parsed);
+    }
+    Ok(files)
+}
+
+/// Returns `path` if it is a file, or the configuration files in it if it is a directory. Empty files in a directory
+/// are skipped silently, as in Consul, and other skipped files cause a warning. An inaccessible file is an error,
+/// because it may be a broken link to the file with the tokens.
+pub(crate) fn list_files(
+    path: &Path,
+    format: Option<Format>,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<PathBuf>, String> {
+    let unreadable = |path: &Path, error| format!("Error reading '{}': {}", path.display(), reason(path, &error));
+    let at_path = |error| unreadable(path, error);
+    if !fs::metadata(path).map_err(at_path)?.is_dir() {
+        return Ok(vec![path.to_owned()]);
+    }
+    let entries = fs::read_dir(path).map_err(at_path)?.collect::<Result<Vec<_>, _>>().map_err(at_path)?;
+    let mut listed: Vec<_> = entries.into_iter().map(|entry| entry.path()).collect();
+    listed.sort();
+    let mut files = Vec::new();
+    for file in listed {
+        let is_read = format.or(Format::of(&file)).is_some();
+        match (fs::metadata(&file), fs::symlink_metadata(&file)) {
+            (Ok(there), _) if !there.is_file() || there.len() == 0 => {}
+            (Ok(_), _) if is_read => files.push(file),
+            // Ignore the lock files and temporary files of editors.
+            (Err(_), Ok(link)) if link.is_symlink() && is_lock(&file) => {}
+            (_, Err(gone)) if gone.kind() == io::ErrorKind::NotFound => {}
+            (Err(error), link) if is_read => {
+                let what = if link.is_ok_and(|link| link.is_symlink()) { " (it is a link)" } else { "" };
+                return Err(unreadable(&file, error) + what);
+            }
+            _ => {
+                warnings.push(format!("{}: not read, as its name ends neither in .json nor in .hcl", file.display()));
+            }
+        }
+    }
+    Ok(files)
+}
+
+/// Returns whether a link is named like an editor's lock file: `.#agent.json`.
+fn is_lock(link: &Path) -> bool {
+    link.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".#"))
+}
+
+fn read_file(file: &Path, format: Option<Format>) -> Result<ParsedFile, String> {
+    let name = file.display();
+    let text = lictor_runtime::read_file(file, LONGEST)
+        .map_err(|error| format!("Error reading '{name}': {}", reason(file, &error)))?;
+    let text = text_file::decode(&text).map_err(|why| format!("Error decoding '{name}': {why}"))?;
+    parse(&name.to_string(), &text, format.or(Format::of(file)).unwrap_or(Format::Json))
+}
+
+/// Parses the text of a file, which may be empty. An error names the file.
+fn parse(name: &str, text: &str, format: Format) -> Result<ParsedFile, String> {
+    if text.trim().is_empty() {
+        return Ok(ParsedFile::default());
+    }
+    let failed = |why: String| format!("Error decoding '{name}': {why}");
+    let Content { value, remarks } = match format {
+        Format::Hcl => hcl::parse(text).map_err(failed)?,
+        Format::Json => hcl::parse_json(text).map_err(|error| match error.is_eof() {
+            true => failed("unexpected EOF".to_owned()),
+            false if !text.trim_start().starts_with('{') => {
+                failed(format!("{error} (for HCL, end its name in .hcl or use -config-format=hcl)"))
+            }
+            false => failed(error.to_string()),
+        })?,
+    };
+    let object = value.as_object().ok_or_else(|| failed("the file must hold a JSON object".to_owned()))?;
+    let mut parsed = ParsedFile::of(object).map_err(failed)?;
+    parsed.remarks.splice(0..0, remarks);
+    match parsed.unknown.is_empty() {
+        true => Ok(parsed),
+        false => Err(failed(format!("Config has invalid keys: {}", unknown_keys(&parsed.unknown)))),
+    }
+}
+
+/// Lists the first unknown keys, each with a similar known key as a suggestion. If the keys are the fields of a service
+/// or check, says so instead: users often put the body of an API request into a file.
+fn unknown_keys(unknown: &[(String, Option<&str>)]) -> String {
+    let owner = definitions::owner(&unknown.iter().map(|(key, _)| &**key).collect::<Vec<_>>());
+    let name = |(key, suggestion): &(String, Option<&str>)| match suggestion {
+        Some(suggestion) if owner.is_none() => format!("{key} (did you mean {suggestion}?)"),
+        _ => key.clone(),
+    };
+    let named = unknown.iter().take(NAMED).map(name).collect::<Vec<_>>().join(", ");
+    let others = match unknown.len().saturating_sub(NAMED) {
+        0 => String::new(),
+        others => format!(" and {others} more"),
+    };
+    let place = owner.map(|owner| format!(" (the definition of a {owner} belongs into \"{owner}\": {{ … }})"));
+    named + &others + &place.unwrap_or_default()
+}
+
+fn reason(path: &Path, error: &io::Error) -> String {
+    format!("open {}: {}", path.display(), file_reason(error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn later_files_of_a_directory_take_precedence() {
+        let directory = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| fs::write(directory.path().join(name), text).unwrap();
+        write("b.json", "\u{feff}{\"Node_Name\": \"b\", \"ui_dir\": \"u\", \"syslog_facility\": \"x\"}");
+        write("a.hcl", "node_name = \"a\"\ndatacenter = \"dc9\"");
+        write("c.txt", "not read");
+        write("d.json", "");
+        write("e.HCL", "domain = \"e\"");
+        let files = read(&[directory.path().to_owned()], None).unwrap();
+        assert_eq!(files.config.node_name.as_deref(), Some("b"));
+        assert_eq!((files.config.datacenter.as_deref(), files.config.domain.as_deref()), (Some("dc9"), Some("e")));
+        let [skipped, explained, warning] = &files.warnings[..] else { panic!("{:?}", files.warnings) };
+        assert!(skipped.ends_with("c.txt: not read, as its name ends neither in .json nor in .hcl"), "{skipped}");
+        assert!(explained.contains("no effect in this release: syslog_facility: the log goes"), "{explained}");
+        assert!(
+            warning.ends_with("b.json: no effect in this release: ui_dir: the web UI is built in, at /ui/"),
+            "{warning}"
+        );
+    }
+
+    #[test]
+    fn links_that_lead_nowhere_are_errors() {
+        let directory = tempfile::tempdir().unwrap();
+        let link = |name: &str, to: &str| std::os::unix::fs::symlink(to, directory.path().join(name)).unwrap();
+        fs::write(directory.path().join("..data"), "{\"node_name\": \"a\"}").unwrap();
+        link("a.json", "..data");
+        link(".#a.json", "somebody@host.1:2");
+        link("notes", "nowhere");
+        let files = read(&[directory.path().to_owned()], None).unwrap();
+        assert_eq!((files.config.node_name.as_deref(), files.warnings.len()), (Some("a"), 2));
+        link("secrets.hcl", "/run/secrets/nosuch.hcl");
+        let error = read(&[directory.path().to_owned()], None).unwrap_err();
+        assert!(error.ends_with("secrets.hcl: no such file or directory (it is a link)"), "{error}");
+    }
+
+    #[test]
+    fn files_of_another_kind_are_told_apart() {
+        let error = |text| parse("F", text, Format::Json).unwrap_err();
+        let service = error(r#"{"Name": "shop", "port": 80, "checks": [{"args": ["a"], "interval": "1s"}]}"#);
+        assert!(
+            service.ends_with("keys: name, port (the definition of a service belongs into \"service\": { … })"),
+            "{service}"
+        );
+        assert!(error(r#"{"name": "shop", "ttl": "1s"}"#).contains("the definition of a check belongs into"));
+        assert!(!error(r#"{"prot": 1, "name": "x"}"#).contains("belongs into"), "a misspelt key is neither");
+        for empty in ["", " \n"] {
+            assert_eq!(parse("F", empty, Format::Json), Ok(ParsedFile::default()));
+        }
+    }
+
+    #[test]
+    fn errors_name_the_file() {
+        let error = |text: &str| {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            fs::write(file.path(), text).unwrap();
+            let error = read(&[file.path().to_owned()], None).unwrap_err();
+            error.replace(&file.path().display().to_string(), "F")
+        };
+        assert_eq!(error("{"), "Error decoding 'F': unexpected EOF");
+        assert_eq!(error("[]"), "Error decoding 'F': the file must hold a JSON object");
+        assert_eq!(
+            error(r#"{"server": "yes"}"#),
+            "Error decoding 'F': 1 error(s) decoding:\n\n* 'server' expected type 'bool', got unconvertible type 'string'"
+        );
+        assert_eq!(
+            error(r#"{"node_name": 5}"#),
+            "Error decoding 'F': 1 error(s) decoding:\n\n* 'node_name' expected type 'string', got unconvertible type \
+             'float64'"
+        );
+        assert!(
+            error(r#"{"retry_max": [1]}"#)
+                .ends_with("'retry_max' expected type 'int', got unconvertible type '[]interface {}'")
+        );
+        assert_eq!(
+            error(r#"{"servre": true, "nosuch_option": 1}"#),
+            "Error decoding 'F': Config has invalid keys: nosuch_option, servre (did you mean server?)"
+        );
+        let many: Vec<String> = (0..50_000).map(|number| format!("\"unknown_{number:05}\": 1")).collect();
+        let many = error(&format!("{{{}}}", many.join(", ")));
+        assert!(many.ends_with("unknown_00018, unknown_00019 and 49980 more"), "{many}");
+        assert!(error("{\"node_name\": \"a\"").ends_with("unexpected EOF"));
+        assert!(error("{,}").starts_with("Error decoding 'F': key must be a string at line 1"));
+        assert_eq!(
+            read(&["nosuch.json".into()], None).unwrap_err(),
+            "Error reading 'nosuch.json': open nosuch.json: no such file or directory"
+        );
+        assert_eq!(
+            read(&["/dev/zero".into()], None).unwrap_err(),
+            "Error reading '/dev/zero': open /dev/zero: it is longer than 65536 KiB, the most that is read"
+        );
+    }
+}

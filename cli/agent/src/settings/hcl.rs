@@ -1,0 +1,207 @@
+//! Parses HCL and JSON configuration into a JSON object. Repeated keys are merged by the same rules in both formats.
+
+use lictor_core::hcl::Tree;
+use serde_json::{Map, Value};
+
+use crate::settings::NAMED;
+
+/// Keys whose value is a list, to which each block of that name adds an element. Under any other key, a list of one
+/// object is treated as that object.
+const LISTS: [&str; 5] = ["checks", "segments", "services", "upstreams", "watches"];
+
+/// Keys that may be repeated, each with the key of the list that collects the values.
+const REPEATED: [(&str, &str); 3] = [("check", "checks"), ("service", "services"), ("watch", "watches")];
+
+/// Keys of objects with user-defined field names, which keep their case. All other names are converted to lowercase.
+const NAMED_BY_USERS: [&str; 7] =
+    ["header", "http_api_response_headers", "meta", "node_meta", "response_headers", "service_ttl", "tagged_addresses"];
+
+/// Keys that hold a command line. A repeated command replaces the earlier one, while other repeated lists are
+/// concatenated.
+const COMMANDS: [&str; 3] = ["args", "script_args", "scriptargs"];
+
+/// The parsed content of a file.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Content {
+    pub(crate) value: Value,
+    /// Remarks about repeated keys for which only the last value is used.
+    pub(crate) remarks: Vec<String>,
+}
+
+/// Parses HCL. As in Consul, text that starts with a brace is parsed as JSON. An error gives the line and column.
+pub(crate) fn parse(text: &str) -> Result<Content, String> {
+    if text.trim_start().starts_with('{') {
+        return parse_json(text).map_err(|error| error.to_string());
+    }
+    lictor_core::hcl::read_config(text).map(Content::of).map_err(|error| error.to_string())
+}
+
+/// Parses JSON, with the same nesting limit as HCL.
+pub(crate) fn parse_json(text: &str) -> serde_json::Result<Content> {
+    serde_json::from_str(text).map(Content::of)
+}
+
+impl Content {
+    fn of(tree: Tree) -> Self {
+        let mut content = Self { value: Value::Null, remarks: Vec::new() };
+        content.value = content.value_of(tree, "");
+        content
+    }
+
+    /// Converts the value at `path`, a dot-separated list of keys.
+    fn value_of(&mut self, tree: Tree, path: &str) -> Value {
+        match tree {
+            Tree::Null => Value::Null,
+            Tree::Bool(value) => value.into(),
+            Tree::Number(number) => number.into(),
+            Tree::Text(text) => text.into(),
+            Tree::List(items) => items.into_iter().map(|item| self.value_of(item, path)).collect(),
+            Tree::Fields(fields) => {
+                let mut object = Map::new();
+                let is_users = NAMED_BY_USERS.contains(&last(path));
+                for (name, tree) in fields {
+                    let name = if is_users { name } else { name.to_ascii_lowercase() };
+                    let value = self.value_of(tree, &below(path, &name));
+                    self.put(&mut object, path, name, value);
+                }
+                object.into()
+            }
+        }
+    }
+
+    /// Adds a field to `object`, merging objects and lists that have the same name.
+    fn put(&mut self, object: &mut Map<String, Value>, path: &str, name: String, value: Value) {
+        let key = if NAMED_BY_USERS.contains(&last(path)) { "" } else { &*name };
+        let list = REPEATED.iter().find(|(one, _)| *one == key).map(|(_, list)| *list);
+        if let Some(list) = list
+            && let Some(first) = object.remove(&name)
+        {
+            self.put(object, path, list.to_owned(), first);
+            return self.put(object, path, list.to_owned(), value);
+        }
+        let (is_list, is_command) = (LISTS.contains(&key), COMMANDS.contains(&key));
+        let value = match value {
+            Value::Object(_) if is_list => Value::Array(vec![value]),
+            Value::Array(mut items) if !is_list && matches!(items[..], [Value::Object(_)]) => items.remove(0),
+            value => value,
+        };
+        let Some(there) = object.get_mut(&name) else {
+            object.insert(name, value);
+            return;
+        };
+        match (there, value) {
+            (Value::Array(all), Value::Array(more)) if !is_command => all.extend(more),
+            (Value::Object(all), Value::Object(more)) => {
+                let path = below(path, &name);
+                more.into_iter().for_each(|(name, value)| self.put(all, &path, name, value));
+            }
+            (there, value) => {
+                let remark = format!("{} is set more than once: the last value counts", below(path, &name));
+                if self.remarks.len() < NAMED && !self.remarks.contains(&remark) {
+                    self.remarks.push(remark);
+                }
+                *there = value;
+            }
+        }
+    }
+}
+
+fn below(path: &str, name: &str) -> String {
+    if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") }
+}
+
+/// Returns the last key of a path.
+fn last(path: &str) -> &str {
+    path.rsplit('.').next().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn value(text: &str) -> Value {
+        let content = parse(text).unwrap_or_else(|error| panic!("{text}: {error}"));
+        assert_eq!(content.remarks, Vec::<String>::new(), "{text}");
+        content.value
+    }
+
+    #[test]
+    fn blocks_become_objects_and_lists() {
+        let text = "server = true, \"node_name\" = \"a\"\nports = { http = 1 }\nports { dns = -1 }\nnode_meta { rack = \"4\" }\n\
+                    service { name = \"shop\", port = 8080\n check { tcp = \"x:1\" interval = \"10s\" } }\n\
+                    services { name = \"mail\" checks = [ { ttl = \"30s\" }, { ttl = \"60s\" } ] }\n\
+                    service { name = \"cart\" check { ttl = \"1s\" } check { ttl = \"2s\" } }\n\
+                    retry_join = [\"a\", \"b\"]";
+        let services = json!([
+            { "name": "mail", "checks": [{ "ttl": "30s" }, { "ttl": "60s" }] },
+            { "name": "shop", "port": 8080, "check": { "tcp": "x:1", "interval": "10s" } },
+            { "name": "cart", "checks": [{ "ttl": "1s" }, { "ttl": "2s" }] },
+        ]);
+        let expected = json!({
+            "server": true, "node_name": "a", "ports": { "http": 1, "dns": -1 }, "node_meta": { "rack": "4" },
+            "services": services, "retry_join": ["a", "b"]
+        });
+        assert_eq!(value(text), expected);
+        assert!(parse("a = {").unwrap_err().starts_with("At 1:"));
+    }
+
+    #[test]
+    fn what_is_repeated_is_merged_in_both_languages() {
+        for (text, expected) in [
+            (
+                r#"{"service": {"name": "a"}, "Service": {"name": "b"}}"#,
+                json!({"services": [{"name": "a"}, {"name": "b"}]}),
+            ),
+            (r#"{"ports": {"http": 1}, "ports": {"dns": 2}}"#, json!({"ports": {"http": 1, "dns": 2}})),
+            (r#"{"service": {"tags": ["a"], "tags": ["b"]}}"#, json!({"service": {"tags": ["a", "b"]}})),
+            (r#"{"services": {"name": "a"}}"#, json!({"services": [{"name": "a"}]})),
+            (
+                r#"{"node_meta": {"a": "1", "A": "2"}, "Node_Meta": {"check": "3"}}"#,
+                json!({"node_meta": {"a": "1", "A": "2", "check": "3"}}),
+            ),
+            (
+                r#"{"ports": [{"http": 1}], "checks": [{"id": "a"}]}"#,
+                json!({"ports": {"http": 1}, "checks": [{"id": "a"}]}),
+            ),
+            ("retry_join = [\"a\"] retry_join = [\"b\"]", json!({"retry_join": ["a", "b"]})),
+            (
+                "node_meta { check = \"1\" } node_meta { checks = \"1\" }",
+                json!({"node_meta": {"check": "1", "checks": "1"}}),
+            ),
+        ] {
+            assert_eq!(value(text), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn the_last_of_several_values_counts_and_is_told() {
+        for (text, expected, key) in [
+            ("server = true server = false", json!({"server": false}), "server"),
+            ("server = true\nserver = true", json!({"server": true}), "server"),
+            (r#"{"datacenter": "a", "Datacenter": "b", "datacenter": "c"}"#, json!({"datacenter": "c"}), "datacenter"),
+            ("ports { http = 1 } ports { http = 2 }", json!({"ports": {"http": 2}}), "ports.http"),
+            (r#"{"check": {"args": ["a"], "args": ["b"]}}"#, json!({"check": {"args": ["b"]}}), "check.args"),
+            (r#"{"ports": 1, "ports": {}}"#, json!({"ports": {}}), "ports"),
+        ] {
+            let content = parse(text).unwrap();
+            assert_eq!(content.value, expected, "{text}");
+            assert!(content.remarks[0].starts_with(&format!("{key} is set more than once")), "{:?}", content.remarks);
+        }
+    }
+
+    #[test]
+    fn depth_is_bounded_in_both_languages() {
+        for levels in [17, 100_000] {
+            let brackets = "[".repeat(levels) + &"]".repeat(levels);
+            for error in [
+                parse(&format!("a = {brackets}")).unwrap_err(),
+                parse(&format!("{}{{}}", "a ".repeat(levels))).unwrap_err(),
+                parse_json(&brackets).unwrap_err().to_string(),
+            ] {
+                assert!(error.contains("nested too deeply"), "{error}");
+            }
+        }
+    }
+}

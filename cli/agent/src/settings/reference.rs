@@ -1,0 +1,88 @@
+//! Generates the tables of `docs/reference/configuration.md`.
+
+use std::fs;
+use std::path::Path;
+
+use super::SETTINGS;
+use super::table::Setting;
+use super::without_effect::{PROMISES, WITHOUT_EFFECT};
+
+/// The line after which the generated tables start.
+const MARK: &str = "<!-- From cli/agent/src/settings, by LICTOR_WRITE=1 cargo test -p lictor-agent reference -->\n";
+
+/// Makes a row of a table.
+fn row(cells: &[&str]) -> String {
+    format!("| {} |\n", cells.join(" | "))
+}
+
+fn heading(title: &str, columns: &[&str]) -> String {
+    format!("\n## {title}\n\n{}|{}\n", row(columns), "---|".repeat(columns.len()))
+}
+
+/// Formats names as code, separated by commas.
+fn code<'n>(names: impl IntoIterator<Item = &'n str>) -> String {
+    names.into_iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ")
+}
+
+fn setting(setting: &Setting) -> String {
+    let option = setting.option.as_ref().map(|option| option.text);
+    let reload = if setting.is_reloaded { "yes" } else { "no" };
+    let (default, bounds) = ((setting.default)(), (setting.bounds)());
+    let keys = code(setting.keys.iter().copied());
+    row(&[&keys, &code(option), setting.kind, &default, &bounds, reload, setting.sentence.trim()])
+}
+
+fn tables() -> String {
+    let mut text = String::new();
+    text += &heading("Options without a key", &["option", "meaning"]);
+    let agent = <crate::daemon::Args as clap::Args>::augment_args(clap::Command::new("agent"));
+    let is_setting =
+        |name: &str| SETTINGS.iter().filter_map(|one| one.option.as_ref()).any(|o| o.name_and_value().0 == name);
+    for option in agent.get_arguments().filter(|option| !option.is_hide_set()) {
+        let names = option.get_long().into_iter().chain(option.get_visible_aliases().unwrap_or_default());
+        let names: Vec<String> = names.filter(|name| !is_setting(name)).map(|name| format!("-{name}")).collect();
+        if !names.is_empty() {
+            let meaning = option.get_help().map(ToString::to_string).unwrap_or_default();
+            text += &row(&[&code(names.iter().map(String::as_str)), &meaning]);
+        }
+    }
+    let mut subject = "";
+    for one in SETTINGS {
+        if one.subject != subject {
+            subject = one.subject;
+            text += &heading(subject, &["key", "option", "type", "default", "allowed", "reload", "meaning"]);
+        }
+        text += &setting(one);
+    }
+    text += &heading("Without effect", &["key", "option", "reason"]);
+    for some in WITHOUT_EFFECT {
+        let options =
+            some.options.iter().map(|option| format!("-{}", option.trim_end_matches('='))).collect::<Vec<_>>();
+        let options = code(options.iter().map(String::as_str));
+        text += &row(&[&code(some.keys.iter().copied()), &options, some.why]);
+    }
+    text += &heading("Refused", &["key", "instead"]);
+    for promise in PROMISES {
+        let names = promise.names.iter().map(|name| format!("{}.{name}", promise.key)).collect::<Vec<_>>();
+        let names = if names.is_empty() { vec![promise.key.to_owned()] } else { names };
+        text += &row(&[&code(names.iter().map(String::as_str)), promise.instead]);
+    }
+    text
+}
+
+#[test]
+fn reference_has_all_settings() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
+    let page = fs::read_to_string(&path).unwrap();
+    let (introduction, written) = page.split_once(MARK).unwrap_or((&page, ""));
+    if std::env::var_os("LICTOR_WRITE").is_some() {
+        fs::write(&path, [introduction, MARK, &tables()].concat()).unwrap();
+    } else {
+        let is_current = written == tables();
+        assert!(
+            is_current,
+            "{} is out of date: run LICTOR_WRITE=1 cargo test -p lictor-agent reference",
+            path.display()
+        );
+    }
+}

@@ -1,0 +1,50 @@
+//! Parsers and error texts that follow Go's, because users and scripts know them from Consul.
+
+use std::io;
+
+/// Parses an integer as Go's flags do: decimal, or with the prefix 0x, 0o, 0b or 0 for base 16, 8, 2 and 8.
+pub fn number<N: TryFrom<i128>>(text: &str) -> Result<N, String> {
+    let (sign, digits) = match text.as_bytes() {
+        [b'-', ..] => (-1, &text[1..]),
+        [b'+', ..] => (1, &text[1..]),
+        _ => (1, text),
+    };
+    let lower = digits.to_ascii_lowercase();
+    let (base, digits) = match lower.as_bytes() {
+        [b'0', b'x', ..] => (16, &lower[2..]),
+        [b'0', b'o', ..] => (8, &lower[2..]),
+        [b'0', b'b', ..] => (2, &lower[2..]),
+        [b'0', _, ..] => (8, &lower[1..]),
+        _ => (10, &*lower),
+    };
+    let plain = digits.chars().all(|digit| digit.is_digit(base));
+    let read = i128::from_str_radix(digits, base).ok().filter(|_| plain);
+    read.and_then(|read| N::try_from(sign * read).ok())
+        .ok_or_else(|| "expected an integer in the option's range".to_owned())
+}
+
+/// Normalizes a key like a path: removes empty and `.` segments, and resolves `..`. A trailing slash is kept.
+#[must_use]
+pub fn clean_key(name: &str) -> String {
+    let mut segments = Vec::new();
+    for segment in name.split('/') {
+        match segment {
+            "" | "." => {}
+            ".." => drop(segments.pop()),
+            segment => segments.push(segment),
+        }
+    }
+    segments.extend((name.ends_with('/') && !segments.is_empty()).then_some(""));
+    segments.join("/")
+}
+
+/// Returns the reason for a failed file operation in Go's wording.
+#[must_use]
+pub fn file_reason(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::NotFound => "no such file or directory".to_owned(),
+        io::ErrorKind::PermissionDenied => "permission denied".to_owned(),
+        io::ErrorKind::IsADirectory => "is a directory".to_owned(),
+        _ => error.to_string(),
+    }
+}

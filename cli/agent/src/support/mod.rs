@@ -1,0 +1,7 @@
+//! Code that the agent shares with the client commands of the `lictor` binary. It is not a stable interface.
+
+pub mod child;
+pub mod go;
+pub mod line;
+pub mod regexp;
+pub mod signals;

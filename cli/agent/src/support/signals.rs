@@ -1,0 +1,85 @@
+//! Signal handling for the agent and for long-running commands.
+
+use std::future::poll_fn;
+use std::io;
+use std::task::Poll;
+
+use rustix::process::{Signal, getpid, kill_process};
+use tokio::signal::unix::{Signal as Stream, SignalKind, signal};
+
+/// The signals that stop every command.
+pub const ENDING: [Signal; 2] = [Signal::INT, Signal::TERM];
+
+/// Streams of the handled signals. All others keep their default effect.
+pub struct Signals(Vec<(Signal, Stream)>);
+
+impl Signals {
+    /// Handles `signals` from now on, for the rest of the process. Must be called within a tokio runtime.
+    pub fn new(signals: &[Signal]) -> io::Result<Self> {
+        let streams = signals.iter().map(|kind| Ok((*kind, signal(SignalKind::from_raw(kind.as_raw()))?)));
+        streams.collect::<io::Result<_>>().map(Self)
+    }
+
+    /// Waits for the next signal.
+    pub async fn next(&mut self) -> Signal {
+        self.next_matching(|_| true).await
+    }
+
+    /// Waits for the next signal that ends a command. Others stay pending until [`next`](Self::next) returns them.
+    pub async fn next_ending(&mut self) -> Signal {
+        self.next_matching(|signal| ENDING.contains(&signal)).await
+    }
+
+    async fn next_matching(&mut self, matches: impl Fn(Signal) -> bool) -> Signal {
+        poll_fn(|context| {
+            for (signal, stream) in &mut self.0 {
+                if matches(*signal) && stream.poll_recv(context).is_ready() {
+                    return Poll::Ready(*signal);
+                }
+            }
+            Poll::Pending
+        })
+        .await
+    }
+}
+
+/// Returns a signal's name in Go's wording, which Consul's messages contain.
+pub fn go_name(signal: Signal) -> Option<&'static str> {
+    Some(match signal {
+        Signal::HUP => "hangup",
+        Signal::INT => "interrupt",
+        Signal::QUIT => "quit",
+        Signal::ILL => "illegal instruction",
+        Signal::ABORT => "aborted",
+        Signal::FPE => "floating point exception",
+        Signal::KILL => "killed",
+        Signal::USR1 => "user defined signal 1",
+        Signal::SEGV => "segmentation fault",
+        Signal::USR2 => "user defined signal 2",
+        Signal::PIPE => "broken pipe",
+        Signal::ALARM => "alarm clock",
+        Signal::TERM => "terminated",
+        _ => return None,
+    })
+}
+
+/// Stops this process until it receives SIGCONT.
+pub fn stop_this_process() {
+    // A process may always stop itself.
+    let _ = kill_process(getpid(), Signal::STOP);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn next_ending_leaves_other_signals_pending() {
+        let mut signals = Signals::new(&[Signal::USR1, Signal::TERM]).unwrap();
+        for signal in [Signal::USR1, Signal::TERM] {
+            kill_process(getpid(), signal).unwrap();
+        }
+        assert_eq!(signals.next_ending().await, Signal::TERM);
+        assert_eq!(signals.next().await, Signal::USR1);
+    }
+}

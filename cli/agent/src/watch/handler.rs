@@ -1,0 +1,99 @@
+//! Runs a watch's handler command.
+
+use std::io::{self, PipeWriter};
+use std::os::fd::AsFd as _;
+
+use lictor_runtime::guard::Guard;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::unix::pipe::{Receiver, Sender};
+
+use crate::support::child::{Child, describe_status, shell_command};
+use crate::support::go::file_reason;
+
+/// The longest line of a command's output. A longer one is split.
+const LINE_BYTES: u64 = 4096;
+
+/// A command that receives each change as JSON on its standard input.
+#[derive(Debug)]
+pub struct Handler {
+    program: Vec<String>,
+    /// The function that receives each line of the output. Without it, the command inherits this program's output.
+    log: Option<fn(&str)>,
+}
+
+impl Handler {
+    /// Creates a handler. With `shell`, the words of `command` are joined and run by a shell.
+    #[must_use]
+    pub fn new(command: Vec<String>, shell: bool) -> Self {
+        Self { program: if shell { shell_command(&command.join(" ")) } else { command }, log: None }
+    }
+
+    /// Passes each line of the command's output to `log`.
+    pub(crate) fn logging(self, log: fn(&str)) -> Self {
+        Self { log: Some(log), ..self }
+    }
+
+    /// Runs the command and waits for it to exit. With a `guard`, the command is also killed if this program is killed.
+    /// The error is a message for the user.
+    pub async fn run(&self, index: u64, json: &str, guard: Option<&Guard>) -> Result<(), String> {
+        let (input, writer) = std::io::pipe().map_err(|error| error.to_string())?;
+        let index = [("CONSUL_INDEX", index.to_string())];
+        let output = self.log.map(read_lines).transpose().map_err(|error| error.to_string())?;
+        let child = Child::start_with_output(&self.program, Some(input.as_fd()), output, &index, guard).await;
+        let mut child = child.map_err(|error| file_reason(&error))?;
+        drop(input);
+        let feeding = async {
+            let Ok(mut writer) = Sender::from_owned_fd(writer.into()) else { return };
+            // The command may ignore its input.
+            let _ = writer.write_all(format!("{json}\n").as_bytes()).await;
+        };
+        let (status, ()) = tokio::join!(child.ended(), feeding);
+        match status {
+            Ok(status) if status.success() => Ok(()),
+            Ok(status) => Err(describe_status(status)),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+}
+
+/// Returns a pipe whose lines a task passes to `log`. The task ends when the last process has closed the pipe.
+fn read_lines(log: fn(&str)) -> io::Result<PipeWriter> {
+    let (reader, writer) = io::pipe()?;
+    let mut reader = BufReader::new(Receiver::from_owned_fd(reader.into())?);
+    tokio::spawn(async move {
+        let mut line = Vec::new();
+        while (&mut reader).take(LINE_BYTES).read_until(b'\n', &mut line).await.is_ok_and(|length| length > 0) {
+            log(String::from_utf8_lossy(&line).trim_end_matches(['\r', '\n']));
+            line.clear();
+        }
+    });
+    Ok(writer)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_command_gets_json_and_index() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let line = format!("cat > {0}; echo $CONSUL_INDEX >> {0}", file.path().display());
+        Handler::new(vec![line], true).run(7, "[]", None).await.unwrap();
+        assert_eq!(std::fs::read_to_string(file.path()).unwrap(), "[]\n7\n");
+    }
+
+    #[tokio::test]
+    async fn a_command_that_reads_nothing_is_no_failure_one_that_fails_is() {
+        let long = "x".repeat(1 << 20);
+        Handler::new(vec!["true".to_owned()], false).run(1, &long, None).await.unwrap();
+        let failed = Handler::new(vec!["exit 4".to_owned()], true).run(1, "[]", None).await;
+        assert_eq!(failed, Err("exit status 4".to_owned()));
+        assert!(
+            Handler::new(vec!["/nosuch/x".to_owned()], false)
+                .run(1, "", None)
+                .await
+                .unwrap_err()
+                .contains("no such file")
+        );
+    }
+}

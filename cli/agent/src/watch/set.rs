@@ -1,0 +1,120 @@
+//! Runs the watches of the configuration files for as long as the agent runs.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use lictor_client::{Client, Indexed};
+use lictor_core::check_run::{CheckKind, CheckResult};
+use lictor_runtime::guard::Guard;
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+use tracing::{debug, info, warn};
+
+use super::definition::{Definition, HandlerKind};
+use super::handler::Handler;
+use super::next_change;
+
+/// The running watches. Dropping the set kills their handlers.
+pub(crate) struct WatchSet {
+    client: Client,
+    guard: Option<Guard>,
+    tasks: JoinSet<()>,
+    running: Vec<Running>,
+}
+
+/// A watch that has not been removed.
+struct Running {
+    definition: Definition,
+    /// The index of the last change that was given to the handler.
+    delivered: Arc<AtomicU64>,
+    /// Dropping this ends the watch once its handler is not running.
+    _keep: oneshot::Sender<Infallible>,
+}
+
+impl WatchSet {
+    pub(crate) fn new(client: Client, guard: Option<Guard>) -> Self {
+        Self { client, guard, tasks: JoinSet::new(), running: Vec::new() }
+    }
+
+    /// Replaces the running watches with `definitions`. Unchanged watches keep running, and the handler of a removed
+    /// watch may finish. If `has_new_token` is set, the watches that use the agent's default token are restarted.
+    pub(crate) fn set(&mut self, definitions: &[Definition], has_new_token: bool) {
+        while self.tasks.try_join_next().is_some() {}
+        let (mut removed, mut added) = (std::mem::take(&mut self.running), Vec::new());
+        for definition in definitions {
+            let is_outdated = has_new_token && definition.token.is_none();
+            match removed.iter().position(|watch| watch.definition == *definition).filter(|_| !is_outdated) {
+                Some(at) => self.running.push(removed.remove(at)),
+                None => added.push(definition.clone()),
+            }
+        }
+        for definition in added {
+            // A watch whose handler or token has changed does not get the same events again.
+            let former = removed.iter().position(|watch| watch.definition.subject == definition.subject);
+            let delivered = former.map(|at| removed.remove(at).delivered).unwrap_or_default();
+            let (keep, is_removed) = oneshot::channel();
+            let (client, guard) = (self.client.clone(), self.guard.clone());
+            self.tasks.spawn(run(client, guard, definition.clone(), Arc::clone(&delivered), is_removed));
+            self.running.push(Running { definition, delivered, _keep: keep });
+        }
+    }
+}
+
+async fn run(
+    client: Client,
+    guard: Option<Guard>,
+    definition: Definition,
+    delivered: Arc<AtomicU64>,
+    mut is_removed: oneshot::Receiver<Infallible>,
+) {
+    let Definition { subject, datacenter, token, is_stale, handler } = definition;
+    let kind = subject.kind();
+    let client = client.with_token(token.unwrap_or_default()).with_datacenter(datacenter).with_stale_reads(is_stale);
+    let mut watch = client.watch_json(&subject);
+    watch.skip_events_until(delivered.load(Ordering::Relaxed));
+    loop {
+        let change = tokio::select! {
+            biased;
+            _ = &mut is_removed => return,
+            change = next_change(&mut watch, &subject, |why| warn!("agent: {why}")) => change,
+        };
+        let Indexed { value: json, index, .. } = match change {
+            Ok(change) => change,
+            Err(why) => {
+                warn!("agent: watch (type: {kind}): {why}");
+                continue;
+            }
+        };
+        debug!("agent: watch (type: {kind}) has changed at index {index}");
+        delivered.store(index, Ordering::Relaxed);
+        if let Err(why) = handle(&handler, index, json, guard.as_ref()).await {
+            warn!("agent: the handler of a watch (type: {kind}) failed: {why}");
+        }
+    }
+}
+
+async fn handle(handler: &HandlerKind, index: u64, json: String, guard: Option<&Guard>) -> Result<(), String> {
+    let (command, is_line) = match handler {
+        HandlerKind::Line(line) => (vec![line.clone()], true),
+        HandlerKind::Program(program) => (program.clone(), false),
+        HandlerKind::Http(request, timeout) => return post(request, *timeout, index, json).await,
+    };
+    Handler::new(command, is_line).logging(|line| info!("watch: handler output: {line}")).run(index, &json, guard).await
+}
+
+async fn post(request: &CheckKind, timeout: Duration, index: u64, json: String) -> Result<(), String> {
+    let mut request = request.clone();
+    if let CheckKind::Http { header, body, .. } = &mut request {
+        header.insert("Content-Type".to_owned(), vec!["application/json".to_owned()]);
+        header.insert("X-Consul-Index".to_owned(), vec![index.to_string()]);
+        *body = json;
+    }
+    match lictor_runtime::run_once(request, timeout).await {
+        CheckResult::Answered { status: 200..300, .. } => Ok(()),
+        CheckResult::Answered { status, reason, .. } => Err(format!("the answer is {status} {reason}")),
+        CheckResult::Failed { reason } => Err(reason),
+        _ => Err(format!("no answer within {timeout:?}")),
+    }
+}

@@ -1,0 +1,193 @@
+//! `lictor watch`: prints changes or passes them to a command.
+
+use std::process::ExitCode;
+
+use api_client::http::Method;
+use api_client::watch::Subject;
+use api_client::{Indexed, Response};
+use clap::ArgAction;
+use lictor_agent::watch::{Handler, SubjectOptions, next_change};
+use lictor_runtime::guard::Guard;
+
+use crate::client::{self, Client, Error, Options};
+use crate::error::{self, CommandError};
+use crate::help;
+use crate::signals::{ENDING, Signals};
+
+/// Watches for changes
+#[derive(Debug, clap::Args)]
+#[command(
+    disable_help_flag = true,
+    long_about = "Watches for changes and runs a command on each one, with the new value as JSON on its standard \
+                  input and\nCONSUL_INDEX in its environment. Without a command it prints the value once and \
+                  exits.\n\n    $ lictor watch -type=key -key=config/web ./reload.sh\n    $ lictor watch \
+                  -type=service -service=web -passingonly=true"
+)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    client: Options,
+    /// Key to watch. Requires -type=key.
+    #[arg(long, value_name = "key", default_value = "")]
+    key: String,
+    /// Event name to watch. Requires -type=event. [default: all events]
+    #[arg(long, value_name = "name", default_value = "")]
+    name: String,
+    /// Set to true to watch passing instances only. Requires -type=service.
+    #[arg(long, value_name = "bool", default_value = "")]
+    passingonly: String,
+    /// Key prefix to watch. Requires -type=keyprefix.
+    #[arg(long, value_name = "prefix", default_value = "")]
+    prefix: String,
+    /// Service to watch. Requires -type=service; optional for -type=checks.
+    #[arg(long, value_name = "name", default_value = "")]
+    service: String,
+    /// Run the command with a shell. [default: true]
+    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    shell: Option<bool>,
+    /// State of the checks to watch. Requires -type=checks. [default: any]
+    #[arg(long, value_name = "state", default_value = "")]
+    state: String,
+    /// Service tag to filter on. May be repeated: an instance must have all tags. Requires -type=service.
+    #[arg(long, value_name = "tag", action = ArgAction::Append)]
+    tag: Vec<String>,
+    /// Watch type: key, keyprefix, services, nodes, service, checks or event.
+    #[arg(long, value_name = "type", default_value = "")]
+    r#type: String,
+    /// Handler command and its arguments.
+    command: Vec<String>,
+}
+
+pub(crate) fn run(args: Args) -> ExitCode {
+    error::status(plan(args).and_then(|watch| {
+        let runtime = client::runtime().map_err(|error| failed(&error))?;
+        runtime.block_on(watch.run())
+    }))
+}
+
+/// Validated options.
+struct Watch {
+    client: Client,
+    subject: Subject,
+    handler: Option<Handler>,
+}
+
+fn failed(error: &Error) -> CommandError {
+    CommandError(format!("Error querying Lictor agent: {error}"))
+}
+
+fn plan(args: Args) -> Result<Watch, CommandError> {
+    let Args { client, key, name, passingonly, prefix, service, shell, state, tag, r#type, command } = args;
+    if r#type.is_empty() {
+        return Err(help::after("Watch type must be specified", &["watch"]));
+    }
+    let words = SubjectOptions {
+        key,
+        name,
+        passing_only: passingonly,
+        prefix,
+        service,
+        stale: client.is_stale(),
+        state,
+        tags: tag,
+    };
+    let subject = words.into_subject(&r#type).map_err(CommandError)?;
+    let client = Client::new(client).map_err(|error| failed(&error))?;
+    let handler = (!command.is_empty()).then(|| Handler::new(command, shell.unwrap_or(true)));
+    Ok(Watch { client, subject, handler })
+}
+
+impl Watch {
+    async fn run(self) -> Result<(), CommandError> {
+        let failed = |error| CommandError(format!("Error watching: {error}"));
+        let mut signals = Signals::new(&client::not_ignored(&ENDING)).map_err(failed)?;
+        tokio::select! {
+            done = self.watch() => done,
+            // Stopping a watch is its regular end.
+            _ = signals.next() => Ok(()),
+        }
+    }
+
+    async fn watch(self) -> Result<(), CommandError> {
+        let client = self.client.api();
+        // Unlike later failures, an agent that is unreachable at the start ends the command.
+        let probe = client.request(Method::GET, "agent/self").send().await.and_then(Response::ok);
+        probe.map_err(|error| failed(&error.into()))?;
+        let guard = Guard::of_this_program().map_err(|error| CommandError(format!("Error watching: {error}")))?;
+        let mut watch = client.watch_json(&self.subject);
+        loop {
+            let change = next_change(&mut watch, &self.subject, |why| complain!("{why}")).await;
+            let Indexed { value: json, index, .. } = change.map_err(CommandError)?;
+            let Some(handler) = &self.handler else {
+                say!("{}", indented(&json));
+                return Ok(());
+            };
+            let done = handler.run(index, &json, Some(&guard)).await;
+            done.map_err(|why| CommandError(format!("Error executing handler: {why}")))?;
+        }
+    }
+}
+
+/// Indents one line of JSON by four spaces and changes nothing else.
+fn indented(line: &str) -> String {
+    let (mut text, mut depth, mut quoted, mut escaped) = (String::with_capacity(line.len() * 2), 0, false, false);
+    let mut letters = line.chars().peekable();
+    let turn = |text: &mut String, depth: usize| {
+        text.push('\n');
+        text.extend(std::iter::repeat_n("    ", depth));
+    };
+    while let Some(letter) = letters.next() {
+        if quoted {
+            text.push(letter);
+            quoted = escaped || letter != '"';
+            escaped = !escaped && letter == '\\';
+            continue;
+        }
+        match letter {
+            '{' | '[' => {
+                text.push(letter);
+                match letters.next_if(|next| matches!(next, '}' | ']')) {
+                    Some(end) => text.push(end),
+                    None => {
+                        depth += 1;
+                        turn(&mut text, depth);
+                    }
+                }
+            }
+            '}' | ']' => {
+                depth = depth.saturating_sub(1);
+                turn(&mut text, depth);
+                text.push(letter);
+            }
+            ',' => {
+                text.push(letter);
+                turn(&mut text, depth);
+            }
+            ':' => text.push_str(": "),
+            '"' => {
+                text.push(letter);
+                quoted = true;
+            }
+            blank if blank.is_ascii_whitespace() => {}
+            other => text.push(other),
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn layout_for_people_changes_nothing_else() {
+        let value = json!({ "a,b": ["x\"{", {}, [], null], "c": { "d": -1.5, "e": "\\" } });
+        let line = value.to_string();
+        let text = indented(&line);
+        assert_eq!(serde_json::from_str::<Value>(&text).unwrap(), value);
+        assert!(text.starts_with("{\n    \"a,b\": [\n        \"x\\\"{\",\n        {},\n        [],\n"), "{text}");
+        assert_eq!(indented("[]"), "[]");
+        assert_eq!(indented("null"), "null");
+    }
+}
