@@ -67,7 +67,7 @@ impl Agent {
         let address = format!("{ip}:{port}");
         let agent = Self { _process: process, client: Client::at(address.clone()), address };
         // Sessions need the node.
-        until("the node is in the catalog", || (agent.get("catalog/nodes") != "[]").then_some(()));
+        until("the node is in the catalog", || agent.get("health/state/passing").contains("serfHealth").then_some(()));
         agent
     }
 

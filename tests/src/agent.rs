@@ -165,9 +165,22 @@ impl Agent {
         assert_eq!((answer.status, answer.text()), (200, "true"), "PUT {target}");
     }
 
-    /// Waits until it has a leader, which is itself.
+    /// Waits until the agent knows a leader.
     pub fn wait_for_leader(&self) {
-        until("there is a leader", || (self.get("/v1/status/leader").text() != "\"\"").then_some(()));
+        until("there is a leader", || {
+            // A client agent that has not reached a server yet responds with an error.
+            let answer = self.get("/v1/status/leader");
+            (answer.status == 200 && answer.text() != "\"\"").then_some(())
+        });
+    }
+
+    /// Waits until the leader has registered a server in the catalog, which it does some time after its election. Sessions on the
+    /// server's node and lookups of the service `consul` need that. `token` may be empty.
+    pub fn wait_for_catalog(&self, token: &str) {
+        until("a server is in the catalog", || {
+            let answer = self.get(&format!("/v1/health/service/consul?token={token}"));
+            (answer.status == 200 && answer.text().contains("serfHealth")).then_some(())
+        });
     }
 
     /// The TCP ports in its banner.

@@ -14,6 +14,7 @@ fn guarded() -> Agent {
         format!(r#"-hcl=disable_remote_exec = false acl {{ enabled = true default_policy = "deny" {tokens} }}"#);
     let agent = Agent::start(&["-dev", &config]);
     wait_for_tokens(&agent);
+    agent.wait_for_catalog(ROOT);
     agent
 }
 

@@ -54,6 +54,7 @@ fn status_names_a_refused_service_until_the_token_for_files_is_set() {
 #[test]
 fn dns_asks_with_its_own_token() {
     let agent = strict_with(json!({}), &["-dns-port=0"]);
+    agent.wait_for_catalog(ROOT);
     let output = agent.output();
     let port = output.split_once("DNS: ").and_then(|(_, rest)| rest.split(')').next()).unwrap();
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();

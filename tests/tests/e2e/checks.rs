@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use lictor_core::state_file::UNFINISHED;
 use lictor_tests::agent::{Signal, server_options};
 use lictor_tests::cluster::{check_state, client, joining, server_of, wait_for_members};
 use lictor_tests::{Agent, until};
@@ -200,7 +201,9 @@ fn registrations_maintenance_and_states_outlive_a_crash() {
     assert_eq!(names, ["_node_maintenance", "_service_maintenance:web2", "ttl"]);
     // The state of a check is kept soon, not at once: a crash in the moment after may cost it, and no more.
     let states = directory.path().join("agent/states");
-    until("the state is kept", || fs::read_dir(&states).ok()?.next().map(|_| ()));
+    // A file that is still being written has a temporary name.
+    let is_complete = |file: &fs::DirEntry| !file.file_name().to_string_lossy().ends_with(UNFINISHED);
+    until("the state is kept", || fs::read_dir(&states).ok()?.flatten().find(is_complete));
     agent.end(Signal::KILL);
 
     let agent = alone(directory.path(), &[]);
@@ -280,8 +283,8 @@ fn a_script_that_hangs_is_ended_with_all_its_children() {
             (runs.len() >= least).then_some(runs)
         })
     };
-    let first = runs(1)[0];
-    until("it runs, with its children", || (group(first).len() >= 3).then_some(()));
+    // A run lasts only a second, so a slow test may miss the first ones.
+    let first = until("it runs, with its children", || runs(1).into_iter().find(|run| group(*run).len() >= 3));
     until("nothing is left of it", || group(first).is_empty().then_some(()));
     until("its end is told", || {
         let checks = agent.get("/v1/agent/checks").json();

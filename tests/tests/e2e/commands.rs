@@ -13,7 +13,7 @@ use serde_json::json;
 
 fn dev() -> Agent {
     let agent = Agent::dev();
-    agent.wait_for_leader();
+    agent.wait_for_catalog("");
     agent
 }
 

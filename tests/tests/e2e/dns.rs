@@ -271,7 +271,7 @@ fn silent_recursors_leave_files_to_the_log() {
     options.extend(["-dns-port=0".to_owned(), format!("-recursor={}", recursor.local_addr().unwrap())]);
     options.push("-hcl=dns_config { recursor_timeout = \"1h\" }".to_owned());
     let agent = Agent::start_with_files(FILES, &options);
-    agent.wait_for_leader();
+    agent.wait_for_catalog("");
     let client = client_of(&agent);
     for number in 0..QUESTIONS {
         client.send(&question(number, &format!("n{number}.example.com"), A)).unwrap();

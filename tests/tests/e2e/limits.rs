@@ -43,7 +43,9 @@ fn idle_connections_to_all_ports_leave_files_to_the_log() {
         assert_eq!((answer.status, answer.text()), (200, "true"), "{number}: {}", agent.output());
     }
     let refused = |port: &u16| agent.output().contains(&format!("to port {port}: "));
-    assert!(ports.iter().any(refused) && agent.output().contains("with status 429"), "{}", agent.output());
+    until("the refusals are logged", || {
+        (ports.iter().any(refused) && agent.output().contains("with status 429")).then_some(())
+    });
     drop(idle);
 }
 

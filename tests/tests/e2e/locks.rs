@@ -250,7 +250,7 @@ fn alone<T>(agent: &Agent, run: impl AsyncFnOnce(&Client) -> T) -> T {
 #[test]
 fn a_semaphore_has_as_many_holders_as_it_is_told() {
     let agent = Agent::dev();
-    agent.wait_for_leader();
+    agent.wait_for_catalog("");
     let (inside, most, turns) = (Cell::new(0), Cell::new(0), Cell::new(0));
     let deadline = Instant::now() + TIMEOUT;
     let contender = async |client: &Client| {
@@ -295,7 +295,7 @@ fn a_semaphore_has_as_many_holders_as_it_is_told() {
 #[test]
 fn a_lock_has_one_holder_whose_index_grows() {
     let agent = Agent::dev();
-    agent.wait_for_leader();
+    agent.wait_for_catalog("");
     alone(&agent, async |client| {
         let terms = Terms { lock_delay: Some(Duration::from_secs(1)), ..Terms::default() };
         let lock = Lock::new(client, "lead", terms);

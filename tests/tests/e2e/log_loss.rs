@@ -116,7 +116,8 @@ fn loses(damage: fn(&Path)) {
     let mut returning = joining(options(NAMES[1]), &servers[0]);
     returning.extend(place);
     let again = Agent::start(&returning);
-    assert!(again.output().contains("has lost its end"), "{}", again.output());
+    // The log lines of the start follow the banner.
+    until("the loss is logged", || again.output().contains("has lost its end").then_some(()));
     assert_ne!(fs::read_to_string(data.join("node-id")).unwrap(), id, "it may have voted under its old ID");
     servers.insert(1, again);
     wait_for_voters(&servers[0], &servers.iter().collect::<Vec<_>>());
@@ -192,7 +193,7 @@ fn longest_log_goes_on_if_all_servers_have_lost_their_ends() {
         servers
     };
     for server in start() {
-        assert!(server.output().contains("raft/lost-info has the way out"), "{}", server.output());
+        until("the remedy is logged", || server.output().contains("raft/lost-info has the way out").then_some(()));
         server.end(Signal::TERM);
     }
 

@@ -51,6 +51,7 @@ fn metrics_count_what_clients_do() {
     let mut blocked = agent.http();
     blocked.send("GET", &format!("/v1/kv/a?index={index}"), b"").unwrap();
     wait_for(&agent, "consul_rpc_queries_blocking", 1.0);
+    wait_for(&agent, "consul_autopilot_healthy", 1.0);
     wait_for(&agent, r#"lictor_catalog_checks{state="critical"}"#, 1.0);
 
     let all = scrape(&agent);
@@ -64,7 +65,6 @@ fn metrics_count_what_clients_do() {
         (r#"lictor_checks{state="critical"}"#, 1.0),
         ("consul_kvs_apply_count", 2.0),
         ("consul_raft_state_leader", 1.0),
-        ("consul_autopilot_healthy", 1.0),
     ] {
         assert_eq!(all.get(series), Some(&value), "{series}");
     }

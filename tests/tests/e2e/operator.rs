@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 /// An agent that takes writes.
 fn dev() -> Agent {
     let agent = Agent::dev();
-    agent.wait_for_leader();
+    agent.wait_for_catalog("");
     agent
 }
 

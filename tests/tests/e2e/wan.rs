@@ -95,7 +95,7 @@ fn datacenters_work_together_and_survive_each_other() {
     // Nobody tells it again whom to join.
     let there = datacenter(2, directory.path(), &[]);
     until("it can be reached again", || (asker.get("/v1/kv/k?raw&dc=dc2").text() == "changed").then_some(()));
-    assert_eq!(there[3].get("/v1/kv/here?raw&dc=dc1").text(), "unharmed");
+    until("it reaches the other one", || (there[3].get("/v1/kv/here?raw&dc=dc1").text() == "unharmed").then_some(()));
 }
 
 /// Starts the only server of a datacenter that asks dc1 what tokens allow.
