@@ -7,6 +7,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use http::header::{AUTHORIZATION, CONTENT_LENGTH};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -143,12 +144,12 @@ impl Client {
     }
 
     /// Runs `future` for at most `duration` on the transport's clock. Returns `None` if the time runs out.
-    pub async fn timeout<T>(&self, duration: Duration, future: impl Future<Output = T>) -> Option<T> {
-        let expired = async {
+    pub fn timeout<T>(&self, duration: Duration, future: impl Future<Output = T>) -> impl Future<Output = Option<T>> {
+        let expired = async move {
             self.sleep(duration).await;
             None
         };
-        race(async { Some(future.await) }, expired).await
+        race(future.map(Some), expired)
     }
 
     /// Runs `task` in the background on the transport's executor.

@@ -59,3 +59,8 @@ pub use query::{Consistency, Indexed, Query};
 pub use transport::Transport;
 pub use watch::Watch;
 pub use {bytes, http};
+
+/// Compiles the examples of the guide.
+#[cfg(all(doctest, feature = "hyper"))]
+#[doc = include_str!("../../../docs/guide/rust-client.md")]
+struct Guide;

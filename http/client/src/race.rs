@@ -1,15 +1,14 @@
 //! A deterministic choice between two futures.
 
 use std::future::poll_fn;
-use std::pin::pin;
 use std::task::Poll;
 
 /// Returns the output of the future that completes first, and drops the other. `first` wins a tie.
-pub(crate) async fn race<T>(first: impl Future<Output = T>, second: impl Future<Output = T>) -> T {
-    let (mut first, mut second) = (pin!(first), pin!(second));
-    poll_fn(|context| match first.as_mut().poll(context) {
+pub(crate) fn race<T>(first: impl Future<Output = T>, second: impl Future<Output = T>) -> impl Future<Output = T> {
+    // Without boxes, each level of nested races would double the size of the caller's future.
+    let (mut first, mut second) = (Box::pin(first), Box::pin(second));
+    poll_fn(move |context| match first.as_mut().poll(context) {
         Poll::Pending => second.as_mut().poll(context),
         ready => ready,
     })
-    .await
 }

@@ -9,6 +9,7 @@ mod agent;
 mod agent_tokens;
 mod ages;
 mod checks;
+mod client_library;
 mod clients;
 mod cluster;
 mod commands;

@@ -1,0 +1,140 @@
+//! Locks and semaphores under lost responses, silent agents and foreign keys.
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use lictor_client::lock::{LOCK_FLAGS, SEMAPHORE_FLAGS};
+use lictor_client::{LockError, LockOptions};
+use serde_json::{Value, json};
+
+use crate::script::{Reply, Script, ok, status};
+
+type Step = (&'static str, Reply);
+
+fn entry(key: &str, flags: u64, value: &str, session: Option<&str>) -> Value {
+    json!({ "Key": key, "Flags": flags, "Value": STANDARD.encode(value), "Session": session, "ModifyIndex": 7 })
+}
+
+fn created() -> Step {
+    ("session/create", ok(0, r#"{"ID":"me"}"#))
+}
+
+fn destroyed() -> Step {
+    ("session/destroy/me", ok(0, "true"))
+}
+
+fn held_by(session: Option<&str>) -> Step {
+    ("GET", ok(7, json!([entry("l", LOCK_FLAGS, "", session)]).to_string()))
+}
+
+/// Returns the steps of an uncontended acquisition, followed by `more`.
+fn acquired(more: impl IntoIterator<Item = Step>) -> Vec<Step> {
+    [created(), held_by(None), ("acquire=me", ok(0, "true")), held_by(Some("me"))].into_iter().chain(more).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_is_lost_one_ttl_after_the_last_renewal_was_sent() {
+    let (script, client) = Script::start(acquired([held_by(Some("me")), ("renew", ok(0, "[{}]"))]));
+    let guard = client.lock("l").with(LockOptions::default().ttl(Duration::from_secs(16))).acquire().await.unwrap();
+    assert!(!guard.is_lost());
+    guard.lost().await;
+    assert_eq!((client.now().as_secs(), guard.is_lost()), (24, true));
+    assert_eq!(script.log("renew"), [8, 16, 21].map(|time| format!("{time} PUT /v1/session/renew/me")));
+    client.sleep(Duration::from_secs(60)).await;
+    assert_eq!(script.log("release"), [""; 0], "the owner may still be working");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_is_lost_when_its_key_or_its_session_says_so() {
+    for (steps, seconds) in [
+        (vec![held_by(Some("other"))], 0),
+        (vec![("renew", status(404, 0, "not found"))], 7),
+        (vec![("GET", status(403, 0, "denied"))], 0),
+        ((0..4).map(|_| ("GET", Reply::Unreachable)).collect(), 3),
+    ] {
+        let (_, client) = Script::start(acquired(steps));
+        client.lock("l").acquire().await.unwrap().lost().await;
+        assert_eq!(client.now().as_secs(), seconds);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn dropping_the_guard_releases_the_lock_before_the_session() {
+    let (script, client) =
+        Script::start(acquired([("release", Reply::Interrupted), ("release", ok(0, "true")), destroyed()]));
+    drop(client.lock("l").acquire().await.unwrap());
+    client.sleep(Duration::from_secs(60)).await;
+    let release = format!("PUT /v1/kv/l?flags={LOCK_FLAGS}&release=me");
+    assert_eq!(
+        script.log("PUT")[2..],
+        [format!("0 {release}"), format!("1 {release}"), "1 PUT /v1/session/destroy/me".into()]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_acquisition_whose_response_was_lost_is_confirmed_by_a_quorum() {
+    let steps = [created(), held_by(None), ("acquire", Reply::Interrupted), held_by(Some("me")), held_by(Some("me"))];
+    let (script, client) = Script::start(steps);
+    let guard = client.with_stale_reads(true).lock("l").acquire().await.unwrap();
+    assert_eq!((guard.sequencer().unwrap().index, script.log("acquire").len()), (7, 1));
+    assert_eq!(script.log("GET"), ["0 GET /v1/kv/l", "1 GET /v1/kv/l", "1 GET /v1/kv/l?consistent="]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cancelled_wait_releases_a_lock_that_it_may_hold() {
+    let (script, client) = Script::start([created(), held_by(None), ("release", ok(0, "true")), destroyed()]);
+    assert!(client.lock("l").acquire_within(Duration::from_secs(2)).await.unwrap().is_none());
+    assert_eq!((script.log("release=me").len(), script.log("destroy").len()), (1, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_delay_is_polled_once_a_second() {
+    let refused = || [held_by(None), ("acquire", ok(0, "false"))];
+    let (_, client) = Script::start(refused().into_iter().chain(refused()).chain(acquired([])));
+    let _guard = client.lock("l").acquire().await.unwrap();
+    assert_eq!(client.now().as_secs(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_ends_with_its_session() {
+    let (_, client) = Script::start([created(), held_by(Some("other")), ("renew", status(404, 0, "")), destroyed()]);
+    assert!(matches!(client.lock("l").acquire().await, Err(LockError::SessionLost)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_semaphore_drops_holders_without_a_session() {
+    let record = entry("s/.lock", SEMAPHORE_FLAGS, r#"{"Limit":2,"Holders":{"dead":true,"live":true}}"#, None);
+    let entries = json!([record, entry("s/dead", SEMAPHORE_FLAGS, "", None), entry("s/live", 0, "", Some("live"))]);
+    let steps = [created(), ("acquire", ok(0, "true")), ("GET", ok(7, entries.to_string())), ("cas", ok(0, "true"))];
+    let (script, client) = Script::start(steps);
+    let _guard = client.semaphore("/s/", 2).acquire().await.unwrap();
+    let written = r#"{"Limit":2,"Holders":{"live":true,"me":true}}"#;
+    assert_eq!(script.log("cas"), [format!("0 PUT /v1/kv/s/.lock?cas=7&flags={SEMAPHORE_FLAGS} {written}")]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_semaphore_refuses_foreign_records() {
+    for (flags, value, message) in [
+        (LOCK_FLAGS, "", "Existing key does not match semaphore use"),
+        (SEMAPHORE_FLAGS, "x", "lock decoding failed: "),
+        (SEMAPHORE_FLAGS, r#"{"Limit":3,"Holders":null}"#, "semaphore limit conflict (lock: 3, local: 2)"),
+    ] {
+        let record = || ("GET", ok(7, json!([entry("s/.lock", flags, value, None)]).to_string()));
+        let steps = [created(), ("acquire", ok(0, "true")), record(), record(), ("DELETE", ok(0, "true")), destroyed()];
+        let (script, client) = Script::start(steps);
+        let error = client.semaphore("s", 2).acquire().await.unwrap_err().to_string();
+        assert!(error.starts_with(message) && script.log("destroy").len() == 1, "{error}");
+    }
+}
+
+/// Compiles only if the futures can run on a multi-threaded executor.
+#[tokio::test(start_paused = true)]
+async fn locks_can_be_held_in_spawned_tasks() {
+    let (_, client) = Script::start(acquired([held_by(None), ("create", Reply::Unreachable)]));
+    let task = tokio::spawn(async move {
+        client.lock("l").acquire().await?.lost().await;
+        client.semaphore("s", 1).acquire().await?.release().await
+    });
+    assert_eq!(task.await.unwrap().unwrap_err().to_string(), "failed to create session: refused");
+}

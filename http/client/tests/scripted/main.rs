@@ -1,0 +1,6 @@
+//! Tests of the client over a scripted transport, on tokio's paused clock.
+
+mod locks;
+mod requests;
+mod script;
+mod watches;
