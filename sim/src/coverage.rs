@@ -70,7 +70,7 @@ pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
         "outages" => counts.push(("damage", vec![("all servers replaced", stats.damage.all_replaced)])),
         "dns" => counts.push(("resolvers", stats.group("resolvers"))),
         "upgrade" => counts.push(("administrator", stats.group("administrator"))),
-        "locks" => counts.push(("locks", stats.group("locks"))),
+        "locks" => counts.extend(["locks", "guests", "recipes"].map(|group| (group, stats.group(group)))),
         "exec" => counts.push(("exec", stats.group("exec"))),
         "keyring" => counts.push(("keyring", stats.group("keyring"))),
         "api" => counts.push(("users", stats.group("users"))),

@@ -14,6 +14,8 @@
 //!
 //! A [`Cluster`] runs a directed test, step by step, on the same kernel.
 //!
+//! [`Test`] runs your own async code as [guests](guest) of the cluster, under the faults of many seeds.
+//!
 //! Programs run plans with a [`Simulation`], to which they can add workloads and checkers of their own: see the examples.
 
 pub mod check;
@@ -23,6 +25,7 @@ pub mod event_log;
 pub mod experiment;
 pub mod explain;
 pub mod fault;
+pub mod guest;
 mod kernel;
 mod newcomer;
 pub mod run;
@@ -30,6 +33,7 @@ pub mod scenario;
 pub mod shrink;
 pub mod stats;
 pub mod swarm;
+mod testing;
 mod validate;
 pub mod violation;
 pub mod wan;
@@ -42,5 +46,6 @@ pub use kernel::plan::{self, Plan};
 pub use kernel::trace::Trace;
 pub use kernel::{Answer, Ask, OpenCall, Phase, World};
 pub use run::{Report, Simulation};
+pub use testing::{Sim, Test, TestFailure};
 pub use violation::{Subject, Violation};
 pub use workload::Workload;

@@ -3,6 +3,8 @@
 
 use std::str::FromStr;
 
+mod for_guests;
+
 use lictor_core::rng::Rng;
 use serde::{Deserialize, Deserializer};
 
@@ -13,7 +15,8 @@ use crate::plan::{
     ClientPlan, DatacenterPlan, HostPlan, KEYS, LimitsPlan, Mix, NetworkPlan, Plan, PoolPlan, SnapshotPlan,
     WITH_ACCESS_CONTROL, WanPlan,
 };
-use crate::workload::{Cluster, KINDS, access, resolvers};
+use crate::workload::{Cluster, KINDS, access, recipes, resolvers};
+pub(crate) use for_guests::Shape;
 
 /// What the plans of a scenario have in common.
 #[derive(Debug)]
@@ -143,7 +146,7 @@ pub const SCENARIOS: [Scenario; 15] = [
     Scenario {
         name: "locks",
         about: "clients that take locks with sessions, pause for longer than their TTL, lose connections and health checks, \
-                and move money in transactions",
+                and move money in transactions; the client library's locks, semaphores and watches as guests",
         servers: &[1, 2, 3, 3, 3, 3, 4, 5],
         datacenters: &[1],
         client_agents: ClientAgents::None,
@@ -154,7 +157,7 @@ pub const SCENARIOS: [Scenario; 15] = [
         long_ms: Some(45_000),
         small_in: Some(3),
         piece_bytes: 2_000,
-        workloads: &["lockers"],
+        workloads: &["lockers", "guests"],
     },
     Scenario {
         name: "exec",
@@ -455,7 +458,7 @@ impl Plan {
             pooled: is_pooled,
             long_ms: scenario.long_ms,
         };
-        let cluster = Cluster { agents, election_ms };
+        let cluster = Cluster { agents, election_ms, fault_ms };
         let kinds = KINDS.iter().filter(|kind| scenario.workloads.contains(&kind.key));
         let mut plan = Self {
             seed,
@@ -491,6 +494,9 @@ impl Plan {
         plan.rare_choices = Severity::of(&plan.faults) == Severity::Full && scenario.name != "bench" && rng.one_in(2);
         if is_pooled && client_agents > 0 {
             fault::add_replacement(&mut rng, frame, &mut plan.faults);
+        }
+        if plan.has(recipes::KIND.key) {
+            plan.liveness_ms += recipes::RECOVERY.as_millis() as u64;
         }
         if scenario.workloads.contains(&"load") {
             // Any other trouble would excuse the failures that this scenario looks for.

@@ -9,6 +9,10 @@ use crate::plan::Plan;
 use crate::run::{Failure, Kernel, Report, run};
 use crate::scenario::{ScenarioName, Size};
 use crate::stats::Stats;
+use crate::violation::Violation;
+
+/// The finder of failures that only a comparison of runs reveals.
+pub(crate) const FINDER: &str = "swarm";
 
 /// Summary of many runs.
 #[derive(Debug, Default)]
@@ -39,24 +43,35 @@ pub struct Options {
 /// Runs all seeds. Calls `on_done` after each, in the order of completion.
 #[must_use]
 pub fn swarm(options: &Options, on_done: impl Fn(&Report) + Sync) -> Summary {
-    let next = AtomicU64::new(options.seeds.start);
+    run_seeds(options.seeds.clone(), options.jobs, options.most_failures, |seed| one(seed, options), on_done)
+}
+
+/// Calls `run` for each seed in ascending order, on `jobs` threads. Starts no new run after `most_failures` failures.
+pub(crate) fn run_seeds(
+    seeds: Range<u64>,
+    jobs: usize,
+    most_failures: usize,
+    run: impl Fn(u64) -> Report + Sync,
+    on_done: impl Fn(&Report) + Sync,
+) -> Summary {
+    let next = AtomicU64::new(seeds.start);
     let enough = AtomicBool::new(false);
     let summary = Mutex::new(Summary::default());
     thread::scope(|scope| {
-        for _ in 0..options.jobs.max(1) {
+        for _ in 0..jobs.max(1) {
             scope.spawn(|| {
                 while !enough.load(Ordering::Relaxed) {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= options.seeds.end {
+                    if seed >= seeds.end {
                         break;
                     }
-                    let report = one(seed, options);
+                    let report = run(seed);
                     on_done(&report);
                     let mut summary = summary.lock().expect("no thread panics while it holds the summary");
                     summary.stats += &report.stats;
                     if report.failure.is_some() {
                         summary.failures.push(report);
-                        enough.store(summary.failures.len() >= options.most_failures, Ordering::Relaxed);
+                        enough.store(summary.failures.len() >= most_failures, Ordering::Relaxed);
                     }
                 }
             });
@@ -77,20 +92,26 @@ fn one(seed: u64, options: &Options) -> Report {
 #[must_use]
 pub fn with_determinism(plan: &Plan, mut report: Report) -> Report {
     for kernel in [Kernel::default(), Kernel::Plain] {
-        let again = run(plan, kernel, false);
-        if again.trace != report.trace || again.failure != report.failure {
-            let what = format!(
-                "not deterministic: trace {} after {} events, and again, under {kernel:?}, {} after {}",
-                report.trace,
-                report.trace.events(),
-                again.trace,
-                again.trace.events()
-            );
-            let at = report.failure.as_ref().map_or(lictor_core::time::Instant::ZERO, |failure| failure.at);
-            report.failure =
-                Some(Failure::new(at, "swarm", crate::violation::Violation::new("run/deterministic", what)));
+        if !compare(&mut report, &run(plan, kernel, false), &format!("under {kernel:?}")) {
             break;
         }
     }
     report
+}
+
+/// Returns whether a repeated run equals the first one. If not, the difference becomes the failure of `report`.
+pub(crate) fn compare(report: &mut Report, again: &Report, how: &str) -> bool {
+    if again.trace == report.trace && again.failure == report.failure {
+        return true;
+    }
+    let what = format!(
+        "not deterministic: trace {} after {} events, and again, {how}, {} after {}",
+        report.trace,
+        report.trace.events(),
+        again.trace,
+        again.trace.events()
+    );
+    let at = report.failure.as_ref().map_or(lictor_core::time::Instant::ZERO, |failure| failure.at);
+    report.failure = Some(Failure::new(at, FINDER, Violation::new("run/deterministic", what)));
+    false
 }

@@ -139,18 +139,23 @@ pub(crate) fn describe(request: &Request) -> String {
         Request::List { prefix, read } => format!("list {:?}{}", text(prefix), describe_read(read)),
         Request::Keys { prefix, read, .. } => format!("keys {:?}{}", text(prefix), describe_read(read)),
         Request::Put { key, value, mode, .. } => {
-            let writer = writer_of(value).unwrap_or_default();
+            let value = describe_value(value);
             match mode {
-                kv::PutMode::Cas(index) => format!("put {:?} = #{writer} cas={index}", text(key)),
-                kv::PutMode::Acquire(session) => format!("put {:?} = #{writer} acquire={session}", text(key)),
-                kv::PutMode::Release(session) => format!("put {:?} = #{writer} release={session}", text(key)),
-                kv::PutMode::Set => format!("put {:?} = #{writer}", text(key)),
+                kv::PutMode::Cas(index) => format!("put {:?} = {value} cas={index}", text(key)),
+                kv::PutMode::Acquire(session) => format!("put {:?} = {value} acquire={session}", text(key)),
+                kv::PutMode::Release(session) => format!("put {:?} = {value} release={session}", text(key)),
+                kv::PutMode::Set => format!("put {:?} = {value}", text(key)),
             }
         }
         Request::Delete { key, cas: None } => format!("delete {:?}", text(key)),
         Request::Delete { key, cas: Some(index) } => format!("delete {:?} cas={index}", text(key)),
         Request::DeleteTree { prefix } => format!("delete tree {:?}", text(prefix)),
     }
+}
+
+/// Describes a value by the number of its write, or else by its content.
+fn describe_value(value: &Bytes) -> String {
+    writer_of(value).map_or_else(|| format!("{value:?}"), |writer| format!("#{writer}"))
 }
 
 fn describe_read(read: &lictor_core::api::ReadOptions) -> String {
@@ -174,11 +179,11 @@ pub(crate) fn describe_outcome(outcome: &Outcome) -> String {
                 .value
                 .iter()
                 .map(|entry| {
-                    let writer = writer_of(&entry.value).unwrap_or_default();
+                    let value = describe_value(&entry.value);
                     let key = String::from_utf8_lossy(&entry.key);
                     let (created, modified) = (entry.create_index, entry.modify_index);
                     let held = entry.session.map(|holder| format!(" locked={} by {holder}", entry.lock_index));
-                    format!("{key:?} = #{writer} created={created} modified={modified}{}", held.unwrap_or_default())
+                    format!("{key:?} = {value} created={created} modified={modified}{}", held.unwrap_or_default())
                 })
                 .collect();
             format!("[{}] index={}", entries.join(", "), read.meta.index)

@@ -294,6 +294,9 @@ pub const KEYS: [&str; 6] = ["a/1", "b", "a/2", "a", "c/1/x", "c/1"];
 /// Prefixes that clients list, watch and delete.
 pub const PREFIXES: [&str; 5] = ["", "a", "a/", "c/", "b"];
 
+/// Key of the guests' settings among the workloads of a plan.
+pub(crate) const GUESTS: &str = "guests";
+
 /// Most hosts in a plan.
 pub const MAX_HOSTS: usize = 4096;
 
@@ -320,16 +323,23 @@ impl Plan {
             count => Some(format!("{count} {thing}s")),
         };
         let seconds = self.fault_ms.div_ceil(1_000);
-        let faults = count("fault", |plan| plan.faults.len()).map(|faults| format!("{faults} in {seconds} s"));
+        let faults = count("fault", |plan| plan.faults.len() + plan.guest_count("faults"));
+        let faults = faults.map(|faults| format!("{faults} in {seconds} s"));
         let parts = [
             faults.or_else(|| Some("no faults".to_owned())),
             count("server", Self::servers),
             count("client agent", |plan| plan.hosts.len() - plan.servers()),
             count("client", |plan| plan.clients.len()),
             count("key", |plan| if plan.clients.is_empty() { 0 } else { plan.keys }),
-            count("other workload", |plan| plan.workloads.keys().filter(|key| plan.has(key)).count()),
+            count("guest", |plan| plan.guest_count("clients")),
+            count("other workload", |plan| plan.workloads.keys().filter(|key| plan.has(key) && *key != GUESTS).count()),
         ];
         parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+    }
+
+    /// Returns the length of a list in the guests' settings.
+    fn guest_count(&self, list: &str) -> usize {
+        self.workloads.get(GUESTS).and_then(|settings| settings[list].as_array()).map_or(0, Vec::len)
     }
 
     /// Returns whether nothing goes wrong: there are no faults, and the network loses and damages nothing.

@@ -8,6 +8,7 @@ use lictor_core::time::Instant;
 use serde_json::Value;
 
 use crate::fault::ScheduledFault;
+use crate::guest::GuestFault;
 use crate::plan::{Mix, Plan};
 use crate::workload::access;
 
@@ -111,7 +112,15 @@ fn fewer_faults(plan: &Plan, _: u64) -> Vec<Plan> {
     let faults = chunks(0..plan.faults.len()).map(|chunk| with(plan, |plan| drop(plan.faults.drain(chunk))));
     let cuts = chunks(0..plan.wan.as_ref().map_or(0, |wan| wan.cuts.len()))
         .map(|chunk| with(plan, |plan| drop(plan.wan.as_mut().expect("it has cuts").cuts.drain(chunk))));
-    faults.chain(cuts).collect()
+    let of_guests = chunks(0..GuestFault::of(plan).map_or(0, |faults| faults.len()))
+        .map(|chunk| with_guest_faults(plan, |faults| drop(faults.drain(chunk))));
+    faults.chain(cuts).chain(of_guests).collect()
+}
+
+fn with_guest_faults(plan: &Plan, change: impl FnOnce(&mut Vec<GuestFault>)) -> Plan {
+    let mut faults = GuestFault::of(plan).unwrap_or_default();
+    change(&mut faults);
+    with(plan, |plan| GuestFault::set(plan, &faults))
 }
 
 fn fewer_clients(plan: &Plan, _: u64) -> Vec<Plan> {
@@ -276,6 +285,10 @@ fn shorter_durations(plan: &Plan, _: u64) -> Vec<Plan> {
             });
             plans.extend(shorter.map(|shorter| with(plan, |plan| plan.faults[number] = shorter)));
         }
+    }
+    for (number, fault) in GuestFault::of(plan).unwrap_or_default().iter().enumerate() {
+        plans.extend(half(fault.at_ms).map(|at_ms| with_guest_faults(plan, |faults| faults[number].at_ms = at_ms)));
+        plans.extend(half(fault.ms).map(|ms| with_guest_faults(plan, |faults| faults[number].ms = ms)));
     }
     plans
 }

@@ -14,6 +14,7 @@ pub mod keys;
 mod load;
 pub mod locks;
 pub mod operator;
+pub(crate) mod recipes;
 pub mod registrations;
 pub mod resolvers;
 mod timers;
@@ -33,6 +34,8 @@ pub(crate) struct Cluster {
     /// Number of agents.
     pub(crate) agents: usize,
     pub(crate) election_ms: u64,
+    /// Duration of the fault phase.
+    pub(crate) fault_ms: u64,
 }
 
 /// A workload, or the reason why its settings are invalid.
@@ -50,7 +53,7 @@ pub struct Kind {
 }
 
 /// All kinds of workloads that can be drawn and read. Clients of the key-value store are part of every plan.
-pub const KINDS: [&Kind; 13] = [
+pub const KINDS: [&Kind; 14] = [
     &operator::KIND,
     &registrations::KIND,
     &locks::KIND,
@@ -64,6 +67,7 @@ pub const KINDS: [&Kind; 13] = [
     &resolvers::KIND,
     &administrator::KIND,
     &load::KIND,
+    &recipes::KIND,
 ];
 
 /// Builds the workloads of a plan.

@@ -116,6 +116,19 @@ impl Model {
         Self { ignores_tokens, ..Self::default() }
     }
 
+    /// Returns all versions of a key, oldest first.
+    pub(crate) fn versions(&self, key: &[u8]) -> &[Version] {
+        self.keys.get(key).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the versions that are newer than `index`, by key and then by index.
+    pub(crate) fn versions_after(&self, index: Index) -> impl Iterator<Item = (&Bytes, &Version)> {
+        self.keys.iter().flat_map(move |(key, versions)| {
+            let known = versions.partition_point(|version| version.index <= index);
+            versions[known..].iter().map(move |version| (key, version))
+        })
+    }
+
     /// Applies the next committed entry.
     pub(crate) fn apply(&mut self, entry: &raft::Entry) -> CheckOutcome {
         assert_eq!(entry.index, self.applied.next(), "the model takes the committed log in order");

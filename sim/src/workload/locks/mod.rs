@@ -216,8 +216,9 @@ impl Workload for LockClients {
         self.locks_are_over(world)
     }
 
-    fn time_to_converge(&self, _: &World) -> Duration {
-        self.time_to_unlock()
+    /// The check covers the sessions of guests too.
+    fn time_to_converge(&self, world: &World) -> Duration {
+        self.time_to_unlock().max(world.time_to_finish())
     }
 
     fn check_end(&mut self, world: &mut World) -> CheckOutcome {

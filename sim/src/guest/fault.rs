@@ -1,0 +1,148 @@
+//! Faults of guest programs, as plain data in a plan.
+
+use std::fmt;
+
+use lictor_core::rng::Rng;
+use serde::{Deserialize, Serialize};
+
+use crate::kernel::rng::RngExt as _;
+use crate::plan::Plan;
+
+/// Key of the guests' settings in a plan. The faults are in its field `faults`.
+pub const KEY: &str = crate::plan::GUESTS;
+
+/// Longest fault that a plan may contain, and its latest start: one day, in milliseconds.
+const MAX_MS: u64 = 24 * 3_600_000;
+
+/// A fault of a guest. Every fault ends when the plan's fault phase ends, at the latest.
+///
+/// ```json
+/// { "at_ms": 4000, "target": "holder", "action": "pause", "ms": 50000 }
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct GuestFault {
+    /// Earliest start, in milliseconds since the start of the run.
+    pub at_ms: u64,
+    /// The guest to hit.
+    pub target: Target,
+    /// What happens to the guest.
+    pub action: Action,
+    /// Duration in milliseconds. [`Action::Restart`] and [`Action::DropReply`] ignore it.
+    #[serde(default)]
+    pub ms: u64,
+}
+
+/// Selects the guest that a fault hits, and the moment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Target {
+    /// The guest with this name, such as `worker-1`, exactly at `at_ms`.
+    Guest(String),
+    /// The next guest that is about to receive a response while one of its sessions holds a key.
+    Holder,
+    /// The next guest that is about to receive the response to a read.
+    Reader,
+}
+
+/// The effect of a fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Action {
+    /// Suspends all tasks of the guest, like `SIGSTOP`. The guest's clock keeps running.
+    Pause,
+    /// Kills the guest, like `SIGKILL`, and starts it again after the duration.
+    Kill,
+    /// Kills the guest and starts it again immediately.
+    Restart,
+    /// Holds back all traffic from and to the guest.
+    CutOff,
+    /// Resets the connection of the guest's next successful write, after the write was applied.
+    DropReply,
+}
+
+impl GuestFault {
+    /// Creates a fault that starts at `at_ms` and lasts `ms` milliseconds.
+    #[must_use]
+    pub const fn new(at_ms: u64, target: Target, action: Action, ms: u64) -> Self {
+        Self { at_ms, target, action, ms }
+    }
+
+    /// Returns the guest faults of a plan.
+    ///
+    /// # Errors
+    /// Fails if a fault is malformed, or starts or lasts longer than one day.
+    pub fn of(plan: &Plan) -> Result<Vec<Self>, String> {
+        let Some(faults) = plan.workloads.get(KEY).and_then(|settings| settings.get("faults")) else {
+            return Ok(Vec::new());
+        };
+        let faults = Vec::<Self>::deserialize(faults).map_err(|why| format!("invalid guest fault: {why}"))?;
+        match faults.iter().find(|fault| fault.at_ms.max(fault.ms) > MAX_MS) {
+            Some(fault) => Err(format!("`at_ms` and `ms` of a guest fault must be at most {MAX_MS}: {fault:?}")),
+            None => Ok(faults),
+        }
+    }
+
+    /// Replaces the guest faults of a plan.
+    pub fn set(plan: &mut Plan, faults: &[Self]) {
+        let settings = plan.workloads.entry(KEY.to_owned()).or_default();
+        if !settings.is_object() {
+            *settings = serde_json::json!({});
+        }
+        settings["faults"] = serde_json::json!(faults);
+    }
+
+    /// Draws faults for the named guests. `long_ms` is an outage that outlasts a session and its lock delay.
+    pub(crate) fn draw(rng: &mut Rng, guests: &[String], fault_ms: u64, long_ms: u64) -> Vec<Self> {
+        use Action::{CutOff, DropReply, Kill, Pause, Restart};
+
+        if guests.is_empty() || rng.one_in(10) {
+            return Vec::new();
+        }
+        // Many faults stop all guests at once, so half of the runs have few.
+        let most = if rng.one_in(2) { 2 } else { 2 + guests.len() as u64 * 2 };
+        let count = rng.between(1, most);
+        let draw_one = |_| {
+            let action = *rng.pick(&[Pause, Pause, Pause, CutOff, CutOff, Kill, Restart, DropReply, DropReply]);
+            let target = match rng.below(4) {
+                0 => Target::Guest(rng.pick(guests).clone()),
+                1 => Target::Reader,
+                // A pause between a read and the write that depends on it is the most harmful one.
+                2 if action == Pause => Target::Reader,
+                _ => Target::Holder,
+            };
+            let ms = match action {
+                Restart | DropReply => 0,
+                _ if rng.one_in(3) => rng.between(100, long_ms.max(100)),
+                _ => rng.between(long_ms, long_ms * 5 / 4),
+            };
+            // The fault phase would cut short a long fault that starts late.
+            let latest = fault_ms.saturating_sub(ms).max(fault_ms / 4);
+            Self { at_ms: rng.between(0, latest), target, action, ms }
+        };
+        let mut faults: Vec<Self> = (0..count).map(draw_one).collect();
+        faults.sort_by_key(|fault| fault.at_ms);
+        faults
+    }
+}
+
+impl fmt::Display for GuestFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let target = match &self.target {
+            Target::Guest(name) => name,
+            Target::Holder => "the next lock holder",
+            Target::Reader => "the next reader",
+        };
+        let ms = self.ms;
+        match self.action {
+            Action::Pause => write!(f, "pause {target} for {ms} ms"),
+            Action::Kill => write!(f, "kill {target} for {ms} ms"),
+            Action::Restart => write!(f, "restart {target}"),
+            Action::CutOff => write!(f, "cut off {target} for {ms} ms"),
+            Action::DropReply => write!(f, "drop the reply to a write of {target}"),
+        }
+    }
+}

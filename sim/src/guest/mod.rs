@@ -1,0 +1,34 @@
+//! Guest programs: ordinary async functions that use the HTTP API of the simulated agents.
+//!
+//! [`Test`](crate::Test) is the entry point. This module has the types that a test meets beyond that: the environment of
+//! a [`Guest`], the [faults](GuestFault) of guests in a plan, and the [changes](Change) that invariants inspect.
+//!
+//! Guests run on one of two runtimes:
+//!
+//! | runtime | available | a guest may use | requests travel as |
+//! |---|---|---|---|
+//! | the kernel's executor | in every build | the client library, including its timers and tasks | `http::Request` values |
+//! | madsim nodes | with `--cfg madsim` | also madsim's time, tasks and TCP | HTTP/1.1 over madsim's TCP |
+//!
+//! In both cases `lictor-api` translates each request into a call, as in the real server.
+
+mod executor;
+mod fault;
+mod gateway;
+mod history;
+mod mailbox;
+#[cfg(madsim)]
+mod nodes;
+mod observer;
+mod program;
+mod story;
+mod supervisor;
+
+pub use fault::{Action, GuestFault, KEY, Target};
+pub use history::Change;
+pub(crate) use history::{Invariant, When};
+#[cfg(madsim)]
+pub use nodes::Stream;
+pub(crate) use program::Program;
+pub use program::{Exit, Guest};
+pub(crate) use supervisor::{RuntimeKind, Supervisor};

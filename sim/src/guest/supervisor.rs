@@ -1,0 +1,442 @@
+//! The workload that starts guests, carries their requests, and applies their faults.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
+use bytes::Bytes;
+use lictor_core::id::CallId;
+use lictor_core::time::{Duration, Instant};
+
+use super::executor::Executor;
+use super::fault::{Action, GuestFault, Target};
+use super::gateway::{Delivery, Gateway, ResponseKind};
+use super::history::{Invariant, quote};
+use super::mailbox::{Mailbox, Message, Process};
+use super::observer::Observer;
+use super::program::{Program, Runtime};
+use super::story::Topic;
+use crate::kernel::workload::Workload;
+use crate::kernel::{Answer, CheckOutcome, OpenCall, World, log_fault};
+use crate::stats::{Counts, counts};
+use crate::violation::Violation;
+
+/// One-way latency between a guest and its agent. It is constant, so messages stay in order.
+const LATENCY: Duration = Duration::from_millis(1);
+
+/// Time until a guest that returned an error starts again.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+
+counts! {
+    /// What happened to the guests.
+    GuestCounts {
+        /// HTTP requests.
+        requests: "requests",
+        /// Pauses.
+        pauses: "pauses",
+        /// Kills and restarts.
+        kills: "kills",
+        /// Network cuts.
+        cuts: "cuts",
+        /// Replies that were dropped after the write was applied.
+        dropped: "dropped replies",
+        /// Locks that were lost because a session ended.
+        losses: "lost locks",
+    }
+}
+
+/// Selects the runtime for the guests' tasks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RuntimeKind {
+    Executor,
+    #[cfg(madsim)]
+    Madsim,
+}
+
+/// Something that the supervisor has scheduled.
+#[derive(Debug)]
+enum Step {
+    /// Run the guests' tasks.
+    Run,
+    /// A message arrives from a guest.
+    Message(Message),
+    /// A response arrives at a guest.
+    Deliver(Delivery),
+    /// A fault is due.
+    Fault(GuestFault),
+    /// A pause, a cut or a downtime of this guest may be over.
+    Recover(usize),
+    /// An invariant was violated.
+    Fail(String),
+}
+
+/// The state of one guest.
+#[derive(Debug)]
+struct Member {
+    program: Program,
+    generation: u64,
+    is_running: bool,
+    starts_at: Option<Instant>,
+    paused_until: Option<Instant>,
+    cut_until: Option<Instant>,
+    /// Requests and responses that wait for the end of a cut.
+    held_back: Vec<Step>,
+    drops_next_reply: bool,
+    /// The last time at which the guest started or resumed.
+    running_since: Instant,
+}
+
+/// The parts that exist from the start of a run.
+#[derive(Debug)]
+struct Started {
+    /// The runtime, until the guests are stopped.
+    runtime: Option<Box<dyn Runtime>>,
+    gateway: Gateway,
+}
+
+/// Runs guest programs in a world.
+#[derive(Debug)]
+pub(crate) struct Supervisor {
+    kind: RuntimeKind,
+    guests: Vec<Member>,
+    mailbox: Mailbox,
+    started: Option<Started>,
+    observer: Observer,
+    steps: BTreeMap<u64, Step>,
+    last_step: u64,
+    /// Time of the earliest scheduled [`Step::Run`].
+    runs_at: Option<Instant>,
+    /// Faults that wait for a response to their target.
+    armed: Vec<GuestFault>,
+    counts: GuestCounts,
+}
+
+impl Supervisor {
+    pub(crate) fn new(kind: RuntimeKind, programs: Vec<Program>, invariants: Vec<Invariant>) -> Self {
+        let member = |program| Member {
+            program,
+            generation: 0,
+            is_running: false,
+            starts_at: None,
+            paused_until: None,
+            cut_until: None,
+            held_back: Vec::new(),
+            drops_next_reply: false,
+            running_since: Instant::ZERO,
+        };
+        Self {
+            kind,
+            observer: Observer::new(programs.iter().map(|program| program.name.clone()).collect(), invariants),
+            guests: programs.into_iter().map(member).collect(),
+            mailbox: Mailbox::default(),
+            started: None,
+            steps: BTreeMap::new(),
+            last_step: 0,
+            runs_at: None,
+            armed: Vec::new(),
+            counts: GuestCounts::default(),
+        }
+    }
+
+    /// Returns since when a guest has been running without a pause, or `None` if it is paused or down.
+    pub(crate) fn running_since(&self, guest: usize) -> Option<Instant> {
+        let member = &self.guests[guest];
+        (member.is_running && member.paused_until.is_none()).then_some(member.running_since)
+    }
+
+    /// Adds the lines that explain what `guest` did to `key`, and returns the violation as the error of a check.
+    pub(crate) fn explain(&self, violation: Violation, guest: Option<usize>, key: Option<&Bytes>) -> String {
+        self.observer.story.explain(violation, guest, key).into()
+    }
+
+    fn schedule(&mut self, world: &mut World, at: Instant, step: Step) {
+        self.last_step += 1;
+        self.steps.insert(self.last_step, step);
+        world.set_timer_at(at, self.last_step);
+    }
+
+    fn run_at(&mut self, world: &mut World, at: Instant) {
+        if self.runs_at.is_none_or(|scheduled| at < scheduled) {
+            self.runs_at = Some(at);
+            self.schedule(world, at, Step::Run);
+        }
+    }
+
+    fn gateway(&mut self) -> &mut Gateway {
+        &mut self.started.as_mut().expect("the run has begun").gateway
+    }
+
+    fn runtime(&mut self) -> Option<&mut Box<dyn Runtime>> {
+        self.started.as_mut()?.runtime.as_mut()
+    }
+
+    /// Changes the runtime, and schedules a run so that the change takes effect.
+    fn control(&mut self, world: &mut World, change: impl FnOnce(&mut dyn Runtime)) {
+        if let Some(runtime) = self.runtime() {
+            change(&mut **runtime);
+            self.run_at(world, world.now());
+        }
+    }
+
+    fn tell(&mut self, world: &mut World, guest: usize, topic: Topic, text: &str) {
+        let text = format!("{} {text}", self.guests[guest].program.name);
+        self.observer.story.add(world, world.now(), guest, topic, text);
+    }
+
+    /// Runs the guests' tasks, and sends their messages on their way.
+    fn run(&mut self, world: &mut World) -> CheckOutcome {
+        let now = world.now();
+        if self.runs_at.take_if(|at| *at <= now).is_none() {
+            return Ok(());
+        }
+        let Some(runtime) = self.runtime() else { return Ok(()) };
+        let next_event = world.next().unwrap_or(now);
+        let progress = match catch_unwind(AssertUnwindSafe(|| runtime.run(now, next_event))) {
+            Ok(Ok(progress)) => progress,
+            Ok(Err(guest)) => {
+                let text = format!("{} keeps running without waiting for anything", self.guests[guest].program.name);
+                return Err(self.explain(Violation::new("guest/spins", text), Some(guest), None));
+            }
+            Err(panic) => {
+                // Destructors of guests may panic too, which would abort the process during unwinding.
+                let runtime = self.started.as_mut().and_then(|started| started.runtime.take());
+                std::mem::forget(runtime);
+                resume_unwind(panic)
+            }
+        };
+        for message in self.mailbox.take() {
+            self.schedule(world, progress.reached + LATENCY, Step::Message(message));
+        }
+        progress.wake_at.into_iter().for_each(|at| self.run_at(world, at));
+        Ok(())
+    }
+
+    fn handle_step(&mut self, world: &mut World, step: Step) -> CheckOutcome {
+        let sender = match &step {
+            Step::Message(Message::Request { guest, .. }) | Step::Deliver(Delivery { guest, .. }) => Some(*guest),
+            _ => None,
+        };
+        if let Some(member) = sender.map(|guest| &mut self.guests[guest]).filter(|member| member.cut_until.is_some()) {
+            member.held_back.push(step);
+            return Ok(());
+        }
+        match step {
+            Step::Run => return self.run(world),
+            Step::Fail(violation) => return Err(violation),
+            Step::Message(message) => self.handle_message(world, message),
+            Step::Deliver(delivery) => self.deliver(world, delivery),
+            Step::Fault(fault) => match &fault.target {
+                Target::Guest(name) => {
+                    let guest = self.guests.iter().position(|member| member.program.name == *name);
+                    guest.into_iter().for_each(|guest| self.strike(world, guest, &fault));
+                }
+                Target::Holder | Target::Reader => self.armed.push(fault),
+            },
+            Step::Recover(guest) => self.recover(world, guest, world.now()),
+        }
+        Ok(())
+    }
+
+    fn handle_message(&mut self, world: &mut World, message: Message) {
+        match message {
+            Message::Request { id, guest, host, request } => {
+                self.counts.requests += 1;
+                let gateway = &mut self.started.as_mut().expect("the run has begun").gateway;
+                if let Some(delivery) = gateway.send(world, &mut self.observer, (id, guest, host), *request) {
+                    self.schedule(world, world.now() + LATENCY, Step::Deliver(delivery));
+                }
+            }
+            Message::Cancel(id) => {
+                let is_cancelled =
+                    |step: &Step| matches!(step, Step::Message(Message::Request { id: other, .. }) if *other == id);
+                self.guests.iter_mut().for_each(|member| member.held_back.retain(|step| !is_cancelled(step)));
+                self.gateway().cancel(world, id);
+            }
+            Message::Exit { process: Process { guest, generation }, error } => {
+                if self.guests[guest].is_running && self.guests[guest].generation == generation {
+                    let text = error.as_ref().map_or_else(|| "exits".to_owned(), |error| format!("fails: {error}"));
+                    self.tell(world, guest, Topic::Process, &text);
+                    self.kill(world, guest, error.map(|_| RESTART_DELAY));
+                }
+            }
+            Message::Log { guest, text } => self.tell(world, guest, Topic::Process, &format!("logs: {text}")),
+        }
+    }
+
+    /// Hands a response to its guest. An armed fault hits the guest first, so a paused guest acts on an old response.
+    fn deliver(&mut self, world: &mut World, Delivery { id, guest, mut result, kind }: Delivery) {
+        if !self.mailbox.is_pending(id) {
+            return;
+        }
+        if let ResponseKind::Read(Some((key, value))) = &kind {
+            self.tell(world, guest, Topic::Read(key.clone()), &format!("reads {} = {value}", quote(key)));
+        }
+        let is_hit = |fault: &GuestFault| match fault.target {
+            Target::Holder => self.observer.is_holder(guest),
+            Target::Reader => matches!(kind, ResponseKind::Read(_)),
+            Target::Guest(_) => false,
+        };
+        if let Some(place) = self.armed.iter().position(is_hit).filter(|_| self.running_since(guest).is_some()) {
+            let fault = self.armed.remove(place);
+            self.strike(world, guest, &fault);
+        }
+        if let ResponseKind::Applied(request) = &kind
+            && std::mem::take(&mut self.guests[guest].drops_next_reply)
+        {
+            self.counts.dropped += 1;
+            let name = &self.guests[guest].program.name;
+            log_fault!(world, [], 0, "{name} loses the reply to {request}, which was applied");
+            result = Err(io::ErrorKind::ConnectionReset.into());
+        }
+        self.control(world, |_| {});
+        self.mailbox.complete(id, result);
+    }
+
+    fn strike(&mut self, world: &mut World, guest: usize, fault: &GuestFault) {
+        let (ms, duration) = (fault.ms, Duration::from_millis(fault.ms));
+        let (member, until) = (&mut self.guests[guest], world.now() + duration);
+        if !member.is_running {
+            return;
+        }
+        let name = &member.program.name;
+        match fault.action {
+            Action::Pause => {
+                log_fault!(world, [], ms, "{name} is paused");
+                self.counts.pauses += 1;
+                member.paused_until = member.paused_until.max(Some(until));
+                self.control(world, |runtime| runtime.set_paused(guest, true));
+                self.schedule(world, until, Step::Recover(guest));
+            }
+            Action::CutOff => {
+                log_fault!(world, [], ms, "{name} is cut off");
+                self.counts.cuts += 1;
+                member.cut_until = member.cut_until.max(Some(until));
+                self.control(world, |runtime| runtime.set_cut_off(guest, true));
+                self.schedule(world, until, Step::Recover(guest));
+            }
+            Action::Kill | Action::Restart => {
+                let down_ms = if fault.action == Action::Kill { ms } else { 0 };
+                log_fault!(world, [], down_ms, "{name} is killed");
+                self.counts.kills += 1;
+                self.kill(world, guest, Some(Duration::from_millis(down_ms)));
+            }
+            Action::DropReply => member.drops_next_reply = true,
+        }
+    }
+
+    /// Ends a guest's process, and schedules its next start after `downtime`.
+    fn kill(&mut self, world: &mut World, guest: usize, downtime: Option<Duration>) {
+        let (member, starts_at) = (&mut self.guests[guest], downtime.map(|downtime| world.now() + downtime));
+        (member.is_running, member.paused_until, member.starts_at) = (false, None, starts_at);
+        self.control(world, |runtime| runtime.kill(guest));
+        starts_at.into_iter().for_each(|at| self.schedule(world, at, Step::Recover(guest)));
+    }
+
+    fn start(&mut self, world: &mut World, guest: usize) {
+        let member = &mut self.guests[guest];
+        (member.is_running, member.running_since) = (true, world.now());
+        member.generation += 1;
+        let (process, program) = (Process { guest, generation: member.generation }, member.program.clone());
+        // Programs usually talk to a client agent, if there is one.
+        let first = world.plan.servers() % world.host_count();
+        let host = program.host.unwrap_or(first + guest % (world.host_count() - first));
+        self.control(world, |runtime| runtime.start(process, &program, host));
+    }
+
+    /// Ends the guest's pause, cut and downtime, as far as they end by `deadline`.
+    fn recover(&mut self, world: &mut World, guest: usize, deadline: Instant) {
+        let is_over = |until: &mut Instant| *until <= deadline;
+        if self.guests[guest].paused_until.take_if(is_over).is_some() {
+            self.guests[guest].running_since = world.now();
+            self.tell(world, guest, Topic::Process, "resumes");
+            self.control(world, |runtime| runtime.set_paused(guest, false));
+        }
+        if self.guests[guest].cut_until.take_if(is_over).is_some() {
+            self.tell(world, guest, Topic::Process, "is connected again");
+            self.control(world, |runtime| runtime.set_cut_off(guest, false));
+            for step in std::mem::take(&mut self.guests[guest].held_back) {
+                self.schedule(world, world.now(), step);
+            }
+        }
+        if self.guests[guest].starts_at.take_if(is_over).is_some() {
+            self.tell(world, guest, Topic::Process, "starts again");
+            self.start(world, guest);
+        }
+    }
+}
+
+impl Workload for Supervisor {
+    fn name(&self) -> &'static str {
+        "guests"
+    }
+
+    fn begin(&mut self, world: &mut World) -> CheckOutcome {
+        let mailbox = self.mailbox.clone();
+        let runtime: Box<dyn Runtime> = match self.kind {
+            RuntimeKind::Executor => Box::new(Executor::new(mailbox, world.rng("guests", 0))),
+            #[cfg(madsim)]
+            RuntimeKind::Madsim => {
+                let programs: Vec<&Program> = self.guests.iter().map(|member| &member.program).collect();
+                Box::new(super::nodes::Nodes::new(mailbox, world.plan.seed, &programs, world.host_count()))
+            }
+        };
+        self.started = Some(Started { runtime: Some(runtime), gateway: Gateway::new(world) });
+        (0..self.guests.len()).for_each(|guest| self.start(world, guest));
+        for fault in GuestFault::of(&world.plan)? {
+            if fault.at_ms < world.plan.fault_ms {
+                self.schedule(world, Instant::from_millis(fault.at_ms), Step::Fault(fault));
+            }
+        }
+        Ok(())
+    }
+
+    fn handle_timer(&mut self, world: &mut World, timer: u64) -> CheckOutcome {
+        self.observer.follow(world)?;
+        match self.steps.remove(&timer) {
+            Some(Step::Fail(violation)) => Err(violation),
+            Some(step) if self.runtime().is_some() => self.handle_step(world, step),
+            _ => Ok(()),
+        }
+    }
+
+    fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
+        // An error from this function would blame this call, which need not be the cause.
+        if let Err(violation) = self.observer.follow(world) {
+            self.schedule(world, world.now(), Step::Fail(violation));
+        }
+        self.observer.handle_answer(world, call.client, id, &answer);
+        let delivery = self.gateway().finish(world, id, &call, answer)?;
+        self.schedule(world, world.now() + LATENCY, Step::Deliver(delivery));
+        Ok(())
+    }
+
+    fn handle_heal(&mut self, world: &mut World) -> CheckOutcome {
+        self.observer.follow(world)?;
+        self.armed.clear();
+        for guest in 0..self.guests.len() {
+            self.guests[guest].drops_next_reply = false;
+            self.recover(world, guest, Instant::NEVER);
+        }
+        Ok(())
+    }
+
+    fn stop(&mut self, world: &mut World) -> CheckOutcome {
+        self.started.iter_mut().for_each(|started| started.runtime = None);
+        self.guests.iter_mut().for_each(|member| member.is_running = false);
+        self.gateway().cancel_all(world);
+        Ok(())
+    }
+
+    /// The guests' sessions expire, and their lock delays end.
+    fn time_to_finish(&self, _: &World) -> Duration {
+        self.observer.longest_session * 11 / 10 + Duration::from_secs(8)
+    }
+
+    fn check_end(&mut self, world: &mut World) -> CheckOutcome {
+        self.observer.check_end(world)
+    }
+
+    fn counts(&self) -> Vec<(&'static str, Counts)> {
+        vec![("guests", GuestCounts { losses: self.observer.losses, ..self.counts }.named())]
+    }
+}

@@ -1,0 +1,357 @@
+//! Tests of programs that use a cluster: many seeds, shrinking and the story, behind one call.
+
+mod failure;
+mod sim;
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::{env, fs, io, thread};
+
+use lictor_core::time::Duration;
+
+use crate::explain::Explanation;
+use crate::guest::{GuestFault, RuntimeKind, Supervisor, Target};
+use crate::kernel::rng::{Stream, stream};
+use crate::plan::Plan;
+use crate::run::{Kernel, Report, Simulation};
+use crate::scenario::Shape;
+use crate::shrink::{self, shrink};
+use crate::stats::Stats;
+use crate::swarm;
+use crate::violation::Violation;
+pub use failure::TestFailure;
+use sim::OpenCluster;
+pub use sim::Sim;
+
+/// Environment variable with the only seed to run.
+const SEED_VARIABLE: &str = "LICTOR_SEED";
+
+/// Environment variable with the path of the only plan to run.
+const PLAN_VARIABLE: &str = "LICTOR_PLAN";
+
+/// Most client agents of a test.
+const MAX_CLIENT_AGENTS: usize = 64;
+
+/// Longest phase or outage that a test may ask for.
+const MAX_PHASE: Duration = Duration::from_secs(3_600);
+
+/// Runs guest programs against a simulated cluster, under the faults of many seeds.
+///
+/// Each seed draws a [`Plan`] with faults of the agents and [of the guests](GuestFault). Seeds run in parallel, each on a
+/// fresh thread. The plan of the first failing seed is shrunk and explained.
+///
+/// ```
+/// use lictor_client::{Client, Error};
+///
+/// async fn greeter(client: Client) -> Result<(), Error> {
+///     client.kv().put("greetings", "1").await?;
+///     Ok(())
+/// }
+///
+/// lictor_sim::Test::servers(3).seeds(0..2).run(|sim| {
+///     sim.guests("greeter", 2, greeter);
+///     sim.never_decreases("greetings");
+/// });
+/// ```
+#[derive(Clone, Debug)]
+#[must_use = "a test does nothing until it is run"]
+pub struct Test {
+    servers: usize,
+    client_agents: usize,
+    has_access_control: bool,
+    seeds: Range<u64>,
+    jobs: usize,
+    fault_phase: Duration,
+    recovery_phase: Option<Duration>,
+    long_outage: Duration,
+    shrink_time: Duration,
+    checks_determinism: bool,
+    runtime: RuntimeKind,
+    replay: Option<Plan>,
+}
+
+impl Test {
+    /// Creates a test of a cluster with `servers` servers.
+    ///
+    /// # Panics
+    /// Panics unless `servers` is from 1 to 7.
+    pub fn servers(servers: usize) -> Self {
+        assert!((1..=7).contains(&servers), "a test has 1 to 7 servers, not {servers}");
+        Self {
+            servers,
+            client_agents: 0,
+            has_access_control: false,
+            seeds: 0..100,
+            jobs: thread::available_parallelism().map_or(1, usize::from),
+            fault_phase: Duration::from_secs(100),
+            recovery_phase: None,
+            long_outage: Duration::from_secs(55),
+            shrink_time: Duration::from_secs(15),
+            checks_determinism: false,
+            #[cfg(madsim)]
+            runtime: RuntimeKind::Madsim,
+            #[cfg(not(madsim))]
+            runtime: RuntimeKind::Executor,
+            replay: None,
+        }
+    }
+
+    /// Adds client agents. The guests then use those instead of the servers.
+    ///
+    /// # Panics
+    /// Panics if `client_agents` is above 64.
+    pub fn client_agents(self, client_agents: usize) -> Self {
+        assert!(client_agents <= MAX_CLIENT_AGENTS, "a test has at most {MAX_CLIENT_AGENTS} client agents");
+        Self { client_agents, ..self }
+    }
+
+    /// Turns on ACLs with the default policy `deny`. A request without a token is sent with the management token.
+    pub fn access_control(self) -> Self {
+        Self { has_access_control: true, ..self }
+    }
+
+    /// Sets the seeds. The default is `0..100`.
+    ///
+    /// # Panics
+    /// Panics if the range is empty.
+    pub fn seeds(self, seeds: Range<u64>) -> Self {
+        assert!(!seeds.is_empty(), "the range of seeds {seeds:?} is empty");
+        Self { seeds, ..self }
+    }
+
+    /// Sets the number of parallel runs. The default is the number of processors.
+    pub fn jobs(self, jobs: usize) -> Self {
+        Self { jobs, ..self }
+    }
+
+    /// Sets the simulated time during which faults happen. The default is 100 seconds.
+    ///
+    /// # Panics
+    /// Panics unless `duration` is from one second to one hour.
+    pub fn fault_phase(self, duration: Duration) -> Self {
+        Self { fault_phase: checked(duration), ..self }
+    }
+
+    /// Sets the simulated time for which the guests keep running after the faults. The default is 20 seconds.
+    ///
+    /// # Panics
+    /// Panics unless `duration` is from one second to one hour.
+    pub fn recovery_phase(self, duration: Duration) -> Self {
+        Self { recovery_phase: Some(checked(duration)), ..self }
+    }
+
+    /// Sets the length of a long pause, cut or downtime of a guest. The default is 55 seconds.
+    ///
+    /// For a paused guest to lose its lock to another guest, this must exceed twice the session's TTL plus the lock delay,
+    /// and the [fault phase](Self::fault_phase) must be longer still.
+    ///
+    /// # Panics
+    /// Panics unless `duration` is from one second to one hour.
+    pub fn long_outage(self, duration: Duration) -> Self {
+        Self { long_outage: checked(duration), ..self }
+    }
+
+    /// Limits the real time for shrinking a failure. The default is 15 seconds.
+    pub fn shrink_time(self, shrink_time: Duration) -> Self {
+        Self { shrink_time, ..self }
+    }
+
+    /// Runs each seed twice, and fails if the traces differ.
+    pub fn check_determinism(self) -> Self {
+        Self { checks_determinism: true, ..self }
+    }
+
+    /// Runs the guests on the kernel's executor even in a build with `--cfg madsim`. Seeds then have the same traces as in
+    /// a build without the flag.
+    pub fn without_madsim(self) -> Self {
+        Self { runtime: RuntimeKind::Executor, ..self }
+    }
+
+    /// Runs only this plan, instead of the seeds. A failure is explained but not shrunk.
+    pub fn replay(self, plan: Plan) -> Self {
+        Self { replay: Some(plan), ..self }
+    }
+
+    /// Runs the test, and returns the counts of what the runs exercised.
+    ///
+    /// The environment variable `LICTOR_SEED` replaces the seeds with one seed, and `LICTOR_PLAN` with the plan in a file.
+    ///
+    /// # Panics
+    /// Panics if a run fails. The message has the seed, the shrunk plan, the story and the commands for a replay. The plan
+    /// is saved in the directory `lictor-failures` next to the test executable. Also panics if one of the environment
+    /// variables is invalid.
+    #[track_caller]
+    pub fn run(self, setup: impl Fn(&mut Sim) + Sync) -> Stats {
+        let test = match self.with_environment() {
+            Ok(test) => test,
+            Err(why) => panic!("{why}"),
+        };
+        let failure = match test.try_run(setup) {
+            Ok(stats) => return stats,
+            Err(failure) => failure,
+        };
+        // The test harness names each thread after its test.
+        let name = thread::current().name().filter(|name| *name != "main").unwrap_or_default().to_owned();
+        let mut message = format!("{failure}\n\nreplay the seed:  {SEED_VARIABLE}={} cargo test {name}", failure.seed);
+        let _ = match save(&name, &failure) {
+            Ok(path) => write!(message, "\nreplay the plan:  {PLAN_VARIABLE}={} cargo test {name}", path.display()),
+            Err(error) => write!(message, "\ncannot save the plan ({error}):\n{}", failure.plan_json()),
+        };
+        panic!("{message}\n");
+    }
+
+    /// Like [`run`](Self::run), but returns the failure, ignores the environment and writes no file.
+    ///
+    /// # Errors
+    /// Fails if an invariant or one of the simulator's own checks is violated, or if a guest panics. Also fails if no run
+    /// writes the key of an invariant such as [`Sim::never_decreases`], because the test would prove nothing.
+    pub fn try_run(&self, setup: impl Fn(&mut Sim) + Sync) -> Result<Stats, Box<TestFailure>> {
+        if let Some(plan) = &self.replay {
+            check_plan(plan, &describe(&setup)).map_err(|why| unexplained(plan, "test/valid-plan", why))?;
+            let report = self.run_once(plan, &setup);
+            return if report.failure.is_none() { Ok(report.stats) } else { Err(self.explain(plan, report, &setup)) };
+        }
+        let unwritten = Arc::new(Mutex::new(describe(&setup).expected_keys));
+        let watched = |sim: &mut Sim| {
+            setup(sim);
+            watch_keys(sim, &unwritten);
+        };
+        let run_seed = |seed| self.run_once(&self.plan(seed, &setup), &watched);
+        let summary = swarm::run_seeds(self.seeds.clone(), self.jobs, 1, run_seed, |_| {});
+        if let Some(report) = summary.failures.into_iter().next() {
+            let mut plan = self.plan(report.seed, &setup);
+            let options = shrink::Options { jobs: self.jobs, time_limit: Some(self.shrink_time) };
+            if report.failure.as_ref().is_some_and(|failure| failure.found_by != swarm::FINDER) {
+                let shrunk = shrink(&plan, options, |plan| self.simulation(plan, &setup), |_, _| {});
+                plan = shrunk.map_or(plan, |shrunk| shrunk.plan);
+            }
+            return Err(self.explain(&plan, report, &setup));
+        }
+        let unwritten = unwritten.lock().map(|keys| keys.first().cloned()).unwrap_or_default();
+        let Some(key) = unwritten else { return Ok(summary.stats) };
+        let why = format!("no run wrote {key:?}, so its invariant was never checked; is the key spelled correctly?");
+        Err(unexplained(&self.plan(self.seeds.start, &setup), "test/key-is-written", why))
+    }
+
+    /// Returns the plan that this test draws for a seed.
+    #[must_use]
+    pub fn plan(&self, seed: u64, setup: impl Fn(&mut Sim)) -> Plan {
+        let sim = describe(&setup);
+        let recovery = self.recovery_phase.unwrap_or(Duration::from_secs(if sim.needs_progress { 90 } else { 20 }));
+        let shape = Shape {
+            servers: self.servers,
+            client_agents: self.client_agents,
+            has_access_control: self.has_access_control,
+            fault_ms: self.fault_phase.as_millis() as u64,
+            liveness_ms: recovery.as_millis() as u64,
+        };
+        let mut plan = shape.draw(seed);
+        let names: Vec<String> = sim.programs.into_iter().map(|program| program.name).collect();
+        let rng = &mut stream(seed, Stream::Workload("guest faults", 0));
+        let faults = GuestFault::draw(rng, &names, plan.fault_ms, self.long_outage.as_millis() as u64);
+        GuestFault::set(&mut plan, &faults);
+        plan
+    }
+
+    /// Prepares the run of one plan with the guests and invariants of `setup`. Use it to add checkers, to get an event log
+    /// or a trace hash, or to draw a picture with [`Explanation`].
+    #[must_use]
+    pub fn simulation(&self, plan: Plan, setup: impl Fn(&mut Sim)) -> Simulation {
+        let Sim { programs, invariants, .. } = describe(&setup);
+        let kernel = if self.runtime == RuntimeKind::Executor { Kernel::Plain } else { Kernel::default() };
+        let guests = Supervisor::new(self.runtime, programs, invariants);
+        Simulation::new(plan).kernel(kernel).workload(OpenCluster).workload(guests)
+    }
+
+    fn run_once(&self, plan: &Plan, setup: &impl Fn(&mut Sim)) -> Report {
+        let run = || self.simulation(plan.clone(), setup).run();
+        let mut report = run();
+        if self.checks_determinism {
+            swarm::compare(&mut report, &run(), "in a second run");
+        }
+        report
+    }
+
+    /// Tells the story of `plan`. `original` is the failed run that the plan was derived from.
+    fn explain(&self, plan: &Plan, original: Report, setup: &impl Fn(&mut Sim)) -> Box<TestFailure> {
+        let (seed, first) = (original.seed, original.failure.expect("the run has failed"));
+        let explanation = Explanation::of(self.simulation(plan.clone(), setup));
+        let (violation, story) = match explanation.report().failure.as_ref().filter(|_| first.found_by != swarm::FINDER)
+        {
+            Some(failure) => (failure.violation(), explanation.story()),
+            None => (first.violation(), NOT_DETERMINISTIC.to_owned()),
+        };
+        Box::new(TestFailure { seed, plan: plan.clone(), violation, story })
+    }
+
+    fn with_environment(self) -> Result<Self, String> {
+        if let Some(path) = env::var_os(PLAN_VARIABLE).map(PathBuf::from) {
+            let invalid = |why: String| format!("{PLAN_VARIABLE}: cannot read the plan {}: {why}", path.display());
+            let text = fs::read_to_string(&path).map_err(|why| invalid(why.to_string()))?;
+            return Ok(self.replay(serde_json::from_str(&text).map_err(|why| invalid(why.to_string()))?));
+        }
+        let Some(text) = env::var_os(SEED_VARIABLE) else { return Ok(self) };
+        match text.to_str().and_then(|text| text.parse::<u64>().ok()).filter(|seed| *seed < u64::MAX) {
+            Some(seed) => Ok(self.seeds(seed..seed + 1)),
+            None => Err(format!("{SEED_VARIABLE} must be a number, not {text:?}")),
+        }
+    }
+}
+
+const NOT_DETERMINISTIC: &str = "The run does not repeat. A guest depends on something outside the simulation, such as the \
+                                 real clock, unseeded random numbers, the order of a HashMap, or state shared between runs.";
+
+#[track_caller]
+fn checked(duration: Duration) -> Duration {
+    assert!((Duration::from_secs(1)..=MAX_PHASE).contains(&duration), "{duration:?} is not from 1 s to {MAX_PHASE:?}");
+    duration
+}
+
+fn describe(setup: &impl Fn(&mut Sim)) -> Sim {
+    let mut sim = Sim::default();
+    setup(&mut sim);
+    sim
+}
+
+/// Adds checks that remove each expected key from `unwritten` when the key changes.
+fn watch_keys(sim: &mut Sim, unwritten: &Arc<Mutex<BTreeSet<String>>>) {
+    for key in sim.expected_keys.clone() {
+        let (unwritten, written) = (Arc::clone(unwritten), key.clone());
+        sim.check_history(&key, move |_| {
+            unwritten.lock().map_err(|why| why.to_string())?.remove(&written);
+            Ok(())
+        });
+    }
+}
+
+/// Checks that a plan is valid, and that its faults name only existing guests.
+fn check_plan(plan: &Plan, sim: &Sim) -> Result<(), String> {
+    plan.check()?;
+    for fault in GuestFault::of(plan)? {
+        if let Target::Guest(name) = &fault.target
+            && sim.programs.iter().all(|program| program.name != *name)
+        {
+            return Err(format!("a fault names the guest `{name}`, but the guests are {:?}", sim.programs));
+        }
+    }
+    Ok(())
+}
+
+/// Returns a failure that has no run to explain.
+fn unexplained(plan: &Plan, rule: &str, why: String) -> Box<TestFailure> {
+    let violation = Violation::new(rule, why);
+    Box::new(TestFailure { seed: plan.seed, plan: plan.clone(), violation, story: String::new() })
+}
+
+/// Saves the plan of a failure next to the executable, and returns the path.
+fn save(test: &str, failure: &TestFailure) -> io::Result<PathBuf> {
+    let directory = env::current_exe()?.with_file_name("lictor-failures");
+    fs::create_dir_all(&directory)?;
+    let name = test.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+    let path = directory.join(format!("{name}-{}.json", failure.seed));
+    fs::write(&path, failure.plan_json())?;
+    Ok(path)
+}

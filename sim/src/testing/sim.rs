@@ -1,0 +1,130 @@
+//! The guests and invariants of one run.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use lictor_client::Client;
+use lictor_core::config::Config;
+use lictor_core::time::Duration;
+
+use crate::guest::{Change, Exit, Guest, Invariant, Program, When};
+
+/// Most guests in a run.
+const MAX_GUESTS: usize = 256;
+
+/// Describes the guests of a run and the invariants that must hold.
+///
+/// [`Test`](super::Test) calls the setup function with a new `Sim` for every run, so state that the function creates
+/// belongs to one run.
+#[derive(Debug, Default)]
+pub struct Sim {
+    pub(super) programs: Vec<Program>,
+    pub(super) invariants: Vec<Invariant>,
+    /// Keys whose invariants hold trivially unless a guest writes them.
+    pub(super) expected_keys: BTreeSet<String>,
+    /// Whether an invariant requires progress after the faults.
+    pub(super) needs_progress: bool,
+}
+
+impl Sim {
+    /// Adds `copies` guests that run `main` with a client for their agent. They are named `name-1`, `name-2`, and so on.
+    ///
+    /// `main` is called again whenever a guest restarts.
+    ///
+    /// # Panics
+    /// Panics if `name` is already in use, or if the run would have more than 256 guests.
+    pub fn guests<F>(&mut self, name: &str, copies: usize, main: impl Fn(Client) -> F + Send + Sync + 'static)
+    where
+        F: Future<Output: Exit> + Send + 'static,
+    {
+        self.guests_with(name, copies, move |guest| main(guest.client()));
+    }
+
+    /// Like [`guests`](Self::guests), but passes the whole [`Guest`]: its name, its log, and on madsim its addresses.
+    ///
+    /// # Panics
+    /// Panics if `name` is already in use, or if the run would have more than 256 guests.
+    pub fn guests_with<F>(&mut self, name: &str, copies: usize, main: impl Fn(Guest) -> F + Send + Sync + 'static)
+    where
+        F: Future<Output: Exit> + Send + 'static,
+    {
+        assert!(copies <= MAX_GUESTS - self.programs.len(), "a test has at most {MAX_GUESTS} guests");
+        let main = Arc::new(main);
+        for copy in 0..copies {
+            let (name, main) = (format!("{name}-{}", copy + 1), Arc::clone(&main));
+            assert!(self.programs.iter().all(|other| other.name != name), "two guests are named `{name}`");
+            self.programs.push(Program::new(name, copy, move |guest| main(guest)));
+        }
+    }
+
+    /// Requires that `key` holds decimal integers, and that no write stores a smaller one than the previous write.
+    pub fn never_decreases(&mut self, key: &str) {
+        self.expect(key, Invariant::monotonic(key, false));
+    }
+
+    /// Requires that `key` holds decimal integers, and that each write stores a greater one than the previous write.
+    pub fn always_increases(&mut self, key: &str) {
+        self.expect(key, Invariant::monotonic(key, true));
+    }
+
+    /// Requires that a guest changes `key` only while one of its sessions holds the key `lock`.
+    pub fn written_under_lock(&mut self, key: &str, lock: &str) {
+        self.expect(key, Invariant::needs_lock(key, lock));
+    }
+
+    /// Requires that a guest changes `key` after all faults have ended. This extends the default
+    /// [recovery phase](super::Test::recovery_phase) to 90 seconds.
+    pub fn keeps_changing(&mut self, key: &str) {
+        self.needs_progress = true;
+        self.invariants.push(Invariant::keeps_changing(key));
+    }
+
+    /// Calls `check` after each committed change of `key`, with all changes so far. The newest change is last. An error
+    /// fails the run.
+    pub fn check_history(&mut self, key: &str, check: impl FnMut(&[Change]) -> Result<(), String> + Send + 'static) {
+        self.add_check(key, When::EveryChange, check);
+    }
+
+    /// Calls `check` at the end of the run, with all committed changes of `key`. An error fails the run.
+    pub fn check_at_end(&mut self, key: &str, check: impl FnMut(&[Change]) -> Result<(), String> + Send + 'static) {
+        self.add_check(key, When::End, check);
+    }
+
+    fn add_check(
+        &mut self,
+        key: &str,
+        when: When,
+        mut check: impl FnMut(&[Change]) -> Result<(), String> + Send + 'static,
+    ) {
+        let name = format!("check-{}", self.invariants.len() + 1);
+        self.invariants.push(Invariant::new(&name, key, when, move |changes, _| check(changes)));
+    }
+
+    fn expect(&mut self, key: &str, invariant: Invariant) {
+        self.expected_keys.insert(key.to_owned());
+        self.invariants.push(invariant);
+    }
+}
+
+/// Adapts the cluster to programs that may use the whole API.
+#[derive(Debug)]
+pub(super) struct OpenCluster;
+
+impl crate::Workload for OpenCluster {
+    fn name(&self) -> &'static str {
+        "test"
+    }
+
+    /// Turns on anti-entropy, so that services reach the catalog. Doing so in the plan would also turn on the checker that
+    /// allows no other entries in the catalog.
+    fn configure(&self, _: usize, config: &mut Config) {
+        if config.local.sync_interval.is_zero() {
+            config.local.sync_interval = Duration::from_secs(60);
+        }
+    }
+
+    fn begin(&mut self, world: &mut crate::World) -> crate::CheckOutcome {
+        world.record.model.has_repeated_values = true;
+        Ok(())
+    }
+}

@@ -1,0 +1,274 @@
+//! Compares what the client library tells its callers with the committed log.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use lictor_core::id::{Index, SessionId};
+use lictor_core::time::{Duration, Instant};
+
+use super::programs::{LOCK, RECORD, Report, WATCHED};
+use super::settings::{MAX_LOCK_DELAY_MS, Role, Settings, TTL};
+use crate::guest::Supervisor;
+use crate::kernel::World;
+use crate::kernel::oracle::model::{Model, Row};
+use crate::kernel::oracle::session::End;
+use crate::stats::{Counts, counts};
+use crate::violation::Violation;
+
+/// Time without faults in which some guest must hold the lock, and some guest a slot. It covers the expiry of a dead
+/// holder's session, the lock delay, and the retries of a waiter.
+pub(crate) const RECOVERY: Duration = Duration::from_secs(45);
+
+/// Time without faults in which a blocking query must report a change.
+const NOTICE: Duration = Duration::from_secs(20);
+
+/// Time that a running guest gets to poll its tasks.
+const SLACK: Duration = Duration::from_millis(100);
+
+counts! {
+    /// What the client library did.
+    RecipeCounts {
+        /// Guards of the lock.
+        locks: "locks acquired",
+        /// Guards of the semaphore.
+        slots: "slots acquired",
+        /// Guards that reported a loss.
+        losses: "losses noticed",
+        /// Changes that watches reported.
+        changes: "changes watched",
+        /// Errors that watches reported.
+        watch_errors: "watch errors",
+    }
+}
+
+/// A violation, with the guest and the key whose story explains it.
+#[derive(Debug)]
+pub(super) struct Finding {
+    pub(super) violation: Violation,
+    pub(super) guest: Option<usize>,
+    pub(super) key: &'static str,
+}
+
+/// The state of one guest's watch.
+#[derive(Clone, Copy, Debug, Default)]
+struct Watch {
+    /// The modify index of the last report. It is 0 for a missing key.
+    seen: Option<Index>,
+    /// The earliest time at which the watch sends its next request.
+    resumes_at: Instant,
+}
+
+#[derive(Debug)]
+pub(super) struct Judge {
+    settings: Settings,
+    watches: BTreeMap<usize, Watch>,
+    /// By key, the last time at which a guest held it or could not create a session.
+    last_progress: BTreeMap<&'static str, Instant>,
+    counts: RecipeCounts,
+}
+
+impl Judge {
+    pub(super) fn new(settings: Settings) -> Self {
+        Self { settings, watches: BTreeMap::new(), last_progress: BTreeMap::new(), counts: RecipeCounts::default() }
+    }
+
+    /// Returns the counts, unless the plan has no guests of this workload.
+    pub(super) fn counts(&self) -> Option<Counts> {
+        (!self.settings.clients.is_empty()).then(|| self.counts.named())
+    }
+
+    /// Returns the time after which all sessions and lock delays have ended.
+    pub(super) fn time_to_unlock(&self) -> Duration {
+        let longest = (TTL * 2 + Duration::from_millis(MAX_LOCK_DELAY_MS)) * 11 / 10 + Duration::from_secs(8);
+        if self.settings.clients.is_empty() { Duration::ZERO } else { longest }
+    }
+
+    fn key(&self, guest: usize) -> &'static str {
+        match self.settings.clients[guest].role {
+            Role::Locker | Role::Evictor => LOCK,
+            Role::Contender => RECORD,
+            Role::Watcher | Role::Publisher => WATCHED,
+        }
+    }
+
+    fn finding(&self, guest: usize, rule: &str, text: &str) -> Finding {
+        let violation =
+            Violation::new(format!("recipes/{rule}"), format!("{} {text}", self.settings.clients[guest].name));
+        Finding { violation, guest: Some(guest), key: self.key(guest) }
+    }
+
+    pub(super) fn handle_report(
+        &mut self,
+        world: &World,
+        guests: &Supervisor,
+        guest: usize,
+        report: Report,
+    ) -> Result<(), Finding> {
+        let now = world.now();
+        match report {
+            Report::Acquired { session, token } => return self.check_acquired(world, guest, session, token),
+            Report::Holding { session, is_lost } => {
+                let running_since = guests.running_since(guest).unwrap_or(now);
+                return self.check_holding(world, guest, running_since, session, is_lost);
+            }
+            Report::Changed(entry) => return self.check_change(world, guest, entry),
+            Report::NoSession => drop(self.last_progress.insert(self.key(guest), now)),
+            Report::Lost => self.counts.losses += 1,
+            Report::WatchStarted => drop(self.watches.insert(guest, Watch { seen: None, resumes_at: now })),
+            Report::WatchFailed(delay) => {
+                self.counts.watch_errors += 1;
+                self.watches.entry(guest).or_default().resumes_at = now + delay;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the log has granted what `acquire` returned, and that the semaphore is within its limit.
+    fn check_acquired(
+        &mut self,
+        world: &World,
+        guest: usize,
+        session: SessionId,
+        token: Option<Index>,
+    ) -> Result<(), Finding> {
+        let (model, key) = (&world.record.model, self.key(guest));
+        self.last_progress.insert(key, world.now());
+        if last_held(model, key, session).is_none() {
+            return Err(self.finding(guest, "acquired", &format!("got a guard, but its session never held {key:?}")));
+        }
+        if let Some(token) = token {
+            self.counts.locks += 1;
+            if !model.row_at(&key.into(), token).is_some_and(|(index, row)| index == token && holds(key, row, session))
+            {
+                let text = format!("got the fencing token {token}, which is not an index at which it wrote the lock");
+                return Err(self.finding(guest, "fencing-token", &text));
+            }
+            return Ok(());
+        }
+        self.counts.slots += 1;
+        let listed = model.row(&key.into()).map(|(_, row)| holders(row)).unwrap_or_default();
+        let (live, slots) = (listed.into_iter().filter(|id| model.sessions.is_alive(*id)).count(), self.settings.slots);
+        if live as u64 > slots {
+            return Err(self.finding(guest, "semaphore-limit", &format!("is one of {live} holders of {slots} slots")));
+        }
+        Ok(())
+    }
+
+    /// Checks a guard whose `lost` has not completed: it holds the lock, or cannot know yet that it does not.
+    fn check_holding(
+        &mut self,
+        world: &World,
+        guest: usize,
+        running_since: Instant,
+        session: SessionId,
+        is_lost: bool,
+    ) -> Result<(), Finding> {
+        let (model, key, now) = (&world.record.model, self.key(guest), world.now());
+        let fail = |rule, text: String| Err(self.finding(guest, rule, &text));
+        if let Some((index, why)) = model.sessions.record(session).and_then(|record| record.ended) {
+            // No renewal that was sent after the end can succeed. A session expires later than its guard, in any case.
+            let ended = world.record.committed_at(index);
+            let deadline = if why == End::Expired { ended } else { ended + TTL };
+            if !is_lost && now > deadline {
+                return fail("is-lost", format!("relies on {key:?}, although its session ended at {ended} ({why:?})"));
+            }
+            if now > deadline.max(running_since) + SLACK {
+                return fail(
+                    "loss-noticed",
+                    format!("was not told of its loss; its session ended at {ended} ({why:?})"),
+                );
+            }
+            return Ok(());
+        }
+        let last = last_held(model, key, session).unwrap_or_default();
+        let Some(lost) = model.changed(|other| other == key.as_bytes(), last, model.applied()) else {
+            self.last_progress.insert(key, now);
+            return Ok(());
+        };
+        let is_evicted = key == LOCK && model.row_at(&key.into(), lost).is_none();
+        if !is_evicted {
+            return fail("exclusion", format!("holds a guard and a live session, but entry {lost} took {key:?} away"));
+        }
+        let deleted = world.record.committed_at(lost);
+        if calm_since(world).is_some_and(|calm| now > calm.max(deleted) + NOTICE) {
+            return fail("eviction-noticed", format!("was not told that {key:?} was deleted at {deleted}"));
+        }
+        Ok(())
+    }
+
+    /// Checks that a watch reports only committed values, each once, and in order.
+    fn check_change(&mut self, world: &World, guest: usize, entry: Option<(Index, Bytes)>) -> Result<(), Finding> {
+        self.counts.changes += 1;
+        let index = entry.as_ref().map_or(Index(0), |(index, _)| *index);
+        let committed = world.record.model.row_at(&WATCHED.into(), index).map(|(at, row)| (at, row.value.clone()));
+        if entry != committed {
+            return Err(self.finding(
+                guest,
+                "watch-value",
+                &format!("was told {entry:?}, but the log has {committed:?}"),
+            ));
+        }
+        match self.watches.entry(guest).or_default().seen.replace(index) {
+            Some(before) if index <= before => {
+                Err(self.finding(guest, "watch-order", &format!("was told of index {index} after index {before}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that, without faults, every watch reports the latest value in time.
+    pub(super) fn check_watches(&self, world: &World) -> Result<(), Finding> {
+        let Some(calm) = calm_since(world).filter(|_| world.has_clients()) else { return Ok(()) };
+        for (guest, watch) in &self.watches {
+            let (model, seen) = (&world.record.model, watch.seen.unwrap_or_default());
+            let Some(missed) = model.changed(|key| key == WATCHED.as_bytes(), seen, model.applied()) else { continue };
+            let at = world.record.committed_at(missed);
+            if world.now() > at.max(calm).max(watch.resumes_at) + NOTICE {
+                let text = format!("was not told of the change of {WATCHED:?} at index {missed}, committed at {at}");
+                return Err(self.finding(*guest, "watch-latest", &text));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the lock and the semaphore were in use again after the faults.
+    pub(super) fn check_stop(&self, world: &World) -> Result<(), Finding> {
+        let Some(calm) = calm_since(world) else { return Ok(()) };
+        for (role, key) in [(Role::Locker, LOCK), (Role::Contender, RECORD)] {
+            let since = self.last_progress.get(key).map_or(calm, |last| calm.max(*last));
+            if self.settings.clients.iter().any(|client| client.role == role) && world.now() > since + RECOVERY {
+                let text = format!("no guest has held {key:?} since {since}, although there were no faults");
+                return Err(Finding { violation: Violation::new("recipes/progress", text), guest: None, key });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the time from which the cluster must work normally, once the faults have ended.
+///
+/// There is no such time if agents must first find servers or be added as servers, because that can take minutes.
+fn calm_since(world: &World) -> Option<Instant> {
+    let since = world.record.liveness_since.filter(|_| !world.is_operated && !world.has_client_agents());
+    since.map(|since| since + world.settling_time())
+}
+
+/// Returns the sessions that a semaphore's record lists.
+fn holders(record: &Row) -> Vec<SessionId> {
+    let record: serde_json::Value = serde_json::from_slice(&record.value).unwrap_or_default();
+    let ids = record["Holders"].as_object().into_iter().flat_map(|holders| holders.keys());
+    ids.filter_map(|id| id.parse().ok().map(SessionId)).collect()
+}
+
+/// Returns whether a row of the lock or of the semaphore's record names the session as a holder.
+fn holds(key: &str, row: &Row, session: SessionId) -> bool {
+    if key == LOCK { row.held().is_some_and(|(holder, _)| holder == session) } else { holders(row).contains(&session) }
+}
+
+/// Returns the index of the last version of `key` that names the session as a holder.
+fn last_held(model: &Model, key: &'static str, session: SessionId) -> Option<Index> {
+    let mut versions = model.versions(key.as_bytes()).iter().rev();
+    versions
+        .find(|version| version.row.as_ref().is_some_and(|row| holds(key, row, session)))
+        .map(|version| version.index)
+}

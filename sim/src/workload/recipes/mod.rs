@@ -1,0 +1,105 @@
+//! Runs the locks, semaphores and watches of the client library as [guests](crate::guest).
+//!
+//! The programs report what the library tells them. The judge compares those reports with the committed log. The guests
+//! run on the kernel's executor, so the trace is the same with and without madsim.
+
+mod judge;
+mod programs;
+mod settings;
+
+use lictor_core::id::CallId;
+use lictor_core::time::Duration;
+
+use super::{Kind, Workload, json, read};
+use crate::guest::{self, GuestFault, Invariant, RuntimeKind, Supervisor};
+use crate::kernel::{Answer, CheckOutcome, OpenCall, World};
+use crate::stats::Counts;
+pub(crate) use judge::RECOVERY;
+use judge::{Finding, Judge};
+use programs::{FENCED, LOCK, Reports};
+use settings::{Role, Settings};
+
+/// Kind of this workload.
+pub(crate) const KIND: Kind = Kind {
+    key: guest::KEY,
+    draw: |rng, cluster| json(&Settings::draw(rng, cluster)),
+    build: |plan, settings| {
+        GuestFault::of(plan)?;
+        let settings: Settings = read(settings)?;
+        settings.check(plan.hosts.len())?;
+        Ok(Box::new(Recipes::new(settings)))
+    },
+};
+
+#[derive(Debug)]
+struct Recipes {
+    guests: Supervisor,
+    reports: Reports,
+    judge: Judge,
+}
+
+impl Recipes {
+    fn new(settings: Settings) -> Self {
+        let reports = Reports::default();
+        let programs = (0..settings.clients.len()).map(|guest| programs::build(&settings, guest, &reports)).collect();
+        let mut invariants = vec![Invariant::needs_lock(FENCED, LOCK)];
+        // After an eviction, a delayed request can return the lock to a session that still has its old token.
+        if settings.clients.iter().all(|client| client.role != Role::Evictor) {
+            invariants.push(Invariant::monotonic(FENCED, false));
+        }
+        Self {
+            guests: Supervisor::new(RuntimeKind::Executor, programs, invariants),
+            reports,
+            judge: Judge::new(settings),
+        }
+    }
+
+    fn explain(&self, Finding { violation, guest, key }: Finding) -> String {
+        self.guests.explain(violation, guest, Some(&key.into()))
+    }
+}
+
+impl Workload for Recipes {
+    fn name(&self) -> &'static str {
+        self.guests.name()
+    }
+
+    fn begin(&mut self, world: &mut World) -> CheckOutcome {
+        self.guests.begin(world)
+    }
+
+    /// Guests run only in this function, so each report is judged at the instant at which it was made.
+    fn handle_timer(&mut self, world: &mut World, timer: u64) -> CheckOutcome {
+        self.guests.handle_timer(world, timer)?;
+        for (guest, report) in self.reports.take() {
+            self.judge.handle_report(world, &self.guests, guest, report).map_err(|found| self.explain(found))?;
+        }
+        self.judge.check_watches(world).map_err(|found| self.explain(found))
+    }
+
+    fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
+        self.guests.handle_answer(world, id, call, answer)
+    }
+
+    fn handle_heal(&mut self, world: &mut World) -> CheckOutcome {
+        self.guests.handle_heal(world)
+    }
+
+    fn stop(&mut self, world: &mut World) -> CheckOutcome {
+        self.judge.check_stop(world).map_err(|found| self.explain(found))?;
+        self.guests.stop(world)
+    }
+
+    fn time_to_finish(&self, world: &World) -> Duration {
+        // A guest may not have learned of its last session, which then exists all the same.
+        self.guests.time_to_finish(world).max(self.judge.time_to_unlock())
+    }
+
+    fn check_end(&mut self, world: &mut World) -> CheckOutcome {
+        self.guests.check_end(world)
+    }
+
+    fn counts(&self) -> Vec<(&'static str, Counts)> {
+        self.judge.counts().map_or_else(Vec::new, |counts| [self.guests.counts(), vec![("recipes", counts)]].concat())
+    }
+}

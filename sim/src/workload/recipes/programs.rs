@@ -1,0 +1,174 @@
+//! The guest programs. They use only the public API of the client library.
+
+use std::pin::pin;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use lictor_client::{Client, Guard, LockError, LockOptions, Op};
+use lictor_core::id::{Index, SessionId};
+use lictor_core::time::Duration;
+
+use super::settings::{Role, Settings, TTL};
+use crate::guest::{Guest, Program};
+
+pub(super) const LOCK: &str = "recipes/lock";
+/// The key to which holders of the lock write their fencing tokens.
+pub(super) const FENCED: &str = "recipes/fenced";
+pub(super) const SEMAPHORE: &str = "recipes/semaphore";
+/// The semaphore's list of holders.
+pub(super) const RECORD: &str = "recipes/semaphore/.lock";
+pub(super) const WATCHED: &str = "recipes/watched";
+
+/// Time between two steps of a holder, and before the next attempt to acquire.
+const STEP: Duration = Duration::from_secs(1);
+
+/// What the library has told a program.
+#[derive(Clone, Debug)]
+pub(super) enum Report {
+    /// `acquire` returned a guard. A lock's guard has a fencing token.
+    Acquired { session: SessionId, token: Option<Index> },
+    /// `acquire` failed because the agent refused to create a session.
+    NoSession,
+    /// `Guard::lost` has not completed. `is_lost` is the result of `Guard::is_lost`.
+    Holding { session: SessionId, is_lost: bool },
+    /// `Guard::lost` completed.
+    Lost,
+    /// A watch was created.
+    WatchStarted,
+    /// A watch reported the key's modify index and value, or that the key does not exist.
+    Changed(Option<(Index, bytes::Bytes)>),
+    /// A watch failed, and retries after this delay.
+    WatchFailed(Duration),
+}
+
+/// The reports of all guests that have not been judged.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Reports(Arc<Mutex<Vec<(usize, Report)>>>);
+
+impl Reports {
+    pub(super) fn take(&self) -> Vec<(usize, Report)> {
+        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+/// The state of one program.
+#[derive(Clone)]
+struct Context {
+    number: usize,
+    period: Duration,
+    slots: u64,
+    options: LockOptions,
+    reports: Reports,
+}
+
+/// Returns the program of the guest with this number.
+pub(super) fn build(settings: &Settings, number: usize, reports: &Reports) -> Program {
+    let plan = &settings.clients[number];
+    let context = Context {
+        number,
+        period: Duration::from_millis(plan.period_ms),
+        slots: settings.slots,
+        options: LockOptions::default().ttl(TTL).lock_delay(Duration::from_millis(settings.lock_delay_ms)),
+        reports: reports.clone(),
+    };
+    let role = plan.role;
+    let main = move |guest: Guest| {
+        let context = context.clone();
+        async move {
+            match role {
+                Role::Locker | Role::Contender => context.contend(&guest, role).await,
+                Role::Watcher => context.watch(&guest).await,
+                Role::Publisher => context.publish(&guest.client()).await,
+                Role::Evictor => context.evict(&guest.client()).await,
+            }
+        }
+    };
+    Program::new(plan.name.clone(), 0, main).at(plan.host)
+}
+
+impl Context {
+    fn report(&self, report: Report) {
+        self.reports.0.lock().unwrap_or_else(PoisonError::into_inner).push((self.number, report));
+    }
+
+    async fn contend(&self, guest: &Guest, role: Role) {
+        let (client, options) = (guest.client(), || self.options.clone());
+        for attempt in 0_u64.. {
+            // Every third attempt has a timeout, to exercise the code that gives up.
+            let timeout = if attempt % 3 == 2 { STEP * 4 } else { Duration::MAX };
+            let acquired = match role {
+                Role::Locker => client.lock(LOCK).with(options()).acquire_within(timeout).await,
+                _ => client.semaphore(SEMAPHORE, self.slots).with(options()).acquire_within(timeout).await,
+            };
+            match acquired {
+                Ok(Some(guard)) => {
+                    self.hold(guest, &guard).await;
+                    // Dropping the guard releases the lock too. After a failure, the session expires.
+                    if attempt % 2 == 0 {
+                        let _ = guard.release().await;
+                    }
+                }
+                Err(LockError::Session(_)) => self.report(Report::NoSession),
+                Ok(None) | Err(_) => {}
+            }
+            client.sleep(STEP).await;
+        }
+    }
+
+    /// Works until the period is over or the guard reports a loss.
+    async fn hold(&self, guest: &Guest, guard: &Guard) {
+        let client = guest.client();
+        let session = SessionId(guard.session().parse().expect("the ID of a session is a UUID"));
+        let token = guard.sequencer().map(|sequencer| sequencer.index);
+        self.report(Report::Acquired { session, token: token.map(Index) });
+        let (end, mut lost) = (client.now() + self.period, pin!(guard.lost()));
+        while client.now() < end {
+            if client.timeout(STEP, &mut lost).await.is_some() {
+                guest.log("the guard reports the loss");
+                return self.report(Report::Lost);
+            }
+            self.report(Report::Holding { session, is_lost: guard.is_lost() });
+            // The write ignores `is_lost` on purpose: the fence alone must keep a former holder out.
+            if let Some(token) = token {
+                let _ = client.txn([guard.fence(), Op::set(FENCED, token.to_string())]).await;
+            }
+        }
+    }
+
+    async fn watch(&self, guest: &Guest) {
+        let mut watch = guest.client().kv().get(WATCHED).watch();
+        self.report(Report::WatchStarted);
+        loop {
+            match watch.next().await {
+                Ok(change) => {
+                    guest.log(format_args!("the watch reports index {}", change.index));
+                    self.report(Report::Changed(change.value.map(|entry| (Index(entry.modify_index), entry.value))));
+                }
+                Err(error) => {
+                    guest.log(format_args!("the watch fails: {error}"));
+                    self.report(Report::WatchFailed(watch.retry_delay()));
+                }
+            }
+        }
+    }
+
+    async fn publish(&self, client: &Client) {
+        loop {
+            client.sleep(self.period).await;
+            // The second write often lands between a watch's response and its next request.
+            for _ in 0..2 {
+                let _ = client.kv().put(WATCHED, client.now().as_millis().to_string()).await;
+            }
+        }
+    }
+
+    async fn evict(&self, client: &Client) {
+        for round in 0_u64.. {
+            client.sleep(self.period).await;
+            let Ok(Some(entry)) = client.kv().get(LOCK).await else { continue };
+            match entry.session {
+                Some(session) if round % 2 == 0 => drop(client.sessions().destroy(&session).await),
+                _ => drop(client.kv().delete(LOCK).await),
+            }
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! The guests of a plan, and their faults.
+
+use lictor_core::rng::Rng;
+use lictor_core::time::Duration;
+use serde::{Deserialize, Serialize};
+
+use crate::guest::GuestFault;
+use crate::kernel::rng::RngExt as _;
+use crate::workload::Cluster;
+
+/// TTL of all sessions. It is the shortest that agents accept by default.
+pub(super) const TTL: Duration = Duration::from_secs(10);
+
+/// Longest lock delay. The bound on progress depends on it.
+pub(super) const MAX_LOCK_DELAY_MS: u64 = 5_000;
+
+/// Longest period of a guest: one hour.
+const MAX_PERIOD_MS: u64 = 3_600_000;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Settings {
+    pub(super) clients: Vec<GuestPlan>,
+    /// Number of slots of the semaphore.
+    pub(super) slots: u64,
+    pub(super) lock_delay_ms: u64,
+    faults: Vec<GuestFault>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct GuestPlan {
+    pub(super) name: String,
+    pub(super) role: Role,
+    /// Host of the guest's agent.
+    pub(super) host: usize,
+    /// How long a holder keeps the lock or slot. For other roles, the time between two actions.
+    pub(super) period_ms: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Role {
+    /// Acquires the lock, and writes its fencing token in fenced transactions.
+    Locker,
+    /// Acquires a slot of the semaphore.
+    Contender,
+    /// Watches a key.
+    Watcher,
+    /// Writes the watched key.
+    Publisher,
+    /// Takes the lock away, as an operator would: destroys the holder's session or deletes the key.
+    Evictor,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self { clients: Vec::new(), slots: 1, lock_delay_ms: 1_000, faults: Vec::new() }
+    }
+}
+
+impl Settings {
+    pub(super) fn draw(rng: &mut Rng, cluster: Cluster) -> Self {
+        let slots = rng.between(1, 2);
+        let holding: &[u64] = &[1_000, 5_000, 15_000, 60_000];
+        let mut roles = Vec::new();
+        // Faults that aim at holders hit each kind of holder more often if some runs have only that kind.
+        let mix = rng.below(4);
+        if mix != 0 {
+            roles.push((Role::Locker, "locker", rng.between(2, 3), holding));
+            roles.push((Role::Evictor, "evictor", rng.below(2), &[7_000, 30_000]));
+        }
+        if mix != 1 {
+            roles.push((Role::Contender, "contender", slots + rng.between(1, 2), holding));
+        }
+        roles.push((Role::Watcher, "watcher", rng.between(1, 2), &[1_000]));
+        roles.push((Role::Publisher, "publisher", 1, &[2_000, 10_000, 40_000]));
+        let mut clients = Vec::new();
+        for (role, name, count, periods) in roles {
+            for number in 1..=count {
+                let (host, period_ms) = (rng.below(cluster.agents as u64) as usize, *rng.pick(periods));
+                clients.push(GuestPlan { name: format!("{name}-{number}"), role, host, period_ms });
+            }
+        }
+        let lock_delay_ms = *rng.pick(&[1, 1_000, MAX_LOCK_DELAY_MS]);
+        let names: Vec<String> = clients.iter().map(|client| client.name.clone()).collect();
+        let long_ms = TTL.as_millis() as u64 * 2 + lock_delay_ms + 3_000;
+        Self { faults: GuestFault::draw(rng, &names, cluster.fault_ms, long_ms), clients, slots, lock_delay_ms }
+    }
+
+    pub(super) fn check(&self, hosts: usize) -> Result<(), String> {
+        if self.slots == 0 {
+            return Err("`slots` must be at least 1".to_owned());
+        }
+        if self.lock_delay_ms > MAX_LOCK_DELAY_MS {
+            return Err(format!("`lock_delay_ms` must be at most {MAX_LOCK_DELAY_MS}, it is {}", self.lock_delay_ms));
+        }
+        for GuestPlan { name, host, period_ms, .. } in &self.clients {
+            if *host >= hosts {
+                return Err(format!("{name} uses host {host}, but there are {hosts} hosts"));
+            }
+            if !(1..=MAX_PERIOD_MS).contains(period_ms) {
+                return Err(format!("`period_ms` of {name} must be from 1 to {MAX_PERIOD_MS}, it is {period_ms}"));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,171 @@
+//! Finding, shrinking, explaining and replaying failures.
+
+use std::time::Duration;
+
+use lictor_client::Client;
+use lictor_client::endpoints::agent::NewService;
+use lictor_sim::guest::{Action, GuestFault, Target};
+use lictor_sim::{Sim, Test};
+
+use crate::outside_worker::{fenced_worker, worker};
+use crate::{on_each_runtime, plan_with};
+
+fn unfenced(sim: &mut Sim) {
+    sim.guests("worker", 2, worker);
+    sim.never_decreases("counter");
+}
+
+fn fenced(sim: &mut Sim) {
+    sim.guests("worker", 2, fenced_worker);
+    sim.always_increases("counter");
+    sim.written_under_lock("counter", "jobs/leader");
+}
+
+#[test]
+fn seeds_find_the_write_after_a_lost_lock() {
+    for test in on_each_runtime(Test::servers(1).seeds(0..200).shrink_time(Duration::from_secs(1))) {
+        let failure = test.try_run(unfenced).unwrap_err();
+        println!("{failure}");
+        assert_eq!(failure.violation.rule, "guest/never-decreases/counter");
+        let plan = serde_json::from_str(&failure.plan_json()).unwrap();
+        assert_eq!(test.replay(plan).try_run(unfenced).unwrap_err().story, failure.story);
+    }
+}
+
+#[test]
+fn shrunk_plan_has_one_pause_and_the_story_has_the_real_values() {
+    let pause = GuestFault::new(9_000, Target::Reader, Action::Pause, 55_000);
+    let noise = GuestFault::new(2_000, Target::Holder, Action::CutOff, 200);
+    for test in on_each_runtime(Test::servers(1)) {
+        let options = lictor_sim::shrink::Options { jobs: 2, time_limit: None };
+        let plan = plan_with(70, &[noise.clone(), pause.clone()]);
+        let shrunk = lictor_sim::shrink::shrink(&plan, options, |plan| test.simulation(plan, unfenced), |_, _| {});
+        let plan = shrunk.expect("the plan fails").plan;
+        let actions: Vec<Action> = GuestFault::of(&plan).unwrap().iter().map(|fault| fault.action).collect();
+        assert_eq!(actions, [Action::Pause]);
+
+        let failure = test.replay(plan).try_run(unfenced).unwrap_err();
+        let words: Vec<&str> = failure.violation.text.split(' ').collect();
+        let [name, "wrote", new, "over", old, ..] = words[..] else { panic!("{failure}") };
+        let mut rest = failure.story.as_str();
+        for line in [
+            format!("{name} acquires the lock \"jobs/leader\""),
+            format!("{name} is paused"),
+            format!("{name} loses the lock \"jobs/leader\""),
+            "acquires the lock \"jobs/leader\"".to_owned(),
+            format!("writes \"counter\" = \"{old}\""),
+            format!("{name} writes \"counter\" = \"{new}\""),
+        ] {
+            rest = rest.split_once(&line).unwrap_or_else(|| panic!("`{line}` is missing or misplaced:\n{failure}")).1;
+        }
+    }
+}
+
+#[test]
+fn fenced_worker_passes_and_runs_repeat() {
+    for test in on_each_runtime(Test::servers(3).seeds(0..2).fault_phase(Duration::from_secs(60)).check_determinism()) {
+        test.try_run(fenced).unwrap();
+    }
+}
+
+#[test]
+fn guests_are_part_of_the_trace() {
+    for test in on_each_runtime(Test::servers(1)) {
+        let trace = |setup: fn(&mut Sim)| test.simulation(plan_with(5, &[]), setup).run().trace;
+        assert_eq!(trace(fenced), trace(fenced));
+        assert_ne!(trace(fenced), trace(unfenced));
+    }
+}
+
+#[test]
+fn guests_use_client_agents_and_access_control() {
+    let test = Test::servers(1).client_agents(1).access_control().fault_phase(Duration::from_secs(10)).seeds(0..1);
+    let setup = |sim: &mut Sim| {
+        sim.guests("app", 1, |client: Client| async move {
+            client.agent().register_service(&NewService::new("web", 80)).await?;
+            let mut instances = client.catalog().service("web").watch();
+            while instances.next().await?.value.is_empty() {}
+            let denied = client.clone().with_token("unknown").kv().put("found", "0").await.unwrap_err();
+            if denied.status().is_none_or(|status| status != 403) {
+                return Err(denied);
+            }
+            client.kv().put("found", "1").await.map(drop)
+        });
+        sim.never_decreases("found");
+    };
+    test.try_run(setup).unwrap();
+}
+
+#[test]
+fn custom_checks_see_every_change() {
+    let setup = |sim: &mut Sim| {
+        sim.guests("app", 1, |client: Client| async move {
+            // Binary values may repeat, although they look like the values of the simulator's own clients.
+            client.kv().put("key", 7_u64.to_le_bytes()).await?;
+            client.kv().put("key", 7_u64.to_le_bytes()).await?;
+            client.kv().delete_tree("k").await
+        });
+        sim.check_history("key", |changes| match changes {
+            [_, _, last] if last.value.is_none() => Err(format!("deleted by {:?}", last.writer)),
+            _ => Ok(()),
+        });
+    };
+    let failure = Test::servers(1).replay(plan_with(5, &[])).try_run(setup).unwrap_err();
+    assert_eq!(failure.violation.text, "deleted by Some(\"app-1\")");
+}
+
+#[test]
+fn guest_that_stops_working_fails_the_progress_check() {
+    let setup = |sim: &mut Sim| {
+        sim.guests("app", 1, |client: Client| async move { client.kv().put("key", "1").await });
+        sim.keeps_changing("key");
+    };
+    let failure = Test::servers(1).replay(plan_with(10, &[])).try_run(setup).unwrap_err();
+    assert_eq!(failure.violation.rule, "guest/keeps-changing/key");
+}
+
+#[test]
+fn misspelt_key_and_unknown_guest_are_reported() {
+    let setup = |sim: &mut Sim| {
+        sim.guests("worker", 1, fenced_worker);
+        sim.never_decreases("cuonter");
+    };
+    let test = Test::servers(1).fault_phase(Duration::from_secs(2)).seeds(0..1);
+    assert!(test.try_run(setup).unwrap_err().violation.text.contains("no run wrote \"cuonter\""));
+    let plan = plan_with(5, &[GuestFault::new(0, Target::Guest("worker-2".to_owned()), Action::Restart, 0)]);
+    assert!(test.replay(plan).try_run(setup).unwrap_err().violation.text.contains("names the guest `worker-2`"));
+}
+
+#[test]
+fn panic_of_a_guest_fails_the_run() {
+    for test in on_each_runtime(Test::servers(1).replay(plan_with(5, &[]))) {
+        let setup = |sim: &mut Sim| {
+            sim.guests("app", 1, |client: Client| async move {
+                client.sleep(Duration::from_secs(1)).await;
+                assert!(client.now().is_zero(), "time has passed");
+            });
+        };
+        let text = test.try_run(setup).unwrap_err().violation.text;
+        assert!(text.contains("time has passed") && text.contains("reports.rs"), "{text}");
+    }
+}
+
+#[test]
+fn state_shared_between_runs_is_reported_as_nondeterminism() {
+    static RUNS: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
+    let setup = |sim: &mut Sim| {
+        sim.guests("app", 1, |client: Client| async move {
+            client.kv().put("key", RUNS.fetch_add(1, std::sync::atomic::Ordering::Relaxed).to_string()).await
+        });
+    };
+    let test = Test::servers(1).fault_phase(Duration::from_secs(2)).seeds(0..1).check_determinism();
+    assert_eq!(test.try_run(setup).unwrap_err().violation.rule, "run/deterministic");
+}
+
+#[test]
+#[should_panic(expected = "replay the seed:  LICTOR_SEED=4 cargo test")]
+fn run_panics_with_the_command_for_a_replay() {
+    Test::servers(1).fault_phase(Duration::from_secs(1)).seeds(4..6).run(|sim| {
+        sim.check_at_end("key", |_| Err("always wrong".to_owned()));
+    });
+}
