@@ -8,6 +8,8 @@ use lictor_core::config::Config;
 use lictor_core::time::Duration;
 
 use crate::guest::{Change, Exit, Guest, Invariant, Program, When};
+use crate::kernel::workload::Workload;
+use crate::kernel::{CheckOutcome, World};
 
 /// Most guests in a run.
 const MAX_GUESTS: usize = 256;
@@ -110,7 +112,7 @@ impl Sim {
 #[derive(Debug)]
 pub(super) struct OpenCluster;
 
-impl crate::Workload for OpenCluster {
+impl Workload for OpenCluster {
     fn name(&self) -> &'static str {
         "test"
     }
@@ -123,7 +125,7 @@ impl crate::Workload for OpenCluster {
         }
     }
 
-    fn begin(&mut self, world: &mut crate::World) -> crate::CheckOutcome {
+    fn begin(&mut self, world: &mut World) -> CheckOutcome {
         world.record.model.has_repeated_values = true;
         Ok(())
     }

@@ -35,7 +35,7 @@ fn seeds_find_the_write_after_a_lost_lock() {
 #[test]
 fn shrunk_plan_has_one_pause_and_the_story_has_the_real_values() {
     let pause = GuestFault::new(9_000, Target::Reader, Action::Pause, 55_000);
-    let noise = GuestFault::new(2_000, Target::Holder, Action::CutOff, 200);
+    let noise = GuestFault::new(2_000, Target::Holder, Action::Pause, 200);
     for test in on_each_runtime(Test::servers(1)) {
         let options = lictor_sim::shrink::Options { jobs: 2, time_limit: None };
         let plan = plan_with(70, &[noise.clone(), pause.clone()]);
