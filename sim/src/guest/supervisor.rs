@@ -53,6 +53,20 @@ pub(crate) enum RuntimeKind {
     Madsim,
 }
 
+impl RuntimeKind {
+    /// Returns the longest time that a response needs from the mailbox to the guest's code.
+    ///
+    /// A pause that a response triggers must wait this long. Otherwise the guest would resume with an expired timeout
+    /// instead of the old response. The requests that the guest sends in the meantime are held back until it resumes.
+    const fn delivery_time(self) -> Duration {
+        match self {
+            Self::Executor => Duration::ZERO,
+            #[cfg(madsim)]
+            Self::Madsim => Duration::from_millis(15),
+        }
+    }
+}
+
 /// Something that the supervisor has scheduled.
 #[derive(Debug)]
 enum Step {
@@ -64,6 +78,8 @@ enum Step {
     Deliver(Delivery),
     /// A fault is due.
     Fault(GuestFault),
+    /// The pause of this guest takes effect.
+    Suspend(usize),
     /// A pause, a cut or a downtime of this guest may be over.
     Recover(usize),
     /// An invariant was violated.
@@ -79,7 +95,7 @@ struct Member {
     starts_at: Option<Instant>,
     paused_until: Option<Instant>,
     cut_until: Option<Instant>,
-    /// Requests and responses that wait for the end of a cut.
+    /// Requests and responses that wait for the end of a cut or pause.
     held_back: Vec<Step>,
     drops_next_reply: bool,
     /// The last time at which the guest started or resumed.
@@ -212,12 +228,15 @@ impl Supervisor {
     }
 
     fn handle_step(&mut self, world: &mut World, step: Step) -> CheckOutcome {
-        let sender = match &step {
-            Step::Message(Message::Request { guest, .. }) | Step::Deliver(Delivery { guest, .. }) => Some(*guest),
+        let is_cut_off = |guest: &usize| self.guests[*guest].cut_until.is_some();
+        let is_paused = |guest: &usize| self.guests[*guest].paused_until.is_some();
+        let blocked = match &step {
+            Step::Message(Message::Request { guest, .. }) if is_cut_off(guest) || is_paused(guest) => Some(*guest),
+            Step::Deliver(Delivery { guest, .. }) if is_cut_off(guest) => Some(*guest),
             _ => None,
         };
-        if let Some(member) = sender.map(|guest| &mut self.guests[guest]).filter(|member| member.cut_until.is_some()) {
-            member.held_back.push(step);
+        if let Some(guest) = blocked {
+            self.guests[guest].held_back.push(step);
             return Ok(());
         }
         match step {
@@ -232,6 +251,7 @@ impl Supervisor {
                 }
                 Target::Holder | Target::Reader => self.armed.push(fault),
             },
+            Step::Suspend(guest) => self.suspend(world, guest),
             Step::Recover(guest) => self.recover(world, guest, world.now()),
         }
         Ok(())
@@ -304,7 +324,10 @@ impl Supervisor {
                 log_fault!(world, [], ms, "{name} is paused");
                 self.counts.pauses += 1;
                 member.paused_until = member.paused_until.max(Some(until));
-                self.control(world, |runtime| runtime.set_paused(guest, true));
+                match self.kind.delivery_time() {
+                    delay if delay.is_zero() || matches!(fault.target, Target::Guest(_)) => self.suspend(world, guest),
+                    delay => self.schedule(world, world.now() + delay, Step::Suspend(guest)),
+                }
                 self.schedule(world, until, Step::Recover(guest));
             }
             Action::CutOff => {
@@ -321,6 +344,12 @@ impl Supervisor {
                 self.kill(world, guest, Some(Duration::from_millis(down_ms)));
             }
             Action::DropReply => member.drops_next_reply = true,
+        }
+    }
+
+    fn suspend(&mut self, world: &mut World, guest: usize) {
+        if self.guests[guest].paused_until.is_some() {
+            self.control(world, |runtime| runtime.set_paused(guest, true));
         }
     }
 
@@ -354,9 +383,10 @@ impl Supervisor {
         if self.guests[guest].cut_until.take_if(is_over).is_some() {
             self.tell(world, guest, Topic::Process, "is connected again");
             self.control(world, |runtime| runtime.set_cut_off(guest, false));
-            for step in std::mem::take(&mut self.guests[guest].held_back) {
-                self.schedule(world, world.now(), step);
-            }
+        }
+        // A step that is still blocked returns to the list.
+        for step in std::mem::take(&mut self.guests[guest].held_back) {
+            self.schedule(world, world.now(), step);
         }
         if self.guests[guest].starts_at.take_if(is_over).is_some() {
             self.tell(world, guest, Topic::Process, "starts again");

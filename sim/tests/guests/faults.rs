@@ -72,6 +72,26 @@ fn pause_ends_with_the_fault_phase() {
 }
 
 #[test]
+fn paused_reader_acts_on_the_old_response() {
+    // The pause is longer than the timeout of a request, and the guest does not wait between the read and the write.
+    let fault = GuestFault::new(0, Target::Reader, Action::Pause, 40_000);
+    for test in on_each_runtime(Test::servers(1).replay(plan_with(50, &[fault]))) {
+        let setup = |sim: &mut Sim| {
+            sim.guests("app", 1, |client: Client| async move {
+                client.sleep(Duration::from_secs(5)).await;
+                client.kv().get("key").await.unwrap();
+                let _ = client.kv().put("key", "1").await;
+            });
+            sim.check_at_end("key", |changes| match changes {
+                [only] if only.at.as_secs() == 45 => Ok(()),
+                other => Err(format!("{other:?}")),
+            });
+        };
+        test.try_run(setup).unwrap();
+    }
+}
+
+#[test]
 fn killed_guest_starts_from_the_beginning() {
     assert_diary(Action::Kill, 4_000, &[(0, "started"), (12, "started"), (22, "woke"), (22, "wrote")]);
     assert_diary(Action::Restart, 0, &[(0, "started"), (8, "started"), (18, "woke"), (18, "wrote")]);

@@ -129,7 +129,8 @@ impl Context {
             self.report(Report::Holding { session, is_lost: guard.is_lost() });
             // The write ignores `is_lost` on purpose: the fence alone must keep a former holder out.
             if let Some(token) = token {
-                let _ = client.txn([guard.fence(), Op::set(FENCED, token.to_string())]).await;
+                let write = client.txn([guard.fence(), Op::set(FENCED, token.to_string())]);
+                let _ = client.timeout(STEP * 2, write).await;
             }
         }
     }

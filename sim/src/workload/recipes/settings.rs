@@ -62,7 +62,7 @@ impl Default for Settings {
 impl Settings {
     pub(super) fn draw(rng: &mut Rng, cluster: Cluster) -> Self {
         let slots = rng.between(1, 2);
-        let holding: &[u64] = &[1_000, 5_000, 15_000, 60_000];
+        let holding: &[u64] = &[1_000, 5_000, 30_000, 60_000];
         let mut roles = Vec::new();
         // Faults that aim at holders hit each kind of holder more often if some runs have only that kind.
         let mix = rng.below(4);
