@@ -113,7 +113,12 @@ impl Judge {
             }
             Report::Changed(entry) => return self.check_change(world, guest, entry),
             Report::NoSession => drop(self.last_progress.insert(self.key(guest), now)),
-            Report::Lost => self.counts.losses += 1,
+            Report::Lost { session } => {
+                self.counts.losses += 1;
+                if world.record.model.sessions.is_alive(session) {
+                    self.eviction(world, guest, session)?;
+                }
+            }
             Report::WatchStarted => drop(self.watches.insert(guest, Watch { seen: None, resumes_at: now })),
             Report::WatchFailed(delay) => {
                 self.counts.watch_errors += 1;
@@ -180,20 +185,30 @@ impl Judge {
             }
             return Ok(());
         }
-        let last = last_held(model, key, session).unwrap_or_default();
-        let Some(lost) = model.changed(|other| other == key.as_bytes(), last, model.applied()) else {
+        let Some(lost) = self.eviction(world, guest, session)? else {
             self.last_progress.insert(key, now);
             return Ok(());
         };
-        let is_evicted = key == LOCK && model.row_at(&key.into(), lost).is_none();
-        if !is_evicted {
-            return fail("exclusion", format!("holds a guard and a live session, but entry {lost} took {key:?} away"));
-        }
         let deleted = world.record.committed_at(lost);
         if calm_since(world).is_some_and(|calm| now > calm.max(deleted) + NOTICE) {
             return fail("eviction-noticed", format!("was not told that {key:?} was deleted at {deleted}"));
         }
         Ok(())
+    }
+
+    /// Returns the entry that deleted the lock of a live session, or `None` if the session is still a holder.
+    ///
+    /// Fails if the session lost its lock or slot in any other way.
+    fn eviction(&self, world: &World, guest: usize, session: SessionId) -> Result<Option<Index>, Finding> {
+        let (model, key) = (&world.record.model, self.key(guest));
+        let last = last_held(model, key, session).unwrap_or_default();
+        match model.changed(|other| other == key.as_bytes(), last, model.applied()) {
+            Some(lost) if key != LOCK || model.row_at(&key.into(), lost).is_some() => {
+                let text = format!("has a guard and a live session, but entry {lost} took {key:?} away");
+                Err(self.finding(guest, "exclusion", &text))
+            }
+            lost => Ok(lost),
+        }
     }
 
     /// Checks that a watch reports only committed values, each once, and in order.

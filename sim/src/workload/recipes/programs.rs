@@ -31,7 +31,7 @@ pub(super) enum Report {
     /// `Guard::lost` has not completed. `is_lost` is the result of `Guard::is_lost`.
     Holding { session: SessionId, is_lost: bool },
     /// `Guard::lost` completed.
-    Lost,
+    Lost { session: SessionId },
     /// A watch was created.
     WatchStarted,
     /// A watch reported the key's modify index and value, or that the key does not exist.
@@ -124,13 +124,17 @@ impl Context {
         while client.now() < end {
             if client.timeout(STEP, &mut lost).await.is_some() {
                 guest.log("the guard reports the loss");
-                return self.report(Report::Lost);
+                return self.report(Report::Lost { session });
             }
             self.report(Report::Holding { session, is_lost: guard.is_lost() });
             // The write ignores `is_lost` on purpose: the fence alone must keep a former holder out.
             if let Some(token) = token {
                 let write = client.txn([guard.fence(), Op::set(FENCED, token.to_string())]);
                 let _ = client.timeout(STEP * 2, write).await;
+                // After a pause, this runs before the guard's background task does.
+                if !guard.is_lost() {
+                    self.report(Report::Holding { session, is_lost: false });
+                }
             }
         }
     }
