@@ -213,10 +213,10 @@ impl World {
             Output::Publish(view) => self.hosts[host].view = Some(view),
             Output::Discard(store) => drop(store),
             Output::Datagram { to, bytes } => {
-                self.send_packet(host, to, Packet { is_stream: false, is_wan: false, bytes })
+                self.send_packet(host, to, Packet { is_stream: false, is_wan: false, bytes });
             }
             Output::Stream { to, bytes } => {
-                self.send_packet(host, to, Packet { is_stream: true, is_wan: false, bytes })
+                self.send_packet(host, to, Packet { is_stream: true, is_wan: false, bytes });
             }
             // No operator writes such files.
             Output::ReadFile { file, .. } => self.feed(host, Input::FileRead { file, bytes: Default::default() }),

@@ -1,13 +1,12 @@
-//! Files in memory.
+//! An in-memory data directory for tests of the log and of recovery.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 
 use lictor_core::file::{FileName, FileOp};
 use lictor_core::recovery::{self, Failure, Recovered};
-use lictor_core::rng::Rng;
 
-/// Disks write these whole or not at all.
+/// Size of a sector, which a disk writes atomically.
 pub(crate) const SECTOR_BYTES: usize = 512;
 
 /// The files of a data directory.
@@ -32,10 +31,6 @@ impl Files {
         }
     }
 
-    pub(crate) fn apply_all<'a>(&mut self, ops: impl IntoIterator<Item = &'a FileOp>) {
-        ops.into_iter().for_each(|op| self.apply(op));
-    }
-
     /// Makes a file at least `size` bytes long.
     pub(crate) fn preallocate(&mut self, file: &str, size: usize) {
         let content = self.0.entry(file.to_owned()).or_default();
@@ -45,13 +40,9 @@ impl Files {
     pub(crate) fn recover(&mut self) -> Result<Recovered, Failure<Infallible>> {
         recovery::recover(self)
     }
-
-    pub(crate) fn contains(&self, file: &str) -> bool {
-        self.0.contains_key(file)
-    }
 }
 
-/// Names come in no useful order, and contents in pieces of an odd size.
+/// Lists names in reverse order and reads in chunks of an odd size, so that recovery cannot rely on either.
 impl recovery::Files for Files {
     type Error = Infallible;
 
