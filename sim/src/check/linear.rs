@@ -98,6 +98,11 @@ struct Configuration {
 
 /// Checks a history.
 pub(crate) fn check(history: &[Op]) -> Finding {
+    check_within(history, MAX_CONFIGURATIONS)
+}
+
+/// Checks a history, and gives up on a key that needs more than `limit` configurations.
+pub(crate) fn check_within(history: &[Op], limit: usize) -> Finding {
     let mut keys: BTreeSet<Bytes> = BTreeSet::new();
     for op in history {
         match &op.request {
@@ -111,7 +116,7 @@ pub(crate) fn check(history: &[Op]) -> Finding {
     keys.retain(|key| !LOCKS.iter().any(|lock| lock.as_bytes() == &key[..]));
     let mut undecided = false;
     for key in &keys {
-        match check_key(history, key) {
+        match check_key(history, key, limit) {
             Finding::Linearizable => {}
             Finding::Undecided => undecided = true,
             violated @ Finding::Violated(_) => return violated,
@@ -120,13 +125,14 @@ pub(crate) fn check(history: &[Op]) -> Finding {
     if undecided { Finding::Undecided } else { Finding::Linearizable }
 }
 
-fn check_key(history: &[Op], key: &Bytes) -> Finding {
+fn check_key(history: &[Op], key: &Bytes, limit: usize) -> Finding {
     let observed = match indexes(history, key) {
         Ok(observed) => observed,
         Err(violation) => return Finding::Violated(violation),
     };
     let steps: Vec<Step> = history.iter().enumerate().filter_map(|(id, op)| step(id, op, key)).collect();
-    match Search::new(&observed, &steps).run() {
+    let mut search = Search { limit, ..Search::new(&observed, &steps) };
+    match search.run() {
         Ok(()) => Finding::Linearizable,
         Err(Stuck::TooMany) => Finding::Undecided,
         Err(Stuck::At(op)) => Finding::Violated(witness::explain(history, key, &observed, &steps, op)),
@@ -206,6 +212,8 @@ struct Search<'a> {
     unknown_puts: bool,
     /// Number of deletes of unknown outcome that have begun.
     unknown_deletes: u32,
+    /// Number of configurations beyond which the search gives up.
+    limit: usize,
 }
 
 impl<'a> Search<'a> {
@@ -219,6 +227,7 @@ impl<'a> Search<'a> {
             configurations: vec![start],
             unknown_puts: false,
             unknown_deletes: 0,
+            limit: MAX_CONFIGURATIONS,
         }
     }
 
@@ -288,7 +297,7 @@ impl<'a> Search<'a> {
                     open.push(next);
                 }
             });
-            if seen.len() > MAX_CONFIGURATIONS {
+            if seen.len() > self.limit {
                 return Err(Stuck::TooMany);
             }
         }
@@ -304,7 +313,7 @@ impl<'a> Search<'a> {
         self.configurations.sort_unstable();
         self.configurations
             .dedup_by(|later, first| Configuration { deletes_used: first.deletes_used, ..*later } == *first);
-        if self.configurations.len() > MAX_CONFIGURATIONS { Err(Stuck::TooMany) } else { Ok(()) }
+        if self.configurations.len() > self.limit { Err(Stuck::TooMany) } else { Ok(()) }
     }
 
     /// Finds all configurations that one more write leads to.

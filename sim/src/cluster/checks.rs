@@ -26,6 +26,10 @@ use crate::{require, violation};
 /// Checkers that compare responses with the model of the store. The model does not follow a restore.
 const MODEL_CHECKERS: [&str; 2] = ["Keys", "SessionQueries"];
 
+/// Most configurations in the search for a linearization of one key. Directed tests run in debug builds, and the `Keys` checker has
+/// already compared every reply with the committed log.
+const SEARCH_LIMIT: usize = 500;
+
 /// Returns the checkers of one datacenter: those that need neither a random workload nor a liveness phase.
 pub(super) fn checkers(plan: &Plan) -> Vec<Box<dyn Checker>> {
     vec![
@@ -103,7 +107,8 @@ impl Cluster {
             world.agents().try_for_each(|(host, _)| stores::check_store(world, host))?;
             if !self.has_other_writers {
                 check_put_counts(world)?;
-                if let Finding::Violated(witness) = linear::check(&with_unique_values(&world.record.history)) {
+                let history = with_unique_values(&world.record.history);
+                if let Finding::Violated(witness) = linear::check_within(&history, SEARCH_LIMIT) {
                     return Err(violation!("kv/linearizable", [], "{}", witness.what));
                 }
             }

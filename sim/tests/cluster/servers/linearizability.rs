@@ -76,7 +76,16 @@ fn take_step(cluster: &mut Cluster, step: u32) {
 
 #[test]
 fn operations_are_linearizable_under_faults() {
-    for seed in 0..200 {
+    // Several threads keep this test from outlasting all others.
+    std::thread::scope(|scope| {
+        for first in [0, 50, 100, 150] {
+            scope.spawn(move || run_seeds(first..first + 50));
+        }
+    });
+}
+
+fn run_seeds(seeds: std::ops::Range<u64>) {
+    for seed in seeds {
         let mut cluster = faulty_servers(seed);
         for step in 0..400 {
             let pause = cluster.rng().duration(ms(1), ms(120));
