@@ -73,8 +73,8 @@ pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
         "locks" => counts.extend(["locks", "guests", "recipes"].map(|group| (group, stats.group(group)))),
         "exec" => counts.push(("exec", stats.group("exec"))),
         "keyring" => counts.push(("keyring", stats.group("keyring"))),
-        "api" => counts.push(("users", stats.group("users"))),
-        "acl" => counts.push(("tokens", stats.group("tokens"))),
+        "api" => counts.extend(["users", "filters"].map(|group| (group, stats.group(group)))),
+        "acl" => counts.extend(["tokens", "filters"].map(|group| (group, stats.group(group)))),
         "archives" => counts.push(("archives", stats.group("archives"))),
         "operations" => counts.push(("load", stats.group("load"))),
         "wan" => {

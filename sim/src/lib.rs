@@ -28,6 +28,7 @@ pub mod fault;
 pub mod guest;
 mod kernel;
 mod newcomer;
+mod rest;
 pub mod run;
 pub mod scenario;
 pub mod shrink;

@@ -187,7 +187,7 @@ pub const SCENARIOS: [Scenario; 15] = [
         long_ms: None,
         small_in: Some(2),
         piece_bytes: 2_000,
-        workloads: &["tokens"],
+        workloads: &["tokens", "filters"],
     },
     Scenario {
         name: "wan",
@@ -262,7 +262,7 @@ pub const SCENARIOS: [Scenario; 15] = [
         long_ms: None,
         small_in: Some(2),
         piece_bytes: 2_000,
-        workloads: &["users"],
+        workloads: &["users", "filters"],
     },
     Scenario {
         name: "archives",

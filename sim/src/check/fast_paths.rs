@@ -156,6 +156,10 @@ impl Checker for FastPaths {
     /// Checks that agents which are no servers find a way to the leader, even if they cannot reach it directly.
     fn handle_answer(&mut self, world: &mut World, _: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
         let Answer::Reply(Err(error)) = answer else { return Ok(()) };
+        // A cached read may share a call to the servers that began before it.
+        if matches!(call.call.request, lictor_core::api::Request::Cached(_)) {
+            return Ok(());
+        }
         let may_repeat = call.call.request.read_options().is_some();
         let is_lost = *error == Error::NoLeader || *error == Error::LeaderUnreachable && may_repeat;
         // Another datacenter has a leader and faults of its own.

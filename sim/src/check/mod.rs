@@ -13,6 +13,7 @@ pub(crate) mod elections;
 pub(crate) mod events;
 pub(crate) mod exec;
 pub(crate) mod fast_paths;
+pub(crate) mod filters;
 pub(crate) mod gossip;
 pub(crate) mod invariants;
 pub(crate) mod keyring;

@@ -28,6 +28,10 @@ impl Checker for NeedlessFailures {
         if !names_the_disks && !is_unavailable || involves_other_datacenters(world, call) {
             return Ok(());
         }
+        // A cached read may share a call to the servers that began before it.
+        if matches!(call.call.request, Request::Cached(_)) {
+            return Ok(());
+        }
         let has_full_disks = world.sole_fault(FullDisks::KIND.name).is_some();
         let situation = if has_full_disks && is_unavailable && world.is_steady_since(call.invoked) {
             // A disk that takes no write at all keeps a new leader from committing its first entry.
@@ -57,8 +61,8 @@ impl Checker for NeedlessFailures {
 fn involves_other_datacenters(world: &World, call: &OpenCall) -> bool {
     let is_named = call.abroad.is_some() || call.call.datacenter.is_some();
     // A secondary datacenter resolves tokens in the primary one.
-    let is_implied =
-        world.plan.is_secondary() || matches!(call.call.request, Request::Prepared(_) | Request::Keyring(_));
+    let is_implied = world.plan.is_secondary()
+        || matches!(call.call.request.unwrapped(), Request::Prepared(_) | Request::Keyring(_));
     is_named || world.plan.datacenter.is_some() && is_implied
 }
 

@@ -51,7 +51,10 @@ fn shown(store: &Store, request: &Request) -> Option<(Index, Reply)> {
 impl Checker for Wakes {
     fn handle_call(&mut self, world: &mut World, id: CallId, call: &OpenCall) -> CheckOutcome {
         let request = &call.call.request;
-        let Some(read) = request.read_options() else { return Ok(()) };
+        // The checker of filters covers refined reads, whose results the store alone does not determine.
+        let Some(read) = request.read_options().filter(|_| !matches!(request, Request::Refined(_))) else {
+            return Ok(());
+        };
         let blocks = read.index > Index(0) && read.consistency == Consistency::Stale;
         let config = &world.hosts[call.host].config;
         // A client agent asks others. With access control, a change may be hidden.

@@ -326,7 +326,7 @@ mod tests {
         let events = [(1, Kind::Client, "put \"a\""), (2, Kind::Client, "put \"b\""), (5, Kind::Client, "get \"a\"")];
         let violation = Violation::new("counter", "it decreased").about([Subject::key("a")]);
         let told = tell(&events, violation.with_line(Instant::from_millis(3), "worker 1 writes 41"));
-        assert_eq!(told, ["put \"a\"", "worker 1 writes 41", "get \"a\""]);
+        assert_eq!(told, ["put \"a\"", "worker 1 writes 41", "get \"a\"  <- violation"]);
     }
 
     #[test]

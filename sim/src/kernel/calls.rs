@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use lictor_core::api::kv::{PutMode, Request as Kv};
 use lictor_core::api::session::Request as Sessions;
 use lictor_core::api::{Call, Consistency, Reply, Request, Response};
+use lictor_core::config::Config;
 use lictor_core::id::{CallId, Index};
 use lictor_core::io::Input;
 use lictor_core::protocol::Protocol;
@@ -32,6 +33,8 @@ pub struct Ask {
     is_hostile: bool,
     /// Whether it may go through an agent of another datacenter.
     may_go_abroad: bool,
+    /// The call that the agent receives instead of `call`.
+    served: Option<Box<Call>>,
 }
 
 impl Ask {
@@ -52,6 +55,7 @@ impl Ask {
             has_token: false,
             is_hostile: false,
             may_go_abroad: false,
+            served: None,
         }
     }
 
@@ -71,6 +75,17 @@ impl Ask {
     /// Marks a call of the hostile client, which the checker of access control judges.
     pub(crate) fn hostile(self, may_go_abroad: bool) -> Self {
         Self { is_hostile: true, may_go_abroad, ..self }
+    }
+
+    /// Returns the call as it is sent to an agent with this configuration.
+    pub(crate) fn call_at(&self, config: &Config) -> Call {
+        let token = if self.has_token { &self.call.token } else { &config.acl.master_token };
+        Call { token: token.clone(), ..self.call.clone() }
+    }
+
+    /// Gives the agent another call, such as the result of the HTTP translation. Checkers still see the intended one.
+    pub(crate) fn served_as(self, call: Call) -> Self {
+        Self { served: Some(Box::new(call)), ..self }
     }
 
     /// Sets the number of the client, for messages.
@@ -136,6 +151,8 @@ pub struct OpenCall {
     /// Whether the hostile client has sent it. `client` is then the number of the attempt. In a directed test: whether
     /// the model cannot predict the response.
     pub(crate) is_hostile: bool,
+    /// The call that the agent receives, if it is not `call`.
+    served: Option<Box<Call>>,
 }
 
 impl OpenCall {
@@ -212,7 +229,8 @@ impl World {
             return None;
         }
         self.focus(host);
-        let Ask { mut call, client, timeout, hangs_up, is_operation, has_token, is_hostile, may_go_abroad } = ask;
+        let Ask { mut call, client, timeout, hangs_up, is_operation, has_token, is_hostile, may_go_abroad, served } =
+            ask;
         if !has_token {
             call.token.clone_from(&self.hosts[host].config.acl.master_token);
         }
@@ -245,6 +263,7 @@ impl World {
             hangs_up,
             abroad: None,
             is_hostile,
+            served,
         };
         log_event!(self, Kind::Call { id }, "{} (call {id})", self.describe_call(&open));
         let may_go_abroad = may_go_abroad && matches!(caller, Caller::Workload(_));
@@ -316,12 +335,13 @@ impl World {
         }
         let local = self.hosts[host].clock.local(self.now);
         let view = self.hosts[host].view.as_ref().expect("a host that is up has published a view");
-        if let Some(reply) = view.answer(local, &open.call) {
+        let call = open.served.as_deref().unwrap_or(&open.call);
+        if let Some(reply) = view.answer(local, call) {
             self.stats.views_asked += 1;
             self.end_call(id, Answer::Reply(reply));
             return;
         }
-        let call = open.call.clone();
+        let call = call.clone();
         self.feed(host, Input::Call { id, call });
     }
 

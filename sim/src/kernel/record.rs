@@ -37,8 +37,10 @@ pub(crate) struct Record {
     /// Operations on keys, whose order is checked at the end.
     pub(crate) history: Vec<Op>,
     next_writer: usize,
-    /// Committed commands that the checker of access control has not seen yet; `None` without access control.
+    /// All committed commands; `None` if no checker needs them.
     commands: Option<Vec<(Index, Bytes)>>,
+    /// Number of commands that the checker of access control has taken.
+    taken: usize,
     /// State that workloads and checkers share with those of the other datacenters.
     pub(crate) shared: Shared,
 }
@@ -54,7 +56,8 @@ impl Record {
             liveness_since: None,
             history: Vec::new(),
             next_writer: FIRST_WRITER,
-            commands: plan.has_access_control().then(Vec::new),
+            commands: (plan.has_access_control() || plan.has("filters")).then(Vec::new),
+            taken: 0,
             shared: Shared::default(),
         }
     }
@@ -79,17 +82,19 @@ impl Record {
 
     /// Returns the commands that were committed since the last call, if the plan has access control.
     pub(crate) fn take_commands(&mut self) -> Vec<(Index, Bytes)> {
-        self.commands.as_mut().map(std::mem::take).unwrap_or_default()
+        let fresh = self.commands()[self.taken..].to_vec();
+        self.taken += fresh.len();
+        fresh
+    }
+
+    /// Returns all committed commands that were kept.
+    pub(crate) fn commands(&self) -> &[(Index, Bytes)] {
+        self.commands.as_deref().unwrap_or_default()
     }
 
     /// Keeps all commands that are committed from now on.
     pub(super) fn keep_commands(&mut self) {
         self.commands.get_or_insert_default();
-    }
-
-    /// Returns the committed commands that were kept and not taken.
-    pub(crate) fn commands(&self) -> &[(Index, Bytes)] {
-        self.commands.as_deref().unwrap_or_default()
     }
 
     /// Returns when an entry was first committed.

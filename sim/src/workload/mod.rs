@@ -9,6 +9,7 @@ pub mod administrator;
 pub mod archives;
 pub mod copies;
 pub mod exec;
+pub mod filters;
 pub mod keyring;
 pub mod keys;
 mod load;
@@ -53,7 +54,7 @@ pub struct Kind {
 }
 
 /// All kinds of workloads that can be drawn and read. Clients of the key-value store are part of every plan.
-pub const KINDS: [&Kind; 14] = [
+pub const KINDS: [&Kind; 15] = [
     &operator::KIND,
     &registrations::KIND,
     &locks::KIND,
@@ -68,6 +69,7 @@ pub const KINDS: [&Kind; 14] = [
     &administrator::KIND,
     &load::KIND,
     &recipes::KIND,
+    &filters::KIND,
 ];
 
 /// Builds the workloads of a plan.

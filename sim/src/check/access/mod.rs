@@ -241,11 +241,11 @@ impl AccessControl {
         let state = self.states.get(self.states.partition_point(|state| state.store.visible_index() < newest));
         let since = state.map_or(attempt.invoked, |state| state.committed.max(attempt.invoked));
         let mut rights = self.candidates(world, &attempt.token, source, since);
-        let (inner, source) = match request {
-            Request::Cached(cached) => (&cached.request, Source::Remembered),
-            request => (request, source),
+        let source = match request {
+            Request::Cached(_) => Source::Remembered,
+            _ => source,
         };
-        if let Request::Prepared(prepared::Request::Execute { name, .. }) = inner
+        if let Request::Prepared(prepared::Request::Execute { name, .. }) = request.unwrapped()
             && let Some(stored) = self.query_tokens.get(&name.to_lowercase())
         {
             rights.extend(self.candidates(world, stored, source, since));

@@ -146,6 +146,7 @@ fn is_granted(response: &Response) -> bool {
         Response::Nodes(read) => !read.value.is_empty(),
         Response::ServiceNames(read) => !read.value.is_empty(),
         Response::Cached(answer) => is_granted(&answer.response),
+        Response::Refetched(response) => is_granted(response),
         _ => true,
     }
 }

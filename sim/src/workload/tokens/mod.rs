@@ -23,6 +23,7 @@ use crate::kernel::history::value_of;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
 use crate::require;
+use crate::rest;
 use crate::stats::{Counts, counts};
 
 /// Management token that exists from the beginning.
@@ -130,6 +131,7 @@ pub struct TokenClients {
     /// Refused requests, which must never take place.
     refused: Vec<Request>,
     clocks: policies::WallClocks,
+    http: rest::Client,
     counts: Used,
 }
 
@@ -155,6 +157,7 @@ impl TokenClients {
             known,
             refused: Vec::new(),
             clocks: policies::WallClocks::default(),
+            http: rest::Client::default(),
             counts: Used::default(),
         }
     }
@@ -162,7 +165,7 @@ impl TokenClients {
     /// Draws a client's next request, and its token.
     fn draw(&mut self, world: &mut World, n: usize) -> (Option<String>, Request) {
         let writer = world.record.new_writers(MOST_WRITES);
-        let TokenClient { manages, rng, extremes, index, .. } = &mut self.all[n];
+        let TokenClient { manages, rng, index, .. } = &mut self.all[n];
         let known = rng.pick(&self.known).clone();
         let token = match rng.below(20) {
             0..17 if *manages => Some(MASTER.to_owned()),
@@ -172,18 +175,13 @@ impl TokenClients {
             _ => Some(known),
         };
         let about = rng.pick(&self.known).clone();
-        let mut request = match *manages {
+        let request = match *manages {
             true if rng.one_in(2) => {
                 Acl::Change(Box::new(policies::draw_change(rng, world, &about, writer as u64))).into()
             }
             true => draw_change(rng, about, writer as u64),
             false => draw_use(rng, *index, about, writer),
         };
-        if let Request::Acl(Acl::Set(wanted)) = &mut request
-            && extremes.one_in(6)
-        {
-            go_to_a_limit(extremes, &mut wanted.rules);
-        }
         (token, request)
     }
 }
@@ -321,6 +319,7 @@ impl Workload for TokenClients {
             index: Index(0),
         };
         self.all = (0..self.plan.managers + self.plan.clients).map(client).collect();
+        self.http = rest::Client::new(world, self.all.len());
         (0..self.all.len()).for_each(|n| self.pause(world, n));
         Ok(())
     }
@@ -340,21 +339,33 @@ impl Workload for TokenClients {
         if client.rng.one_in(4) || world.agent(client.host).is_none() {
             client.host = client.rng.below(world.host_count() as u64) as usize;
         }
-        let (token, request) = self.draw(world, n);
+        let (token, mut request) = self.draw(world, n);
+        let (extremes, mut is_extreme) = (&mut self.all[n].extremes, false);
+        if let Request::Acl(Acl::Set(wanted)) = &mut request
+            && extremes.one_in(6)
+        {
+            go_to_a_limit(extremes, &mut wanted.rules);
+            is_extreme = true;
+        }
         let blocks = request.read_options().and_then(|read| read.wait).unwrap_or_default();
         let (low, high) = self.plan.timeout_ms;
         let client = &mut self.all[n];
         let timeout = client.rng.micros((low * 1_000, high * 1_000)) + blocks * 9 / 8;
         let leaves_silently = client.rng.one_in(2);
-        let ask = Ask::new(request).with_token(token).by(n).within(timeout).leaves_silently_if(leaves_silently);
-        client.busy = world.ask(client.host, ask);
+        let ask = Ask::new(request).with_token(token).within(timeout).leaves_silently_if(leaves_silently);
+        // Rules at a limit contain words without a meaning. The engine ignores those, but the HTTP API rejects them.
+        client.busy = match is_extreme {
+            true => world.ask(client.host, ask.by(n)),
+            false => self.http.ask(world, client.host, n, ask)?,
+        };
         if client.busy.is_none() {
             self.pause(world, n);
         }
         Ok(())
     }
 
-    fn handle_answer(&mut self, world: &mut World, _: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
+    fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
+        self.http.check(id, &call, &answer)?;
         if let Answer::Reply(reply) = &answer {
             self.clocks.observe(world);
             self.check_token_reply(world, &call, reply)?;
@@ -410,7 +421,7 @@ impl Workload for TokenClients {
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {
-        vec![("tokens", self.counts.named())]
+        vec![("tokens", [self.counts.named(), vec![("over HTTP", self.http.responses)]].concat())]
     }
 }
 

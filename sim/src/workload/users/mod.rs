@@ -22,6 +22,7 @@ use crate::event_log::name;
 use crate::kernel::history::Outcome;
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{Answer, Ask, OpenCall, World};
+use crate::rest;
 use crate::stats::{Counts, counts};
 use crate::{require, violation};
 use user::User;
@@ -81,6 +82,7 @@ pub struct Users {
     open: BTreeMap<CallId, usize>,
     /// Blocked queries, each with its user, and the life in which it was asked.
     watches: BTreeMap<CallId, (usize, u32, Request)>,
+    http: rest::Client,
     requests: Requests,
 }
 
@@ -93,24 +95,26 @@ impl Users {
             users,
             open: BTreeMap::new(),
             watches: BTreeMap::new(),
+            http: rest::Client::default(),
             requests: Requests::default(),
         }
     }
 
     /// Has a user ask again for what it has just read, once that has changed.
-    fn watch(&mut self, world: &mut World, user: usize, request: &Request, response: &mut Response) {
+    fn watch(&mut self, world: &mut World, user: usize, request: &Request, response: &mut Response) -> CheckOutcome {
         let watches = self.watches.values().filter(|(watcher, ..)| *watcher == user).count();
-        let Some(meta) = response.meta_mut().filter(|_| watches < MOST_WATCHES) else { return };
+        let Some(meta) = response.meta_mut().filter(|_| watches < MOST_WATCHES) else { return Ok(()) };
         let mut request = request.clone();
         let never_blocks = matches!(request, Request::Catalog(catalog::Request::At { .. }));
-        let Some(read) = request.read_options_mut().filter(|_| !never_blocks) else { return };
+        let Some(read) = request.read_options_mut().filter(|_| !never_blocks) else { return Ok(()) };
         let wait = Duration::from_millis(self.rng.between(500, 20_000));
         let consistency = *self.rng.pick(&[Consistency::Default, Consistency::Stale, Consistency::Stale]);
         *read = ReadOptions { consistency, index: meta.index, wait: Some(wait) };
         let host = self.rng.below(world.host_count() as u64) as usize;
-        if let Some(id) = world.ask(host, Ask::new(request.clone()).by(user).within(wait * 2)) {
+        if let Some(id) = self.http.ask(world, host, user, Ask::new(request.clone()).within(wait * 2))? {
             self.watches.insert(id, (user, self.users[user].life(), request));
         }
+        Ok(())
     }
 
     /// Judges the answer to a blocked query. It shows the user's belongings at any time since it was asked.
@@ -148,6 +152,7 @@ impl Workload for Users {
 
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
         self.rng = world.rng("users", 0);
+        self.http = rest::Client::new(world, self.users.len());
         (0..self.users.len()).for_each(|user| self.pause(world, user));
         Ok(())
     }
@@ -161,7 +166,8 @@ impl Workload for Users {
         let request = self.users[user].next_request(&mut self.rng);
         let (low, high) = self.plan.timeout_ms;
         let timeout = self.rng.duration(Duration::from_millis(low), Duration::from_millis(high + 1));
-        match request.and_then(|request| world.ask(host, Ask::new(request).by(user).within(timeout))) {
+        let sent = request.map(|request| self.http.ask(world, host, user, Ask::new(request).within(timeout)));
+        match sent.transpose()?.flatten() {
             Some(id) => {
                 self.requests.asked += 1;
                 self.open.insert(id, user);
@@ -175,6 +181,7 @@ impl Workload for Users {
     }
 
     fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
+        self.http.check(id, &call, &answer)?;
         if let Some(watch) = self.watches.remove(&id) {
             return self.wake(world, &call, &answer, watch);
         }
@@ -185,7 +192,7 @@ impl Workload for Users {
                 self.requests.told += 1;
                 let mut reply = Ok(response);
                 let request = user.hear(&reply)?;
-                reply.iter_mut().for_each(|response| self.watch(world, number, &request, response));
+                reply.iter_mut().try_for_each(|response| self.watch(world, number, &request, response))?;
             }
             Outcome::Refused(error) => {
                 self.requests.refused += 1;
@@ -231,6 +238,6 @@ impl Workload for Users {
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {
-        vec![("users", self.requests.named())]
+        vec![("users", [self.requests.named(), vec![("over HTTP", self.http.responses)]].concat())]
     }
 }

@@ -8,7 +8,8 @@ mod twins;
 
 use std::collections::BTreeMap;
 
-use lictor_core::api::{Reply, Request};
+use lictor_core::api::filter::Criteria;
+use lictor_core::api::{self, Reply, Request, health, refined};
 use lictor_core::id::CallId;
 use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
@@ -55,6 +56,8 @@ counts! {
 pub(super) struct Hostile {
     plan: AccessPlan,
     rng: Rng,
+    /// Decides which reads get a filter or `max_stale`.
+    refinements: Rng,
     /// Open calls, each with the other call of its pair if it has one.
     open: BTreeMap<CallId, Option<CallId>>,
     /// Replies that wait for the other reply of their pair.
@@ -64,7 +67,14 @@ pub(super) struct Hostile {
 
 impl Hostile {
     pub(super) fn new(plan: AccessPlan) -> Self {
-        Self { plan, rng: Rng::seeded(0), open: BTreeMap::new(), halves: BTreeMap::new(), counts: Calls::default() }
+        Self {
+            plan,
+            rng: Rng::seeded(0),
+            refinements: Rng::seeded(0),
+            open: BTreeMap::new(),
+            halves: BTreeMap::new(),
+            counts: Calls::default(),
+        }
     }
 
     fn draw_token(&mut self, world: &World) -> String {
@@ -115,6 +125,7 @@ impl Hostile {
         let mut targets =
             Targets { rng: &mut self.rng, store, agents, config, mark, token: &token, spares_cluster, spares_agent };
         let request = targets.request();
+        let request = if self.refinements.one_in(4) { refine(&mut self.refinements, request) } else { request };
         self.send(world, host, &token, request);
     }
 
@@ -138,6 +149,20 @@ impl Hostile {
     }
 }
 
+/// Adds a filter that selects every record to a read of the catalog, and sometimes `max_stale`. Access control must apply as without them.
+fn refine(rng: &mut Rng, request: Request) -> Request {
+    let field = match &request {
+        Request::Health(health::Request::Service { .. }) => "Node.Node",
+        Request::Health(_)
+        | Request::Catalog(api::catalog::Request::Nodes { .. } | api::catalog::Request::Service { .. }) => "Node",
+        _ => return request,
+    };
+    let mut criteria = Criteria::default();
+    criteria.expression = format!("{field} != absent");
+    let refined = refined::Request::new(request).with_filter(criteria);
+    if rng.one_in(2) { refined.with_max_stale(Duration::from_millis(10)) } else { refined }.into()
+}
+
 impl Workload for Hostile {
     fn name(&self) -> &'static str {
         "hostile"
@@ -145,6 +170,7 @@ impl Workload for Hostile {
 
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
         self.rng = world.rng("hostile", 0);
+        self.refinements = world.rng("hostile", 1);
         self.pause(world);
         Ok(())
     }

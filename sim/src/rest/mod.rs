@@ -1,0 +1,132 @@
+//! Sends the calls of workloads through the HTTP translation of [`lictor_api`].
+//!
+//! A [`Client`] encodes the call that a workload intends as an HTTP request, and the agent serves whatever the translation makes of
+//! that request. Checkers see the intended call, so they report a parser that changes its meaning. The client then compares the
+//! HTTP response with the agent's reply. The encoder and the expected responses share no code with `lictor_api`.
+
+mod request;
+mod response;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use lictor_api::{Api, Options, Peer, Question, Translation};
+use lictor_core::api::{Call, Reply};
+use lictor_core::config::Config;
+use lictor_core::id::CallId;
+use lictor_core::rng::Rng;
+
+use crate::kernel::rng::RngExt as _;
+use crate::kernel::{Answer, Ask, CheckOutcome, OpenCall, World};
+use crate::{require, violation};
+pub(crate) use request::Draft;
+pub(crate) use response::{body_of, header};
+
+/// A translated request that waits for the agent's reply.
+#[derive(Debug)]
+pub(crate) struct Exchange {
+    /// Method and URL, for messages.
+    pub(crate) line: String,
+    /// Whether the request has `?raw`.
+    is_raw: bool,
+    question: Question,
+}
+
+impl Exchange {
+    /// Translates a request as the agent with this configuration would.
+    ///
+    /// # Errors
+    /// Fails if the translation rejects the request. Workloads send only valid requests.
+    pub(crate) fn new(config: &Config, draft: Draft) -> Result<Self, String> {
+        let (line, is_raw) = (draft.line(), draft.has("raw"));
+        let mut options = Options::new(&config.datacenter);
+        options.acl_datacenter.clone_from(&config.acl.datacenter);
+        match Api::new(options).translate(draft.finish(), Peer::local()) {
+            Translation::Ask(question) => Ok(Self { line, is_raw, question }),
+            other => Err(violation!("http/valid-request-accepted", [], "`{line}` does not reach the agent: {other:?}")),
+        }
+    }
+
+    /// Returns the call that the translation has produced.
+    pub(crate) fn call(&self) -> Call {
+        self.question.call.clone()
+    }
+
+    /// Returns the HTTP response to a reply, after checking that it says the same.
+    pub(crate) fn respond(self, intent: &Call, reply: &Reply) -> Result<http::Response<Bytes>, String> {
+        let response = self.question.respond(reply.clone());
+        response::check(&intent.request, self.is_raw, reply, &response)
+            .map_err(|why| format!("the response to `{}` is wrong: {why}", self.line))?;
+        Ok(response)
+    }
+
+    /// Checks the parts of a call whose loss the checkers would rarely notice. For example, a linearizable read also satisfies `?stale`.
+    fn check_options(&self, intent: &Call, datacenter: &str) -> CheckOutcome {
+        let options = |call: &Call| {
+            let token = call.token.clone().filter(|token| !token.is_empty());
+            (call.datacenter.as_deref().unwrap_or(datacenter).to_owned(), token, call.request.read_options().cloned())
+        };
+        let (intended, parsed) = (options(intent), options(&self.question.call));
+        require!(
+            intended == parsed,
+            "http/options-kept",
+            [],
+            "`{}` is parsed as {parsed:?}, not {intended:?}",
+            self.line
+        );
+        Ok(())
+    }
+}
+
+/// The HTTP client of a workload. The seed decides which of the workload's clients use it.
+#[derive(Debug, Default)]
+pub(crate) struct Client {
+    /// For each client that uses HTTP, the random numbers that choose among equivalent encodings.
+    styles: Vec<Option<Rng>>,
+    open: BTreeMap<CallId, Exchange>,
+    /// Number of responses that were checked.
+    pub(crate) responses: u64,
+}
+
+impl Client {
+    /// Selects about half of `clients`. It uses random numbers of its own, so the clients' requests do not depend on the choice.
+    pub(crate) fn new(world: &World, clients: usize) -> Self {
+        let style = |client| {
+            let mut rng = world.rng("http", client);
+            rng.percent(50).then_some(rng)
+        };
+        Self { styles: (0..clients).map(style).collect(), ..Self::default() }
+    }
+
+    /// Sends a call like [`World::ask`]. It goes through HTTP if `client` is selected and the encoder covers the request.
+    pub(crate) fn ask(
+        &mut self,
+        world: &mut World,
+        host: usize,
+        client: usize,
+        ask: Ask,
+    ) -> Result<Option<CallId>, String> {
+        let (ask, config) = (ask.by(client), &world.hosts[host].config);
+        let intent = ask.call_at(config);
+        let Some(draft) =
+            self.styles[client].as_mut().and_then(|rng| request::encode(rng, &intent, &config.datacenter))
+        else {
+            return Ok(world.ask(host, ask));
+        };
+        let exchange = Exchange::new(config, draft)?;
+        exchange.check_options(&intent, &config.datacenter)?;
+        world.log_line(&format!("client {client} sends `{}`", exchange.line));
+        let id = world.ask(host, ask.served_as(exchange.call()));
+        self.open.extend(id.map(|id| (id, exchange)));
+        Ok(id)
+    }
+
+    /// Checks the HTTP response to a call that has ended, if the call went through HTTP.
+    pub(crate) fn check(&mut self, id: CallId, call: &OpenCall, answer: &Answer) -> CheckOutcome {
+        if let (Some(exchange), Answer::Reply(reply)) = (self.open.remove(&id), answer) {
+            exchange.respond(&call.call, reply)?;
+            self.responses += 1;
+        }
+        Ok(())
+    }
+}
