@@ -44,7 +44,7 @@ counts! {
 /// A violation, with the guest and the key whose story explains it.
 #[derive(Debug)]
 pub(super) struct Finding {
-    pub(super) violation: Violation,
+    pub(super) violation: Box<Violation>,
     pub(super) guest: Option<usize>,
     pub(super) key: &'static str,
 }
@@ -94,7 +94,7 @@ impl Judge {
     fn finding(&self, guest: usize, rule: &str, text: &str) -> Finding {
         let violation =
             Violation::new(format!("recipes/{rule}"), format!("{} {text}", self.settings.clients[guest].name));
-        Finding { violation, guest: Some(guest), key: self.key(guest) }
+        Finding { violation: Box::new(violation), guest: Some(guest), key: self.key(guest) }
     }
 
     pub(super) fn handle_report(
@@ -111,7 +111,7 @@ impl Judge {
                 let running_since = guests.running_since(guest).unwrap_or(now);
                 return self.check_holding(world, guest, running_since, session, is_lost);
             }
-            Report::Changed(entry) => return self.check_change(world, guest, entry),
+            Report::Changed(entry) => return self.check_change(world, guest, entry.as_ref()),
             Report::NoSession => drop(self.last_progress.insert(self.key(guest), now)),
             Report::Lost { session } => {
                 self.counts.losses += 1;
@@ -212,11 +212,11 @@ impl Judge {
     }
 
     /// Checks that a watch reports only committed values, each once, and in order.
-    fn check_change(&mut self, world: &World, guest: usize, entry: Option<(Index, Bytes)>) -> Result<(), Finding> {
+    fn check_change(&mut self, world: &World, guest: usize, entry: Option<&(Index, Bytes)>) -> Result<(), Finding> {
         self.counts.changes += 1;
-        let index = entry.as_ref().map_or(Index(0), |(index, _)| *index);
+        let index = entry.map_or(Index(0), |(index, _)| *index);
         let committed = world.record.model.row_at(&WATCHED.into(), index).map(|(at, row)| (at, row.value.clone()));
-        if entry != committed {
+        if entry != committed.as_ref() {
             return Err(self.finding(
                 guest,
                 "watch-value",
@@ -253,7 +253,11 @@ impl Judge {
             let since = self.last_progress.get(key).map_or(calm, |last| calm.max(*last));
             if self.settings.clients.iter().any(|client| client.role == role) && world.now() > since + RECOVERY {
                 let text = format!("no guest has held {key:?} since {since}, although there were no faults");
-                return Err(Finding { violation: Violation::new("recipes/progress", text), guest: None, key });
+                return Err(Finding {
+                    violation: Box::new(Violation::new("recipes/progress", text)),
+                    guest: None,
+                    key,
+                });
             }
         }
         Ok(())

@@ -55,7 +55,7 @@ impl Recipes {
     }
 
     fn explain(&self, Finding { violation, guest, key }: Finding) -> String {
-        self.guests.explain(violation, guest, Some(&key.into()))
+        self.guests.explain(*violation, guest, Some(&key.into()))
     }
 }
 
