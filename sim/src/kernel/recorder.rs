@@ -418,7 +418,8 @@ mod tests {
     #[test]
     fn stale_read_is_held_against_the_write_that_it_misses() {
         let plan: Plan = serde_json::from_str(include_str!("../../../docs/plans/slow-clock.json")).unwrap();
-        let mut world = World::new(&plan, Some(Level::Cluster), Vec::new(), Vec::new());
+        let (workloads, checkers) = (crate::workload::of(&plan).unwrap(), crate::check::standard(&plan));
+        let mut world = World::new(&plan, Some(Level::Cluster), workloads, checkers);
         // That checker would end the run before any client is harmed.
         world.checkers.iter_mut().for_each(|checker| drop(checker.take_if(|checker| checker.name() == "Leases")));
         world.begin().unwrap();
