@@ -1,17 +1,19 @@
-//! Snapshot archives of `/v1/snapshot`, which operators keep for years. They are verified before they are restored.
+//! Reads, writes and verifies the snapshot archives of `/v1/snapshot`.
 //!
-//! An archive is a gzipped tar, as Consul's operators know it, with three files in this order:
+//! Operators keep these archives for years, so an archive is verified before it is restored.
+//!
+//! As in Consul, an archive is a gzipped tar file. It contains three files, in this order:
 //!
 //! | file | content |
 //! |---|---|
 //! | `meta.json` | the snapshot's [`Meta`] |
-//! | `state.bin` | the concatenated pieces of an [`Image`](lictor_core::api::snapshot::Image) |
+//! | `state.bin` | the concatenated chunks of an [`Image`](lictor_core::api::snapshot::Image) |
 //! | `SHA256SUMS` | the checksums of the two files above, in the format of `sha256sum` |
 //!
-//! [`consul`] reads and writes archives of Consul.
+//! The [`consul`] module reads and writes archives in Consul's format.
 //!
-//! Neither [`write()`] nor [`read()`] ever holds the whole state in memory. Every change to an archive is detected: bytes
-//! that the checksums do not cover must be exactly as a tar has them.
+//! [`write()`] and [`read()`] stream the state and never hold all of it in memory. Any corruption of the contents is detected:
+//! the bytes that the checksums do not cover must be valid tar headers or zero padding.
 
 pub mod consul;
 mod read;
@@ -26,18 +28,18 @@ use serde::{Deserialize, Serialize};
 /// Version of the archive format that this release writes and reads.
 pub const VERSION: u32 = 1;
 
-/// Names of the files.
+/// Names of the files in an archive.
 const META: &str = "meta.json";
 const STATE: &str = "state.bin";
 const SUMS: &str = "SHA256SUMS";
 
-/// Description of a snapshot.
+/// Metadata of a snapshot, stored in `meta.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Meta {
     /// Version of the archive format.
     pub version: u32,
-    /// Name of the snapshot: term, index and creation time in milliseconds since 1970.
+    /// Name of the snapshot: its term, its index and its creation time in milliseconds since the Unix epoch.
     #[serde(rename = "ID")]
     pub id: String,
     /// Index of the last log entry that the snapshot includes.
@@ -48,31 +50,31 @@ pub struct Meta {
     pub size: u64,
 }
 
-/// Reason why an archive cannot be read.
+/// An error from reading an archive.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Input that is no gzip, or a damaged or truncated one.
+    /// The input is not gzip data, or is corrupt or truncated.
     #[error("failed to decompress snapshot: {0}")]
     Gzip(String),
-    /// Content that is not what an archive holds.
+    /// The decompressed data does not have the structure of an archive.
     #[error("failed to read snapshot: {0}")]
     Malformed(String),
-    /// Archive of another version.
+    /// The archive has an unsupported format version.
     #[error("failed to read snapshot: its version is {0}, and this release knows version {VERSION} only")]
     Version(u32),
-    /// File whose checksum does not match.
+    /// The checksum of the named file does not match.
     #[error("failed to read snapshot: the checksum of {0} does not match, the archive is damaged")]
     Checksum(&'static str),
-    /// State larger than allowed.
+    /// The state exceeds the size limit.
     #[error("the snapshot exceeds the limit of {limit} bytes")]
     TooLarge {
         /// Limit in bytes.
         limit: u64,
     },
-    /// State that cannot be restored, or that the receiver rejected.
+    /// The state cannot be restored, or the callback that receives it returned an error.
     #[error("failed to read snapshot: {0}")]
     State(String),
-    /// Failure to read the file.
+    /// An I/O operation failed.
     #[error("failed to read snapshot: {0}")]
     Io(std::io::Error),
 }

@@ -1,7 +1,7 @@
 //! Reads and verifies archives.
 //!
-//! The tar's blocks are parsed by hand: the `tar` crate would read names and attributes of any length into memory, and
-//! skip entries that are out of order.
+//! This module parses the tar blocks itself, because the `tar` crate would read names and attributes of unbounded length into
+//! memory, and would skip entries that are out of order.
 
 use std::io::{self, BufRead as _, BufReader, Read};
 
@@ -13,25 +13,26 @@ use sha2::{Digest, Sha256};
 
 use super::{Error, META, Meta, STATE, SUMS, VERSION};
 
-/// Size of a tar's blocks in bytes.
+/// Size of a tar block in bytes.
 const BLOCK: usize = 512;
-/// Limit of the two small files in bytes.
+/// Maximum size of `meta.json` and of `SHA256SUMS` in bytes.
 const SMALL_FILE_LIMIT: u64 = 64 << 10;
-/// Size of the pieces in which the state is passed on.
+/// Size in bytes of the chunks in which the state is passed to the caller.
 const PIECE: usize = 256 << 10;
-/// Limit of zeros after the last file: tars are padded, some to whole tape records.
+/// Maximum number of zero bytes after the last file. Tar files are padded, sometimes to a whole tape record.
 const PADDING_LIMIT: u64 = 1 << 20;
 
-/// Minimal length of a gzip header.
+/// Minimum length of a gzip header in bytes.
 const GZIP_HEADER: usize = 10;
 
-/// Verifies a whole archive with a state of at most `limit` bytes by its checksums. An archive that passes is one that a
-/// server saved, in a version that this release can restore.
+/// Verifies the checksums of an archive and the format version of its state, which may have at most `limit` bytes.
+///
+/// An archive that passes is unchanged since it was saved, and has a version that this release can restore.
 ///
 /// # Errors
-/// If the archive is damaged, too large or of another version.
+/// Fails if the archive is corrupt, is too large or has an unsupported version.
 pub fn verify(archive: impl Read, limit: u64) -> Result<Meta, Error> {
-    // Only the beginning of the state, which holds its version, is decoded: all of it would be a second store.
+    // Decode only the header of the state, which holds its version. Decoding all of it would build a second store in memory.
     let mut state = Decoder::new();
     let mut left = HEADER_BYTES;
     let meta = read(archive, limit, |piece| {
@@ -45,10 +46,10 @@ pub fn verify(archive: impl Read, limit: u64) -> Result<Meta, Error> {
     }
 }
 
-/// Verifies a whole archive as [`verify`] does, and its state as a restoration does. Needs the memory of a store.
+/// Verifies an archive as [`verify`] does, and also decodes its state as a restore does. Needs enough memory for a whole store.
 ///
 /// # Errors
-/// If the archive cannot be restored.
+/// Fails if the archive cannot be restored.
 pub fn verify_state(archive: impl Read, limit: u64) -> Result<Meta, Error> {
     let mut candidate = Candidate::default();
     let meta = read(archive, limit, |piece| candidate.feed(piece).map_err(|damaged| damaged.to_string()))?;
@@ -56,11 +57,12 @@ pub fn verify_state(archive: impl Read, limit: u64) -> Result<Meta, Error> {
     Ok(meta)
 }
 
-/// Reads an archive with a state of at most `limit` bytes and passes the state to `take`, piece by piece. The pieces
-/// are verified only once this function has returned without an error.
+/// Reads an archive and passes its state, which may have at most `limit` bytes, to `take` in chunks.
+///
+/// The checksums come last, so the chunks are unverified until this function returns `Ok`.
 ///
 /// # Errors
-/// If the archive is damaged, too large or of another version, and if `take` fails.
+/// Fails if the archive is corrupt, is too large or has an unsupported version, or if `take` fails.
 pub fn read(archive: impl Read, limit: u64, mut take: impl FnMut(&[u8]) -> Result<(), String>) -> Result<Meta, Error> {
     let mut tar = Tar::open(archive)?;
     let described = tar.small(META)?;
@@ -87,7 +89,7 @@ pub fn read(archive: impl Read, limit: u64, mut take: impl FnMut(&[u8]) -> Resul
     Ok(meta)
 }
 
-/// Compares the checksums in an archive with those of its files.
+/// Compares the checksums listed in `sums` with the computed checksums in `files`.
 fn compare(sums: &[u8], files: [(&'static str, [u8; 32]); 2]) -> Result<(), Error> {
     let sums = std::str::from_utf8(sums).map_err(|_| Error::Malformed(format!("{SUMS} is not text")))?;
     let lines: Vec<(&str, &str)> = sums.lines().filter_map(|line| line.split_once("  ")).collect();
@@ -105,7 +107,7 @@ fn compare(sums: &[u8], files: [(&'static str, [u8; 32]); 2]) -> Result<(), Erro
     Ok(())
 }
 
-/// Gzipped tar, read from its beginning to its end.
+/// A sequential reader of a gzipped tar file.
 struct Tar<R: Read> {
     gzip: GzDecoder<BufReader<io::Chain<io::Cursor<Vec<u8>>, R>>>,
 }
@@ -126,7 +128,7 @@ impl<R: Read> Tar<R> {
         Err(Error::Gzip(wrong.to_owned()))
     }
 
-    /// Reads the header of the next file, which must have this name, and returns the file's length.
+    /// Reads the header of the next file, which must be called `name`, and returns the file's length.
     fn enter(&mut self, name: &'static str) -> Result<u64, Error> {
         let mut block = [0; BLOCK];
         self.gzip.read_exact(&mut block).map_err(|error| decompression_error(&error))?;
@@ -135,7 +137,7 @@ impl<R: Read> Tar<R> {
         if block.iter().all(|byte| *byte == 0) {
             return Err(malformed("the archive ends"));
         }
-        // The checksum is that of the header with blanks in the checksum's own place.
+        // A tar header's checksum is computed with the checksum field itself filled with spaces.
         let summed = block.iter().enumerate().map(|(at, byte)| if (148..156).contains(&at) { b' ' } else { *byte });
         if header.cksum().ok() != Some(summed.map(u32::from).sum()) {
             return Err(malformed("there is no header of a tar"));
@@ -162,7 +164,7 @@ impl<R: Read> Tar<R> {
         all_zero(padding)
     }
 
-    /// Reads a small file.
+    /// Reads the next file into memory. The file must be called `name` and have at most `SMALL_FILE_LIMIT` bytes.
     fn small(&mut self, name: &'static str) -> Result<Vec<u8>, Error> {
         let size = self.enter(name)?;
         if size > SMALL_FILE_LIMIT {
@@ -176,7 +178,7 @@ impl<R: Read> Tar<R> {
         Ok(contents)
     }
 
-    /// Checks that only padding follows, and that the gzip's own checksum matches.
+    /// Checks that only padding follows, and that the gzip checksum matches.
     fn finish(mut self) -> Result<(), Error> {
         let mut buffer = [0; 4096];
         let mut padding = 0;
@@ -209,7 +211,7 @@ fn all_zero(padding: &[u8]) -> Result<(), Error> {
     }
 }
 
-/// Converts an error of decompression: either the gzip is damaged, or its file cannot be read.
+/// Classifies an error from the decompressor as either corrupt gzip data or a failure to read the input.
 fn decompression_error(error: &io::Error) -> Error {
     match error.kind() {
         io::ErrorKind::UnexpectedEof => Error::Gzip("unexpected EOF: the archive is cut short".to_owned()),
@@ -258,7 +260,7 @@ mod tests {
         gzip.finish().unwrap()
     }
 
-    /// Reads all but the state.
+    /// Reads an archive, discards its state and returns its metadata.
     fn read_meta(archive: &[u8]) -> Result<Meta, Error> {
         read(archive, LIMIT, |_| Ok(()))
     }
@@ -267,7 +269,7 @@ mod tests {
         read_meta(archive).unwrap_err().to_string()
     }
 
-    /// Makes a tar of these files, each with a valid header checksum.
+    /// Builds a gzipped tar of `files`, each with a valid header checksum.
     fn tar_of(files: &[(&str, &[u8])]) -> Vec<u8> {
         let mut tar = tar::Builder::new(Vec::new());
         for (name, contents) in files {
@@ -308,7 +310,7 @@ mod tests {
         let names: Vec<_> = contents.iter().map(|(name, _)| &**name).collect();
         assert_eq!(names, ["meta.json", "state.bin", "SHA256SUMS"]);
         assert_eq!(contents[1].1, "state");
-        // As `printf state | sha256sum` has it.
+        // The expected value comes from `printf state | sha256sum`.
         let sum = "4ba69735ca53765ed6a709edb56c6ea236b7193a3b29a6b390c346f0f4340e4e  state.bin";
         assert_eq!(contents[2].1.lines().nth(1), Some(sum));
     }
@@ -337,7 +339,7 @@ mod tests {
     fn every_changed_byte_is_detected() {
         let tar = unpacked(&archive(&[b"some state"]));
         for at in 0..tar.len() {
-            // Of a header's own checksum the filling bytes do not count.
+            // Skip the header's checksum field, whose padding bytes are not significant.
             if (148..156).contains(&(at % BLOCK)) {
                 continue;
             }
@@ -388,7 +390,7 @@ mod tests {
     fn state_of_another_format_is_refused() {
         let head = |version: u8| {
             let mut head = [b"LICTORIM", &[version, 0, 0, 0][..]].concat();
-            // A piece of some length follows.
+            // The rest of the header announces a chunk of arbitrary length.
             head.resize(HEADER_BYTES, 1);
             head[18..20].fill(0);
             head
@@ -440,7 +442,7 @@ mod tests {
             let mut damaged = archive(&[state]);
             let at = at % damaged.len();
             damaged[at] ^= 1 << bit;
-            // The same data can be compressed in several ways, and the time in a gzip's header does not matter.
+            // A flipped bit may be harmless: the same data has several valid encodings, and the gzip timestamp is ignored.
             let mut seen = Vec::new();
             let read = read(&*damaged, LIMIT, |piece| {
                 seen.extend_from_slice(piece);

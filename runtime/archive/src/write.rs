@@ -13,20 +13,21 @@ use sha2::{Digest, Sha256};
 
 use super::{META, Meta, STATE, SUMS, VERSION};
 
-/// Writes the archive of `image`. The image's pieces are produced twice, because a tar states a file's length before
-/// its content; both passes yield the same bytes.
+/// Writes `image` as an archive.
+///
+/// The image's chunks are generated twice, because a tar header gives a file's length before its content. Both passes yield the same bytes.
 ///
 /// # Errors
-/// If `out` cannot be written.
+/// Fails if writing to `out` fails.
 pub fn write(image: &Image, out: impl Write) -> io::Result<Meta> {
     let size = image.pieces().map(|piece| piece.len() as u64).sum();
     write_state((image.index, image.term), size, image.pieces(), out)
 }
 
-/// Writes the archive of a state that has `size` bytes and ends with the log entry at a position.
+/// Writes an archive of a state that has `size` bytes and includes the log up to the entry at `index` and `term`.
 ///
 /// # Errors
-/// If `out` cannot be written, or the state has another size.
+/// Fails if writing to `out` fails, or if the chunks do not add up to `size` bytes.
 pub fn write_state((index, term): (Index, Term), size: u64, pieces: Pieces, out: impl Write) -> io::Result<Meta> {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let meta = Meta {
@@ -50,7 +51,7 @@ pub(super) fn write_files(
 ) -> io::Result<()> {
     let mut meta_json = serde_json::to_vec(meta)?;
     meta_json.push(b'\n');
-    // What is stored is often small or compressed already: a better ratio would cost more than it saves.
+    // Stored values are often small or already compressed, so a higher compression level would cost more than it saves.
     let mut tar = tar::Builder::new(GzEncoder::new(out, Compression::fast()));
     let mut state = Hashed::new(pieces);
     append(&mut tar, META, meta_json.len() as u64, now, &*meta_json)?;
@@ -73,7 +74,7 @@ fn append(tar: &mut tar::Builder<impl Write>, name: &str, size: u64, now: Durati
     tar.append(&header, from)
 }
 
-/// Pieces of an image as one stream, counted and hashed as they pass.
+/// A reader over the chunks of an image that counts and hashes the bytes.
 struct Hashed {
     pieces: Pieces,
     current: Bytes,

@@ -1,7 +1,7 @@
-//! Values as Go writes them: texts may be any bytes, and anything may be null.
+//! Lenient deserialization of values written by Go: a string may contain arbitrary bytes, and any value may be null.
 //!
-//! Consul cuts outputs of checks between bytes, and keeps what programs write in other encodings. Its API shows U+FFFD for each byte
-//! that is not UTF-8.
+//! Consul truncates check output at a byte offset, which can split a character, and stores output in other encodings unchanged.
+//! Its API shows U+FFFD for each byte that is not valid UTF-8.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,17 +10,17 @@ use bytes::Bytes;
 use serde::de::{Error, IgnoredAny, Visitor};
 use serde::{Deserialize, Deserializer};
 
-/// Reads a value that may be null.
+/// Deserializes a value, and maps null to the type's default.
 pub(super) fn nullable<'de, D: Deserializer<'de>, T: Lenient<'de> + Default>(deserializer: D) -> Result<T, D::Error> {
     Option::<T>::read(deserializer).map(Option::unwrap_or_default)
 }
 
-/// A value whose texts may be any bytes.
+/// A type that can be deserialized even if its strings are not valid UTF-8.
 pub(super) trait Lenient<'de>: Sized {
     fn read<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error>;
 }
 
-/// A part of a value that is read by [`Lenient`].
+/// A wrapper that deserializes a nested value through [`Lenient`].
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Part<T>(T);
 
@@ -54,7 +54,7 @@ impl<'de> Lenient<'de> for String {
     }
 }
 
-/// Returns a text as Go's JSON has it.
+/// Converts bytes to a string as Go's JSON encoder does: each invalid byte becomes U+FFFD.
 fn shown(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
@@ -83,7 +83,7 @@ impl<'de, T: Lenient<'de>> Lenient<'de> for BTreeMap<String, T> {
     }
 }
 
-/// Reads types that have no texts, or whose fields are lenient themselves.
+/// Implements `Lenient` through `Deserialize`, for types that contain no strings or whose fields are already lenient.
 macro_rules! as_they_are {
     ($($type:ty),+ $(,)?) => {$(
         impl<'de> $crate::consul::lenient::Lenient<'de> for $type {
@@ -107,7 +107,7 @@ mod tests {
         for (bytes, text) in [
             (&b"all is well"[..], "all is well"),
             (b"M\xfcller", "M\u{fffd}ller"),
-            // The first two bytes of a character of three, as Go counts them.
+            // The first two bytes of a three-byte character. Go replaces each byte separately.
             (b"5 \xe2\x82", "5 \u{fffd}\u{fffd}"),
             (b"\xc3", "\u{fffd}"),
         ] {

@@ -1,17 +1,18 @@
-//! Archives that Consul saves (`consul snapshot save`, from release 0.7 on).
+//! Reads and writes archives in Consul's format (`consul snapshot save`, Consul 0.7 and later).
 //!
-//! They have the files of Lictor's, but another `state.bin`: a header, then records of one type byte and one MessagePack
-//! value each. [`convert`] makes an archive of Lictor out of one, so that a cluster moves in by one command, and
-//! [`write()`] does the opposite. Lictor does not have everything that Consul has: [`LeftOut`] counts what stays behind.
+//! A Consul archive contains the same files as a Lictor archive, but its `state.bin` has a different format: a header, followed
+//! by records that each consist of a type byte and a MessagePack value. [`convert`] turns a Consul archive into a Lictor archive,
+//! so that a cluster can be migrated with one command. [`write()`] exports in the other direction. Lictor does not support every
+//! feature of Consul, and [`LeftOut`] counts the data that is not imported.
 //!
 //! | file | subject |
 //! |---|---|
-//! | `records.rs` | the records, as Consul names their fields |
-//! | `lenient.rs` | texts that are any bytes |
-//! | `read.rs` | from records to the contents of a store |
-//! | `tokens.rs` | tokens, policies and roles, in both directions |
-//! | `time.rs` | times of day |
-//! | `write.rs` | from the contents of a store to records |
+//! | `records.rs` | the record types, with Consul's field names |
+//! | `lenient.rs` | deserialization of null values and of strings that are not valid UTF-8 |
+//! | `read.rs` | conversion of records to the contents of a store |
+//! | `tokens.rs` | conversion of tokens, policies and roles, in both directions |
+//! | `time.rs` | timestamps |
+//! | `write.rs` | conversion of the contents of a store to records |
 
 mod lenient;
 mod read;
@@ -33,18 +34,18 @@ use lictor_core::snapshot;
 use super::{Error, Meta};
 pub use write::{write, write_for};
 
-/// How the state of Consul's archives begins: a map whose first key is `LastIndex`.
+/// The first bytes of the state in a Consul archive: a MessagePack map with the single key `LastIndex`.
 const BEGINNING: &[u8] = b"\x81\xa9LastIndex";
 
-/// Size of the pieces of a converted state.
+/// Chunk size of a converted state in bytes.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// What an archive of Consul has and Lictor does not, by kind, with its number.
+/// The number of items in a Consul archive that Lictor does not import, by kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeftOut(BTreeMap<String, u64>);
 
 impl LeftOut {
-    /// Returns whether everything is taken over.
+    /// Returns whether nothing was left out.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -62,11 +63,11 @@ impl fmt::Display for LeftOut {
     }
 }
 
-/// Returns whether an archive is one of Consul's. A damaged one may be neither.
+/// Returns whether an archive is in Consul's format. A result of `false` does not imply a Lictor archive: the input may be corrupt.
 #[must_use]
 pub fn is_one(archive: impl Read) -> bool {
     let mut head = Vec::new();
-    // The first piece is enough.
+    // The first chunk is enough, so the callback aborts the read.
     let _ = super::read(archive, u64::MAX, |piece| {
         head.extend_from_slice(&piece[..piece.len().min(BEGINNING.len())]);
         Err("enough".to_owned())
@@ -74,11 +75,11 @@ pub fn is_one(archive: impl Read) -> bool {
     head == BEGINNING
 }
 
-/// Converts a whole archive of Consul to one of Lictor, in an unnamed file in `directory`. The state is in memory
-/// meanwhile.
+/// Converts a Consul archive to a Lictor archive, and returns it as an unnamed temporary file in `directory`. The whole state is
+/// held in memory during the conversion.
 ///
 /// # Errors
-/// If the archive is damaged or too large, or its records cannot be the state of a cluster.
+/// Fails if the archive is corrupt or too large, if its records do not form a valid cluster state, or on an I/O error.
 pub fn convert(archive: impl Read, limit: u64, directory: &Path) -> Result<(File, LeftOut), Error> {
     let (meta, contents, left_out) = read_contents(archive, limit, directory)?;
     let state = |why: String| Error::State(why);
@@ -92,10 +93,10 @@ pub fn convert(archive: impl Read, limit: u64, directory: &Path) -> Result<(File
     Ok((file, left_out))
 }
 
-/// Verifies an archive of Consul, and tells what of it would be left out.
+/// Verifies a Consul archive. Returns its metadata and the items that a conversion would leave out.
 ///
 /// # Errors
-/// As [`convert`].
+/// Fails in the same cases as [`convert`].
 pub fn verify(archive: impl Read, limit: u64, directory: &Path) -> Result<(Meta, LeftOut), Error> {
     let (meta, contents, left_out) = read_contents(archive, limit, directory)?;
     contents.into_store().map_err(|error| Error::State(error.to_string()))?;
@@ -107,7 +108,7 @@ fn read_contents(
     limit: u64,
     directory: &Path,
 ) -> Result<(Meta, lictor_core::store::Contents, LeftOut), Error> {
-    // The checksums come last, so that the records are read only once they are verified.
+    // The checksums come last in an archive. Buffer the state in a file, so that only verified records are parsed.
     let mut file = tempfile::tempfile_in(directory).map_err(Error::Io)?;
     let meta = super::read(archive, limit, |piece| file.write_all(piece).map_err(|error| error.to_string()))?;
     file.rewind().map_err(Error::Io)?;

@@ -18,10 +18,10 @@ use super::records::{SESSION, TOKEN, TOKEN_V1, TOMBSTONE, is_elsewhere};
 use super::tokens::Tokens;
 use super::{Error, LeftOut};
 
-/// The longest lock delay that a session of Consul can have.
+/// The maximum lock delay of a session. Longer delays are capped on import.
 const MAX_LOCK_DELAY: Duration = session::MAX_LOCK_DELAY;
 
-/// Reads all records. Also returns what is left out.
+/// Reads all records. Returns the contents of a store and the counts of the items that were left out.
 pub(super) fn contents(mut state: impl BufRead) -> Result<(Contents, LeftOut), Error> {
     let header: records::Header = value(&mut state)?;
     let mut reader =
@@ -37,16 +37,16 @@ pub(super) fn contents(mut state: impl BufRead) -> Result<(Contents, LeftOut), E
     reader.finish()
 }
 
-/// Reads one value.
+/// Reads one MessagePack value.
 fn value<T: DeserializeOwned>(state: &mut impl Read) -> Result<T, Error> {
     T::deserialize(&mut rmp_serde::Deserializer::new(state))
         .map_err(|error| Error::State(format!("a record of Consul's state is malformed: {error}")))
 }
 
-/// What is counted of other namespaces and partitions.
+/// The label under which records of non-default namespaces and partitions are counted.
 const ELSEWHERE: &str = "records of other namespaces and partitions";
 
-/// What is read so far.
+/// The state accumulated from the records read so far.
 #[derive(Default)]
 struct Reader {
     contents: Contents,
@@ -89,7 +89,7 @@ impl Reader {
                     self.contents.reset_index = Index(index.value);
                 }
             }
-            // A restoration begins anew with them, as with the other indexes.
+            // A restore resets the tombstones, as it does the other table indexes.
             TOMBSTONE => drop(value::<IgnoredAny>(state)?),
             CHUNKS if value::<records::Chunks>(state)?.chunk_map.is_empty() => {}
             CHUNKS => self.left_out.count("writes that were under way"),
@@ -101,7 +101,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Returns whether a record belongs elsewhere, and counts it then.
+    /// Returns whether a record belongs to a non-default namespace or partition. If so, counts the record as left out.
     fn leaves_out(&mut self, namespace: &str, partition: &str) -> bool {
         let is_elsewhere = is_elsewhere(namespace, partition);
         if is_elsewhere {
@@ -111,10 +111,10 @@ impl Reader {
     }
 
     fn registration(&mut self, mut registration: records::Registration) {
-        // Consul has this field in each, and Lictor in none.
+        // Consul writes `Datacenter` in every registration, so an archive without the field was written by Lictor.
         self.tokens.is_by_lictor = registration.datacenter.is_none();
         if !registration.peer_name.is_empty() {
-            // Names of a peer's nodes and services may be those of others here.
+            // Nodes and services imported from a cluster peer may have the same names as local ones.
             let has_checks = registration.check.is_some() || !registration.checks.is_empty();
             return self.left_out.count(match (&registration.service, has_checks) {
                 (Some(_), _) => "services of peers",
@@ -132,7 +132,7 @@ impl Reader {
         let (service, checks) = (registration.service, registration.check.into_iter().chain(registration.checks));
         let checks: Vec<_> = checks.map(|check| self.check(&name, check)).collect();
         let service = service.map(|service| self.service(&name, service));
-        // Older releases keep no indexes of nodes: those of their services and checks stand in.
+        // Older Consul releases do not save the indexes of a node. Use the indexes of its services and checks instead.
         let indexes: Vec<_> = if registration.create_index > 0 {
             vec![(Index(registration.create_index), Index(registration.modify_index))]
         } else {
@@ -291,7 +291,7 @@ impl Reader {
             return Ok(());
         }
         if !peer.is_empty() || !sameness_group.is_empty() {
-            // Without them it would find services of this cluster.
+            // Without its peer or sameness group, the query would wrongly return services of the local cluster.
             self.left_out.count("prepared queries for peers");
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! Records of Consul's state, with the fields that Lictor looks at. What is absent or null is empty, as for Go.
+//! The records of Consul's state, with the fields that Lictor uses. As in Go, an absent or null field has its zero value.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use serde::de::IgnoredAny;
 use super::lenient::{as_they_are, nullable};
 use super::time::Time;
 
-/// Types of records.
+/// Record type bytes.
 pub(super) const REGISTER: u8 = 0;
 pub(super) const KV: u8 = 2;
 pub(super) const SESSION: u8 = 3;
@@ -24,10 +24,10 @@ pub(super) const POLICY: u8 = 19;
 pub(super) const ROLE: u8 = 23;
 pub(super) const CHUNKS: u8 = 29;
 
-/// The key of the [`TableIndex`] at which access control was bootstrapped.
+/// The key of the [`TableIndex`] that holds the index of the ACL bootstrap.
 pub(super) const BOOTSTRAP: &str = "acl-token-bootstrap";
 
-/// Names of the types that Lictor has nothing for.
+/// Returns a readable name for a record type that Lictor does not support.
 pub(super) fn name_of(kind: u8) -> String {
     let name = match kind {
         10 => "network areas",
@@ -61,9 +61,9 @@ macro_rules! records {
 }
 
 records! {
-    /// Begins the state.
+    /// The header at the start of the state.
     Header { last_index: u64, }
-    /// A node, with one of its services or checks or alone.
+    /// A node, optionally with one of its services or checks.
     Registration {
         datacenter: Option<String>,
         node: String,
@@ -194,7 +194,7 @@ records! {
         create_index: u64,
         modify_index: u64,
     }
-    /// A token of releases before 1.4.
+    /// A legacy token, from Consul releases before 1.4.
     TokenV1 {
         id: String = "ID",
         name: String,
@@ -225,7 +225,7 @@ records! {
     Link { id: String = "ID", }
     ServiceIdentity { service_name: String, datacenters: Vec<String>, }
     NodeIdentity { node_name: String, datacenter: String, }
-    /// The last change of a table.
+    /// The index of the last change to a table.
     TableIndex { key: String, value: u64, }
     Policy {
         id: String = "ID",
@@ -256,7 +256,7 @@ records! {
     Chunks { chunk_map: BTreeMap<String, IgnoredAny>, }
 }
 
-/// Variables of a templated policy. Releases differ in how they write the key.
+/// Variables of a templated policy. Consul releases write the key as either `name` or `Name`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Variables {
@@ -266,7 +266,7 @@ pub(super) struct Variables {
 
 as_they_are!(Variables);
 
-/// Returns whether a record belongs to a namespace or partition that there is only in Consul Enterprise.
+/// Returns whether the namespace or the partition is a non-default one. Those exist only in Consul Enterprise.
 pub(super) fn is_elsewhere(namespace: &str, partition: &str) -> bool {
     [namespace, partition].into_iter().any(|name| !name.is_empty() && name != "default")
 }

@@ -1,4 +1,4 @@
-//! Archives of Consul: what is written is read again.
+//! Tests of importing and exporting Consul archives, including round trips.
 
 use bytes::Bytes;
 use lictor_core::api::acl::{Kind, Token};
@@ -115,7 +115,7 @@ fn archive(contents: &Contents) -> Vec<u8> {
     archive
 }
 
-/// Makes an archive of these records, given with their types.
+/// Builds an archive from pairs of a type byte and a record.
 fn archive_of(records: &[(u8, serde_json::Value)]) -> Vec<u8> {
     let mut state = rmp_serde::to_vec_named(&serde_json::json!({ "LastIndex": 50 })).unwrap();
     for (kind, record) in records {
@@ -143,7 +143,7 @@ fn what_is_written_is_read_again() {
     assert!(left_out.is_empty(), "{left_out}");
 }
 
-/// A node whose name has changed its case since has services and checks with the old one.
+/// After the case of a node's name has changed, its services and checks still have the old spelling.
 #[test]
 fn nothing_is_lost_with_the_case_of_a_name() {
     let mut contents = contents();
@@ -161,12 +161,12 @@ fn converted_archive_is_one_of_lictor() {
     file.rewind().unwrap();
     let mut decoder = snapshot::Decoder::new();
     let meta = super::super::read(&file, LIMIT, |piece| decoder.feed(piece).map_err(|error| error.to_string()));
-    // Its token shows that access control was bootstrapped.
+    // The presence of a token implies that the ACL system was bootstrapped.
     let contents = Contents { reset_index: contents().tokens[0].create_index, ..contents() };
     assert_eq!((meta.unwrap().index, decoder.finish().unwrap().store.contents()), (9, contents));
 }
 
-/// Returns a record with indexes.
+/// Adds `CreateIndex` and `ModifyIndex` to a record.
 fn indexed(kind: u8, mut value: serde_json::Value) -> (u8, serde_json::Value) {
     (value["CreateIndex"], value["ModifyIndex"]) = (5.into(), 6.into());
     (kind, value)
@@ -228,7 +228,7 @@ fn tokens_of_later_releases_keep_their_rights_there_and_back() {
 
 #[test]
 fn texts_come_in_as_the_api_of_consul_shows_them() {
-    // What `archive_of` writes are valid texts: the bytes are put in their place.
+    // `archive_of` can only write valid UTF-8, so encode a placeholder and overwrite it with the invalid bytes.
     let check = serde_json::json!({ "Node": "n", "CheckID": "c", "Status": "critical", "Output": "M??ller", "CreateIndex": 5, "ModifyIndex": 6 });
     let mut record =
         rmp_serde::to_vec_named(&serde_json::json!({ "Node": "n", "Address": "10.0.0.1", "Check": check })).unwrap();

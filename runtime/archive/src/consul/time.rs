@@ -1,4 +1,4 @@
-//! Times of day in Consul's records: in the binary form of Go, or as timestamps of MessagePack.
+//! Timestamps in Consul's records, encoded either in Go's binary time format or as MessagePack timestamps.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,16 +12,15 @@ use super::lenient::Lenient;
 /// The last second that RFC 3339 can express.
 const LAST_TIME: Duration = Duration::from_secs(253_402_300_799);
 
-/// Seconds from the beginning of the year 1, where Go counts from, to that of 1970.
+/// Seconds from Go's epoch, the start of year 1, to the Unix epoch.
 const BEFORE_1970: u64 = 62_135_596_800;
 
-/// A time since the beginning of 1970, and the minutes by which its zone is ahead of UTC. The time is `None` for Go's zero, which
-/// stands for no time.
+/// A time since the Unix epoch, and its zone's offset east of UTC in minutes. The time is `None` for Go's zero time, which means "not set".
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Time(pub(super) Option<Duration>, pub(super) i16);
 
 impl Time {
-    /// Returns a time in the zone of its text in RFC 3339, or in UTC if the text has none.
+    /// Returns `time` with the zone offset of the RFC 3339 timestamp `text`, or in UTC if `text` has no offset.
     pub(super) fn in_zone_of(time: Duration, text: &str) -> Self {
         let zone = text.len().checked_sub("+00:00".len()).and_then(|at| text.get(at..)).unwrap_or_default();
         let minutes = zone.split_once(':').filter(|_| zone.starts_with(['+', '-'])).and_then(|(hours, minutes)| {
@@ -31,7 +30,7 @@ impl Time {
         Self(Some(time), minutes.unwrap_or(0))
     }
 
-    /// Returns the time as Go writes it in RFC 3339, if its zone is not UTC.
+    /// Formats the time in RFC 3339 with its zone offset, as Go does. Returns `None` if the time is unset or in UTC.
     pub(super) fn with_zone(self) -> Option<String> {
         let (time, minutes) = (self.0?, self.1.unsigned_abs());
         let offset = Duration::from_secs(u64::from(minutes) * 60);
@@ -43,7 +42,7 @@ impl Time {
         (minutes > 0).then(|| format!("{text}{sign}{:02}:{:02}", minutes / 60, minutes % 60))
     }
 
-    /// Returns Go's form: its version, seconds, nanoseconds, and the zone, which is -1 for UTC.
+    /// Encodes the time in Go's binary format: version, seconds, nanoseconds and zone offset, which is -1 for UTC.
     pub(super) fn encode(self) -> Vec<u8> {
         let (seconds, nanos) =
             self.0.map_or((0, 0), |time| (time.as_secs().saturating_add(BEFORE_1970), time.subsec_nanos()));
@@ -51,7 +50,7 @@ impl Time {
         [&[1][..], &seconds.to_be_bytes(), &nanos.to_be_bytes(), &zone.to_be_bytes()].concat()
     }
 
-    /// Reads any form, which its length tells.
+    /// Decodes any of the supported formats. The length identifies the format.
     fn decode(bytes: &[u8]) -> Option<Self> {
         let number = |bytes: &[u8]| bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
         let (seconds, nanos) = match bytes.len() {

@@ -1,4 +1,4 @@
-//! Tokens, policies and roles, from Consul's records and to them. In both directions a token may do what it might before.
+//! Converts tokens, policies and roles from and to Consul's records. Both directions aim to preserve a token's permissions.
 
 use lictor_core::acl::{Policy as Rules, Syntax};
 use lictor_core::api::acl::{
@@ -16,19 +16,19 @@ use super::time::Time;
 use super::write::Value;
 use super::{Error, LeftOut};
 
-/// The records of an archive.
+/// The ACL records of an archive.
 #[derive(Debug, Default)]
 pub(super) struct Tokens {
     pub(super) older: Vec<records::TokenV1>,
     pub(super) tokens: Vec<records::Token>,
     pub(super) policies: Vec<records::Policy>,
     pub(super) roles: Vec<records::Role>,
-    /// Whether Lictor has written the archive, so that older tokens have its rules.
+    /// Whether Lictor wrote the archive, in which case the rules of legacy tokens use Lictor's syntax.
     pub(super) is_by_lictor: bool,
 }
 
 impl Tokens {
-    /// Adds all to the contents of a store.
+    /// Converts all records and adds them to `contents`.
     pub(super) fn convert(self, contents: &mut Contents, left_out: &mut LeftOut) -> Result<(), Error> {
         for records::Policy { id, name, description, rules, syntax, datacenters, create_index, modify_index, .. } in
             self.policies
@@ -58,7 +58,7 @@ impl Tokens {
             grants
                 .policies
                 .extend(token.templated_policies.into_iter().filter_map(|it| of_template(it, contents, left_out)));
-            // Consul goes by a token's own type and rules only if it has nothing else.
+            // Consul uses a token's own type and rules only if the token has no policies, roles or identities.
             let (kind, rules) =
                 if grants == Grants::default() { (token.kind, token.rules) } else { Default::default() };
             let records::Token { secret_id: id, description: name, create_index, modify_index, .. } = token;
@@ -83,8 +83,8 @@ impl Tokens {
     }
 }
 
-/// Converts a token with rules of its own. They get Consul's version where that makes a difference: a store with such a token needs a
-/// newer protocol.
+/// Converts a legacy token, which has its own rules. The rules are marked as Consul's syntax only if that changes their meaning,
+/// because a store with such a token needs a newer protocol version.
 fn older(token: records::TokenV1, is_by_lictor: bool) -> Token {
     let records::TokenV1 { id, name, kind, rules, create_index, modify_index } = token;
     let syntax = if is_by_lictor || mean_the_same(&rules) { Syntax::TOKEN } else { Syntax::CONSUL_TOKEN };
@@ -93,7 +93,7 @@ fn older(token: records::TokenV1, is_by_lictor: bool) -> Token {
     Token { id, name, kind, rules, create_index, modify_index, syntax, details: None }
 }
 
-/// Returns whether a token's own rules mean to Consul what they mean here.
+/// Returns whether a token's own rules have the same meaning in Consul and in Lictor.
 fn mean_the_same(rules: &str) -> bool {
     Rules::parse(rules) == Rules::parse_as(rules, Syntax::CONSUL_TOKEN)
 }
@@ -122,7 +122,8 @@ fn grants(
     })
 }
 
-/// Returns a link to an ordinary policy with the rules of a templated one. Those that are not about services, nodes or DNS are left out.
+/// Expands a templated policy to an ordinary policy in `contents`, and returns a link to that policy. Templates other than those
+/// for a service, a node or DNS are counted as left out.
 fn of_template(templated: TemplatedPolicy, contents: &mut Contents, left_out: &mut LeftOut) -> Option<Link> {
     let TemplatedPolicy { template_name, template_variables, datacenters } = templated;
     let name = template_variables.unwrap_or_default().name;
@@ -150,7 +151,7 @@ fn of_template(templated: TemplatedPolicy, contents: &mut Contents, left_out: &m
     Some(id.into())
 }
 
-/// Returns the records of tokens, policies and roles. As long as all can, they have the form of Consul 0.7.
+/// Returns the records of tokens, policies and roles. Uses the format of Consul 0.7 if that can represent all of them.
 pub(super) fn records(contents: &Contents) -> Vec<(u8, Value<'_>)> {
     let needs_later = |token: &Token| {
         let is_limited =
@@ -165,7 +166,7 @@ pub(super) fn records(contents: &Contents) -> Vec<(u8, Value<'_>)> {
         all.push((kind, Value::Map(fields)));
     };
     for token in &contents.tokens {
-        // Only the older form is read back with Lictor's version of the rules.
+        // Only a legacy record can be read back with Lictor's rule syntax, so rules that Consul reads differently stay in one.
         let (kind, fields) = if needs_later(token) || is_later && mean_the_same(&token.rules) {
             (records::TOKEN, later_fields(token))
         } else {

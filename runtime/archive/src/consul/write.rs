@@ -1,5 +1,5 @@
-//! Writes the records of Consul's state, in the form of 0.7, which all releases up to 1.10 restore. Policies and roles need a release that
-//! has them.
+//! Writes the records of Consul's state in the format of Consul 0.7, which all releases up to 1.10 can restore. An archive with
+//! policies or roles needs a Consul release that supports them.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -18,10 +18,10 @@ use serde_json::json;
 use super::records::{AUTOPILOT, KV, QUERY, REGISTER, SESSION};
 use crate::VERSION;
 
-/// Size of the pieces in which the records are read back.
+/// Size in bytes of the chunks in which the records are read back from the temporary file.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// A value, as Consul's encoder writes it: texts and bytes are the same.
+/// A MessagePack value, encoded as Consul does it: strings and byte arrays have the same representation.
 pub(super) enum Value<'a> {
     Nil,
     Bool(bool),
@@ -114,18 +114,18 @@ fn write_raw(out: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
     out.write_all(bytes)
 }
 
-/// Writes an archive that Consul restores. `directory` has room for the state meanwhile.
+/// Writes an archive that Consul can restore. The state is buffered in a temporary file in `directory`.
 ///
 /// # Errors
-/// If a file cannot be written.
+/// Fails on an I/O error in the temporary file or in `out`.
 pub fn write(contents: &Contents, term: Term, directory: &Path, out: impl Write) -> io::Result<()> {
     write_for(contents, term, "", directory, out)
 }
 
-/// Like [`write()`], and records the datacenter in each node, as Consul does.
+/// Writes an archive as [`write()`] does, and records `datacenter` in each node, as Consul does.
 ///
 /// # Errors
-/// If a file cannot be written.
+/// Fails on an I/O error in the temporary file or in `out`.
 pub fn write_for(
     contents: &Contents,
     term: Term,
@@ -146,7 +146,7 @@ pub fn write_for(
         "ID": format!("{term}-{}-{}", contents.index, now.as_millis()),
         "Index": contents.index.0,
         "Term": term.0,
-        // The members of another cluster: Consul keeps its own when it restores.
+        // The Raft membership is empty, because Consul keeps its own membership when it restores a snapshot.
         "Peers": "kA==",
         "Configuration": { "Servers": [] },
         "ConfigurationIndex": 1,
@@ -155,7 +155,7 @@ pub fn write_for(
     crate::write::write_files(&meta, size, pieces_of(file), StdDuration::from_secs(now.as_secs()), out)
 }
 
-/// Returns a file's content piece by piece. What cannot be read is missing, which the length tells.
+/// Returns the content of a file in chunks. A read error ends the iterator early, which `write_files` detects from the length.
 fn pieces_of(file: File) -> Pieces {
     let mut file = BufReader::new(file);
     Box::new(std::iter::from_fn(move || {
@@ -165,7 +165,7 @@ fn pieces_of(file: File) -> Pieces {
     }))
 }
 
-/// Sorts what belongs to nodes by their names, which the catalog does not tell apart by their case.
+/// Groups items by the lowercase name of their node, because node names are case-insensitive in the catalog.
 fn by_node<T>(all: &[T], node: impl Fn(&T) -> &String) -> BTreeMap<String, Vec<&T>> {
     let mut sorted: BTreeMap<String, Vec<&T>> = BTreeMap::new();
     all.iter().for_each(|one| sorted.entry(node(one).to_lowercase()).or_default().push(one));
@@ -190,7 +190,8 @@ fn write_records(contents: &Contents, datacenter: &str, out: &mut impl Write) ->
             record(REGISTER, registration(node, datacenter, Value::Nil, check_value(check)))?;
         }
     }
-    // Coordinates are left out: their record is a list, on which `consul snapshot inspect` fails, and agents tell them again within minutes.
+    // Coordinates are omitted. Their record is a list, which makes `consul snapshot inspect` fail, and agents report their
+    // coordinates again within minutes.
     for session in &contents.sessions {
         record(
             SESSION,
