@@ -1,26 +1,27 @@
-//! The versions of what agents say to each other and write into their log.
+//! Versions of the protocol, which covers the messages between agents and the commands in the Raft log.
 //!
-//! | version | brings |
-//! |---|---|
-//! | 7 | the base, that of release 89cece7: every agent of a cluster knows it |
-//! | 8 | the version in force as an entry of the log; prepared queries that choose by metadata and ignore checks |
-//! | 9 | policies, roles, and tokens with accessors and expiry; refusals that name what is missing; types of checks, lists of checks in sessions, registrations that keep or rename their node |
-//! | 10 | incremental replication of tokens, policies and roles, and the cause of its failure; a transaction that deletes a node by its ID ends the node's sessions; conditional restores, and lock delays for the locks that a restore removes; followers report full disks, and errors and server health name the cause |
+//! - Version 7 is the base version, that of release 89cece7. Every agent of a cluster supports it.
+//! - Version 8 records the version in force as a log entry. It adds prepared queries that filter by metadata and ignore checks.
+//! - Version 9 adds policies, roles, and tokens with accessors and expiry; permission errors that name the missing permission;
+//!   check types; check lists in sessions; and registrations that keep or rename their node.
+//! - Version 10 adds incremental replication of tokens, policies and roles, and reports why replication failed. A transaction
+//!   that deletes a node by ID invalidates the node's sessions. Restores can be conditional, and lock delays apply to the locks
+//!   that a restore removes. Followers report full disks, and errors and server health name the cause.
 //!
-//! A message is written in the oldest version that has a place for its content, and its layout (`layout/`) says which that is. A command
-//! of the log may only need what is *in force*: see [`Store::protocol`](crate::store::Store::protocol).
+//! A message is encoded in the oldest version that can represent its content, as determined by its layout (`peers/layout/`). A
+//! log command may only use features of the version that is *in force*: see [`Store::protocol`](crate::store::Store::protocol).
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The tag with the build of an agent, such as `0.1.0 (89cece7)`.
+/// The member tag that holds an agent's build, such as `0.1.0 (89cece7)`.
 pub const BUILD_TAG: &str = "lictor";
 
-/// The tag with the newest version of the protocol that an agent knows. One without it knows the base.
+/// The member tag that holds the newest protocol version that an agent supports. An agent without it supports the base version.
 pub const PROTOCOL_TAG: &str = "lictor_protocol";
 
-/// The tag with the version of gossip that it speaks.
+/// The member tag that holds the version of the gossip protocol that an agent speaks.
 pub const GOSSIP_TAG: &str = "lictor_gossip";
 
 /// A version of the protocol.
@@ -28,25 +29,25 @@ pub const GOSSIP_TAG: &str = "lictor_gossip";
 pub struct Protocol(pub u16);
 
 impl Protocol {
-    /// The base, which every agent knows.
+    /// The base version, which every agent supports.
     pub const V7: Self = Self(7);
-    /// The version in force becomes an entry of the log.
+    /// Records the version in force as a log entry.
     pub const V8: Self = Self(8);
-    /// Access control has policies and roles. A restoration takes place once, however often its steps come.
+    /// Adds ACL policies and roles. A restore is applied only once, even if its steps are repeated.
     pub const V9: Self = Self(9);
-    /// Tokens, policies and roles are replicated incrementally.
+    /// Adds incremental replication of tokens, policies and roles.
     pub const V10: Self = Self(10);
-    /// The newest version that this build knows.
+    /// The newest version that this build supports.
     pub const NEWEST: Self = Self::V10;
 
-    /// Returns the version of a file's format while this version of the protocol is in force. `base` is the one of the base: as long as that is
-    /// in force, the release before this one reads all files.
+    /// Returns the file format version to write while this protocol version is in force. `base` is the format version of the base
+    /// protocol. While the base protocol is in force, a release that supports only that protocol can read all files.
     #[must_use]
     pub(crate) fn of_files(self, base: u32) -> u32 {
         if self == Self::default() { base } else { self.0.into() }
     }
 
-    /// Returns the version of the protocol that a file's format belongs to; `None` if it is not known.
+    /// Returns the protocol version that corresponds to a file format version, or `None` if the format version is unknown.
     #[must_use]
     pub(crate) fn from_files(version: u32, base: u32) -> Option<Self> {
         let known = [Self::V7, Self::V8, Self::V9, Self::V10];
@@ -54,7 +55,7 @@ impl Protocol {
     }
 }
 
-/// The base.
+/// The default is the base version.
 impl Default for Protocol {
     fn default() -> Self {
         Self::V7

@@ -1,4 +1,4 @@
-//! The reasons why a server cannot start from its files, in words for the operator.
+//! The reasons why a server cannot start from its files, with messages for the operator.
 
 use super::LogMark;
 use crate::disk::file::FileName;
@@ -11,7 +11,7 @@ use crate::state::snapshot::Damaged;
 const ADVICE: &str = "If the other servers of the cluster are healthy, move the whole data directory away and let this \
     server join again and copy their data; a single server needs a backup.";
 
-/// Says how the operator has a server go on with what is left of its log.
+/// Returns instructions that tell the operator how to make a server continue with the remainder of its log.
 fn go_on(has_peers: bool) -> &'static str {
     if has_peers {
         "If all servers have lost the end of their logs, the one that reaches furthest can go on: name it alone in raft/peers.json."
@@ -20,7 +20,7 @@ fn go_on(has_peers: bool) -> &'static str {
     }
 }
 
-/// The reason why recovery fails. It has changed nothing.
+/// The reason why recovery failed. No file has been changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure<E> {
     /// A file could not be read.
@@ -36,10 +36,10 @@ pub enum Failure<E> {
     SnapshotDamaged {
         /// The file, relative to the data directory.
         file: FileName,
-        /// The damage.
+        /// The problem with the file.
         problem: SnapshotProblem,
     },
-    /// No snapshot reaches as far as the log's beginning.
+    /// No snapshot reaches the start of the log.
     #[error(
         "snapshot {}, which the log builds on, is missing or damaged. Nothing was changed. If files were moved out of \
          the data directory, put them back and start again. {ADVICE}",
@@ -58,7 +58,7 @@ pub enum Failure<E> {
          again. {ADVICE}"
     )]
     NoLog,
-    /// The log reaches less far than it once did.
+    /// The log is shorter than its mark records.
     #[error(
         "the raft log has lost its end: {} was {} bytes long, and the log had write {}; it ends at write {}, with entry {} of term {}. \
          Entries that this server acknowledged may be lost. Nothing was changed. If files were moved out of the data directory, put them \
@@ -67,23 +67,23 @@ pub enum Failure<E> {
         go_on(.mark.has_peers)
     )]
     LogLost {
-        /// The extent that the log had.
+        /// The mark with the extent that the log once had.
         mark: LogMark,
-        /// The extent that it has.
+        /// The extent that recovery found.
         found: Extent,
-        /// The position of its last entry.
+        /// The position of the log's last entry.
         last: Position,
     },
-    /// The mark of how far the log reached cannot be read.
+    /// The log mark, which records how far the log reached, is unreadable.
     #[error(
         "agent/log tells how far the raft log reached, and cannot be read: {problem}. The log ends with entry {} of term {}, and may have \
          lost what came after that. Nothing was changed. {ADVICE} {}",
         .last.index, .last.term, go_on(*.has_peers)
     )]
     LogMark {
-        /// The damage.
+        /// The reason why the mark is unreadable.
         problem: Unreadable,
-        /// Whether other servers have the same log.
+        /// Whether other servers replicate the log.
         has_peers: bool,
         /// The position of the log's last entry.
         last: Position,
@@ -100,31 +100,31 @@ pub enum Failure<E> {
 }
 
 impl<E> Failure<E> {
-    /// Returns whether files behind the log's end prove that it went on.
+    /// Returns whether segment files after the end of the log prove that the log was longer.
     pub(super) const fn is_early_end(&self) -> bool {
         matches!(self, Self::Corrupt(Corrupt { problem: Problem::EndsEarly { .. }, .. }))
     }
 
-    /// Returns whether the server can join its cluster again as a new one, because others have what it lost: see
+    /// Returns whether the server can rejoin its cluster as a new server, because other servers have the lost entries. See
     /// [`set_log_aside`](super::set_log_aside).
     #[must_use]
     pub const fn can_rejoin(&self) -> bool {
         match self {
             Self::LogLost { mark, .. } => mark.has_peers,
-            // A later release may have written the mark, and would read it.
+            // A mark of an unknown version may be intact: a later release may have written it, and could read it.
             Self::LogMark { problem, has_peers, .. } => *has_peers && !matches!(problem, Unreadable::Version(_)),
             _ => false,
         }
     }
 }
 
-/// The damage of a snapshot's file.
+/// A problem with a snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotProblem {
-    /// It is no snapshot, or incomplete.
+    /// The file is not a valid snapshot, or is incomplete.
     #[error(transparent)]
     Damaged(#[from] Damaged),
-    /// It is a complete snapshot of another position of the log.
+    /// The file is a complete snapshot, but of a different log position than its name says.
     #[error("it is the snapshot {0} under another name")]
     Renamed(FileName),
 }

@@ -1,14 +1,14 @@
-//! The mark of how far the log reached, kept apart from the log.
+//! The log mark: a record of how far the log reached, stored separately from the log.
 //!
-//! A log whose end was deleted or cut, or reads as zeros, looks like a shorter log. A server that went on with it would have forgotten
-//! entries that it acknowledged, and votes that it gave: with another failure, the cluster would lose writes. So the agent keeps
-//! a mark in a state file, and recovery compares. A server whose log reaches less far [sets aside](super::set_log_aside) what is left of
-//! it, and joins the cluster again under a new ID, without a vote until it has caught up. Only a server that was alone cannot: nobody else
-//! has what it lost.
+//! A log whose tail was deleted, truncated or zeroed looks like a valid shorter log. A server that continued with such a log
+//! would forget entries that it acknowledged and votes that it cast, and one more failure could make the cluster lose writes. The
+//! agent therefore keeps a mark in a state file, and recovery compares the log with the mark. If the log is shorter, the server
+//! [sets aside](super::set_log_aside) the remainder and rejoins the cluster under a new ID, as a non-voter until it has caught
+//! up. A single server cannot rejoin, because no other server has the lost entries.
 //!
-//! The agent renews the mark soon after each write that became durable, and never before. So a crash leaves a log that reaches at least
-//! as far, and what is missing without a trace was written within the last moments. A mark that cannot be read is no trace of a
-//! crash either: the log may have lost its end with it.
+//! The agent updates the mark shortly after a write becomes durable, and never before. After a crash the log therefore reaches at
+//! least as far as the mark, and only the most recent writes can be lost undetected. A crash cannot make the mark unreadable
+//! either, so an unreadable mark means that the log may have lost its tail too.
 //!
 //! A data directory without the mark gets one when the agent starts.
 
@@ -21,25 +21,25 @@ use crate::disk::file::FileName;
 use crate::disk::state_file::{self, FOLDER, Unreadable};
 use crate::disk::wal::Extent;
 
-/// The name of the state file, below [`FOLDER`].
+/// The name of the mark's state file in [`FOLDER`].
 pub const LOG_MARK: &str = "log";
 
-/// How far the log reached.
+/// A record of how far the log reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogMark {
-    /// All of this was durable.
+    /// The extent of the log that was known to be durable.
     pub extent: Extent,
-    /// Whether other servers have the same log.
+    /// Whether other servers replicate the log.
     pub has_peers: bool,
 }
 
 impl LogMark {
-    /// Reads the mark among the agent's state files. Returns `None` if there is none.
+    /// Decodes the mark from the agent's state files. Returns `None` if there is no mark.
     pub(super) fn find(files: &BTreeMap<FileName, Bytes>) -> Result<Option<Self>, Unreadable> {
         files.get(&format!("{FOLDER}{LOG_MARK}")).map(|bytes| state_file::open(bytes)).transpose()
     }
 
-    /// Returns whether the server has lost its log before, and has not begun another one since.
+    /// Returns whether the server has lost its log and has not started a new one yet.
     pub(super) const fn awaits_log(&self) -> bool {
         self.extent.segment == 0
     }

@@ -1,14 +1,14 @@
-//! Recovery of a server from its files. This module only decides: owners list and read files, and carry out the repairs
-//! before the agent starts.
+//! Recovers a server's state from its files. This module performs no I/O: the owner lists and reads the files, and applies the
+//! repairs before the agent starts.
 //!
-//! | name below the data directory | |
+//! | path in the data directory | content |
 //! |---|---|
 //! | `raft/wal-…` | segments of the [log](crate::wal) |
-//! | `raft/snapshot-…` | [snapshots](crate::snapshot), the newest two |
-//! | `raft/snapshot.new`, `raft/snapshot.received` | unfinished snapshots; worthless after a crash, and removed |
-//! | `raft/peers.json` | the operator's list of members, for recovery after most of them are lost for good |
-//! | `raft/lost-…` | the rest of a log that had lost its end; the server uses it only if the operator wants that |
-//! | `raft/peers.info` | explains `raft/peers.json` to the operator |
+//! | `raft/snapshot-…` | the two newest [snapshots](crate::snapshot) |
+//! | `raft/snapshot.new`, `raft/snapshot.received` | unfinished snapshots, which are unusable after a crash and are removed |
+//! | `raft/peers.json` | the operator's list of members, for recovery after the permanent loss of a quorum |
+//! | `raft/lost-…` | the remainder of a log that lost its tail; used only at the operator's request |
+//! | `raft/peers.info` | an explanation of `raft/peers.json` for the operator |
 //! | `agent/…` | the agent's [state files](crate::state_file) |
 //! | `serf/…` | the [keyrings](crate::keyring) that encrypt gossip |
 //!
@@ -16,16 +16,16 @@
 //!
 //! # Snapshots
 //!
-//! Recovery uses the newest complete snapshot, and the log behind it. No crash damages a snapshot under its final name,
-//! as it gets that only once it is durable; but disks do. Recovery can replace a damaged snapshot with an older one, or
-//! with none, if the log goes back far enough *and* holds the very entry that the damaged one ended with: then nothing
-//! is lost. Otherwise this server may have acknowledged what is lost, and recovery fails.
+//! Recovery uses the newest complete snapshot and the log entries after it. A crash cannot corrupt a snapshot, because the file
+//! gets its final name only once it is durable, but a faulty disk can. Recovery can fall back from a corrupt snapshot to an older
+//! one, or to the log alone, if the log goes back far enough *and* contains the last entry of the corrupt snapshot. In that case
+//! nothing is lost. Otherwise this server may have acknowledged entries that are lost, and recovery fails.
 //!
 //! # Segments
 //!
-//! Of the log, recovery needs the last segments without a gap in their numbers, if they continue from the snapshot.
-//! Segments before a gap are then obsolete and removed; if the snapshot does not reach that far, a segment is missing,
-//! and recovery fails. A server with a snapshot also has a log, as that holds its vote.
+//! Recovery uses the last run of consecutively numbered segments, which must continue from the snapshot. Segments before a gap in
+//! the numbers are then obsolete and are removed. If the snapshot does not reach the start of that run, a segment is missing and
+//! recovery fails. A server with a snapshot must also have a log, because the log stores its vote.
 
 mod failure;
 mod log_mark;
@@ -64,7 +64,7 @@ pub const PEERS_INFO: &str = "raft/peers.info";
 
 /// Read access to the files of a server that is about to start.
 pub trait Files {
-    /// The error of reading a file.
+    /// The error type of file operations.
     type Error;
 
     /// Lists the names of all files below `raft/`, `agent/` and `serf/`, relative to the data directory, in any order.
@@ -73,7 +73,7 @@ pub trait Files {
     /// Fails if the directory cannot be read.
     fn names(&mut self) -> Result<Vec<FileName>, Self::Error>;
 
-    /// Reads a file from start to end, in blocks of any size.
+    /// Reads a file from start to end, and passes it to `take` in chunks of any size.
     ///
     /// # Errors
     /// Fails if the file cannot be read.
@@ -93,38 +93,38 @@ pub trait Files {
 /// The recovered state of a server. The default is that of a new server.
 #[derive(Clone, Debug, Default)]
 pub struct Recovered {
-    /// The log behind the snapshot. Its repairs are included in [`repairs`](Self::repairs).
+    /// The log after the snapshot. Its repairs are included in [`repairs`](Self::repairs).
     pub log: wal::Recovered,
     /// The newest complete snapshot.
     pub snapshot: Option<Snapshot>,
-    /// The snapshots that remain on disk, the newest first, with their sizes in bytes. The first one is
-    /// [`snapshot`](Self::snapshot); the others were not read and may be damaged.
+    /// The snapshots that remain on disk, newest first, with their sizes in bytes. The first one is [`snapshot`](Self::snapshot).
+    /// The others were not validated and may be corrupt.
     pub kept: Vec<(Position, u64)>,
-    /// File operations that the owner carries out, in this order, and makes durable before the agent starts. A rename is
-    /// durable before the next operation begins: what a power loss leaves is then the beginning of this list.
+    /// File operations that the owner must apply in order and make durable before the agent starts. Each rename must be durable
+    /// before the next operation begins, so that a power loss leaves a prefix of this list applied.
     pub repairs: Vec<FileOp>,
-    /// The members that the operator forces, unless the log has them already. Once they are committed, [`PEERS`] is to
-    /// be removed.
+    /// The membership that the operator forces, or `None` if there is none or the log already has it. [`PEERS`] must be removed
+    /// once this membership is committed.
     pub forced: Option<Configuration>,
     /// The content of the agent's [state files](crate::state_file) and [keyrings](crate::keyring) by name.
     pub files: BTreeMap<FileName, Bytes>,
     /// Warnings for the operator, one line each.
     pub warnings: Vec<String>,
-    /// Whether the server has lost its log and must be added to its cluster again. It bootstraps none.
+    /// Whether the server has lost its log and must be added to its cluster again. Such a server does not bootstrap a cluster.
     pub must_rejoin: bool,
 }
 
 impl Recovered {
-    /// Returns the newest version of the protocol that what is on the disk may need.
+    /// Returns the newest protocol version that the data on disk may require.
     #[must_use]
     pub fn protocol(&self) -> Protocol {
         let in_force = self.snapshot.as_ref().map_or_else(Protocol::default, |snapshot| snapshot.store.protocol());
-        // A crash may have left a command, but not the header of the segment that it was to begin.
+        // After a crash, the log may contain an upgrade command but not the segment header that records the new version.
         let upgraded = self.log.entries.iter().filter_map(upgrade_in).max().unwrap_or_default();
         in_force.max(self.log.protocol()).max(needed(&self.log.entries)).max(upgraded)
     }
 
-    /// Checks that a server with this configuration can take part in its cluster with the recovered state.
+    /// Validates that a server with `config` can take part in its cluster with the recovered state.
     ///
     /// # Errors
     /// Returns the reason and the remedy if `max_protocol` is below the protocol in force, or if [`PEERS`] does not name the server.
@@ -147,14 +147,14 @@ impl Recovered {
         Err(format!("{PEERS} {problem}, but node-id is {own}. Correct the file, or remove it, and start again"))
     }
 
-    /// Returns the latest members in the log or the snapshot.
+    /// Returns the latest membership in the log or the snapshot.
     #[must_use]
     pub fn configuration(&self) -> Option<&Configuration> {
         latest_members(&self.log, self.snapshot.as_ref())
     }
 }
 
-/// Returns the newest version of the protocol that the commands of these entries need.
+/// Returns the newest protocol version that the commands in `entries` require.
 pub(crate) fn needed<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> Protocol {
     let version = |entry: &Entry| match &entry.payload {
         Payload::Command(bytes) => Command::version_of(bytes),
@@ -163,7 +163,8 @@ pub(crate) fn needed<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> Protoc
     entries.into_iter().map(version).max().unwrap_or_default()
 }
 
-/// Returns the protocol that an entry puts in force, if it is an upgrade to protocol 8 or 9. Later upgrades are encoded in their own version.
+/// Returns the version that an entry puts in force, if the entry is an upgrade to protocol 8 or 9. Upgrades to later versions are
+/// encoded in their target version, so `needed` covers them.
 fn upgrade_in(entry: &Entry) -> Option<Protocol> {
     let Payload::Command(bytes) = &entry.payload else { return None };
     match (Command::version_of(bytes) == Protocol::V8).then(|| Command::decode(bytes, Protocol::NEWEST))? {
@@ -180,19 +181,19 @@ fn latest_members<'a>(log: &'a wal::Recovered, snapshot: Option<&'a Snapshot>) -
     in_log.or_else(|| snapshot.map(|snapshot| &snapshot.meta.configuration))
 }
 
-/// Reads the files of a server, and decides how to repair them. Holds one segment of the log in memory at a time.
+/// Reads a server's files and decides how to repair them. Holds one log segment in memory at a time.
 ///
 /// # Errors
-/// Fails if a file cannot be read, or if the data cannot be trusted: then nothing must be changed.
+/// Fails if a file cannot be read or the data cannot be trusted. The caller must not change any file in that case.
 pub fn recover<F: Files>(files: &mut F) -> Result<Recovered, Failure<F::Error>> {
     recover_from(files, None)
 }
 
-/// Reads the files of the server with this ID, as [`recover`] does. If its log has lost its end, and the operator names it alone in
-/// [`PEERS`], it goes on with the rest.
+/// Recovers the server `id`, as [`recover`] does. If the log has lost its tail and [`PEERS`] lists this server as the only voter,
+/// the server continues with the remainder of the log.
 ///
 /// # Errors
-/// As with [`recover`].
+/// Fails in the same cases as [`recover`].
 pub fn recover_server<F: Files>(files: &mut F, id: PeerId) -> Result<Recovered, Failure<F::Error>> {
     let mut files = BroughtBack::if_wanted(files, Some(id)).map_err(Failure::Files)?;
     let mut recovered = recover_from(&mut files, Some(id))?;
@@ -226,7 +227,7 @@ fn recover_from<F: Files>(files: &mut F, id: Option<PeerId>) -> Result<Recovered
         (Err(failure), Some(mark)) if !is_whole || failure.is_early_end() => {
             return Err(Failure::LogLost { mark, found: wal::Extent::default(), last: Position::START });
         }
-        // What is left is of the log that the server has lost before, and was not set aside completely.
+        // The remaining snapshots belong to a log that was lost earlier and was not completely set aside.
         (Err(Failure::NoLog), _) if recovered.must_rejoin => {
             let mark = LogMark { extent: wal::Extent::default(), has_peers: true };
             return Err(Failure::LogLost { mark, found: wal::Extent::default(), last: Position::START });
@@ -264,7 +265,7 @@ fn recover_from<F: Files>(files: &mut F, id: Option<PeerId>) -> Result<Recovered
         let done = match (recovered.must_rejoin && is_blank, is_alone && has_lost) {
             (true, _) => peers::ignore(&text, &mut recovered),
             (false, true) => {
-                // The next one is of the shorter log.
+                // Drop the mark of the longer log. The agent writes a new mark for the shorter one.
                 recovered.files.remove(&format!("{FOLDER}{LOG_MARK}"));
                 peers::go_on_alone(&text, &mut recovered)
             }
@@ -324,7 +325,7 @@ impl FileNames {
     }
 }
 
-/// Reads a state file; returns `None` if it is too large to be one.
+/// Reads a state file. Returns `None` if the file exceeds the size limit for state files.
 fn read_state_file<F: Files>(files: &mut F, name: &str) -> Result<Option<Bytes>, F::Error> {
     if files.size(name)? > state_file::MAX_BYTES {
         return Ok(None);
@@ -334,7 +335,8 @@ fn read_state_file<F: Files>(files: &mut F, name: &str) -> Result<Option<Bytes>,
     Ok(Some(bytes.into()))
 }
 
-/// Returns whether the files of a log reach as far as `extent`: its segment is as long as it was, or was removed because a later one has data.
+/// Returns whether the log files reach `extent`: either its segment is at least as long as recorded, or that segment was removed
+/// and a later one contains data.
 fn reaches<F: Files>(files: &mut F, segments: &[u64], extent: wal::Extent) -> Result<bool, F::Error> {
     if segments.contains(&extent.segment) {
         return Ok(files.size(&wal::segment_name(extent.segment))? >= extent.bytes);
@@ -347,16 +349,17 @@ fn reaches<F: Files>(files: &mut F, segments: &[u64], extent: wal::Extent) -> Re
     Ok(false)
 }
 
-/// What can be read of a log.
+/// The readable part of a log.
 struct Rest {
     log: wal::Recovered,
     /// Segments that the log does not need.
     obsolete: Vec<u64>,
-    /// The reason why it must have gone on behind that: the files of later segments are there, and read as zeros.
+    /// Evidence that the log was longer: later segment files exist, but contain only zeros.
     damage: Option<wal::Corrupt>,
 }
 
-/// Reads the log as [`read_log`] does, but takes one with several segments of zeros at its end for what it was before these.
+/// Reads the log as [`read_log`] does. If several segments at the end contain only zeros, returns the log before those segments
+/// and records the corruption in `damage`.
 fn read_rest<F: Files>(files: &mut F, segments: &[u64], scan: &SnapshotScan) -> Result<Rest, Failure<F::Error>> {
     let damage = match read_log(files, segments, scan) {
         Ok((log, stale)) => return Ok(Rest { log, obsolete: stale.to_vec(), damage: None }),
@@ -378,14 +381,14 @@ fn read_rest<F: Files>(files: &mut F, segments: &[u64], scan: &SnapshotScan) -> 
     }
 }
 
-/// Returns whether a file reads as zeros.
+/// Returns whether a file is empty or contains only zeros.
 fn is_blank<F: Files>(files: &mut F, name: &str) -> Result<bool, F::Error> {
     let mut is_blank = true;
     files.read(name, &mut |block| is_blank = is_blank && block.iter().all(|byte| *byte == 0))?;
     Ok(is_blank)
 }
 
-/// Reads the segments behind the last gap in their numbers. Also returns the numbers of those before it.
+/// Reads the segments after the last gap in the segment numbers. Also returns the numbers of the segments before the gap.
 fn read_log<'a, F: Files>(
     files: &mut F,
     segments: &'a [u64],
@@ -409,7 +412,7 @@ fn read_log<'a, F: Files>(
         Err(wal::Corrupt { problem: wal::Problem::NeedsSnapshot { up_to, named }, .. }) if stale.is_empty() => {
             Err(scan.refuse(up_to, named))
         }
-        // Without a snapshot the log must begin at its beginning.
+        // Without a snapshot, the log must start with its first segment.
         Err(corrupt) if stale.is_empty() && matches!(corrupt.problem, wal::Problem::Missing(_)) => {
             Err(scan.first_damaged().unwrap_or(Failure::Corrupt(corrupt)))
         }
@@ -417,7 +420,7 @@ fn read_log<'a, F: Files>(
     }
 }
 
-/// Returns the failure of a log that needs a segment from a gap.
+/// Converts `corrupt` to a failure. If a gap in the segment numbers is the cause, the failure names the missing segment.
 fn missing<E>(mut corrupt: wal::Corrupt, stale: &[u64], needed: &[u64]) -> Failure<E> {
     use wal::Problem::{FirstWrite, Missing, NeedsSnapshot};
     if let (false, Some(first)) = (stale.is_empty(), needed.first())

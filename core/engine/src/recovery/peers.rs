@@ -1,4 +1,4 @@
-//! `raft/peers.json`: the operator's list of members, for recovery after most of them are lost for good.
+//! `raft/peers.json`: the operator's list of members, for recovery after the permanent loss of a quorum.
 //!
 //! The file is a list of addresses, `["10.1.0.1:8300"]`, or of servers, `[{"id":
 //! "adf4238a-882b-9ddc-4a9d-5b6758e4159e", "address": "10.1.0.1:8300", "non_voter": false}]`.
@@ -16,11 +16,11 @@ use crate::raft::{Configuration, Server};
 /// The maximum size of the file, larger than any list of servers.
 const MAX_BYTES: usize = 1 << 20;
 
-/// The number of terms that are skipped by a server that goes on with the rest of a log. Somebody may have led in terms that it has
-/// forgotten, and no term may have two leaders: each write that is missing may have begun one.
+/// The number of terms that a server skips when it continues with the remainder of a log. Each lost write may have started a term
+/// that had a leader, and no term may have two leaders.
 const SKIPPED_TERMS: u64 = 1_000_000;
 
-/// Reads the file. Stops right behind the limit, which suffices to detect a file that is too long.
+/// Reads the file. Keeps at most one byte more than the limit, which is enough to detect a file that is too long.
 pub(super) fn read<F: Files>(files: &mut F) -> Result<Vec<u8>, F::Error> {
     let mut text = Vec::new();
     files.read(PEERS, &mut |block| {
@@ -30,13 +30,13 @@ pub(super) fn read<F: Files>(files: &mut F) -> Result<Vec<u8>, F::Error> {
     Ok(text)
 }
 
-/// Returns whether the file gives a vote to this server alone. `known` are the last members that it knew.
+/// Returns whether the file lists the server `id` as the only voter. `known` is the last membership that the server knew.
 pub(super) fn names_alone(text: &[u8], id: Option<PeerId>, known: Option<&Configuration>) -> bool {
     let members = parse(text, &known.cloned().unwrap_or_default());
     id.is_some_and(|id| members.is_ok_and(|members| members.voters().eq([id])))
 }
 
-/// Has this server go on alone with what is left of its log, although that has lost its end.
+/// Makes this server continue as the only voter with the remainder of a log that has lost its tail.
 pub(super) fn go_on_alone(text: &[u8], recovered: &mut Recovered) -> Result<(), String> {
     let members = parse(text, &recovered.configuration().cloned().unwrap_or_default())?;
     let (log, list) = (&mut recovered.log, describe(&members));
@@ -51,7 +51,8 @@ pub(super) fn go_on_alone(text: &[u8], recovered: &mut Recovered) -> Result<(), 
     Ok(())
 }
 
-/// Ignores the file on a server that has no log, and waits until its cluster adds it: it has nothing to vote by.
+/// Validates the file and schedules its removal without applying it. A server without a log cannot vote safely, so it waits until
+/// its cluster adds it.
 pub(super) fn ignore(text: &[u8], recovered: &mut Recovered) -> Result<(), String> {
     parse(text, &Configuration::default())?;
     recovered.warnings.push(format!(
@@ -81,12 +82,12 @@ pub(super) fn force(text: &[u8], recovered: &mut Recovered) -> Result<(), String
     Ok(())
 }
 
-/// Parses the members. `known` are the last ones that this server knew.
+/// Parses the list of members. `known` is the last membership that this server knew, and maps addresses to IDs.
 fn parse(text: &[u8], known: &Configuration) -> Result<Configuration, String> {
     if text.len() > MAX_BYTES {
         return Err(format!("longer than {MAX_BYTES} bytes, which no list of servers is"));
     }
-    // Some editors put a byte-order mark before a text.
+    // Some editors start a file with a byte order mark.
     let text = text.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(text);
     let value: Value = serde_json::from_slice(text).map_err(|error| format!("not JSON: {error}"))?;
     let Value::Array(items) = value else {
@@ -151,7 +152,7 @@ fn address(text: &str) -> Result<SocketAddr, String> {
     address.ok_or_else(|| format!("{text:?} is not an address with a port, such as \"10.1.0.1:8300\""))
 }
 
-/// Describes a configuration in words: "1 server (10.1.0.1:8300)".
+/// Formats a configuration for messages, such as "1 server (10.1.0.1:8300)".
 fn describe(configuration: &Configuration) -> String {
     let count = configuration.servers.len();
     let mut text = format!("{count} server{} (", if count == 1 { "" } else { "s" });

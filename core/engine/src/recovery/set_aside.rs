@@ -1,8 +1,9 @@
-//! A log that has lost its end, and was set aside: how that is done, and how the operator brings it back.
+//! Sets aside a log that has lost its tail, and brings it back at the operator's request.
 //!
-//! A server that lacks the end of its log joins its cluster again as a new one, as the others have what it lost. If none of them has its
-//! end, after a power cut for disks that confirm too early, say, nobody is left who could add them. Then the server whose log reaches
-//! furthest goes on with what it has: the operator names it alone in [`PEERS`].
+//! A server that has lost the tail of its log rejoins its cluster as a new server, because the other servers have the lost
+//! entries. If all servers have lost their tails, no server is left to add the others. That can happen after a power loss if the
+//! disks acknowledge writes before they are durable. The server with the most up-to-date log then continues with the entries that
+//! it has: the operator lists it as the only voter in [`PEERS`].
 
 use bytes::Bytes;
 
@@ -16,13 +17,13 @@ use crate::disk::wal::{self, Extent};
 use crate::id::PeerId;
 use crate::raft::Position;
 
-/// What the files of a log that was set aside begin with.
+/// The file name prefix of a log that was set aside.
 const SET_ASIDE: &str = "raft/lost-";
 
-/// The file that says how far that log reaches, and how the operator brings it back.
+/// The file that tells the operator where that log ends, and how to bring it back.
 const LOST_INFO: &str = "raft/lost-info";
 
-/// The promise to take part in the bootstrap of a cluster: the server that gave it is no more.
+/// The file with the server's promise to take part in a cluster bootstrap. The promise is void once the server has a new ID.
 const PROMISE: &str = "agent/founding";
 
 /// Returns whether a file belongs to a log that was set aside.
@@ -30,18 +31,20 @@ pub(super) fn is_set_aside(name: &str) -> bool {
     name.starts_with(SET_ASIDE)
 }
 
-/// Returns the name that a file had before it was set aside; `None` if it had none.
+/// Returns the name that a file had before it was set aside, or `None` if the file is not a segment or snapshot that was set aside.
 fn former_name(name: &str) -> Option<FileName> {
     let former = format!("raft/{}", name.strip_prefix(SET_ASIDE)?);
     (wal::segment_number(&former).is_some() || crate::state::snapshot::position_of(&former).is_some()).then_some(former)
 }
 
-/// Sets aside what is left of a log that has lost its end, after a failure that says that the server [can join
-/// again](Failure::can_rejoin). The server starts as a new one, for which the owner has written a new ID before it carries out the
-/// repairs: the old one may have voted. What is registered with the agent, and whom it knows of its pool, stays.
+/// Returns the repairs that set aside the remainder of a log that has lost its tail.
+///
+/// Call this after a failure that allows the server to [rejoin](Failure::can_rejoin). The server then starts as a new server. The
+/// owner must write a new ID before it applies the repairs, because the old ID may have voted. The agent keeps its local
+/// registrations and the known members of its gossip pool.
 ///
 /// # Errors
-/// If a file cannot be read.
+/// Fails if a file cannot be read.
 pub fn set_log_aside<F: Files>(files: &mut F) -> Result<Recovered, F::Error> {
     let names = FileNames::of(files.names()?);
     let mut recovered = Recovered { must_rejoin: true, ..Recovered::default() };
@@ -50,7 +53,7 @@ pub fn set_log_aside<F: Files>(files: &mut F) -> Result<Recovered, F::Error> {
     if !was_interrupted(&names) {
         std::mem::swap(&mut earlier, &mut same);
     }
-    // The one that says that the others are complete goes last.
+    // Remove `LOST_INFO` last, because it shows that the other files are from a completed earlier run.
     earlier.sort_by_key(|name| name == LOST_INFO);
     recovered.repairs.extend(remove(earlier));
     recovered.repairs.extend(remove(names.unfinished));
@@ -59,12 +62,12 @@ pub fn set_log_aside<F: Files>(files: &mut F) -> Result<Recovered, F::Error> {
         let to = format!("{SET_ASIDE}{}", name.strip_prefix("raft/").unwrap_or(&name));
         FileOp::Rename { file: name, to }
     };
-    // The newest first: if this is interrupted, what is left is a shorter log, and it begins anew.
+    // Rename the newest segment first. An interruption then leaves a shorter log, and the next start sets that aside too.
     recovered.repairs.extend(names.segments.into_iter().rev().map(|number| aside(wal::segment_name(number))));
     recovered
         .repairs
         .extend(names.snapshots.into_iter().map(|position| aside(crate::state::snapshot::file_name(position))));
-    // It names servers by IDs that they had.
+    // `PEERS` lists servers by their old IDs.
     recovered.repairs.extend(remove(names.has_peers.then(|| PEERS.to_owned()).into_iter().collect()));
     recovered.repairs.push(FileOp::Write { file: LOST_INFO.to_owned(), offset: 0, bytes: info(rest).into() });
     let mark = LogMark { extent: Extent::default(), has_peers: true };
@@ -84,8 +87,8 @@ pub fn set_log_aside<F: Files>(files: &mut F) -> Result<Recovered, F::Error> {
     Ok(recovered)
 }
 
-/// Returns whether the files that were set aside are the end of the log that is to be, because this was interrupted before: the newest go
-/// first, and [`LOST_INFO`] comes last. Otherwise they are of an earlier one.
+/// Returns whether the files that are already set aside are the tail of the current log, left by an interrupted run. Otherwise
+/// they belong to an earlier log. A run renames the newest segments first and writes [`LOST_INFO`] last.
 fn was_interrupted(names: &FileNames) -> bool {
     let number = |name: &FileName| former_name(name).and_then(|former| wal::segment_number(&former));
     let first = names.set_aside.iter().filter_map(number).min();
@@ -117,16 +120,16 @@ and start all servers again.
     )
 }
 
-/// The files of a server whose log was set aside, under the names that they had before.
+/// A view of a server's files in which the files that were set aside have their original names.
 pub(super) struct BroughtBack<'a, F> {
     files: &'a mut F,
-    /// Names now and before.
+    /// Pairs of the current name and the original name.
     renamed: Vec<(FileName, FileName)>,
 }
 
 impl<'a, F: Files> BroughtBack<'a, F> {
-    /// Returns the files of a server with those that were `set_aside` in their former places, unless there is something else in one
-    /// of these: then the server has begun another log.
+    /// Returns a view in which the `set_aside` files have their original names. If a file with data already has one of those
+    /// names, the server has started another log, and the view renames nothing.
     fn new(files: &'a mut F, set_aside: Vec<FileName>) -> Result<Self, F::Error> {
         let with_former = |now: FileName| former_name(&now).map(|before| (now, before));
         let renamed: Vec<_> = set_aside.into_iter().filter_map(with_former).collect();
@@ -139,7 +142,8 @@ impl<'a, F: Files> BroughtBack<'a, F> {
         Ok(Self { files, renamed })
     }
 
-    /// Returns the files of a server as they are or, if the operator has it go on alone with a log that was set aside, with that log.
+    /// Returns a view that includes the log that was set aside, if the operator has told this server to continue alone with that
+    /// log. Otherwise the view shows the files unchanged.
     pub(super) fn if_wanted(files: &'a mut F, id: Option<PeerId>) -> Result<Self, F::Error> {
         let names = FileNames::of(files.names()?);
         let mut set_aside = Vec::new();
@@ -157,7 +161,7 @@ impl<'a, F: Files> BroughtBack<'a, F> {
         Self::new(files, set_aside)
     }
 
-    /// Returns the operations that give the files their names. If they are interrupted, the rest is still aside.
+    /// Returns the operations that restore the original names. After an interruption, the remaining files are still set aside.
     pub(super) fn renames(&self) -> Vec<FileOp> {
         let rename = |(now, before): &(FileName, FileName)| FileOp::Rename { file: now.clone(), to: before.clone() };
         let mut ops: Vec<_> = self.renamed.iter().map(rename).collect();
@@ -167,7 +171,7 @@ impl<'a, F: Files> BroughtBack<'a, F> {
         ops
     }
 
-    /// Returns the position of the last entry that can be read; `None` if the log cannot be read.
+    /// Returns the position of the last readable entry, or `None` if the log is empty or unreadable.
     fn reach(&mut self) -> Result<Option<Position>, F::Error> {
         let names = FileNames::of(self.names()?);
         let scan = match snapshots::find(self, &names.snapshots) {

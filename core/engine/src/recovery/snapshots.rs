@@ -1,4 +1,4 @@
-//! Selection of the snapshot to start from, and removal of others.
+//! Selects the snapshot to start from, and the snapshots to remove.
 
 use super::failure::SnapshotProblem;
 use super::{Failure, Files, Recovered, remove};
@@ -10,17 +10,17 @@ use crate::state::snapshot::{self, Decoder, Snapshot};
 /// The number of snapshots that remain on disk.
 const KEPT: usize = 2;
 
-/// The snapshots on disk, read until one was complete.
+/// The result of reading the snapshots on disk, newest first, up to the first complete one.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotScan {
     snapshot: Option<Snapshot>,
-    /// Damaged snapshots that are newer than the complete one, the newest first.
+    /// Corrupt snapshots that are newer than the complete one, newest first.
     damaged: Vec<(Position, SnapshotProblem)>,
-    /// Older snapshots, the newest first, which were not read.
+    /// Older snapshots that were not read, newest first.
     unread: Vec<Position>,
 }
 
-/// Reads snapshots, the newest first, until one is complete.
+/// Reads snapshots, newest first, until it finds a complete one.
 pub(super) fn find<F: Files>(files: &mut F, newest_first: &[Position]) -> Result<SnapshotScan, Failure<F::Error>> {
     let mut found = SnapshotScan::default();
     for (n, position) in newest_first.iter().enumerate() {
@@ -72,22 +72,22 @@ impl SnapshotScan {
         self.snapshot.as_ref().map(|snapshot| snapshot.meta.position)
     }
 
-    /// Returns the failure for the newest snapshot if that is damaged, for when data would be lost without it.
+    /// Returns the failure to report if the newest snapshot is corrupt and data would be lost without it. Returns `None` if that
+    /// snapshot is intact or there is none.
     pub(super) fn first_damaged<E>(&self) -> Option<Failure<E>> {
         let (position, problem) = self.damaged.first()?;
         Some(Failure::SnapshotDamaged { file: snapshot::file_name(*position), problem: problem.clone() })
     }
 
-    /// Returns the failure for a log that begins behind `up_to`, or behind the snapshot that it names, when no complete
-    /// snapshot reaches that far.
+    /// Returns the failure for a log that starts after `up_to`, or after the snapshot `named`, when no complete snapshot reaches that far.
     pub(super) fn refuse<E>(&self, up_to: Index, named: Option<Position>) -> Failure<E> {
         let missing = Failure::SnapshotMissing { file: named.map(snapshot::file_name), up_to };
         let reaches = self.damaged.iter().any(|(position, _)| position.index >= up_to);
         self.first_damaged().filter(|_| reaches).unwrap_or(missing)
     }
 
-    /// Checks that the log holds the last entry of each damaged snapshot. Otherwise entries that this server has
-    /// acknowledged may be lost with it.
+    /// Checks that the log contains the last entry of each corrupt snapshot. Otherwise, discarding the snapshot could lose
+    /// entries that this server has acknowledged.
     pub(super) fn check_nothing_lost<E>(&self, log: &wal::Recovered) -> Result<(), Failure<E>> {
         let holds = |position: &Position| log.entries.iter().any(|entry| entry.position() == *position);
         if self.damaged.iter().all(|(position, _)| holds(position)) {
@@ -96,7 +96,7 @@ impl SnapshotScan {
         self.first_damaged().map_or(Ok(()), Err)
     }
 
-    /// Records the remaining snapshots, the removal of the others, and warnings with the reasons.
+    /// Adds to `recovered` the snapshots to keep, the removal of the others, and a warning for each corrupt snapshot.
     pub(super) fn select<F: Files>(
         mut self,
         files: &mut F,

@@ -1,4 +1,4 @@
-//! A log that lacks its end: what tells, and what the server and its operator do then.
+//! Tests of a log that has lost its tail: how the loss is detected, and how the server and its operator recover.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -51,7 +51,7 @@ impl Disk {
     }
 }
 
-/// Writes twelve entries into segments of about three, all durable, and keeps the mark as an agent does.
+/// Writes twelve durable entries, about three per segment, and updates the log mark as an agent does.
 fn disk(has_peers: bool) -> (Disk, Vec<usize>) {
     let options = wal::Options { segment_bytes: 16 << 10, first_quantum: 4 << 10, ..wal::Options::default() };
     let (mut disk, mut frames) = (Disk::default(), Vec::new());
@@ -75,7 +75,7 @@ fn disk(has_peers: bool) -> (Disk, Vec<usize>) {
     (disk, frames)
 }
 
-/// The segment that is being filled; the next one may be reserved already.
+/// Returns the name of the last segment with data. The next segment may already be preallocated.
 fn last_segment(disk: &Disk) -> String {
     let is_filled =
         |(name, bytes): &(&String, &Vec<u8>)| name.starts_with("raft/wal-") && bytes.iter().any(|b| *b != 0);
@@ -86,7 +86,7 @@ fn last_segment(disk: &Disk) -> String {
 fn a_whole_log_is_taken_whatever_a_crash_leaves_behind_its_end() {
     let (mut disk, _) = disk(true);
     assert_eq!(disk.clone().restart().unwrap().log.entries.len(), 12);
-    // The beginning of a frame whose body never arrived.
+    // Append the header of a frame whose body was never written.
     let (mut later, name) = (disk.clone(), last_segment(&disk));
     let end = disk.0[&name].iter().rposition(|byte| *byte != 0).unwrap() + 1;
     let header = disk.0[&segment_name(1)][32..64].to_vec();
@@ -142,13 +142,13 @@ fn what_is_left_is_set_aside_and_the_server_must_be_added_again() {
         let again = disk.restart().expect("it starts as a new server");
         assert!(again.must_rejoin && again.log.end.extent().seq == WriteSeq(0) && again.warnings.is_empty());
         assert!(!disk.0.contains_key("agent/founding") && disk.0.keys().any(|name| name.starts_with("raft/lost-wal-")));
-        // It is added, loses its log once more, …
+        // The server rejoins and gets a new log, which it loses in the next iteration.
         let (second, _) = self::disk(true);
         disk.0.extend(second.0);
     }
 }
 
-/// Overwrites the log with zeros from a place on: so many hundredths of what is used are left.
+/// Overwrites the tail of the log with zeros, and keeps the first `left` percent of the used bytes.
 fn zero_end(disk: &mut Disk, left: usize) {
     let used = |bytes: &Vec<u8>| bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     let mut segments: Vec<_> = disk.0.iter_mut().filter(|(name, _)| name.starts_with("raft/wal-")).collect();
@@ -194,7 +194,7 @@ fn a_mark_that_cannot_be_read_is_no_crash() {
         }
         assert_eq!(disk.clone().restart().expect("it is whole").log.last().index, Index(12));
         let mark = disk.0.get_mut("agent/log").unwrap();
-        // Zeros, or the version of a later release.
+        // Zero the mark, or give it the version of a later release.
         if damage == 0 {
             mark.fill(0);
         } else {
@@ -209,7 +209,7 @@ fn a_mark_that_cannot_be_read_is_no_crash() {
     }
 }
 
-/// The operator names this server, at some address.
+/// Writes a `peers.json` that lists only the server `id`, with an arbitrary address.
 fn name_alone(disk: &mut Disk, id: PeerId) {
     let text = format!("[{{\"id\": \"{}\", \"address\": \"10.1.0.1:8300\"}}]", id.0);
     disk.0.insert(PEERS.to_owned(), text.into_bytes());
@@ -223,14 +223,14 @@ fn the_operator_has_a_server_go_on_with_the_rest_of_its_log() {
     assert!(last.index > Index(3) && last.index < Index(12), "{last}");
     let (old, new) = (PeerId::numbered(1), PeerId::numbered(9));
 
-    // It has refused to start, and has its ID.
+    // Case 1: the server refused to start, and still has its old ID.
     let mut refused = disk.clone();
     name_alone(&mut refused, old);
     assert!(recover_server(&mut refused, new).is_err(), "another server is meant");
     let recovered = recover_server(&mut refused, old).expect("the operator says so");
     assert_eq!((recovered.log.last(), recovered.forced.unwrap().voters().collect()), (last, vec![old]));
 
-    // It has begun anew, under another ID, whatever interrupted it.
+    // Case 2: the server set its log aside and has a new ID. The repairs may be interrupted at any point.
     let count = set_log_aside(&mut disk).unwrap().repairs.len();
     for (first, second) in (0..=count).flat_map(|first| [(first, 0), (first, 3), (first, 99)]) {
         let mut disk = disk.clone();
@@ -243,7 +243,7 @@ fn the_operator_has_a_server_go_on_with_the_rest_of_its_log() {
         let info = String::from_utf8(disk.0["raft/lost-info"].clone()).unwrap();
         assert!(info.contains(&format!("up to entry {} of term 1", last.index)), "{first} of {count}: {info}");
         assert!(disk.restart().unwrap().must_rejoin);
-        // The agent sets space aside for a new log.
+        // The agent preallocates a segment for a new log.
         disk.0.insert(segment_name(1), vec![0; 4096]);
         name_alone(&mut disk, new);
         let repairs = recover_server(&mut disk, new).unwrap().repairs;
@@ -268,7 +268,7 @@ fn a_server_without_its_log_takes_no_members_from_a_file() {
     assert!(recovered.warnings[0].contains("has lost its log"), "{:?}", recovered.warnings);
     disk.apply(&recovered.repairs);
     assert!(!disk.0.contains_key(PEERS));
-    // An address is one of a server whose ID is gone.
+    // A bare address cannot be resolved, because the IDs of the old members were lost with the log.
     disk.0.insert(PEERS.to_owned(), br#"["10.1.0.1:8300"]"#.to_vec());
     let refusal = recover_server(&mut disk, PeerId::numbered(9)).unwrap_err().to_string();
     assert!(refusal.contains("use the form with ids"), "{refusal}");

@@ -1,21 +1,21 @@
-//! Regular expressions in Go's grammar, which Consul's users write, translated for the `regex` crate.
+//! Translates regular expressions from Go's syntax, which Consul's users write, to the syntax of the `regex` crate.
 //!
-//! Both engines match the same languages, in linear time, but differ in what they accept and in the meaning of a few
-//! characters: `\d`, `\s` and `\b` know only ASCII in Go; a brace that is no repetition stands for itself; `\Q…\E`
-//! quotes; `a**` is an error. Above all, users know Go's error messages. So this module parses an expression as Go
-//! does, rejects it in Go's words, and rewrites it with every literal escaped.
+//! Both engines match the same languages in linear time, but they accept different syntax and interpret a few characters
+//! differently. In Go, `\d`, `\s` and `\b` are ASCII-only, a brace that does not start a repetition is a literal, `\Q…\E` quotes
+//! text, and `a**` is an error. Most importantly, users know Go's error messages. This module therefore parses an expression as
+//! Go does, reports errors with Go's messages, and rewrites the expression with every literal escaped.
 
 use std::fmt::Write as _;
 
 use regex::bytes::{Regex, RegexBuilder};
 
-/// The maximum size of a compiled expression in bytes. One that fits into an event stays far below, unless it repeats
-/// repetitions.
+/// The maximum size of a compiled expression in bytes. An expression that fits into a user event stays far below this limit,
+/// unless it nests repetitions.
 const MAX_COMPILED_BYTES: usize = 1 << 20;
 /// The maximum count of a repetition.
 const MAX_REPEATS: u32 = 1000;
 
-/// The reason why an expression is invalid, in Go's words.
+/// The error for an invalid expression, with Go's message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("error parsing regexp: {what}: `{part}`")]
 pub struct Invalid {
@@ -45,16 +45,16 @@ const TOO_LARGE: &str = "expression too large";
 /// Compiles an expression.
 ///
 /// # Errors
-/// Fails if it is invalid in Go's grammar, or too large.
+/// Fails if the expression is invalid in Go's syntax, or too large.
 pub fn compile(expression: &str) -> Result<Regex, Invalid> {
     let written = translate(expression, "(?:")?;
     build(&written).ok_or_else(|| Invalid::new(TOO_LARGE, expression))
 }
 
-/// Compiles an expression with its groups, numbered as in Go, which counts named ones too.
+/// Compiles an expression with capture groups. As in Go, named groups are numbered too.
 ///
 /// # Errors
-/// As [`compile`].
+/// Fails in the same cases as [`compile`].
 pub fn compile_with_groups(expression: &str) -> Result<Regex, Invalid> {
     let written = translate(expression, "(")?;
     build(&written).ok_or_else(|| Invalid::new(TOO_LARGE, expression))
@@ -64,13 +64,14 @@ fn build(written: &str) -> Option<Regex> {
     RegexBuilder::new(written).size_limit(MAX_COMPILED_BYTES).dfa_size_limit(MAX_COMPILED_BYTES).build().ok()
 }
 
-/// Translates an expression for the `regex` crate. Each counted group begins with `group`.
+/// Translates an expression for the `regex` crate. `group` is the text that opens each capture group in the output.
 ///
 /// # Errors
-/// Fails if it is invalid in Go's grammar.
+/// Fails if the expression is invalid in Go's syntax.
 fn translate(expression: &str, group: &'static str) -> Result<String, Invalid> {
     let mut reader = Reader { whole: expression, rest: expression, out: String::new(), last: 0, open: 0, group };
-    // Whether there is something before to be repeated, and where the last repetition began, if nothing followed it.
+    // `repeatable` is whether a repetition operator would have an operand. `repetition` is the input from the start of the
+    // previous token, if that token was a repetition operator.
     let (mut repeatable, mut repetition): (bool, Option<&str>) = (false, None);
     while let Some(c) = reader.peek() {
         let before = reader.rest;
@@ -81,7 +82,7 @@ fn translate(expression: &str, group: &'static str) -> Result<String, Invalid> {
             if !repeatable {
                 return Err(Invalid::new(MISSING_ARGUMENT, consumed(before, reader.rest)));
             }
-            // Not at the end, if flags were switched since: those cannot be repeated.
+            // Insert the operator after the last repeatable item. Flags may follow that item, and flags cannot be repeated.
             reader.out.insert_str(reader.last, &operator);
             reader.last += operator.len();
             repetition = Some(before);
@@ -111,7 +112,7 @@ enum Item {
     Repeatable,
     /// The start of a group or an alternative.
     Opening,
-    /// An item that matches nothing, such as flags.
+    /// An item that consumes no text and cannot be repeated, such as flags.
     Nothing,
 }
 
@@ -119,11 +120,11 @@ struct Reader<'a> {
     whole: &'a str,
     rest: &'a str,
     out: String,
-    /// The end in `out` of the last item that can be repeated.
+    /// The offset in `out` of the end of the last repeatable item.
     last: usize,
     /// The number of open groups.
     open: usize,
-    /// The start of a counted group.
+    /// The text that opens a capture group in `out`.
     group: &'static str,
 }
 
@@ -146,7 +147,7 @@ impl<'a> Reader<'a> {
         found
     }
 
-    /// Parses a repetition and the `?` that makes it lazy. A brace may turn out to be none.
+    /// Parses a repetition operator and the optional `?` that makes it lazy. Returns `None` for other input, including a literal brace.
     fn repetition(&mut self, c: char) -> Result<Option<String>, Invalid> {
         let before = self.rest;
         let mut operator = match c {
@@ -175,7 +176,7 @@ impl<'a> Reader<'a> {
         Ok(Some(operator))
     }
 
-    /// Parses anything but a repetition.
+    /// Parses any item other than a repetition operator.
     fn item(&mut self, c: char) -> Result<Item, Invalid> {
         match c {
             '(' if self.rest.starts_with("(?") => return self.perl_group(),
@@ -213,12 +214,12 @@ impl<'a> Reader<'a> {
     fn literal(&mut self, code: u32) {
         match char::from_u32(code) {
             Some(_) => write!(self.out, "\\x{{{code:X}}}").expect("a string takes all"),
-            // Half of a surrogate pair: no text has it.
+            // A surrogate code point never occurs in valid UTF-8.
             None => self.out.push_str(NOTHING),
         }
     }
 
-    /// Parses `(?…`: flags, a group without a number, or a named one.
+    /// Parses `(?…`: flags, a non-capturing group, or a named group.
     fn perl_group(&mut self) -> Result<Item, Invalid> {
         let before = self.rest;
         for opening in ["(?P<", "(?<"] {
@@ -266,7 +267,7 @@ impl<'a> Reader<'a> {
         write!(self.out, "(?{on}{minus}{off}{end}").expect("a string takes all");
     }
 
-    /// Parses a backslash outside of a class.
+    /// Parses an escape sequence outside a character class.
     fn escape(&mut self) -> Result<Item, Invalid> {
         let before = self.rest;
         let second = before[1..].chars().next();
@@ -302,7 +303,8 @@ impl<'a> Reader<'a> {
         Ok(Item::Repeatable)
     }
 
-    /// Parses `\d` and its like, or `\p{Greek}`, in or outside of a class. Returns the content of an equivalent class.
+    /// Parses a Perl class such as `\d` or a Unicode class such as `\p{Greek}`, inside or outside brackets. Returns the content
+    /// of an equivalent bracketed class.
     fn named_class(&mut self) -> Result<Option<String>, Invalid> {
         let before = self.rest;
         let Some(letter) = before.strip_prefix('\\').and_then(|rest| rest.chars().next()) else { return Ok(None) };
@@ -340,7 +342,7 @@ impl<'a> Reader<'a> {
         Ok(Some(class))
     }
 
-    /// Parses a backslash and the one character that it stands for.
+    /// Parses an escape sequence for a single character, and returns the code point.
     fn escaped_char(&mut self) -> Result<u32, Invalid> {
         let before = self.rest;
         self.take();
@@ -390,7 +392,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Parses a class in brackets.
+    /// Parses a bracketed character class.
     fn class(&mut self) -> Result<(), Invalid> {
         let before = self.rest;
         self.take();
@@ -404,7 +406,7 @@ impl<'a> Reader<'a> {
                 content.push_str(&named);
             } else {
                 let (low, high) = self.range(before)?;
-                // No text has halves of surrogate pairs.
+                // Surrogate code points never occur in valid UTF-8, so move the bounds out of the surrogate range.
                 let low = if char::from_u32(low).is_none() { 0xE000 } else { low };
                 let high = if char::from_u32(high).is_none() { 0xD7FF } else { high };
                 if low <= high {
@@ -421,7 +423,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Parses `[:alpha:]` within a class.
+    /// Parses a POSIX class such as `[:alpha:]` inside a bracketed class.
     fn posix_class(&mut self) -> Result<Option<&'a str>, Invalid> {
         let Some(inner) = self.rest.strip_prefix("[:") else { return Ok(None) };
         let Some(end) = inner.find(":]") else { return Ok(None) };
@@ -464,11 +466,11 @@ const POSIX: [&str; 14] = [
     "xdigit",
 ];
 
-/// The count of a repetition; `None` inside if it overflows.
+/// The count of a repetition, or `None` if the number overflows.
 type Count = Option<u32>;
 
-/// Parses `{3}`, `{3,}` or `{3,5}`. Returns the minimum, the maximum if there is one, and the rest of the text; `None`
-/// if the brace stands for itself.
+/// Parses `{3}`, `{3,}` or `{3,5}`. Returns the minimum, the maximum if there is one, and the rest of the text. Returns `None` if
+/// the brace is a literal.
 fn braces(text: &str) -> Option<(Count, Option<Count>, &str)> {
     let (least, rest) = number(text.strip_prefix('{')?)?;
     if let Some(after) = rest.strip_prefix('}') {

@@ -105,7 +105,7 @@ fn patterns_match_as_in_go() {
 }
 
 proptest! {
-    /// Whatever Go's grammar lets pass, the engine takes: only too large ones may be refused by it, and short ones never are.
+    /// The `regex` crate accepts every translated expression that is not too large, and these short expressions never are.
     #[test]
     fn translated_patterns_compile(signs in prop::collection::vec(
         prop::sample::select(vec![

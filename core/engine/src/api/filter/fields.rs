@@ -1,5 +1,5 @@
-//! Fields by which records can be chosen, with their types. They include some that later releases of Consul have and
-//! that are always empty here, as clients name them.
+//! The fields that a filter can name, and their types. Some fields exist only in later Consul releases and are always empty in
+//! Lictor. They are listed because clients use them.
 
 use std::fmt;
 
@@ -14,13 +14,13 @@ pub(super) enum Kind {
     Text,
     Number,
     Flag,
-    /// List of texts.
+    /// List of strings.
     List,
-    /// Map of texts.
+    /// Map of strings.
     Map,
     /// Map of records.
     Records(&'static [Field]),
-    /// List of records, of which any may have what is asked for.
+    /// List of records. A condition on one of their fields holds if it holds for any record.
     All(&'static [Field]),
     Record(&'static [Field]),
 }
@@ -58,7 +58,7 @@ pub(super) const SERVICE: &[Field] = &[
     ("Connect", Record(CONNECT)),
 ];
 
-/// Service with its node, as the catalog lists instances.
+/// A service instance with its node, as the catalog lists it.
 pub(super) const INSTANCE: &[Field] = &[
     ("ID", Text),
     ("Node", Text),
@@ -121,7 +121,7 @@ impl fmt::Display for Kind {
     }
 }
 
-/// Returns the type of the field that a path leads to, and where in the path a map's key is.
+/// Returns the type of the field at `path` and the position of the map key in `path`, if any. Returns `None` for an unknown field.
 pub(super) fn find(fields: &'static [Field], path: &[String]) -> Option<(Kind, Option<usize>)> {
     let (mut kind, mut key_at) = (Record(fields), None);
     for (at, part) in path.iter().enumerate() {

@@ -1,10 +1,10 @@
-//! Selects the records of a response by an expression (`?filter=`), by several tags, or by a node's name.
+//! Filters the records of a response by an expression (`?filter=`), by several tags, or by node name.
 //!
 //! ```text
 //! ServiceMeta.owner == "ops" and ("v1" in ServiceTags or not ServicePort == 80)
 //! ```
 //!
-//! `parser.rs` has the grammar, `fields.rs` the fields and their types, and `value.rs` reads the fields of a record.
+//! `parser.rs` defines the grammar, `fields.rs` lists the fields and their types, and `value.rs` reads the fields of a record.
 
 mod fields;
 mod parser;
@@ -22,9 +22,9 @@ use fields::{CHECK, Field, HEALTH, INSTANCE, NODE, SERVICE};
 use parser::{Condition, Operator};
 use value::Value;
 
-/// The limit on the conditions in an expression.
+/// The maximum number of conditions in an expression.
 const MAX_CONDITIONS: usize = 64;
-/// The limit on the regular expressions among them. Each may take a mebibyte.
+/// The maximum number of `matches` conditions in an expression. Each compiled regular expression may use 1 MiB.
 const MAX_PATTERNS: usize = 8;
 
 /// The conditions that a record must meet, as the client wrote them. The default selects every record.
@@ -33,11 +33,11 @@ const MAX_PATTERNS: usize = 8;
 pub struct Criteria {
     /// A filter expression, or an empty string. It is ignored for requests that do not [support one](supports_expressions).
     pub expression: String,
-    /// Tags that a service instance must all have, compared without regard to case.
+    /// Tags that a service instance must all have, compared case-insensitively.
     pub tags: Vec<String>,
-    /// The only node whose coordinate is returned, compared without regard to case.
+    /// The only node whose coordinate is returned, compared case-insensitively.
     pub node: Option<String>,
-    /// Whether no record is selected, because the client asked for a feature that Lictor does not have.
+    /// Whether the result is always empty, because the client asked for a feature that Lictor does not support.
     pub selects_nothing: bool,
 }
 
@@ -52,7 +52,7 @@ enum Records {
 }
 
 impl Records {
-    /// Returns the type of the records that answer a request; `None` if expressions do not apply to them.
+    /// Returns the type of the records in the response to `request`, or `None` if the request does not support expressions.
     const fn of(request: &Request) -> Option<Self> {
         Some(match request {
             Request::Catalog(catalog::Request::Nodes { .. }) => Self::Nodes,
@@ -83,10 +83,10 @@ pub const fn supports_expressions(request: &Request) -> bool {
     Records::of(request).is_some()
 }
 
-/// Criteria for the records of one request.
+/// The filter of one request: its criteria and the compiled expression.
 ///
-/// The expression is compiled on first use. Compiling regular expressions is expensive, so a caller that may read no record
-/// costs a server nothing.
+/// The expression is compiled on first use, because compiling regular expressions is expensive. A caller that is not allowed to
+/// read any record therefore cannot make a server compile one.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Filter {
     pub(crate) criteria: Criteria,
@@ -109,26 +109,26 @@ impl fmt::Debug for Filter {
 
 #[derive(Debug)]
 enum Expression {
-    /// Whether one of these holds.
+    /// True if any subexpression is true.
     Any(Vec<Expression>),
-    /// Whether all of these hold.
+    /// True if all subexpressions are true.
     All(Vec<Expression>),
     Not(Box<Expression>),
     Test(Test),
 }
 
-/// Question about one field.
+/// A type-checked condition on one field.
 #[derive(Debug)]
 struct Test {
     path: Vec<String>,
-    /// Where in the path a map's key is. Nothing is equal to the value of a key that is not there.
+    /// The position of a map key in `path`, if there is one. If the map lacks the key, only a negated condition is true.
     key_at: Option<usize>,
     operator: Operator,
     negated: bool,
     operand: Operand,
 }
 
-/// What a field is compared with, in the field's own type.
+/// The value that a field is compared with, converted to the field's type.
 #[derive(Debug)]
 enum Operand {
     None,
@@ -143,10 +143,10 @@ impl Filter {
         Self { criteria, records: Records::of(request), compiled: OnceLock::new() }
     }
 
-    /// Compiles the expression, unless that was done before.
+    /// Validates the expression by compiling it. The result is cached.
     ///
     /// # Errors
-    /// Fails if the expression is malformed, or does not fit the fields of the records.
+    /// Fails if the expression is malformed, or does not match the fields and types of the records.
     pub(crate) fn validate(&self) -> Result<(), Error> {
         self.expression().map(drop)
     }
@@ -159,10 +159,10 @@ impl Filter {
         compiled.as_ref().map_err(|why| Error::Invalid(format!("Invalid filter: {why}")))
     }
 
-    /// Removes the records that do not meet the criteria from a response of `datacenter`.
+    /// Removes the records that do not meet the criteria from `response`. `datacenter` is the value of the `Datacenter` field.
     ///
     /// # Errors
-    /// Fails as [`validate`](Self::validate) does, if there is a record to test.
+    /// Fails as [`validate`](Self::validate) does, unless the response has no records.
     pub(crate) fn apply(&self, response: &mut Response, datacenter: &str) -> Result<(), Error> {
         if response.rows() == Some(0) {
             return Ok(());
@@ -199,7 +199,7 @@ impl Filter {
     }
 }
 
-/// Reads an expression on records with these fields.
+/// Parses an expression and type-checks it against `fields`.
 fn parse(fields: &'static [Field], expression: &str) -> Result<Expression, String> {
     let (mut conditions, mut patterns) = (0, 0);
     parser::parse(expression, &mut |condition| {
@@ -212,7 +212,7 @@ fn parse(fields: &'static [Field], expression: &str) -> Result<Expression, Strin
     })
 }
 
-/// Fits a condition to the type of the field that it names.
+/// Type-checks a condition against the field that it names, and converts its operand to the field's type.
 fn test(fields: &'static [Field], condition: Condition) -> Result<Test, String> {
     let Condition { selector, operator, negated, value } = condition;
     let name = selector.join(".");
@@ -255,17 +255,17 @@ impl Expression {
 }
 
 impl Test {
-    /// Looks from `value` on, which the first `depth` parts of the path have led to.
+    /// Evaluates the condition on `value`, which is the result of following the first `depth` segments of the path.
     fn holds(&self, value: Value<'_>, depth: usize) -> bool {
         let Some(part) = self.path.get(depth) else { return self.is_true_of(value) != self.negated };
         match value {
-            // Any of the records will do.
+            // The condition holds if it holds for any of the checks.
             Value::ChecksOf(it) => {
                 it.checks.iter().any(|check| self.holds(Value::Check(check, Some(&it.service)), depth))
             }
             _ => match value.get(part) {
                 None if self.key_at == Some(depth) => self.negated,
-                // Clients may ask for fields that have no value here, as those of Consul's service mesh.
+                // Clients may name fields that Lictor does not have, such as those of Consul's service mesh.
                 found => self.holds(found.unwrap_or(Value::Absent), depth + 1),
             },
         }

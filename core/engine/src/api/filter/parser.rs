@@ -1,4 +1,4 @@
-//! The language of filters.
+//! The parser of filter expressions.
 //!
 //! ```text
 //! expression = all { "or" all }        all = one { "and" one }
@@ -8,14 +8,14 @@
 //! field      = name { "." name | "[" string "]" }     value = string | number | field
 //! ```
 //!
-//! Strings are in quotes or backquotes. Words need whitespace around them, `==` and `!=` do not.
+//! Strings are enclosed in double quotes or backticks. Keywords must be surrounded by whitespace; `==` and `!=` need none.
 
 use super::{Expression, Test};
 
-/// Most brackets and negations within each other.
+/// The maximum nesting depth of parentheses and negations.
 const MOST_NESTED: usize = 64;
 
-/// What a condition asks of a field.
+/// The operator of a condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Operator {
     Equal,
@@ -35,23 +35,23 @@ impl std::fmt::Display for Operator {
     }
 }
 
-/// Condition as it is written.
+/// A parsed condition, before type checking.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Condition {
     pub(super) selector: Vec<String>,
     pub(super) operator: Operator,
     pub(super) negated: bool,
-    /// Value to compare with; empty where there is none.
+    /// The value to compare with. Empty for `is empty`, which has no operand.
     pub(super) value: String,
 }
 
-/// Fits a condition to the fields of a record.
+/// A callback that type-checks a condition against the fields of a record.
 pub(super) type Fit<'f> = &'f mut dyn FnMut(Condition) -> Result<Test, String>;
 
 /// Parses an expression.
 ///
 /// # Errors
-/// Returns what is wrong with it, and where.
+/// Returns a description of the syntax error with its byte position, or the error from `fit`.
 pub(super) fn parse(text: &str, fit: Fit<'_>) -> Result<Expression, String> {
     let mut parser = Parser { text, at: 0, nested: 0, fit };
     parser.skip_whitespace();
@@ -62,7 +62,7 @@ pub(super) fn parse(text: &str, fit: Fit<'_>) -> Result<Expression, String> {
 
 struct Parser<'t, 'f> {
     text: &'t str,
-    /// Byte that comes next.
+    /// The offset of the next byte to parse.
     at: usize,
     nested: usize,
     fit: Fit<'f>,
@@ -145,7 +145,7 @@ impl<'t> Parser<'t, '_> {
         }
         let negated = self.word("not");
         if negated {
-            // The next word needs whitespace before it, too.
+            // `word` consumed the whitespace after `not`. Step back, because the next keyword needs leading whitespace.
             self.at -= 1;
         }
         if self.word("in") {
@@ -244,12 +244,12 @@ impl<'t> Parser<'t, '_> {
         self.at += rest.len() - rest.trim_ascii_start().len();
     }
 
-    /// Returns whether this word comes next, with whitespace behind it.
+    /// Returns whether the remaining input starts with `word` followed by whitespace.
     fn leads(&self, word: &str) -> bool {
         self.rest().strip_prefix(word).is_some_and(|rest| rest.starts_with(|next: char| next.is_ascii_whitespace()))
     }
 
-    /// Takes a word with whitespace around it, if it comes next.
+    /// Consumes `word` and the whitespace that must surround it. Returns `false` and consumes nothing if the input does not match.
     fn word(&mut self, word: &str) -> bool {
         let before = self.at;
         self.skip_whitespace();
@@ -275,7 +275,7 @@ impl<'t> Parser<'t, '_> {
     }
 }
 
-/// Replaces the escapes of a string in double quotes; `None` if there is another one.
+/// Resolves the escape sequences of a double-quoted string. Returns `None` for an unsupported escape sequence.
 fn unescaped(text: &str) -> Option<String> {
     let mut unescaped = String::with_capacity(text.len());
     let mut characters = text.chars();

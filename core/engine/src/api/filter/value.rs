@@ -1,14 +1,15 @@
-//! The fields of records by their names in JSON. They are read in place: to convert each record first would cost several times the answer.
+//! Access to the fields of a record by their JSON names. Fields are read in place, because converting each record first would
+//! cost several times as much as producing the response.
 
 use std::collections::BTreeMap;
 
 use crate::api::catalog::{Check, Instance, Meta, Node, Service, ServiceAddress, Weights};
 use crate::api::health;
 
-/// A record, or a part of one. Those with a node have its datacenter.
+/// A borrowed record or field. Variants that include a node also carry the name of its datacenter.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Value<'a> {
-    /// What has no value here, such as the fields of the service mesh. It counts as empty.
+    /// A field without a value, such as a service mesh field. It is treated as empty.
     Absent,
     Text(&'a str),
     Number(i64),

@@ -1,7 +1,7 @@
 //! Validates service and check definitions from the API and from configuration files, and reports keys that have no effect.
 //!
-//! A service without its check looks healthy. A check that cannot run is therefore refused, and the error names its unknown keys.
-//! Other unknown keys are accepted with a remark.
+//! A service that is registered without its check looks healthy. A check that cannot run is therefore rejected, and the error
+//! lists its unknown keys. Other unknown keys are accepted with a warning.
 
 use serde_json::Value;
 
@@ -10,20 +10,21 @@ use crate::api::agent::{CheckDefinition, Definitions, ServiceDefinition};
 use crate::config::Local;
 use crate::spelling::nearest;
 
-/// Most keys of one object that are named.
+/// The maximum number of keys that are reported for one object.
 const NAMED: usize = 20;
 
-/// Longest part of an unknown key that is named, in characters.
+/// The maximum number of characters of a key that a warning quotes.
 const KEY_CHARS: usize = 64;
 
-/// Keys of a kind of object, in small letters and without underscores.
+/// The keys of one kind of object, in lowercase and without underscores.
 struct Keys {
-    /// Name of the object in remarks.
+    /// The name of the object in warnings.
     object: &'static str,
     known: &'static [&'static str],
-    /// Keys of Consul that have no effect here.
+    /// Keys that Consul supports and that have no effect in Lictor.
     without_effect: &'static [&'static str],
-    /// Keys among these that promise something to clients, who do not see the log.
+    /// The subset of `without_effect` that is rejected in API requests. Clients would rely on these features, and do not see the
+    /// warning in the log.
     refused_to_clients: &'static [&'static str],
 }
 
@@ -94,10 +95,10 @@ const CHECK: Keys = Keys {
 
 const CHECK_OF_SERVICE: Keys = Keys { object: "check of service", ..CHECK };
 
-/// A key that has no effect.
+/// A warning about a key that has no effect.
 struct Remark {
     text: String,
-    /// Whether the key is unknown, and may be a misspelt one.
+    /// Whether the key is unknown, and therefore possibly misspelled.
     is_unknown: bool,
 }
 
@@ -110,23 +111,24 @@ pub fn is_set(value: &Value) -> bool {
         Value::Number(number) => number.as_f64() != Some(0.0),
         Value::String(text) => !text.is_empty() && text != "typical",
         Value::Array(values) => values.iter().any(is_set),
-        // An empty `SidecarService` asks for a sidecar with defaults. Go's client sends other empty objects with every service.
+        // An empty `SidecarService` requests a sidecar with defaults. The Go client sends other empty objects with every service.
         Value::Object(fields) => fields.iter().any(|(name, field)| {
             is_set(field) || field.is_object() && name.replace('_', "").eq_ignore_ascii_case("SidecarService")
         }),
     }
 }
 
-/// Returns whether the `Kind` of a service belongs to the mesh. Consul treats any other word as a usual service.
+/// Returns whether the `Kind` of a service is a service mesh kind. Consul treats any other string as an ordinary service.
 #[must_use]
 pub fn is_mesh_kind(kind: &Value) -> bool {
     kind.as_str().is_none_or(|kind| kind.ends_with("-proxy") || kind.ends_with("-gateway"))
 }
 
-/// Judges a service that was read from `value`, with its checks. Returns remarks on the keys that have no effect.
+/// Validates a service and its checks, which were parsed from `value`. Returns warnings about keys that have no effect.
 ///
 /// # Errors
-/// If the service or a check of it cannot be carried out, with its name, the reason, and the keys that may have been meant.
+/// Fails if the service or one of its checks is invalid or unsupported. The message gives the name, the reason, and suggestions
+/// for misspelled keys.
 pub fn judge_service(value: &Value, service: &ServiceDefinition, origin: Origin) -> Result<Vec<String>, String> {
     let name = if service.id.is_empty() { &service.name } else { &service.id };
     let refused = |why: String| format!("Failed to register service '{name}': {why}");
@@ -139,12 +141,12 @@ pub fn judge_service(value: &Value, service: &ServiceDefinition, origin: Origin)
         return Err(refused("Invalid service address".to_owned()));
     }
     let mut remarks = SERVICE.remarks(value);
-    // In the order in which they were read.
+    // Visit the JSON checks in the order in which they were parsed, so that they line up with `service.checks`.
     let of = |key| field(value, key).filter(|found| !found.is_null());
     let listed = of("checks").and_then(Value::as_array).into_iter().flatten().filter(|check| !check.is_null());
     for (value, check) in listed.chain(of("check")).zip(&service.checks) {
         let own = CHECK_OF_SERVICE.remarks(value);
-        // What names nothing to run is no check. With a misspelt key it was meant to be one.
+        // A definition with nothing to run is not a check. If it has an unknown key, it is probably a check with a typo.
         if !super::names_a_kind(check) && own.iter().any(|remark| remark.is_unknown) {
             return Err(refused(with_remarks("a check names nothing to run", &own)));
         }
@@ -154,10 +156,10 @@ pub fn judge_service(value: &Value, service: &ServiceDefinition, origin: Origin)
     judge(&definitions, &service.name, remarks, origin)
 }
 
-/// Judges a check that was read from `value`. Returns remarks on the keys that have no effect.
+/// Validates a check that was parsed from `value`. Returns warnings about keys that have no effect.
 ///
 /// # Errors
-/// As [`judge_service`].
+/// Fails if the check is invalid, with a message like that of [`judge_service`].
 pub fn judge_check(value: &Value, check: &CheckDefinition, origin: Origin) -> Result<Vec<String>, String> {
     let name = if check.name.is_empty() { &check.id } else { &check.name };
     let definitions = Definitions { services: Vec::new(), checks: vec![check.clone()] };
@@ -165,7 +167,7 @@ pub fn judge_check(value: &Value, check: &CheckDefinition, origin: Origin) -> Re
 }
 
 fn judge(definitions: &Definitions, name: &str, remarks: Vec<Remark>, origin: Origin) -> Result<Vec<String>, String> {
-    // Whether commands may be run is for the agent to judge.
+    // Allow script checks here: the agent decides whether they are enabled.
     let options = Local { script_checks: true, ..Local::default() };
     let judged = super::judge(definitions, &options, origin);
     judged.map_err(|error| with_remarks(&error.to_string(), &remarks))?;
@@ -177,13 +179,13 @@ fn with_remarks(why: &str, remarks: &[Remark]) -> String {
     if texts.is_empty() { why.to_owned() } else { format!("{why} ({})", texts.join(", ")) }
 }
 
-/// Returns the field of an object whose name is this one in any case.
+/// Looks up a field of an object by name, case-insensitively.
 fn field<'v>(value: &'v Value, name: &str) -> Option<&'v Value> {
     value.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
 }
 
 impl Keys {
-    /// Returns remarks on the first keys of an object that have no effect.
+    /// Returns warnings about the keys of an object that have no effect, up to `NAMED` of them.
     fn remarks(&self, value: &Value) -> Vec<Remark> {
         let fields = value.as_object().into_iter().flatten();
         let remarks = fields.filter_map(|(key, value)| {
@@ -205,7 +207,7 @@ impl Keys {
         remarks.take(NAMED).collect()
     }
 
-    /// Returns the first key of an object that promises clients what there is not.
+    /// Returns the first key of an object that requests an unsupported feature listed in `refused_to_clients`.
     fn promise<'v>(&self, value: &'v Value) -> Option<&'v str> {
         let mut fields = value.as_object()?.iter();
         let promises = |key: &str, value: &Value| key != "kind" || is_mesh_kind(value);
@@ -218,7 +220,7 @@ impl Keys {
     }
 }
 
-/// Returns a key in small letters and without underscores.
+/// Normalizes a key to lowercase without underscores.
 fn plain(key: &str) -> String {
     key.replace('_', "").to_ascii_lowercase()
 }
