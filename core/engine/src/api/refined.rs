@@ -56,6 +56,11 @@ impl Request {
         self.max_stale
     }
 
+    /// Returns whether agents send this request to each other: a filtered read of the catalog, without a bound.
+    pub(crate) fn is_forwardable(&self) -> bool {
+        self.max_stale.is_none() && is_filtered_by_servers(&self.request)
+    }
+
     /// Compiles the filter expression, which may take milliseconds. Clones of this request share the result.
     ///
     /// # Errors
@@ -98,8 +103,7 @@ impl Refinement {
 
     /// Adds the filter to a request that is forwarded, if it is a read that a server filters. The bound stays with this agent.
     pub(crate) fn add_filter_to(&self, request: &mut super::Request) {
-        use super::Request::{Catalog, Coordinate, Health};
-        if self.has_filter() && matches!(request, Catalog(_) | Health(_) | Coordinate(_)) {
+        if self.has_filter() && is_filtered_by_servers(request) {
             *request = Request { filter: self.filter.clone(), ..Request::new(request.clone()) }.into();
         }
     }
@@ -124,6 +128,11 @@ impl Refinement {
         self.filter(&mut response)?;
         Ok(if self.is_refetched { Response::Refetched(Box::new(response)) } else { response })
     }
+}
+
+fn is_filtered_by_servers(request: &super::Request) -> bool {
+    use super::Request::{Catalog, Coordinate, Health};
+    matches!(request, Catalog(_) | Health(_) | Coordinate(_)) && request.read_options().is_some()
 }
 
 /// Returns for how long the server that answered a read had not heard from the leader.

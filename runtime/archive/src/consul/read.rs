@@ -111,8 +111,8 @@ impl Reader {
     }
 
     fn registration(&mut self, mut registration: records::Registration) {
-        // Consul writes `Datacenter` in every registration, so an archive without the field was written by Lictor.
-        self.tokens.is_by_lictor = registration.datacenter.is_none();
+        // Consul stores each node as a whole write request, which has a `Token` field. Lictor never writes that field.
+        self.tokens.is_by_lictor = registration.token.is_none();
         if !registration.peer_name.is_empty() {
             // Nodes and services imported from a cluster peer may have the same names as local ones.
             let has_checks = registration.check.is_some() || !registration.checks.is_empty();

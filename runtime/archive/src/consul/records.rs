@@ -65,7 +65,7 @@ records! {
     Header { last_index: u64, }
     /// A node, optionally with one of its services or checks.
     Registration {
-        datacenter: Option<String>,
+        token: Option<String>,
         node: String,
         address: String,
         id: String = "ID",

@@ -304,3 +304,19 @@ proptest! {
         let _ = read::contents(&[b"\x81\xa9LastIndex\x05", &records[..]].concat()[..]);
     }
 }
+
+#[test]
+fn legacy_rules_keep_the_meaning_that_the_writer_of_the_archive_gives_them() {
+    use lictor_core::acl::Syntax;
+
+    let rules = r#"key_prefix "a" { policy = "deny" }"#;
+    let syntax_in = |archive: &[u8]| read_back(archive).unwrap().0.tokens[0].syntax;
+    let mut own = contents();
+    (own.tokens[0].rules, own.tokens[0].syntax) = (rules.to_owned(), Syntax::TOKEN);
+    assert_eq!(syntax_in(&archive(&own)), Syntax::TOKEN);
+
+    let node = serde_json::json!({ "Datacenter": "dc1", "Node": "n", "Address": "10.0.0.1", "Token": "" });
+    let token = serde_json::json!({ "ID": "secret", "Type": "client", "Rules": rules });
+    let by_consul = archive_of(&[indexed(records::REGISTER, node), indexed(records::TOKEN_V1, token)]);
+    assert_eq!(syntax_in(&by_consul), Syntax::CONSUL_TOKEN);
+}

@@ -209,6 +209,9 @@ enums! {
 /// A filter and its read. Only reads of the catalog are accepted inside, so a peer cannot nest requests without bound.
 impl Layout for refined::Request {
     fn write(&self, out: &mut Writer) {
+        if !self.is_forwardable() {
+            out.local_variant();
+        }
         self.criteria().cloned().unwrap_or_default().write(out);
         self.request.write(out);
     }
@@ -221,7 +224,6 @@ impl Layout for refined::Request {
             8 => Request::Coordinate(Layout::read(input)?),
             _ => return Err(Invalid),
         };
-        request.read_options().ok_or(Invalid)?;
-        Ok(Self::new(request).with_filter(criteria))
+        Some(Self::new(request).with_filter(criteria)).filter(Self::is_forwardable).ok_or(Invalid)
     }
 }

@@ -110,3 +110,23 @@ fn claimed_length_takes_no_memory() {
     assert_eq!(read::<Vec<u64>>(&bytes, Protocol::V7), Err(Invalid));
     assert_eq!(read::<String>(&bytes, Protocol::V7), Err(Invalid));
 }
+
+#[test]
+fn filtered_read_has_a_fixed_layout_and_cannot_be_nested() {
+    use crate::api::filter::Criteria;
+    use crate::api::{ReadOptions, coordinate, refined};
+
+    let criteria =
+        Criteria { expression: "e".into(), tags: vec!["t".into()], node: Some("n".into()), selects_nothing: false };
+    let wrap = |request: Request| Request::from(refined::Request::new(request).with_filter(criteria.clone()));
+    let inner = Request::from(coordinate::Request::Nodes { read: ReadOptions::default() });
+    let (inner_bytes, _) = in_version(&inner, Protocol::V10).unwrap();
+    let header = b"\x0f\x01e\x01\x01t\x01\x01n\x00";
+
+    let (bytes, _) = in_version(&wrap(inner.clone()), Protocol::V10).unwrap();
+    assert_eq!(bytes, [&header[..], &inner_bytes].concat());
+    assert_eq!(read(&bytes, Protocol::V10), Ok(wrap(inner.clone())));
+    assert_eq!(read::<Request>(&bytes, Protocol::V9), Err(Invalid));
+    assert_eq!(read::<Request>(&[&header[..], &bytes].concat(), Protocol::V10), Err(Invalid));
+    assert_eq!(in_version(&wrap(wrap(inner)), Protocol::V10), None);
+}
