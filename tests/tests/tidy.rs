@@ -152,7 +152,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("wire", &["layout", "rpc"]),
     ("wal", &["file", "wire"]),
     ("recovery", &["file", "keyring", "state_file", "snapshot", "store", "wal", "wire"]),
-    ("config", &["acl", "api", "wal"]),
+    ("config", &["acl", "api", "wal", "wire"]),
     ("authorize", &["acl", "api", "config", "exec", "prepared", "store"]),
     ("view", &["acl", "api", "authorize", "config", "prepared", "registrations", "pool_view", "snapshot", "store"]),
     ("notice", &["error", "exec", "file", "registrations", "wire"]),
