@@ -94,7 +94,6 @@ pub struct Routed<'r> {
 
 /// The result of [`Api::translate`].
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "most requests become questions")]
 pub enum Translation {
     /// The request is answered without the agent: it is invalid, or redirected.
     Respond(HttpResponse),
