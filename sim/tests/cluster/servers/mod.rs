@@ -7,6 +7,7 @@ mod cached;
 mod client_agents;
 mod commits;
 mod exec;
+mod filters;
 mod guarded;
 mod linearizability;
 mod operator;

@@ -1,0 +1,99 @@
+//! Filters and `max_stale`: when a filtered query wakes, and which server answers.
+
+use lictor_core::api::filter::Criteria;
+use lictor_core::api::{Consistency, ReadOptions, Request, Response, cached, catalog, health, refined};
+use lictor_core::config::DownPolicy;
+use lictor_sim::Cluster;
+
+use super::guarded::{CLIENT, ROOT, blocking, guarded, health_of, instance, nodes_in, register};
+use crate::support::SECOND;
+
+/// Returns a read of the instances of `db` whose node's name begins with `x`.
+fn filtered(read: ReadOptions) -> Request {
+    let mut criteria = Criteria::default();
+    criteria.expression = r#"Node.Node matches "^x""#.to_owned();
+    refined::Request::new(health_of("db", read)).with_filter(criteria).into()
+}
+
+fn passing(read: ReadOptions) -> Request {
+    health::Request::Service { name: "db".into(), tag: None, passing: true, filter: Default::default(), read }.into()
+}
+
+/// Registers an instance of `db` that both [`filtered`] and [`passing`] hide.
+fn register_hidden(cluster: &mut Cluster, node: &str) {
+    let catalog::Request::Register(mut registration) = instance(node, "db", "db") else { unreachable!() };
+    registration.checks[0].status = "critical".to_owned();
+    cluster.ask_as(1, ROOT, catalog::Request::Register(registration)).unwrap();
+}
+
+#[test]
+fn query_wakes_only_when_its_filtered_result_changes() {
+    let requests: [fn(ReadOptions) -> Request; 4] = [
+        filtered,
+        passing,
+        |read| cached::Request::new(filtered(read)).into(),
+        |read| cached::Request::new(passing(read)).into(),
+    ];
+    let mut cluster = guarded(1, DownPolicy::ExtendCache);
+    register(&mut cluster, "x1", "db");
+    register_hidden(&mut cluster, "y1");
+    cluster.run(SECOND);
+    let mut calls = Vec::new();
+    for at in [1, 2, 3, CLIENT] {
+        for request in requests {
+            let (nodes, index) = nodes_in(&cluster.ask_as(at, ROOT, request(ReadOptions::default())));
+            assert_eq!(nodes, ["x1"]);
+            calls.push(cluster.call_as(at, ROOT, request(blocking(index))));
+        }
+    }
+    cluster.run(SECOND);
+    register_hidden(&mut cluster, "y2");
+    // The cache's own query times out meanwhile, and returns a newer index.
+    cluster.run(SECOND * 45);
+    assert_eq!(calls.iter().position(|call| cluster.has_reply(*call)), None);
+
+    register(&mut cluster, "x2", "db");
+    for call in calls {
+        assert!(cluster.has_reply(call));
+        assert_eq!(nodes_in(&cluster.wait_for_reply(call)).0, ["x1", "x2"]);
+    }
+}
+
+#[test]
+fn lagging_server_does_not_take_an_equal_result_for_the_clients() {
+    let mut cluster = guarded(2, DownPolicy::ExtendCache);
+    register(&mut cluster, "x1", "db");
+    let leader = cluster.run_until_leader();
+    let follower = leader % 3 + 1;
+    cluster.isolate(follower);
+    cluster.ask_as(leader, ROOT, instance("x2", "db", "db")).unwrap();
+    let (nodes, index) = nodes_in(&cluster.ask_as(leader, ROOT, passing(ReadOptions::default())));
+    assert_eq!(nodes, ["x1", "x2"]);
+    let call =
+        cluster.call_as(follower, ROOT, passing(ReadOptions { consistency: Consistency::Stale, ..blocking(index) }));
+    let gone = catalog::Deregistration { node: "x2".to_owned(), ..Default::default() };
+    cluster.ask_as(leader, ROOT, catalog::Request::Deregister(gone)).unwrap();
+
+    cluster.heal();
+    cluster.run(SECOND * 10);
+    assert!(cluster.has_reply(call), "the client still lists x2");
+    assert_eq!(nodes_in(&cluster.wait_for_reply(call)).0, ["x1"]);
+}
+
+#[test]
+fn answer_that_is_too_stale_comes_from_the_leader() {
+    let mut cluster = guarded(3, DownPolicy::ExtendCache);
+    register(&mut cluster, "x1", "db");
+    let follower = cluster.run_until_leader() % 3 + 1;
+    let within = |bound| refined::Request::new(health_of("db", ReadOptions::default())).with_max_stale(bound);
+    cluster.isolate(follower);
+    cluster.run(SECOND * 3);
+    assert_eq!(nodes_in(&cluster.ask_as(follower, ROOT, within(SECOND * 60))).0, ["x1"]);
+
+    let call = cluster.call_as(follower, ROOT, within(SECOND));
+    cluster.run(SECOND);
+    assert!(!cluster.has_reply(call), "the follower must wait for the leader");
+    cluster.heal();
+    let Ok(Response::Refetched(response)) = cluster.wait_for_reply(call) else { panic!("the leader did not answer") };
+    assert_eq!(nodes_in(&Ok(*response)).0, ["x1"]);
+}
