@@ -237,11 +237,8 @@ mod tests {
         assert!(matches!(write(Room::OneChunk, CHUNK_BYTES + 1), Some(LongBody::NoRoom(None))));
         let memory = Arc::new(Semaphore::new(CHUNK_BYTES / UNIT));
         assert!(
-            write(
-                Room::Shared(&SharedRoom { memory: memory, reserved: RefCell::new(None), has_all: false }),
-                CHUNK_BYTES
-            )
-            .is_none()
+            write(Room::Shared(&SharedRoom { memory, reserved: RefCell::new(None), has_all: false }), CHUNK_BYTES)
+                .is_none()
         );
     }
 }
