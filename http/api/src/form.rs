@@ -55,7 +55,13 @@ impl Route {
 
     /// Returns whether this row lists `method`.
     pub(crate) fn has(&self, method: &Method) -> bool {
-        self.methods.split(", ").any(|own| own == method.as_str())
+        // Most rows have one method, and this runs for every request.
+        let has_several = self.methods.len() > "DELETE".len();
+        if has_several {
+            self.methods.split(", ").any(|own| own == method.as_str())
+        } else {
+            self.methods == method.as_str()
+        }
     }
 
     /// Returns the methods of all rows with this path, for the `Allow` header.

@@ -2,8 +2,8 @@
 //! coordinates the job reads it here.
 //!
 //! `PUT` opens an output stream and returns its address, to be included in the job. `POST` acknowledges output and blocks until more
-//! arrives. `DELETE` closes the stream. All three take `?prefix=`, the prefix of the job's keys. A token that may read those keys may read
-//! the output.
+//! arrives. `DELETE` closes the stream. All three take `?prefix=`, the prefix of the job's keys. The caller needs write access to those keys,
+//! and only the token that opened a stream can read it.
 
 use lictor_core::api::exec::{Inbox, Piece, Progress, Request};
 use lictor_core::exec::layout::DEFAULT_PREFIX;
