@@ -89,9 +89,21 @@ pub fn shrink(
 ///
 /// The checker alone is not enough, because a checker has many rules. A smaller plan that breaks another rule may be one that no
 /// cluster could survive.
+///
+/// An outside checker that returns plain strings names no rule. Its failures are alike if their texts begin with the same words.
 #[must_use]
 pub fn is_alike(one: &Failure, other: &Failure) -> bool {
-    one.found_by == other.found_by && one.violation().is_alike(&other.violation())
+    let (first, second) = (one.violation(), other.violation());
+    let has_rule = first.rule != one.found_by || !first.subjects.is_empty();
+    let has_same_words = || leading_words(&first.text).eq(leading_words(&second.text));
+    one.found_by == other.found_by && first.is_alike(&second) && (has_rule || has_same_words())
+}
+
+/// Returns the first ten words of a text, without numbers, quotations and lists.
+fn leading_words(text: &str) -> impl Iterator<Item = &str> {
+    let sentence = text.split(['\n', '"', '{', '[', '(']).next().unwrap_or_default();
+    let words = sentence.split(' ').map(|word| word.trim_end_matches([',', ':', ';']));
+    words.filter(|word| !word.is_empty() && word.chars().all(|c| c.is_alphabetic() || c == '-')).take(10)
 }
 
 /// The time limit is reached.
@@ -229,9 +241,10 @@ mod tests {
     }
 
     #[test]
-    fn plain_strings_are_alike_by_checker_and_panics_by_location() {
+    fn plain_strings_are_alike_by_words_and_panics_by_location() {
         let plain = |found_by, what: &str| Failure { at: Instant::ZERO, found_by, what: what.to_owned() };
-        assert!(is_alike(&plain("Mine", "one thing"), &plain("Mine", "another")));
+        assert!(is_alike(&plain("Mine", "call 7 is lost"), &plain("Mine", "call 9 is lost")));
+        assert!(!is_alike(&plain("Mine", "one thing"), &plain("Mine", "another")));
         assert!(!is_alike(&plain("Mine", "one thing"), &plain("Yours", "one thing")));
         let panic = |at: &str| failure("panic", Violation::new("panic", "").about([Subject::Code(at.to_owned())]));
         assert!(is_alike(&panic("a.rs:1"), &panic("a.rs:1")) && !is_alike(&panic("a.rs:1"), &panic("a.rs:2")));
