@@ -81,7 +81,7 @@ impl Instance {
         self.notify(State::Reloading);
         let reloaded = self.try_reload().await;
         if let Err(why) = &reloaded {
-            warn!("agent: reload failed, the configuration stays as it was: {why}");
+            warn!("agent: reload failed, keeping the previous configuration: {why}");
         }
         self.notify(State::Ready);
         reloaded
@@ -98,7 +98,7 @@ impl Instance {
     async fn reload_if_changed(&mut self) {
         let sources = self.changes.sources().clone();
         if self.changes.poll(unblock(move || sources.current()).await) {
-            info!("agent: reloading, because a configuration file or a certificate has changed");
+            info!("agent: reloading because a configuration file or certificate changed");
             // An error is logged.
             let _ = self.reload().await;
         }
@@ -120,8 +120,9 @@ impl Instance {
         // The tokens come first, as new services may need them.
         if self.call(Request::Reconfigure(Box::new(Reloadable::of(&plan.core)))).await? == Response::Done(false) {
             warn!(
-                "agent: a changed token in the configuration has no effect, because a token that was set through the \
-                 API is stored (acl.enable_token_persistence): replace it with lictor acl set-agent-token"
+                "agent: ignoring a changed token in the configuration, because a token that was set through the API \
+                 and persisted (acl.enable_token_persistence) takes precedence: use 'lictor acl set-agent-token' to \
+                 replace the persisted token"
             );
         }
         self.call(Request::Redefine(Box::new(plan.core.local.definitions.clone()))).await?;
@@ -139,7 +140,7 @@ impl Instance {
         let mut need_restart = self.plan.given.0.changed(&plan.given.0);
         need_restart.extend(lacks_tls.then(|| "tls (it was off when the agent started)".to_owned()));
         if !need_restart.is_empty() {
-            warn!("agent: these settings change only with a restart: {}", need_restart.join(", "));
+            warn!("agent: restart the agent to apply the changes to these settings: {}", need_restart.join(", "));
         }
         info!("agent: configuration reloaded, the log level is {}", plan.core.settings.log_level);
         Ok(need_restart)

@@ -26,7 +26,7 @@ pub(crate) enum State {
 pub(crate) fn tell(state: State) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else { return };
     if let Err(error) = send(&socket, state) {
-        warn!("agent: cannot tell systemd that it is {state:?}: {error}");
+        warn!("agent: cannot report the state {state:?} to systemd: {error}");
     }
 }
 

@@ -123,9 +123,9 @@ async fn reload_starts_checks_and_watches_that_run_commands() {
 fn invalid_and_process_wide_settings_are_rejected() {
     for (settings, expected) in [
         ("no_such_key = 1", "invalid keys: no_such_key"),
-        (r#"pid_file = "pid""#, "pid_file applies to a whole process"),
-        (r#"log_file = "log""#, "log_file applies to a whole process"),
-        ("log_json = true", "log_json applies to a whole process"),
+        (r#"pid_file = "pid""#, "pid_file affects the whole process"),
+        (r#"log_file = "log""#, "log_file affects the whole process"),
+        ("log_json = true", "log_json affects the whole process"),
     ] {
         let error = Agent::builder().hcl(settings).start().unwrap_err();
         assert!(matches!(&error, Error::Config(why) if why.contains(expected)), "{error}");

@@ -11,25 +11,27 @@ use crate::settings::PartialConfig;
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Runs a Lictor agent until it is stopped: a server, or a client that forwards requests to the \
-                  servers.\n\n    $ lictor agent -dev\n    $ lictor agent -server -bootstrap-expect=3 \
-                  -data-dir=/var/lib/lictor -retry-join=10.0.0.1\n    $ lictor agent -data-dir=/var/lib/lictor \
-                  -join=10.0.0.1"
+    long_about = "Runs a Lictor agent until it is stopped. An agent is either a server, which stores the cluster's \
+                  data, or a client agent, which forwards requests to the servers.\n\n    $ lictor agent -dev\n    \
+                  $ lictor agent -server -bootstrap-expect=3 -data-dir=/var/lib/lictor -retry-join=10.0.0.1\n    \
+                  $ lictor agent -data-dir=/var/lib/lictor -join=10.0.0.1"
 )]
 pub struct Args {
-    /// Configuration file, in JSON or HCL by its name, or a directory of them. Can be specified multiple times.
+    /// Configuration file, or a directory of configuration files. The file extension selects JSON or HCL. Can be
+    /// specified multiple times.
     #[arg(long, value_name = "path", visible_alias = "config-dir")]
     config_file: Vec<PathBuf>,
-    /// Format of all configuration files, whatever their names: json or hcl.
+    /// Format of all configuration files, regardless of their extension: json or hcl.
     #[arg(long, value_name = "format", default_value = "")]
     config_format: String,
-    /// Deprecated name of -datacenter.
+    /// Deprecated alias for -datacenter.
     #[arg(long, value_name = "name", default_value = "")]
     dc: String,
-    /// Development mode: a single server that keeps its state in memory.
+    /// Development mode: runs a single server that keeps its state in memory.
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     dev: Option<bool>,
-    /// Piece of configuration in HCL, which takes precedence over all others. Can be specified multiple times.
+    /// Configuration fragment in HCL, which takes precedence over files and other options. Can be specified multiple
+    /// times.
     #[arg(long, value_name = "text")]
     hcl: Vec<String>,
     #[command(flatten)]

@@ -33,8 +33,10 @@ pub(crate) fn run() -> Result<ExitCode, String> {
         let program = this_program().map_err(failed)?;
         let mut command = Command::new(program);
         let child = command.args(std::env::args_os().skip(1)).process_group(0).spawn().map_err(failed)?;
-        let number =
-            i32::try_from(child.id()).ok().and_then(Pid::from_raw).ok_or("Error starting agent: it has no number")?;
+        let number = i32::try_from(child.id())
+            .ok()
+            .and_then(Pid::from_raw)
+            .ok_or("Error starting agent: the child process has an invalid process ID")?;
         loop {
             let signal = signals.next().await;
             if signal != Signal::CHILD {

@@ -99,7 +99,7 @@ fn try_run(args: Args, ignored: &[&str], release_memory: fn()) -> Result<ExitRea
     }
     plan.warnings.splice(0..0, deprecation.map(str::to_owned));
     if !ignored.is_empty() {
-        plan.warnings.push(format!("no effect in this release: -{}", ignored.join(", -")));
+        plan.warnings.push(format!("ignoring options that have no effect in this release: -{}", ignored.join(", -")));
     }
     for warning in &plan.warnings {
         say(&format!("==> WARNING: {warning}"));
@@ -140,7 +140,7 @@ async fn start(
     let handle = |signals: &[Signal]| Signals::new(signals).map_err(|error| failed(error.to_string()));
     let (requests, mut ending) = (handle(&REQUESTS)?, handle(&ENDING)?);
     let guard = Guard::of_this_program()
-        .map_err(|error| failed(format!("cannot find the program's own executable: {error}")))?;
+        .map_err(|error| failed(format!("cannot find the path of the running executable: {error}")))?;
     let process = Process { log: log.clone(), guard: guard.with_file_limit(files) };
     let starting = {
         let (plan, process) = (plan.clone(), process.clone());
@@ -179,8 +179,8 @@ impl Daemon {
             tokio::spawn(warn_without_cluster(self.agent.plan.clone(), self.agent.running.handle()));
             if self.agent.plan.believes_anybody(self.agent.running.has_keyring) {
                 warn!(
-                    "agent: whoever reaches the ports of the cluster controls it: set encrypt or verify_incoming, as \
-                     docs/guide/security.md shows"
+                    "agent: the cluster ports accept unauthenticated connections, so anyone who can reach them can \
+                     control the cluster: set encrypt or verify_incoming (see docs/guide/security.md)"
                 );
             }
             self.agent.start_watches();
@@ -190,7 +190,10 @@ impl Daemon {
         notify::tell(State::Stopping);
         let end = end.unwrap_or(ExitReason::Stopped);
         if end == ExitReason::Left && !self.agent.plan.leaving.drain.is_zero() {
-            info!("agent: serving requests for another {:?}", self.agent.plan.leaving.drain);
+            info!(
+                "agent: left the cluster, serving requests for another {:?} before shutting down",
+                self.agent.plan.leaving.drain
+            );
             tokio::select! {
                 () = tokio::time::sleep(self.agent.plan.leaving.drain) => {}
                 _ = ending.next_ending() => {}
@@ -297,8 +300,8 @@ async fn warn_without_cluster(plan: Arc<Plan>, agent: Handle) {
     }
     if agent.statistics().await.and_then(|statistics| statistics.raft).is_some_and(|raft| raft.term.0 == 0) {
         warn!(
-            "agent: this server belongs to no cluster and waits to be added to one. To found one: -bootstrap-expect=N on N servers \
-             that join each other"
+            "agent: this server is not part of a cluster and is waiting to be added to one. To create a new \
+             cluster, start N servers with -bootstrap-expect=N and join them to each other"
         );
     }
 }
@@ -324,7 +327,7 @@ fn raise_file_limit() -> Option<u64> {
         return None;
     }
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
-        warn!("agent: cannot raise the limit of open files: {error}");
+        warn!("agent: cannot raise the open file limit: {error}");
     }
     current
 }
@@ -334,8 +337,11 @@ fn banner(plan: &Plan, running: &Running) -> String {
     let server = running.ports.server.map_or_else(String::new, |port| format!(", Server: {port}"));
     let wan = running.ports.wan.map_or_else(String::new, |port| format!(", WAN: {port}"));
     let (settings, tls) = (&plan.core.settings, &plan.tls.policy);
+    // The note is part of an existing row, because programs that read the banner know only Consul's rows.
+    let build =
+        if cfg!(debug_assertions) { " (debug build, several times slower than a build with --release)" } else { "" };
     let rows = [
-        ("Version", format!("'v{VERSION}'")),
+        ("Version", format!("'v{VERSION}'{build}")),
         ("Node name", format!("'{}'", settings.node_name)),
         ("Datacenter", format!("'{}'", settings.datacenter)),
         ("Server", format!("{} (bootstrap: {})", settings.server, settings.bootstrap)),

@@ -133,9 +133,9 @@ fn reject_process_settings(plan: &Plan) -> Result<(), Error> {
         ("pid_file", plan.pid_file.is_some()),
     ];
     match settings.into_iter().find(|(_, is_set)| *is_set) {
-        Some((key, _)) => {
-            Err(Error::Config(format!("{key} applies to a whole process: remove it for an embedded agent")))
-        }
+        Some((key, _)) => Err(Error::Config(format!(
+            "{key} affects the whole process, so an embedded agent cannot use it: remove this setting"
+        ))),
         None => Ok(()),
     }
 }

@@ -83,7 +83,7 @@ pub(super) fn spawn(inputs: Inputs, plan: Plan) -> Result<(Started, oneshot::Sen
     };
     let thread = thread::Builder::new().name("lictor-embedded".to_owned()).spawn(main);
     let thread = thread.map_err(|error| format!("cannot spawn a thread: {error}"))?;
-    let started = reported.recv().map_err(|_| "the agent's thread has panicked".to_owned())??;
+    let started = reported.recv().map_err(|_| "the agent's thread panicked".to_owned())??;
     Ok((started, stop, thread))
 }
 

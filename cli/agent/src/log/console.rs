@@ -164,7 +164,9 @@ fn carry_out(tasks: &Receiver<Task>, dropped: &AtomicU64, mut write: impl FnMut(
                 write(&text);
                 let dropped = dropped.swap(0, Ordering::Relaxed);
                 if dropped > 0 {
-                    write(&said(&format!("==> WARNING: {dropped} lines were dropped, because nobody read them")));
+                    write(&said(&format!(
+                        "==> WARNING: {dropped} lines were dropped because the output was not read fast enough"
+                    )));
                 }
             }
             // The caller may have timed out.

@@ -25,7 +25,9 @@ pub(super) fn text(snapshot: Snapshot, telemetry: &Telemetry) -> String {
         family.set_metric(all.into_iter().map(|series| converted(metric, series)).collect());
         Some(family)
     });
-    TextEncoder.encode_to_string(&families.collect::<Vec<_>>()).expect("each family has a name and a series")
+    TextEncoder
+        .encode_to_string(&families.collect::<Vec<_>>())
+        .expect("every metric family has a name and at least one series")
 }
 
 /// Converts a dotted name to a valid Prometheus name.

@@ -32,7 +32,7 @@ impl Statsd {
         let sent = timeout(TIMEOUT, self.try_send(lines)).await.unwrap_or_else(|late| Err(late.into()));
         match (&sent, std::mem::replace(&mut self.is_failing, sent.is_err())) {
             (Err(error), false) => warn!("telemetry: cannot send metrics to statsd at {}: {error}", self.address),
-            (Ok(()), true) => info!("telemetry: metrics are sent to statsd at {} again", self.address),
+            (Ok(()), true) => info!("telemetry: resumed sending metrics to statsd at {}", self.address),
             _ => {}
         }
     }

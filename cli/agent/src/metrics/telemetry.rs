@@ -31,7 +31,9 @@ impl Telemetry {
         for rule in config.prefix_filter.iter().flatten() {
             match rule.split_at_checked(1) {
                 Some((sign @ ("+" | "-"), beginning)) => rules.push((beginning.to_owned(), sign == "-")),
-                _ => warnings.push(format!("telemetry.prefix_filter: {rule:?} is skipped: a rule begins with + or -")),
+                _ => warnings.push(format!(
+                    "telemetry.prefix_filter: ignoring the rule {rule:?}: a rule must start with + or -"
+                )),
             }
         }
         Ok(Self {

@@ -10,9 +10,10 @@ use crate::settings::PartialConfig;
 const INVALID_DATACENTER: &str = "ACL datacenter must be alpha-numeric with underscores and hypens only";
 
 /// The error for a server that denies by default but has access control disabled.
-const UNPROTECTED: &str = "acl_default_policy is \"deny\", but access control is disabled, so that everybody may do everything: \
-                           set acl_datacenter to the datacenter that keeps the tokens, or acl.enabled to true; if everybody \
-                           is to be allowed everything, set acl.enabled to false";
+const UNPROTECTED: &str = "acl_default_policy is \"deny\", but access control is disabled, so every request would be \
+                           allowed. To enable access control, set acl.enabled to true, or set acl_datacenter to the \
+                           datacenter that stores the ACL tokens. To run without access control, set acl.enabled to \
+                           false";
 
 /// Builds the ACL configuration for an agent in the datacenter `own`. If access control is disabled, a server rejects a
 /// default policy of `deny`, and other ineffective ACL settings cause warnings.
@@ -69,14 +70,15 @@ pub(crate) fn plan(
         if !idle.is_empty() {
             let keys = idle.join(", ");
             warnings.push(format!(
-                "access control is disabled, and everybody may do everything in spite of {keys}: set acl_datacenter to \
-                 enable it"
+                "access control is disabled, so every request is allowed despite {keys}: set acl_datacenter to enable \
+                 access control"
             ));
         }
     }
     if acl.is_on() && !acl.enforced.version_8 {
-        let open = "everybody may run commands without a token, by checks that are registered with an agent, and may \
-                    control agents and change nodes and sessions: set acl_enforce_version_8 to restrict that, too";
+        let open = "ACLs do not cover agents, nodes and sessions, so anyone can control agents, change nodes and \
+                    sessions, and run commands by registering a check, all without a token: set \
+                    acl_enforce_version_8 to true to restrict these operations";
         warnings.push(open.to_owned());
     }
     Ok(acl)
@@ -249,7 +251,7 @@ mod tests {
         let warning = |object: Value| planned(&object).unwrap().1;
         assert!(warning(json!({ "acl_default_policy": "deny" })).contains("access control is disabled"));
         assert!(warning(json!({ "acl_master_token": "m" })).contains("access control is disabled"));
-        assert!(warning(json!({ "acl_enforce_version_8": true })).contains("in spite of acl_enforce_version_8:"));
+        assert!(warning(json!({ "acl_enforce_version_8": true })).contains("despite acl_enforce_version_8:"));
         let open = warning(json!({ "acl_datacenter": "dc1", "acl_default_policy": "deny" }));
         assert!(open.contains("run commands") && open.contains("set acl_enforce_version_8"), "{open}");
         let opened = warning(json!({ "acl": { "enabled": true }, "acl_enforce_version_8": false }));

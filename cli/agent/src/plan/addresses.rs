@@ -78,7 +78,7 @@ impl PeerAddresses {
             gossip_bind: SocketAddr::new(gossip_ip.unwrap_or(bind), gossip_port),
             advertise,
             gossip: SocketAddr::new(gossip, gossip_port),
-            advertise_wan: ip("advertise address for other datacenters", config.advertise_addr_wan.as_deref())?,
+            advertise_wan: ip("WAN advertise address", config.advertise_addr_wan.as_deref())?,
             advertised: AdvertisedAddresses {
                 rpc: socket_address("rpc", config.advertise_rpc.as_deref())?,
                 lan: socket_address("serf_lan", config.advertise_serf_lan.as_deref())?,
@@ -151,11 +151,15 @@ pub(super) fn socket_permissions(config: &PartialConfig) -> Result<SocketPermiss
     let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
     let user = given(&config.socket_user).map(|user| {
         let named = || User::from_name(&user).ok().flatten().map(|found| found.uid.as_raw());
-        user.parse().ok().or_else(named).ok_or_else(|| format!("unix_sockets.user: there is no user \"{user}\""))
+        user.parse().ok().or_else(named).ok_or_else(|| format!("unix_sockets.user: the user \"{user}\" does not exist"))
     });
     let group = given(&config.socket_group).map(|group| {
         let named = || Group::from_name(&group).ok().flatten().map(|found| found.gid.as_raw());
-        group.parse().ok().or_else(named).ok_or_else(|| format!("unix_sockets.group: there is no group \"{group}\""))
+        group
+            .parse()
+            .ok()
+            .or_else(named)
+            .ok_or_else(|| format!("unix_sockets.group: the group \"{group}\" does not exist"))
     });
     let mode = given(&config.socket_mode).map(|mode| {
         let bits = u32::from_str_radix(&mode, 8).ok().filter(|bits| *bits <= 0o7777);
@@ -170,7 +174,7 @@ pub(crate) fn joinable(addresses: &Option<Vec<AddressTemplate>>) -> Result<Vec<S
     let addresses: Vec<String> = addresses.iter().flatten().map(|address| address.to_string()).collect();
     match addresses.iter().find(|address| address.trim().is_empty() || address.contains("provider=")) {
         Some(address) => {
-            Err(format!("\"{address}\" cannot be joined: this release supports only IP addresses and host names"))
+            Err(format!("cannot join \"{address}\": this release supports only IP addresses and host names"))
         }
         None => Ok(addresses),
     }
@@ -206,7 +210,7 @@ mod tests {
         let given = permissions("root", "7", "0660").unwrap();
         assert_eq!(given, SocketPermissions { user: Some(0), group: Some(7), mode: Some(0o660) });
         assert_eq!(permissions("", "", ""), Ok(SocketPermissions::default()));
-        assert!(permissions("no such user", "", "").unwrap_err().contains("there is no user"));
+        assert!(permissions("no such user", "", "").unwrap_err().contains("does not exist"));
         assert!(permissions("", "", "rw").unwrap_err().contains("an octal number"));
     }
 

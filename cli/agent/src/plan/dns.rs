@@ -74,12 +74,12 @@ fn recursor(text: &str) -> Result<SocketAddr, String> {
     }
     let wrong = |why: &str| format!("'recursors' must be addresses or names of DNS servers, not \"{text}\": {why}");
     let (name, port) = match text.split_once(':') {
-        Some((name, port)) => (name, port.parse().map_err(|_| wrong("the port is no number up to 65535"))?),
+        Some((name, port)) => (name, port.parse().map_err(|_| wrong("the port must be a number from 0 to 65535"))?),
         None => (text, RECURSOR_PORT),
     };
     let found: Vec<SocketAddr> = (name, port).to_socket_addrs().map_err(|error| wrong(&error.to_string()))?.collect();
     let first = found.iter().find(|address| address.is_ipv4()).or(found.first());
-    first.copied().ok_or_else(|| wrong("the name has no address"))
+    first.copied().ok_or_else(|| wrong("the name does not resolve to an address"))
 }
 
 #[cfg(test)]

@@ -48,8 +48,8 @@ fn https_addresses(
     }
     if !https.is_empty() && !has_certificate {
         if config.http_port.is_some_and(|port| port < 0) {
-            return Err("no client could reach this agent: ports.http is off, and ports.https needs cert_file and \
-                        key_file"
+            return Err("no client could reach this agent: ports.http is disabled, and ports.https needs cert_file \
+                        and key_file"
                 .to_owned());
         }
         warnings.push("HTTPS is disabled: ports.https needs cert_file and key_file".to_owned());

@@ -36,7 +36,7 @@ pub(crate) fn wan(config: &PartialConfig, default: Options) -> Result<Options, S
 
 fn checked(options: Options, pool: &str) -> Result<Options, String> {
     match options.probe_timeout > options.probe_interval {
-        true => Err(format!("{pool}.probe_timeout must not be above {pool}.probe_interval")),
+        true => Err(format!("{pool}.probe_timeout must not exceed {pool}.probe_interval")),
         false => Ok(options),
     }
 }

@@ -45,10 +45,12 @@ impl Role {
             1 => {
                 warnings.push("BootstrapExpect Mode is specified as 1; this is the same as Bootstrap mode.".to_owned());
             }
-            2 => warnings.push("a cluster of two servers tolerates no failure".to_owned()),
+            2 => warnings.push("a cluster of two servers cannot tolerate the failure of either server".to_owned()),
             even if even % 2 == 0 => {
                 let odd = even - 1;
-                warnings.push(format!("{even} servers tolerate no more failures than {odd}"));
+                warnings.push(format!(
+                    "a cluster of {even} servers tolerates no more failures than a cluster of {odd}: use an odd number"
+                ));
             }
             _ => {}
         }

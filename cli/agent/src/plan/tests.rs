@@ -51,13 +51,16 @@ fn invalid_settings_are_refused_in_consuls_wording() {
         (PartialConfig { encrypt: Some("bad".into()), ..dev() }, "Invalid encryption key: illegal base64"),
         (PartialConfig { serf_lan_bind: Some("host".into()), ..dev() }, "the serf_lan bind address must be"),
         (PartialConfig { serf_lan_port: Some(-1), ..dev() }, "ports.serf_lan must be from 0 to 65535"),
-        (PartialConfig { retry_interval: Some(Duration::ZERO), ..dev() }, "retry_interval must be above 0s, not 0s"),
+        (
+            PartialConfig { retry_interval: Some(Duration::ZERO), ..dev() },
+            "retry_interval must be greater than 0s, not 0s",
+        ),
         (
             PartialConfig { reconnect_timeout: Some(Duration::from_secs(60)), ..dev() },
             "reconnect_timeout must be at least 8h, not 1m",
         ),
         (PartialConfig { session_ttl_min: Some(Duration::from_secs(86_401)), ..dev() }, "must be at most 24h"),
-        (PartialConfig { lan_probe_timeout: Some(Duration::from_secs(2)), ..dev() }, "must not be above"),
+        (PartialConfig { lan_probe_timeout: Some(Duration::from_secs(2)), ..dev() }, "must not exceed"),
         (PartialConfig { start_join: Some(vec!["provider=aws".into()]), ..dev() }, "only IP addresses and host names"),
         (PartialConfig { node_meta: Some([("a b".to_owned(), String::new())].into()), ..dev() }, "node_meta"),
     ];

@@ -45,11 +45,11 @@ pub(crate) fn plan(
     if config.auto_encrypt_tls()? {
         if files.cert_file.is_none() || files.key_file.is_none() {
             return Err(
-                "'auto_encrypt.tls' is not supported: give each agent a certificate, made by lictor tls cert create"
+                "'auto_encrypt.tls' is not supported: give each agent a certificate from 'lictor tls cert create'"
                     .to_owned(),
             );
         }
-        warnings.push("auto_encrypt.tls has no effect: the agent keeps to the certificate in its own files".to_owned());
+        warnings.push("auto_encrypt.tls has no effect: the agent uses the certificate in cert_file".to_owned());
     }
     let verify_all = config.verify_incoming()?;
     let verify_rpc = verify_all || config.verify_incoming_rpc()?;
@@ -89,7 +89,7 @@ fn min_version(text: &str) -> Result<MinVersion, String> {
         "tls12" | "TLSv1_2" | "TLS_AUTO" => Ok(MinVersion::Tls12),
         "tls13" | "TLSv1_3" => Ok(MinVersion::Tls13),
         "tls10" | "tls11" | "TLSv1_0" | "TLSv1_1" => {
-            Err(format!("tls_min_version: {text} is no longer secure, the oldest supported version is tls12"))
+            Err(format!("tls_min_version: {text} is no longer secure: use tls12 or tls13"))
         }
         _ => Err(format!("tls_min_version must be tls12 or tls13, not \"{text}\"")),
     }

@@ -55,14 +55,14 @@ pub(crate) fn node_meta(meta: &BTreeMap<String, String>) -> Result<(), String> {
         let fit = key.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-');
         if key.is_empty() || key.len() > 128 || !fit {
             return Err(format!(
-                "node_meta: the key \"{key}\" must have 1 to 128 letters, digits, hyphens and underscores"
+                "node_meta: the key \"{key}\" must consist of 1 to 128 letters, digits, hyphens or underscores"
             ));
         }
         if key.starts_with("consul-") {
             return Err(format!("node_meta: the key \"{key}\" has the reserved prefix \"consul-\""));
         }
         if value.len() > 512 {
-            return Err(format!("node_meta: the value of \"{key}\" has more than 512 bytes"));
+            return Err(format!("node_meta: the value of \"{key}\" is longer than 512 bytes"));
         }
     }
     Ok(())

@@ -74,7 +74,7 @@ fn load(plan: &Plan) -> Result<(Material, Material), String> {
 fn load_files(files: &Files) -> Result<Material, String> {
     let material = Material::load(files).map_err(|error| error.to_string())?;
     if let Some((why, file)) = material.warning().zip(files.cert_file.as_ref()) {
-        warn!("agent: others will refuse {}: {why}", file.display());
+        warn!("agent: peers and clients will reject the certificate {}: {why}", file.display());
     }
     Ok(material)
 }

@@ -28,7 +28,7 @@ async fn secure(acceptor: Acceptor, mut stream: BoxedStream) -> Secured {
             // The client may have disconnected.
             let _ = stream.write_all(PLAIN_TEXT).await;
             tls::close_after_refusal(stream).await;
-            return Err("it does not use TLS, which this port requires".to_owned());
+            return Err("the client did not use TLS, which this port requires".to_owned());
         }
         // A port scan or a TCP check sends nothing.
         _ => return Ok(None),

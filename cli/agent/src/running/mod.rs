@@ -211,7 +211,9 @@ fn listen_for_dns(plan: &crate::plan::dns::Plan) -> Result<Vec<dns::Sockets>, St
         match dns::Sockets::bind(*address) {
             Ok(sockets) => open.push(sockets),
             Err(error) if plan.is_required => return Err(format!("cannot serve DNS on {address}: {error}")),
-            Err(error) => warn!("dns: not served, as {address} cannot be used ({error}): set ports.dns"),
+            Err(error) => warn!(
+                "dns: cannot listen on {address} ({error}), so DNS is not served there: set ports.dns to a free port"
+            ),
         }
     }
     Ok(open)
@@ -227,7 +229,8 @@ fn listen_for_wan(plan: Option<&crate::plan::wan::Plan>) -> Result<Option<Gossip
         }
         Err(error) => {
             warn!(
-                "agent: no other datacenter can be joined, as {} cannot be used ({error}): set ports.serf_wan",
+                "agent: cannot listen for WAN gossip on {} ({error}), so this server cannot join remote datacenters: \
+                 set ports.serf_wan to a free port",
                 plan.bind
             );
             Ok(None)
@@ -260,7 +263,7 @@ fn hooks(log: Option<Log>, requests: mpsc::Sender<ReloadRequest>) -> Hooks {
     let reload = move || {
         let requests = requests.clone();
         async move {
-            let busy = || Err("too many reloads are under way, or the agent is shutting down".to_owned());
+            let busy = || Err("too many reloads are in progress, or the agent is shutting down".to_owned());
             let (answer, done) = oneshot::channel();
             if requests.try_send(answer).is_err() {
                 return busy();
@@ -278,7 +281,8 @@ fn hooks(log: Option<Log>, requests: mpsc::Sender<ReloadRequest>) -> Hooks {
 /// Streams the log, or a single line of refusal if there are too many listeners.
 fn lines(log: &Log, level: tracing::Level) -> impl Stream<Item = Bytes> + Send + use<> {
     let subscription = log.subscribe(Level::of(level));
-    let refusal = subscription.is_none().then_some(Bytes::from_static(b"too many clients stream this agent's log\n"));
+    let refusal =
+        subscription.is_none().then_some(Bytes::from_static(b"too many clients are streaming this agent's log\n"));
     let lines = stream::unfold(subscription, |subscription| async {
         let mut subscription = subscription?;
         let line = subscription.next().await?;

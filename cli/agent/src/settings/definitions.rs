@@ -60,7 +60,7 @@ fn check_units(check: &Value, name: &str, remarks: &mut Vec<String>) -> Result<(
     for (key, value) in fields(check, &["ttl", "interval", "timeout", "deregistercriticalserviceafter"]) {
         match value.as_f64() {
             Some(nanos) if nanos >= PLAUSIBLE_NANOS => {
-                remarks.push(format!("'{name}': {key} has no unit, so {value} means nanoseconds"));
+                remarks.push(format!("'{name}': {key} has no unit, so {value} is read as nanoseconds"));
             }
             Some(nanos) if nanos > 0.0 => {
                 return Err(format!("'{name}': {key} needs a unit: write \"{value}s\" for {value} seconds"));
@@ -141,7 +141,7 @@ mod tests {
         assert!(remarks("service", &json!({ "name": "w", "checks": [tcp] })).is_err());
         assert!(remarks("service", &json!({ "name": "w", "Check": { "TTL": 30 } })).is_err());
         let exact = remarks("check", &json!({ "name": "w", "ttl": 30_000_000_000_u64, "timeout": 0 }));
-        assert_eq!(exact.unwrap(), ["'w': ttl has no unit, so 30000000000 means nanoseconds"]);
+        assert_eq!(exact.unwrap(), ["'w': ttl has no unit, so 30000000000 is read as nanoseconds"]);
     }
 
     #[test]

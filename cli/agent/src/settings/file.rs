@@ -75,8 +75,10 @@ impl ParsedFile {
         if without_effect::keys().any(|known| known == key) {
             without_effect::refuse_promise(key, value)?;
             if key == "auto_config" && value.pointer("/authorization/enabled") == Some(&Value::Bool(true)) {
-                self.remarks
-                    .push("no effect: auto_config.authorization: servers give no configuration to agents".to_owned());
+                self.remarks.push(
+                    "auto_config.authorization has no effect: servers do not distribute configuration to agents"
+                        .to_owned(),
+                );
             }
             self.without_effect.push(key.to_owned());
             return Ok(());
@@ -234,11 +236,11 @@ mod tests {
             let error = read(&object).unwrap_err();
             // An error never contains a secret, and an error about a list of services refers to its first element.
             let is_wrong = error.starts_with(&format!("'{key}' must be "))
-                && (error.ends_with(", not [7]") || error.ends_with("must be a text"));
+                && (error.ends_with(", not [7]") || error.ends_with("must be a string"));
             let mistyped = error.starts_with(&format!("1 error(s) decoding:\n\n* '{key}' expected type '"))
                 && error.ends_with("', got unconvertible type '[]interface {}'");
             let is_list =
-                error.contains("expected a map, got 'float64'") || error == "'watches[0]': it must be an object";
+                error.contains("expected a map, got 'float64'") || error == "'watches[0]': a watch must be an object";
             assert!(is_wrong || mistyped || is_list, "{key}: {error}");
         }
         assert!(read(&json!({ "ports": 1 })).unwrap_err().contains("'ports' must be an object"));

@@ -36,7 +36,7 @@ impl Format {
             "" => Ok(None),
             "json" => Ok(Some(Self::Json)),
             "hcl" => Ok(Some(Self::Hcl)),
-            other => Err(format!("-config-format cannot be '{other}', must be 'json' or 'hcl'")),
+            other => Err(format!("-config-format must be 'json' or 'hcl', not '{other}'")),
         }
     }
 
@@ -64,7 +64,8 @@ impl Files {
             }
         }
         let warnings = reasons.into_iter().map(|(why, keys)| (why, keys.join(", ")));
-        self.warnings.extend(warnings.map(|(why, keys)| format!("{name}: no effect in this release: {keys}: {why}")));
+        self.warnings
+            .extend(warnings.map(|(why, keys)| format!("{name}: ignoring {keys} (no effect in this release): {why}")));
         self.warnings.extend(parsed.remarks.into_iter().map(|remark| format!("{name}: {remark}")));
     }
 }
@@ -118,11 +119,14 @@ pub(crate) fn list_files(
             (Err(_), Ok(link)) if link.is_symlink() && is_lock(&file) => {}
             (_, Err(gone)) if gone.kind() == io::ErrorKind::NotFound => {}
             (Err(error), link) if is_read => {
-                let what = if link.is_ok_and(|link| link.is_symlink()) { " (it is a link)" } else { "" };
+                let what = if link.is_ok_and(|link| link.is_symlink()) { " (the path is a symbolic link)" } else { "" };
                 return Err(unreadable(&file, error) + what);
             }
             _ => {
-                warnings.push(format!("{}: not read, as its name ends neither in .json nor in .hcl", file.display()));
+                warnings.push(format!(
+                    "{}: skipping this file, because its name does not end in .json or .hcl",
+                    file.display()
+                ));
             }
         }
     }
@@ -153,12 +157,12 @@ fn parse(name: &str, text: &str, format: Format) -> Result<ParsedFile, String> {
         Format::Json => hcl::parse_json(text).map_err(|error| match error.is_eof() {
             true => failed("unexpected EOF".to_owned()),
             false if !text.trim_start().starts_with('{') => {
-                failed(format!("{error} (for HCL, end its name in .hcl or use -config-format=hcl)"))
+                failed(format!("{error} (if the file is HCL, give it the extension .hcl or use -config-format=hcl)"))
             }
             false => failed(error.to_string()),
         })?,
     };
-    let object = value.as_object().ok_or_else(|| failed("the file must hold a JSON object".to_owned()))?;
+    let object = value.as_object().ok_or_else(|| failed("the file must contain a JSON object".to_owned()))?;
     let mut parsed = ParsedFile::of(object).map_err(failed)?;
     parsed.remarks.splice(0..0, remarks);
     match parsed.unknown.is_empty() {
@@ -180,7 +184,7 @@ fn unknown_keys(unknown: &[(String, Option<&str>)]) -> String {
         0 => String::new(),
         others => format!(" and {others} more"),
     };
-    let place = owner.map(|owner| format!(" (the definition of a {owner} belongs into \"{owner}\": {{ … }})"));
+    let place = owner.map(|owner| format!(" (a {owner} definition must be wrapped in \"{owner}\": {{ … }})"));
     named + &others + &place.unwrap_or_default()
 }
 
@@ -205,10 +209,15 @@ mod tests {
         assert_eq!(files.config.node_name.as_deref(), Some("b"));
         assert_eq!((files.config.datacenter.as_deref(), files.config.domain.as_deref()), (Some("dc9"), Some("e")));
         let [skipped, explained, warning] = &files.warnings[..] else { panic!("{:?}", files.warnings) };
-        assert!(skipped.ends_with("c.txt: not read, as its name ends neither in .json nor in .hcl"), "{skipped}");
-        assert!(explained.contains("no effect in this release: syslog_facility: the log goes"), "{explained}");
         assert!(
-            warning.ends_with("b.json: no effect in this release: ui_dir: the web UI is built in, at /ui/"),
+            skipped.ends_with("c.txt: skipping this file, because its name does not end in .json or .hcl"),
+            "{skipped}"
+        );
+        assert!(explained.contains("ignoring syslog_facility (no effect in this release): the log is"), "{explained}");
+        assert!(
+            warning.ends_with(
+                "b.json: ignoring ui_dir (no effect in this release): the web UI is built in, and its path is always /ui/"
+            ),
             "{warning}"
         );
     }
@@ -225,7 +234,7 @@ mod tests {
         assert_eq!((files.config.node_name.as_deref(), files.warnings.len()), (Some("a"), 2));
         link("secrets.hcl", "/run/secrets/nosuch.hcl");
         let error = read(&[directory.path().to_owned()], None).unwrap_err();
-        assert!(error.ends_with("secrets.hcl: no such file or directory (it is a link)"), "{error}");
+        assert!(error.ends_with("secrets.hcl: no such file or directory (the path is a symbolic link)"), "{error}");
     }
 
     #[test]
@@ -233,11 +242,11 @@ mod tests {
         let error = |text| parse("F", text, Format::Json).unwrap_err();
         let service = error(r#"{"Name": "shop", "port": 80, "checks": [{"args": ["a"], "interval": "1s"}]}"#);
         assert!(
-            service.ends_with("keys: name, port (the definition of a service belongs into \"service\": { … })"),
+            service.ends_with("keys: name, port (a service definition must be wrapped in \"service\": { … })"),
             "{service}"
         );
-        assert!(error(r#"{"name": "shop", "ttl": "1s"}"#).contains("the definition of a check belongs into"));
-        assert!(!error(r#"{"prot": 1, "name": "x"}"#).contains("belongs into"), "a misspelt key is neither");
+        assert!(error(r#"{"name": "shop", "ttl": "1s"}"#).contains("a check definition must be wrapped in"));
+        assert!(!error(r#"{"prot": 1, "name": "x"}"#).contains("must be wrapped in"), "a misspelt key is neither");
         for empty in ["", " \n"] {
             assert_eq!(parse("F", empty, Format::Json), Ok(ParsedFile::default()));
         }
@@ -252,7 +261,7 @@ mod tests {
             error.replace(&file.path().display().to_string(), "F")
         };
         assert_eq!(error("{"), "Error decoding 'F': unexpected EOF");
-        assert_eq!(error("[]"), "Error decoding 'F': the file must hold a JSON object");
+        assert_eq!(error("[]"), "Error decoding 'F': the file must contain a JSON object");
         assert_eq!(
             error(r#"{"server": "yes"}"#),
             "Error decoding 'F': 1 error(s) decoding:\n\n* 'server' expected type 'bool', got unconvertible type 'string'"

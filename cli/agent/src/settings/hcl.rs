@@ -96,7 +96,7 @@ impl Content {
                 more.into_iter().for_each(|(name, value)| self.put(all, &path, name, value));
             }
             (there, value) => {
-                let remark = format!("{} is set more than once: the last value counts", below(path, &name));
+                let remark = format!("{} is set more than once: using the last value", below(path, &name));
                 if self.remarks.len() < NAMED && !self.remarks.contains(&remark) {
                     self.remarks.push(remark);
                 }

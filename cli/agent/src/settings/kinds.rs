@@ -111,7 +111,7 @@ pub(super) fn described<T: Scalar>(bounds: &impl RangeBounds<T>) -> String {
     match (bounds.start_bound(), bounds.end_bound()) {
         (Bound::Included(least), Bound::Included(most)) => format!("from {} to {}", least.written(), most.written()),
         (Bound::Included(least), _) => format!("at least {}", least.written()),
-        (Bound::Excluded(limit), _) => format!("above {}", limit.written()),
+        (Bound::Excluded(limit), _) => format!("greater than {}", limit.written()),
         (_, Bound::Included(most)) => format!("at most {}", most.written()),
         _ => String::new(),
     }
@@ -163,12 +163,12 @@ impl Scalar for bool {
 }
 
 impl Kind for String {
-    const NAME: &'static str = "text";
+    const NAME: &'static str = "string";
 
     fn read(key: &str, value: &Value, _: &mut Vec<String>) -> Result<Self, String> {
         // The value may be a secret.
         let other =
-            || if key.contains('.') { format!("'{key}' must be a text") } else { mistyped(key, "", "string", value) };
+            || if key.contains('.') { format!("'{key}' must be a string") } else { mistyped(key, "", "string", value) };
         value.as_str().map(str::to_owned).ok_or_else(other)
     }
 }
@@ -195,7 +195,7 @@ macro_rules! numbers {
             const NAME: &'static str = "number";
 
             fn read(key: &str, value: &Value, _: &mut Vec<String>) -> Result<Self, String> {
-                let expected = "a whole number in its range";
+                let expected = "a whole number in the allowed range";
                 if !value.is_number() {
                     return Err(mistyped(key, expected, "int", value));
                 }
@@ -246,7 +246,7 @@ impl Scalar for Duration {
 }
 
 impl Kind for Vec<String> {
-    const NAME: &'static str = "list of texts";
+    const NAME: &'static str = "list of strings";
 
     /// Parses a list. A single string is treated as a list of one.
     fn read(key: &str, value: &Value, _: &mut Vec<String>) -> Result<Self, String> {
@@ -254,7 +254,7 @@ impl Kind for Vec<String> {
             Value::String(text) => Some(vec![text.clone()]),
             _ => value.as_array().and_then(|all| all.iter().map(|text| text.as_str().map(str::to_owned)).collect()),
         };
-        read.ok_or_else(|| wrong(key, "a list of texts", value))
+        read.ok_or_else(|| wrong(key, "a list of strings", value))
     }
 
     fn overlaid(self, over: Self) -> Self {
@@ -273,12 +273,12 @@ impl Argument for Vec<String> {
 }
 
 impl Kind for BTreeMap<String, String> {
-    const NAME: &'static str = "object of texts";
+    const NAME: &'static str = "map of strings";
 
     fn read(key: &str, value: &Value, _: &mut Vec<String>) -> Result<Self, String> {
         let pair = |(name, text): (&String, &Value)| Some((name.clone(), text.as_str()?.to_owned()));
         let read = value.as_object().and_then(|object| object.iter().map(pair).collect());
-        read.ok_or_else(|| wrong(key, "an object of texts", value))
+        read.ok_or_else(|| wrong(key, "an object with string values", value))
     }
 
     fn overlaid(mut self, over: Self) -> Self {

@@ -34,7 +34,7 @@ fn setting(setting: &Setting) -> String {
 
 fn tables() -> String {
     let mut text = String::new();
-    text += &heading("Options without a key", &["option", "meaning"]);
+    text += &heading("Command-line options without a configuration key", &["option", "meaning"]);
     let agent = <crate::daemon::Args as clap::Args>::augment_args(clap::Command::new("agent"));
     let is_setting =
         |name: &str| SETTINGS.iter().filter_map(|one| one.option.as_ref()).any(|o| o.name_and_value().0 == name);
@@ -54,14 +54,14 @@ fn tables() -> String {
         }
         text += &setting(one);
     }
-    text += &heading("Without effect", &["key", "option", "reason"]);
+    text += &heading("Ignored settings", &["key", "option", "reason"]);
     for some in WITHOUT_EFFECT {
         let options =
             some.options.iter().map(|option| format!("-{}", option.trim_end_matches('='))).collect::<Vec<_>>();
         let options = code(options.iter().map(String::as_str));
         text += &row(&[&code(some.keys.iter().copied()), &options, some.why]);
     }
-    text += &heading("Refused", &["key", "instead"]);
+    text += &heading("Rejected settings", &["key", "advice"]);
     for promise in PROMISES {
         let names = promise.names.iter().map(|name| format!("{}.{name}", promise.key)).collect::<Vec<_>>();
         let names = if names.is_empty() { vec![promise.key.to_owned()] } else { names };

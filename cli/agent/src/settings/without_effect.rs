@@ -18,21 +18,21 @@ const fn because(why: &'static str, keys: &'static [&'static str], options: &'st
 
 #[rustfmt::skip]
 pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
-    because("there is no audit log", &["audit"], &[]),
-    because("there is no service mesh", &[
+    because("Lictor has no audit log", &["audit"], &[]),
+    because("Lictor has no service mesh", &[
         "connect", "default_intention_policy", "addresses.grpc", "addresses.grpc_tls", "config_entries", "enable_central_service_config",
         "locality", "peering", "ports.expose_max_port", "ports.expose_min_port", "ports.grpc", "ports.grpc_tls", "ports.proxy_max_port",
         "ports.proxy_min_port", "ports.sidecar_max_port", "ports.sidecar_min_port", "primary_gateways", "primary_gateways_interval",
         "tls.grpc", "xds",
     ], &["grpc-port=", "grpc-tls-port=", "primary-gateway="]),
-    because("the web UI is built in, at /ui/", &[
+    because("the web UI is built in, and its path is always /ui/", &[
         "ui_config.content_path", "ui_config.dir", "ui_content_path", "ui_dir",
     ], &["ui-content-path=", "ui-dir="]),
-    because("the web UI asks no other hosts", &[
+    because("the web UI does not contact other hosts", &[
         "ui_config.dashboard_url_templates", "ui_config.hcp_enabled", "ui_config.metrics_provider", "ui_config.metrics_provider_files",
         "ui_config.metrics_provider_options_json", "ui_config.metrics_proxy",
     ], &[]),
-    because("metrics go to Prometheus and statsd only", &[
+    because("metrics are exported only to Prometheus and statsd", &[
         "dogstatsd_addr", "dogstatsd_tags", "statsite_addr", "telemetry.circonus_api_app", "telemetry.circonus_api_token",
         "telemetry.circonus_api_url", "telemetry.circonus_broker_id", "telemetry.circonus_broker_select_tag",
         "telemetry.circonus_check_display_name", "telemetry.circonus_check_force_metric_activation", "telemetry.circonus_check_id",
@@ -40,71 +40,87 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
         "telemetry.circonus_submission_interval", "telemetry.circonus_submission_url", "telemetry.dogstatsd_addr",
         "telemetry.dogstatsd_tags", "telemetry.retry_failed_connection", "telemetry.statsite_address",
     ], &[]),
-    because("there are no such metrics", &[
+    because("Lictor does not have these metrics", &[
         "telemetry.disable_compat_1.9", "telemetry.disable_per_tenancy_usage_metrics", "telemetry.enable_host_metrics",
     ], &[]),
-    because("the log goes to standard output and to log_file", &["enable_syslog", "syslog_facility"], &["syslog"]),
-    because("no agents are looked up there: set retry_join", &[
+    because("the log is written only to standard output and to log_file", &[
+        "enable_syslog", "syslog_facility",
+    ], &["syslog"]),
+    because("Lictor does not discover agents through cloud providers; use retry_join", &[
         "retry_join_azure", "retry_join_ec2", "retry_join_gce",
     ], &["retry-join-ec2-region=", "retry-join-ec2-tag-key=", "retry-join-ec2-tag-value="]),
-    because("agents of all networks may join: set encrypt", &[
+    because("Lictor does not restrict joins by network; use encrypt to keep other agents out", &[
         "serf_lan_allowed_cidrs", "serf_wan_allowed_cidrs",
     ], &["serf-lan-allowed-cidrs=", "serf-wan-allowed-cidrs="]),
-    because("gossip keys are kept in the data directory", &["disable_keyring_file"], &["disable-keyring-file"]),
-    because("only the agent's user can read the data directory", &["data_dir_mode"], &[]),
-    because("snapshots are taken as the log grows", &["raft_snapshot_interval", "raft_snapshot_threshold", "raft_trailing_logs"], &[]),
-    because("there is no such service: run lictor snapshot save regularly", &["snapshot_agent"], &[]),
-    because("all servers have a vote and are treated alike", &[
+    because("gossip keys are always stored in the data directory", &[
+        "disable_keyring_file",
+    ], &["disable-keyring-file"]),
+    because("the data directory is always readable only by the agent's user", &["data_dir_mode"], &[]),
+    because("raft snapshots are taken automatically as the log grows", &[
+        "raft_snapshot_interval", "raft_snapshot_threshold", "raft_trailing_logs",
+    ], &[]),
+    because("Lictor has no snapshot agent; run 'lictor snapshot save' regularly", &["snapshot_agent"], &[]),
+    because("every server becomes a voter, and all servers are treated alike", &[
         "autopilot.disable_upgrade_migration", "autopilot.min_quorum", "autopilot.redundancy_zone_tag", "autopilot.upgrade_version_tag",
         "non_voting_server", "read_replica",
     ], &["non-voting-server", "read-replica"]),
-    because("servers always ask each other before they call an election", &["raft_prevote_disabled"], &[]),
-    because("a server may come back after any time", &["server_rejoin_age_max"], &[]),
-    because("a datacenter is not divided into segments or partitions", &["partition", "segment", "segments"], &["segment="]),
-    because("it is a setting of Consul Enterprise", &["acl.tokens.managed_service_provider"], &[]),
-    because("acl_replication_token alone enables it", &["acl.enable_token_replication", "enable_acl_replication"], &[]),
-    because("an agent knows from its own configuration whether access control is on", &["acl.disabled_ttl"], &[]),
-    because("the last 4 KiB of each check's output are kept", &[
+    because("raft pre-vote is always enabled", &["raft_prevote_disabled"], &[]),
+    because("a server can rejoin however long it was offline", &["server_rejoin_age_max"], &[]),
+    because("Lictor has no network segments or admin partitions", &["partition", "segment", "segments"], &["segment="]),
+    because("this is a Consul Enterprise setting", &["acl.tokens.managed_service_provider"], &[]),
+    because("setting acl_replication_token is enough to enable ACL replication", &[
+        "acl.enable_token_replication", "enable_acl_replication",
+    ], &[]),
+    because("each agent determines from its own configuration whether access control is enabled", &[
+        "acl.disabled_ttl",
+    ], &[]),
+    because("the agent always keeps the last 4 KiB of a check's output", &[
         "check_output_max_size", "discard_check_output",
     ], &["check_output_max_size="]),
     because("checks do not use the agent's certificate", &["enable_agent_tls_for_checks"], &[]),
-    because("the name in certificates follows from datacenter and domain", &["server_name"], &[]),
-    because("only secure cipher suites are offered, so their order does not matter", &["tls_prefer_server_cipher_suites"], &[]),
-    because("set advertise_addr and advertise_addr_wan", &[
+    because("the server name in certificates is derived from datacenter and domain", &["server_name"], &[]),
+    because("only secure cipher suites are offered, so their order does not matter", &[
+        "tls_prefer_server_cipher_suites",
+    ], &[]),
+    because("use advertise_addr and advertise_addr_wan instead", &[
         "advertise_addr_ipv4", "advertise_addr_ipv6", "advertise_addr_wan_ipv4", "advertise_addr_wan_ipv6", "tagged_addresses",
     ], &[]),
-    because("each agent goes by its own reconnect_timeout", &["advertise_reconnect_timeout"], &[]),
-    because("IDs of nodes are random, unless node_id is set", &["disable_host_node_id"], &["disable-host-node-id"]),
-    because("each request says how long it may wait, and how old its answer may be", &[
+    because("each agent applies its own reconnect_timeout to all members", &["advertise_reconnect_timeout"], &[]),
+    because("node IDs are always random unless node_id is set", &["disable_host_node_id"], &["disable-host-node-id"]),
+    because("each request specifies its own wait time and acceptable staleness", &[
         "default_query_time", "discovery_max_stale", "http_config.use_cache", "max_query_time",
     ], &["default-query-time=", "max-query-time="]),
-    because("the DNS interface cannot do that", &[
+    because("the DNS interface does not support these features", &[
         "dns_config.a_record_limit", "dns_config.cache_max_age", "dns_config.enable_additional_node_meta_txt",
         "dns_config.prefer_namespace", "dns_config.recursor_strategy", "dns_config.soa", "dns_config.use_cache",
     ], &[]),
-    because("the rate of requests is not limited", &["limits.request_limits", "limits.rpc_max_burst", "limits.rpc_rate"], &[]),
-    because("these limits are fixed", &[
+    because("Lictor does not rate-limit requests", &[
+        "limits.request_limits", "limits.rpc_max_burst", "limits.rpc_rate",
+    ], &[]),
+    because("these limits are not configurable", &[
         "http_config.max_header_bytes", "limits.https_handshake_timeout", "limits.kv_max_value_size", "limits.rpc_client_timeout",
         "limits.rpc_handshake_timeout", "limits.txn_max_req_len", "performance.grpc_keepalive_interval",
         "performance.grpc_keepalive_timeout", "performance.rpc_hold_timeout",
     ], &[]),
-    because("commands reach the agent by HTTP", &["addresses.rpc", "ports.rpc", "rpc"], &[]),
-    because("the agent does so whenever it is the first process of a container", &["reap"], &[]),
-    because("nothing is reported to a vendor, and no feature needs a licence", &[
+    because("the command-line tools connect to the agent over HTTP", &["addresses.rpc", "ports.rpc", "rpc"], &[]),
+    because("the agent always reaps child processes when it runs as PID 1 in a container", &["reap"], &[]),
+    because("Lictor reports nothing to a vendor, and no feature needs a license", &[
         "cloud", "disable_anonymous_signature", "disable_update_check", "license_path", "reporting",
     ], &[]),
-    because("servers make no certificates", &["auto_encrypt.allow_tls", "auto_encrypt.dns_san", "auto_encrypt.ip_san"], &[]),
-    because("they are about connections to other agents: set tls.internal_rpc", &[
+    because("servers do not issue certificates", &[
+        "auto_encrypt.allow_tls", "auto_encrypt.dns_san", "auto_encrypt.ip_san",
+    ], &[]),
+    because("these settings apply only to connections to other agents; set them in tls.internal_rpc", &[
         "tls.https.verify_outgoing", "tls.https.verify_server_hostname",
     ], &[]),
-    because("HashiCorp's service Atlas is closed", &[
+    because("HashiCorp has discontinued the Atlas service", &[
         "atlas_acl_token", "atlas_endpoint", "atlas_infrastructure", "atlas_join", "atlas_token",
     ], &["atlas=", "atlas-endpoint=", "atlas-join", "atlas-token="]),
-    because("they are about parts of Consul that Lictor does not have", &[
+    because("these settings configure parts of Consul that Lictor does not have", &[
         "acl.msp_disable_bootstrap", "cache", "disable_http_unprintable_char_filter", "disable_kv_key_validation", "enable_debug",
         "experiments", "raft_boltdb", "raft_logstore", "raft_protocol", "rpc_streaming", "use_streaming_backend",
     ], &["raft-protocol="]),
-    because("Consul's own tests alone set them", &[
+    because("only Consul's own tests use these settings", &[
         "ae_interval", "build_date", "check_deregister_interval_min", "consul", "license_poll_base_time", "license_poll_max_time",
         "license_update_base_time", "license_update_max_time", "revision", "segment_limit", "segment_name_limit",
         "sync_coordinate_interval_min", "sync_coordinate_rate_target", "version", "version_metadata", "version_prerelease",
@@ -122,16 +138,16 @@ pub(super) struct Promise {
 
 #[rustfmt::skip]
 pub(super) const PROMISES: &[Promise] = &[
-    Promise { key: "auto_config", names: &["enabled"], instead: "give each agent its configuration and certificate" },
-    Promise { key: "http_config.allow_write_http_from", names: &[], instead: "restrict the API by tokens" },
-    Promise { key: "http_config.block_endpoints", names: &[], instead: "restrict the API by tokens" },
+    Promise { key: "auto_config", names: &["enabled"], instead: "give each agent a configuration and a certificate" },
+    Promise { key: "http_config.allow_write_http_from", names: &[], instead: "restrict API access with ACL tokens" },
+    Promise { key: "http_config.block_endpoints", names: &[], instead: "restrict API access with ACL tokens" },
     Promise { key: "tls_cipher_suites", names: &[], instead: SUITES },
     Promise { key: "tls.defaults.tls_cipher_suites", names: &[], instead: SUITES },
     Promise { key: "tls.https.tls_cipher_suites", names: &[], instead: SUITES },
     Promise { key: "tls.internal_rpc.tls_cipher_suites", names: &[], instead: SUITES },
 ];
 
-const SUITES: &str = "only suites without known weaknesses are offered, and they cannot be chosen";
+const SUITES: &str = "cipher suites are not configurable, and Lictor offers only suites without known weaknesses";
 
 /// Returns all ignored keys.
 pub(super) fn keys() -> impl Iterator<Item = &'static str> {
@@ -181,7 +197,9 @@ pub fn with_ignored_options(command: Command, dashed: impl Fn(&str) -> String) -
     let mut names: Vec<_> = options().map(|(name, _)| name).collect();
     names.sort_unstable();
     let listed: String = names.iter().map(|name| format!("  {}\n", dashed(name))).collect();
-    command.args(hidden).after_help(format!("Accepted for compatibility, without effect in this release:\n\n{listed}"))
+    command.args(hidden).after_help(format!(
+        "These options are accepted for compatibility with Consul, but have no effect in this release:\n\n{listed}"
+    ))
 }
 
 /// Returns the ignored options that were given to `lictor agent`.

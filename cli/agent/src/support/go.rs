@@ -20,7 +20,7 @@ pub fn number<N: TryFrom<i128>>(text: &str) -> Result<N, String> {
     let plain = digits.chars().all(|digit| digit.is_digit(base));
     let read = i128::from_str_radix(digits, base).ok().filter(|_| plain);
     read.and_then(|read| N::try_from(sign * read).ok())
-        .ok_or_else(|| "expected an integer in the option's range".to_owned())
+        .ok_or_else(|| "expected an integer in the allowed range".to_owned())
 }
 
 /// Normalizes a key like a path: removes empty and `.` segments, and resolves `..`. A trailing slash is kept.

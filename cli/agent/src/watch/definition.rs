@@ -42,7 +42,7 @@ pub(crate) fn parse(value: &Value) -> Result<Vec<Definition>, String> {
         other => return Err(format!("'watches' must be a list of objects, not {other}")),
     };
     let one = |(at, watch): (usize, &Value)| {
-        let object = watch.as_object().ok_or_else(|| "it must be an object".to_owned());
+        let object = watch.as_object().ok_or_else(|| "a watch must be an object".to_owned());
         object.and_then(definition).map_err(|why| format!("'watches[{at}]': {why}"))
     };
     all.iter().enumerate().map(one).collect()
@@ -68,7 +68,7 @@ fn definition(object: &Map<String, Value>) -> Result<Definition, String> {
         "type",
     ];
     if let Some(unknown) = object.keys().find(|key| !known.contains(&&*key.to_ascii_lowercase())) {
-        return Err(format!("the key {unknown} is unknown"));
+        return Err(format!("unknown key {unknown}"));
     }
     let kind = fields.text("type")?;
     if kind.is_empty() {
@@ -100,10 +100,10 @@ fn handler(fields: &Fields<'_>) -> Result<HandlerKind, String> {
         "" | "script" => match (line.is_empty(), args.is_empty()) {
             (false, true) => Ok(HandlerKind::Line(line)),
             (true, false) => Ok(HandlerKind::Program(args)),
-            (true, true) => Err("it needs a handler, or args".to_owned()),
-            (false, false) => Err("handler and args exclude each other".to_owned()),
+            (true, true) => Err("a watch needs either handler or args".to_owned()),
+            (false, false) => Err("handler and args are mutually exclusive".to_owned()),
         },
-        other => Err(format!("there is no handler_type {other}")),
+        other => Err(format!("unknown handler_type {other}: use script or http")),
     }
 }
 
@@ -147,7 +147,7 @@ impl<'v> Fields<'v> {
             Some(Value::Array(items)) if matches!(&items[..], [Value::String(_)]) => {
                 Ok(items[0].as_str().unwrap_or_default().to_owned())
             }
-            Some(other) => Err(format!("{name} must be a text, not {other}")),
+            Some(other) => Err(format!("{name} must be a string, not {other}")),
         }
     }
 
@@ -162,7 +162,7 @@ fn texts_of(name: &str, value: &Value) -> Result<Vec<String>, String> {
         Value::Array(items) => items.iter().map(|item| item.as_str().map(str::to_owned)).collect(),
         _ => None,
     };
-    texts.ok_or_else(|| format!("{name} must be a list of texts, not {value}"))
+    texts.ok_or_else(|| format!("{name} must be a list of strings, not {value}"))
 }
 
 #[cfg(test)]
@@ -195,9 +195,9 @@ mod tests {
     fn errors_name_the_watch() {
         for (watch, why) in [
             (json!({ "key": "a", "handler": "x" }), "Watch type must be specified"),
-            (json!({ "type": "key", "key": "a" }), "it needs a handler, or args"),
+            (json!({ "type": "key", "key": "a" }), "a watch needs either handler or args"),
             (json!({ "type": "key", "handler": "x" }), "Must specify a single key to watch"),
-            (json!({ "type": "key", "kye": "a", "handler": "x" }), "the key kye is unknown"),
+            (json!({ "type": "key", "kye": "a", "handler": "x" }), "unknown key kye"),
             (json!({ "type": "nodes", "handler_type": "http" }), "http_handler_config needs a path"),
         ] {
             assert_eq!(parse(&json!([watch])).unwrap_err(), format!("'watches[0]': {why}"));

@@ -87,7 +87,7 @@ async fn run(
                 continue;
             }
         };
-        debug!("agent: watch (type: {kind}) has changed at index {index}");
+        debug!("agent: watch (type: {kind}) detected a change at index {index}");
         delivered.store(index, Ordering::Relaxed);
         if let Err(why) = handle(&handler, index, json, guard.as_ref()).await {
             warn!("agent: the handler of a watch (type: {kind}) failed: {why}");
@@ -113,8 +113,8 @@ async fn post(request: &CheckKind, timeout: Duration, index: u64, json: String) 
     }
     match lictor_runtime::run_once(request, timeout).await {
         CheckResult::Answered { status: 200..300, .. } => Ok(()),
-        CheckResult::Answered { status, reason, .. } => Err(format!("the answer is {status} {reason}")),
+        CheckResult::Answered { status, reason, .. } => Err(format!("the endpoint responded with {status} {reason}")),
         CheckResult::Failed { reason } => Err(reason),
-        _ => Err(format!("no answer within {timeout:?}")),
+        _ => Err(format!("no response within {timeout:?}")),
     }
 }

@@ -25,7 +25,9 @@ pub(super) fn call(name: &str, mut arguments: Vec<Value>, machine: &[Found]) -> 
     let texts: Vec<&str> = texts.iter().map(String::as_str).collect();
     match from {
         Some(found) => refine(name, &texts, found),
-        None if CHOOSING.contains(&name) => Err(format!("{name} cannot follow a text")),
+        None if CHOOSING.contains(&name) => {
+            Err(format!("{name} expects a list of addresses as its input, not a string"))
+        }
         None => find(name, &texts, machine.to_vec()),
     }
 }
@@ -66,7 +68,9 @@ fn general(name: &str, arguments: &[Value]) -> Result<Option<Value>, String> {
         ("len", [Value::Text(text)]) => Value::Number(i64::try_from(text.len()).unwrap_or_default()),
         ("index", [Value::Addresses(all), Value::Number(at)]) => {
             let one = usize::try_from(*at).ok().and_then(|at| all.get(at)).cloned();
-            Value::Address(one.ok_or_else(|| format!("there is no address {at} of {}", all.len()))?)
+            Value::Address(
+                one.ok_or_else(|| format!("index {at} is out of range for a list of {} addresses", all.len()))?,
+            )
         }
         ("print", _) => Value::Text(shown()?.concat()),
         ("println", _) => Value::Text(shown()?.join(" ") + "\n"),
@@ -88,15 +92,15 @@ fn printf(format: &str, arguments: &[Value]) -> Result<String, String> {
             text.push('%');
             continue;
         }
-        let value = arguments.next().ok_or_else(|| format!("printf lacks a value for %{verb}"))?;
+        let value = arguments.next().ok_or_else(|| format!("printf is missing an argument for %{verb}"))?;
         match (verb, value) {
             ('s' | 'v' | 'd', value) => text.push_str(&value.shown()?),
             ('q', value) => text.push_str(&format!("{:?}", value.shown()?)),
             ('x', Value::Number(number)) => text.push_str(&format!("{number:x}")),
-            _ => return Err(format!("printf does not know %{verb}")),
+            _ => return Err(format!("printf does not support %{verb} for this argument")),
         }
     }
-    if arguments.next().is_some() { Err("printf has too many values".to_owned()) } else { Ok(text) }
+    if arguments.next().is_some() { Err("printf has too many arguments".to_owned()) } else { Ok(text) }
 }
 
 /// Calls a function that looks up addresses of this machine.
@@ -112,7 +116,7 @@ fn find(name: &str, arguments: &[&str], mut all: Vec<Found>) -> Result<Value, St
             all.retain(|found| reachable(found) && !is_private(found.address));
         }
         ("GetInterfaceIP" | "GetInterfaceIPs", [interface]) => all.retain(|found| found.interface == *interface),
-        _ => return Err(format!("there is no function {name} with {} arguments", arguments.len())),
+        _ => return Err(format!("unknown function {name} with {} arguments", arguments.len())),
     }
     all.sort_by_key(|found| (!found.is_default, found.address.is_ipv6(), found.prefix));
     Ok(match name {
@@ -158,7 +162,11 @@ fn refine(name: &str, arguments: &[&str], mut found: Vec<Found>) -> Result<Value
             return Ok(Value::Text(joined(&found[..found.len().min(1)], attribute, "")?));
         }
         ("join", [attribute, separator]) => return Ok(Value::Text(joined(&found, attribute, separator)?)),
-        _ => return Err(format!("there is no {name} {}", arguments.join(" ")).trim_end().to_owned()),
+        _ => {
+            return Err(format!("unknown function or invalid arguments: {name} {}", arguments.join(" "))
+                .trim_end()
+                .to_owned());
+        }
     }
     Ok(Value::Addresses(found))
 }
@@ -188,7 +196,7 @@ fn with_bits(one: &Found, bits: u128) -> Found {
 
 /// Applies an arithmetic operation to an address: `"address" "+1"`, `"network" "-2"` or `"mask" "24"`.
 fn calculated(one: &Found, operation: &str, value: &str) -> Result<Found, String> {
-    let malformed = || format!("math does not know \"{operation}\" \"{value}\"");
+    let malformed = || format!("invalid arguments for math: \"{operation}\" \"{value}\"");
     let (address, network) = bits(one);
     if operation.eq_ignore_ascii_case("mask") {
         let prefix: u8 = value.trim_start_matches('/').parse().map_err(|_| malformed())?;
@@ -229,7 +237,7 @@ fn attribute_of(one: &Found, attribute: &str) -> Result<String, String> {
             .checked_add(1)
             .map_or_else(|| "340282366920938463463374607431768211456".to_owned(), |size| size.to_string()),
         "uint32" | "uint128" => address.to_string(),
-        _ => return Err(format!("there is no attribute \"{attribute}\"")),
+        _ => return Err(format!("unknown attribute \"{attribute}\"")),
     })
 }
 
@@ -247,7 +255,7 @@ fn sort(found: &mut [Found], key: &str) -> Result<(), String> {
         "private" => found.sort_by_key(|one| !is_private(one.address)),
         "size" => found.sort_by_key(|one| one.prefix),
         "type" => found.sort_by_key(|one| one.address.is_ipv6()),
-        _ => return Err(format!("there is no sorting by \"{name}\"")),
+        _ => return Err(format!("unknown sort key \"{name}\"")),
     }
     if is_descending {
         found.reverse();
@@ -264,7 +272,7 @@ fn is_selected(one: &Found, selector: &str, wanted: &str) -> Result<bool, String
         "multicast" => Ok(one.address.is_multicast()),
         "unspecified" => Ok(one.address.is_unspecified()),
         "link-local unicast" => Ok(is_link_local(one.address)),
-        _ => Err(format!("there is no flag \"{flag}\"")),
+        _ => Err(format!("unknown flag \"{flag}\"")),
     };
     // These selectors accept alternatives separated by `|`.
     if wanted.contains('|') && matches!(selector, "network" | "rfc" | "rfcs" | "type") {
@@ -283,12 +291,12 @@ fn is_selected(one: &Found, selector: &str, wanted: &str) -> Result<bool, String
         ("rfc" | "rfcs", "1918") => Ok(matches!(one.address, IpAddr::V4(address) if address.is_private())),
         ("rfc" | "rfcs", "6890") => Ok(is_private(one.address) || !is_forwardable(one.address)),
         ("flag" | "flags", flags) => flags.split('|').try_fold(true, |all, flag| Ok(is_flagged(flag)? && all)),
-        _ => Err(format!("there is no selection by {selector} \"{wanted}\"")),
+        _ => Err(format!("unsupported selector: {selector} \"{wanted}\"")),
     }
 }
 
 fn is_within(address: IpAddr, network: &str) -> Result<bool, String> {
-    let malformed = || format!("\"{network}\" is no network such as 10.0.0.0/8");
+    let malformed = || format!("\"{network}\" is not a network in CIDR notation, such as 10.0.0.0/8");
     let (base, prefix) = network.split_once('/').ok_or_else(malformed)?;
     let (base, prefix): (IpAddr, u32) =
         (base.parse().map_err(|_| malformed())?, prefix.parse().map_err(|_| malformed())?);

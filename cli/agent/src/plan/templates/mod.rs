@@ -69,11 +69,11 @@ const NOTHING: &str = "\0";
 /// Expands the templates in `text`. A template that matches no address expands to nothing. That is an error only if no
 /// address remains, or if the template has a suffix such as a port.
 fn fill(text: &str, addresses: &[Found]) -> Result<String, String> {
-    let named = |why: String| format!("the template {text}: {why}");
+    let named = |why: String| format!("cannot expand the template {text}: {why}");
     let filled = syntax::parse(text).and_then(|nodes| Runner::new(addresses).run(&nodes)).map_err(named)?;
     let mut words = filled.split_whitespace().filter(|word| *word != NOTHING).peekable();
     if words.peek().is_none() || words.any(|word| word.contains(NOTHING)) {
-        return Err(named("it finds no address".to_owned()));
+        return Err(named("no address matches".to_owned()));
     }
     Ok(filled.replace(NOTHING, "").trim().to_owned())
 }
@@ -162,19 +162,22 @@ mod tests {
     #[test]
     fn template_without_a_result_is_an_error() {
         for (template, why) in [
-            ("{{ GetInterfaceIP \"eth9\" }}", "the template {{ GetInterfaceIP \"eth9\" }}: it finds no address"),
-            ("{{ GetPrivateIP", "does not end"),
-            ("{{ | }}", "a function is missing"),
-            ("{{ }}", "it finds no address"),
-            ("{{ GetInterfaceIP \"eth9\" }}:8301", "it finds no address"),
+            (
+                "{{ GetInterfaceIP \"eth9\" }}",
+                "cannot expand the template {{ GetInterfaceIP \"eth9\" }}: no address matches",
+            ),
+            ("{{ GetPrivateIP", "missing closing braces"),
+            ("{{ | }}", "a function or value is missing"),
+            ("{{ }}", "no address matches"),
+            ("{{ GetInterfaceIP \"eth9\" }}:8301", "no address matches"),
             ("{{ range GetAllInterfaces }}", "an {{end}} is missing"),
-            ("{{ end }}", "too many"),
-            ("{{ $x }}", "there is no variable $x"),
-            ("{{ printf \"%s\" }}", "printf lacks a value"),
-            ("{{ GetMyIP }}", "there is no function GetMyIP with 0 arguments"),
-            ("{{ GetAllInterfaces }}", "attr \"address\" is missing"),
-            ("{{ GetAllInterfaces | include \"network\" \"10\" | attr \"address\" }}", "is no network"),
-            ("{{ GetPrivateIP | limit 1 }}", "cannot follow a text"),
+            ("{{ end }}", "unexpected {{end}}"),
+            ("{{ $x }}", "undefined variable $x"),
+            ("{{ printf \"%s\" }}", "printf is missing an argument"),
+            ("{{ GetMyIP }}", "unknown function GetMyIP with 0 arguments"),
+            ("{{ GetAllInterfaces }}", "end the pipeline with attr \"address\""),
+            ("{{ GetAllInterfaces | include \"network\" \"10\" | attr \"address\" }}", "is not a network"),
+            ("{{ GetPrivateIP | limit 1 }}", "expects a list of addresses"),
         ] {
             let error = fill(template, &machine()).unwrap_err();
             assert!(error.contains(why), "{template}: {error}");
@@ -184,6 +187,6 @@ mod tests {
         assert!(fill(&nested(10_000), &machine()).unwrap_err().contains("nested too deeply"));
         let config =
             PartialConfig { bind_addr: Some("{{ GetInterfaceIP \"none\" }}".into()), ..PartialConfig::default() };
-        assert!(filled(config).unwrap_err().starts_with("'bind_addr': the template"));
+        assert!(filled(config).unwrap_err().starts_with("'bind_addr': cannot expand the template"));
     }
 }

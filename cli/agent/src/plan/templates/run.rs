@@ -34,7 +34,10 @@ impl Value {
     /// Returns the value as template output.
     pub(super) fn shown(&self) -> Result<String, String> {
         match self {
-            Self::Addresses(_) => Err("attr \"address\" is missing at its end".to_owned()),
+            Self::Addresses(_) => {
+                Err("the result is a list of addresses, not a string: end the pipeline with attr \"address\""
+                    .to_owned())
+            }
             Self::Address(found) => Ok(found.address.to_string()),
             Self::Text(text) => Ok(text.clone()),
             Self::Number(number) => Ok(number.to_string()),
@@ -78,7 +81,7 @@ impl<'a> Runner<'a> {
         for node in nodes {
             self.steps += 1;
             if self.steps > MOST_STEPS {
-                return Err("it takes too many steps".to_owned());
+                return Err("evaluation takes too many steps".to_owned());
             }
             match node {
                 Node::Text(text) => self.output.push_str(text),
@@ -115,7 +118,7 @@ impl<'a> Runner<'a> {
         }
         let items = match (kind, value) {
             (BlockKind::Range, Value::Addresses(all)) => all.into_iter().map(Value::Address).collect(),
-            (BlockKind::Range, _) => return Err("range needs addresses".to_owned()),
+            (BlockKind::Range, _) => return Err("range needs a list of addresses".to_owned()),
             (_, value) => vec![value],
         };
         let outer = self.variables.len();
@@ -137,16 +140,16 @@ impl<'a> Runner<'a> {
     fn evaluate(&self, pipeline: &Pipeline, dot: &Value) -> Result<Value, String> {
         let mut last = None;
         for command in &pipeline.commands {
-            let (first, rest) = command.split_first().ok_or("a function is missing")?;
+            let (first, rest) = command.split_first().ok_or("a function or value is missing in the pipeline")?;
             let arguments = rest.iter().map(|operand| self.value(operand, dot)).chain(last.map(Ok));
             let arguments = arguments.collect::<Result<Vec<_>, _>>()?;
             last = Some(match first {
                 Operand::Name(name) => call(name, arguments, self.machine)?,
                 _ if arguments.is_empty() => self.value(first, dot)?,
-                _ => return Err("a value cannot have arguments".to_owned()),
+                _ => return Err("only a function can take arguments".to_owned()),
             });
         }
-        last.ok_or_else(|| "a function is missing".to_owned())
+        last.ok_or_else(|| "a function or value is missing in the pipeline".to_owned())
     }
 
     fn value(&self, operand: &Operand, dot: &Value) -> Result<Value, String> {
@@ -154,13 +157,13 @@ impl<'a> Runner<'a> {
             Operand::Name(name) => call(name, Vec::new(), self.machine)?,
             Operand::Variable(name) => {
                 let variable = self.variables.iter().rev().find(|(known, _)| known == name);
-                variable.map(|(_, value)| value.clone()).ok_or_else(|| format!("there is no variable ${name}"))?
+                variable.map(|(_, value)| value.clone()).ok_or_else(|| format!("undefined variable ${name}"))?
             }
             Operand::Dot => dot.clone(),
             Operand::Field(name) => match (&**name, dot) {
                 ("Name", Value::Address(found)) => Value::Text(found.interface.clone()),
                 ("SockAddr", Value::Address(found)) => Value::Text(found.address.to_string()),
-                _ => return Err(format!("there is no field .{name}")),
+                _ => return Err(format!("unknown field .{name}")),
             },
             Operand::Text(text) => Value::Text(text.clone()),
             Operand::Number(number) => Value::Number(*number),

@@ -68,7 +68,7 @@ enum Piece {
 pub(super) fn parse(text: &str) -> Result<Vec<Node>, String> {
     let mut pieces = pieces(text)?.into_iter();
     let (nodes, end) = nodes(&mut pieces, Level::TOP)?;
-    if end.is_empty() { Ok(nodes) } else { Err("there is an end or else too many".to_owned()) }
+    if end.is_empty() { Ok(nodes) } else { Err("unexpected {{end}} or {{else}}".to_owned()) }
 }
 
 /// Splits `text` into actions and literal text. `{{-` and `-}}` trim the adjacent whitespace.
@@ -97,7 +97,7 @@ fn pieces(text: &str) -> Result<Vec<Piece>, String> {
 fn action(text: &str) -> Result<(Vec<Token>, &str, bool), String> {
     let (mut tokens, mut rest) = (Vec::new(), text);
     if let Some(comment) = text.trim_start().strip_prefix("/*") {
-        rest = comment.split_once("*/").ok_or("a comment does not end")?.1;
+        rest = comment.split_once("*/").ok_or("unterminated comment")?.1;
     }
     loop {
         let trimmed = rest.trim_start();
@@ -107,7 +107,7 @@ fn action(text: &str) -> Result<(Vec<Token>, &str, bool), String> {
         if let Some(behind) = trimmed.strip_prefix("-}}") {
             return Ok((tokens, behind, true));
         }
-        let first = trimmed.chars().next().ok_or("a template does not end")?;
+        let first = trimmed.chars().next().ok_or("missing closing braces")?;
         let (token, behind) = match first {
             '|' | '(' | ')' | ',' | '=' => (Token::Sign(first), &trimmed[1..]),
             ':' if trimmed.starts_with(":=") => (Token::Sign('='), &trimmed[2..]),
@@ -136,12 +136,14 @@ fn quoted(text: &str, quote: char) -> Result<(String, &str), String> {
                 Some((_, c @ ('"' | '\\' | '\''))) => c,
                 Some((_, 'n')) => '\n',
                 Some((_, 't')) => '\t',
-                other => return Err(format!("\\{} is no escape", other.map(|(_, c)| c).unwrap_or_default())),
+                other => {
+                    return Err(format!("invalid escape sequence \\{}", other.map(|(_, c)| c).unwrap_or_default()));
+                }
             }),
             _ => content.push(c),
         }
     }
-    Err("a quote does not end".to_owned())
+    Err("unterminated string".to_owned())
 }
 
 fn operand(word: &str, first: char) -> Result<Operand, String> {
@@ -153,9 +155,7 @@ fn operand(word: &str, first: char) -> Result<Operand, String> {
         '-' | '+' | '0'..='9' => word.parse().ok().map(Operand::Number),
         _ => Some(Operand::Name(word.to_owned())).filter(|_| !word.is_empty() && is_name(word)),
     };
-    read.ok_or_else(|| {
-        format!("\"{}\" is not understood", if word.is_empty() { first.to_string() } else { word.to_owned() })
-    })
+    read.ok_or_else(|| format!("unexpected \"{}\"", if word.is_empty() { first.to_string() } else { word.to_owned() }))
 }
 
 /// Parses nodes up to the end of a block. Also returns the tokens of the closing `end` or `else` action, which are
@@ -223,7 +223,7 @@ fn block_kind(word: &str) -> Option<BlockKind> {
 fn whole_pipeline(tokens: Vec<Token>, level: Level) -> Result<Pipeline, String> {
     let mut tokens = tokens.into_iter().peekable();
     let pipeline = pipeline(&mut tokens, level)?;
-    if tokens.next().is_some() { Err("a ) has no (".to_owned()) } else { Ok(pipeline) }
+    if tokens.next().is_some() { Err("unmatched closing parenthesis".to_owned()) } else { Ok(pipeline) }
 }
 
 /// Parses a pipeline up to the end of the action or a closing parenthesis, which is not consumed.
@@ -235,7 +235,7 @@ fn pipeline(tokens: &mut Peekable<IntoIter<Token>>, level: Level) -> Result<Pipe
             Token::Sign('|') => pipeline.commands.push(std::mem::take(&mut command)),
             Token::Sign('(') => {
                 let inner = self::pipeline(tokens, level.below().map_err(|error| error.to_string())?)?;
-                tokens.next().ok_or("a ) is missing")?;
+                tokens.next().ok_or("missing closing parenthesis")?;
                 command.push(Operand::Nested(inner));
             }
             // A comma or an assignment must follow a variable.
@@ -244,10 +244,14 @@ fn pipeline(tokens: &mut Peekable<IntoIter<Token>>, level: Level) -> Result<Pipe
                     pipeline.variables.push(name.clone());
                     command.clear();
                 }
-                _ => return Err("a variable such as $x is missing before a sign".to_owned()),
+                _ => return Err("expected a variable such as $x before the comma or assignment".to_owned()),
             },
         }
     }
     pipeline.commands.push(command);
-    if pipeline.commands.iter().any(Vec::is_empty) { Err("a function is missing".to_owned()) } else { Ok(pipeline) }
+    if pipeline.commands.iter().any(Vec::is_empty) {
+        Err("a function or value is missing in the pipeline".to_owned())
+    } else {
+        Ok(pipeline)
+    }
 }
