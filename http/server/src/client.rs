@@ -153,7 +153,7 @@ impl<S> Attended<S> {
         }
         let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep(self.stall)));
         ready!(deadline.as_mut().poll(cx));
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client does not read its answer")))
+        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client stopped reading the response")))
     }
 }
 

@@ -372,7 +372,7 @@ impl Attempt {
             return Made::Same(Answer { asked: asked.max(before.asked), ..before }, meta);
         }
         if let (Ok(response), Some(meta)) = (&mut reply, meta) {
-            *response.meta_mut().expect("it had some") = meta;
+            *response.meta_mut().expect("the metadata was taken from this response") = meta;
         }
         let room = memory.room(reserved);
         let mut response = list.question.convert(&reply, Room::Shared(&room));

@@ -98,9 +98,9 @@ pub(crate) enum Full {
 impl fmt::Display for Full {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::All(limit) => write!(f, "{limit} connections are open, which is the limit"),
+            Self::All(limit) => write!(f, "the limit of {limit} open connections has been reached"),
             Self::Address(limit) => {
-                write!(f, "{limit} connections are open from there, the limit for one address")
+                write!(f, "this address has reached its limit of {limit} open connections")
             }
         }
     }

@@ -79,7 +79,7 @@ pub(crate) fn service(
         let (mut parts, body) = request.into_parts();
         // Reusing the map that holds the client saves an allocation.
         let mut extensions = std::mem::take(&mut parts.extensions);
-        let client = extensions.remove::<Arc<Client>>().expect("the server names the client of each request");
+        let client = extensions.remove::<Arc<Client>>().expect("the server attaches the client to every request");
         extensions.insert(Arc::new(handler.arrival(parts, client)));
         let mut request = Request::new(body);
         *request.extensions_mut() = extensions;
@@ -107,7 +107,7 @@ impl Handler {
         let headers = options.response_headers.iter().filter_map(|(name, value)| {
             let header = HeaderName::from_bytes(name.as_bytes()).ok().zip(HeaderValue::from_str(value).ok());
             if header.is_none() {
-                warn!("http: the response header {name:?} is not sent, because its name or value is invalid");
+                warn!("http: omitting the response header {name:?}, because its name or value is invalid");
             }
             header
         });

@@ -187,16 +187,18 @@ fn remove_stale(path: &Path) -> io::Result<()> {
         Err(error) => return Err(error),
     };
     if !found.file_type().is_socket() {
-        return Err(io::Error::new(io::ErrorKind::AlreadyExists, "a file that is no socket has this name"));
+        return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the path already exists and is not a socket"));
     }
     // The kernel refuses a connection immediately, so a pending connection also means that there is a listener.
     match UnixStream::connect(path).now_or_never() {
         Some(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
-            info!("http: replacing the socket {}, on which nobody listens", path.display());
+            info!("http: replacing the stale socket {}", path.display());
             std::fs::remove_file(path)
         }
         Some(Err(error)) => Err(error),
-        Some(Ok(_)) | None => Err(io::Error::new(io::ErrorKind::AddrInUse, "another process listens on this socket")),
+        Some(Ok(_)) | None => {
+            Err(io::Error::new(io::ErrorKind::AddrInUse, "another process is listening on this socket"))
+        }
     }
 }
 
@@ -242,11 +244,11 @@ mod tests {
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
         let listener = listen().unwrap();
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        assert!(refused().ends_with("http.sock: another process listens on this socket"), "{}", refused());
+        assert!(refused().ends_with("http.sock: another process is listening on this socket"), "{}", refused());
         drop(listener);
         assert!(!path.exists(), "the file is removed with its listener");
         std::fs::write(&path, "precious").unwrap();
-        assert!(refused().ends_with("a file that is no socket has this name"), "{}", refused());
+        assert!(refused().ends_with("the path already exists and is not a socket"), "{}", refused());
         assert_eq!(std::fs::read(&path).unwrap(), b"precious");
     }
 

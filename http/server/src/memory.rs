@@ -105,7 +105,7 @@ impl Memory {
             let _converting = converting;
             task()
         });
-        done.await.map_err(|_| response::plain(StatusCode::INTERNAL_SERVER_ERROR, "the answer cannot be converted"))
+        done.await.map_err(|_| response::plain(StatusCode::INTERNAL_SERVER_ERROR, "failed to encode the response"))
     }
 
     /// Reserves memory for a response of `length` bytes, to be passed to [`room`](Self::room). A response that is larger than the pool
@@ -155,7 +155,7 @@ impl Share {
 
 /// Returns the 503 response to a request for which there is no memory.
 pub(crate) fn busy() -> HttpResponse {
-    let text = "other clients take all memory for requests and answers: try again later";
+    let text = "the agent has reached its memory limit for requests and responses: try again later";
     let mut response = response::plain(StatusCode::SERVICE_UNAVAILABLE, text);
     response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
     response

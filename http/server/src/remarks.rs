@@ -21,7 +21,10 @@ impl Remarks {
     pub(crate) fn log(&self, remarks: Vec<String>) {
         for remark in remarks {
             if self.is_new(&remark) {
-                warn!("http: a client registers {}", truncate(&redact(&remark, &[]), REMARK_BYTES));
+                warn!(
+                    "http: warning about a client's registration of {}",
+                    truncate(&redact(&remark, &[]), REMARK_BYTES)
+                );
             }
         }
     }

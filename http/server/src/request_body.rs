@@ -164,7 +164,7 @@ pub(crate) async fn finish(mut body: Body<'_>, announced: Announced, mut respons
 }
 
 pub(crate) fn stalled() -> Refusal {
-    Refusal::new(StatusCode::REQUEST_TIMEOUT, "the request body stopped coming: nothing was changed")
+    Refusal::new(StatusCode::REQUEST_TIMEOUT, "timed out waiting for the rest of the request body: nothing was changed")
 }
 
 pub(crate) fn broken(error: &warp::Error) -> Refusal {
@@ -173,7 +173,7 @@ pub(crate) fn broken(error: &warp::Error) -> Refusal {
     while let Some(deeper) = cause.source() {
         cause = deeper;
     }
-    let text = format!("the request body was cut short or badly encoded ({cause}): nothing was changed");
+    let text = format!("the request body is truncated or incorrectly encoded ({cause}): nothing was changed");
     Refusal::new(StatusCode::BAD_REQUEST, text)
 }
 

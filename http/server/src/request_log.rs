@@ -52,7 +52,7 @@ impl RequestLog {
         let reason = response.extensions().get::<response::Reason>().map(|reason| &reason.0);
         let is_repeated = reason == Some(&Error::UnknownToken) && !self.unknown_tokens.count(client.ip);
         if (has_failed || is_refused) && !is_repeated {
-            let reason = reason.map_or_else(|| "see the answer".to_owned(), ToString::to_string);
+            let reason = reason.map_or_else(|| "see the response body".to_owned(), ToString::to_string);
             let reason = redact(&reason, &[token.unwrap_or_default(), &in_query, &in_path]);
             let line =
                 format!("http: Request {method} {path}, error: {} from={client}", truncate(&reason, REASON_BYTES));

@@ -208,7 +208,7 @@ async fn secure(
         secured = handshake(stream) => match secured {
             Ok(stream) => stream.map(Either::Right),
             Err(why) => {
-                warn!(target: lictor_core::log_text::RATE_LIMITED, "http: refused a client from {from}: {why}");
+                warn!(target: lictor_core::log_text::RATE_LIMITED, "http: refused a connection from {from}: {why}");
                 None
             }
         },

@@ -35,7 +35,7 @@ impl UnknownTokens {
     /// Returns the counts as text and resets them.
     fn end_period(&self) -> String {
         let counts = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
-        let name = |from: Option<IpAddr>| from.map_or_else(|| "elsewhere".to_owned(), |from| from.to_string());
+        let name = |from: Option<IpAddr>| from.map_or_else(|| "other clients".to_owned(), |from| from.to_string());
         counts.into_iter().map(|(from, count)| format!("{count} from {}", name(from))).collect::<Vec<_>>().join(", ")
     }
 }
@@ -51,6 +51,6 @@ mod tests {
         assert_eq!([1, 2, 1, 1].map(count), [true, true, false, false]);
         assert_eq!(unknown_tokens.end_period(), "3 from 127.0.0.1, 1 from 127.0.0.2");
         assert_eq!((0..100).filter(|last| count(*last)).count(), ADDRESSES + 1);
-        assert!(unknown_tokens.end_period().starts_with("68 from elsewhere, 1 from"));
+        assert!(unknown_tokens.end_period().starts_with("68 from other clients, 1 from"));
     }
 }

@@ -51,12 +51,11 @@ impl Jobs {
     /// Acquires a permit for one more job.
     fn acquire(&self) -> Result<OwnedSemaphorePermit, Refusal> {
         if !self.enabled {
-            let text =
-                "remote execution is disabled on this agent: its configuration must say \"disable_remote_exec\": false";
+            let text = "remote execution is disabled on this agent: set \"disable_remote_exec\": false to enable it";
             return Err(Refusal::new(StatusCode::FORBIDDEN, text));
         }
         Arc::clone(&self.permits).try_acquire_owned().map_err(|_| {
-            let text = format!("too many jobs are under way: the limit of {MAX_JOBS} is reached, try again later");
+            let text = format!("too many jobs are running (the limit is {MAX_JOBS}): try again later");
             Refusal::new(StatusCode::TOO_MANY_REQUESTS, text)
         })
     }

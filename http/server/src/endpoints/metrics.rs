@@ -16,7 +16,7 @@ pub(super) async fn answer(exchange: Exchange<'_>, format: MetricsFormat) -> Res
     let call = Call { token: Some(exchange.token().unwrap_or_default()), ..Call::new(Request::AgentInfo) };
     (exchange.context.call)(call).await.map_err(|error| response::failed(&error))?;
     let Some(gathering) = exchange.context.hooks.metrics(format) else {
-        return Err(response::plain(StatusCode::NOT_IMPLEMENTED, "this process has no metrics"));
+        return Err(response::plain(StatusCode::NOT_IMPLEMENTED, "this process does not collect metrics"));
     };
     match gathering.await.ok_or_else(|| response::failed(&Error::ShuttingDown))? {
         MetricsBody::Json(json) => Ok(response::json(&json, exchange.params.layout())),

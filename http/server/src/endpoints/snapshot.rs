@@ -134,7 +134,8 @@ impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         if let (Some((call, abort)), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
             warn!(
-                "http: the client of a restore has disconnected; the restore is aborted unless it has already committed"
+                "http: the client disconnected during a snapshot restore: aborting the restore unless it has already \
+                 been committed"
             );
             runtime.spawn(call(abort));
         }
@@ -180,7 +181,7 @@ fn send(read: Read<State>, limits: &Limits, permit: OwnedSemaphorePermit) -> Htt
     spawn_blocking(move || {
         let written = state.write(&mut out).and_then(|()| out.end());
         if let Err(error) = written {
-            warn!("http: a snapshot was not sent: {error}");
+            warn!("http: failed to send a snapshot: {error}");
             // This fails if the client has disconnected or stalled, in which case it cannot be notified.
             let _ = out.queue.try_send(Err(error));
         }
@@ -192,7 +193,7 @@ fn send(read: Read<State>, limits: &Limits, permit: OwnedSemaphorePermit) -> Htt
             Some(Ok(Some(piece))) => Some(Ok(piece)),
             Some(Ok(None)) => None,
             Some(Err(error)) => Some(Err(error)),
-            None => Some(Err(io::Error::other("the snapshot was interrupted"))),
+            None => Some(Err(io::Error::other("the snapshot transfer was interrupted"))),
         })
     });
     response::stream(&meta, "application/x-gzip", pieces)
@@ -211,8 +212,8 @@ impl Outbound {
         let pushed = self.runtime.block_on(timeout(self.stall, self.queue.send(Ok(piece))));
         match pushed {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) => Err(io::Error::new(io::ErrorKind::BrokenPipe, "the client has gone away")),
-            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the client takes no more")),
+            Ok(Err(_)) => Err(io::Error::new(io::ErrorKind::BrokenPipe, "the client disconnected")),
+            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the client stopped reading the snapshot")),
         }
     }
 
@@ -290,7 +291,7 @@ fn keep(directory: PathBuf) -> (mpsc::Sender<Bytes>, JoinHandle<io::Result<File>
 
 /// Returns the error response for a snapshot that cannot be spooled to disk.
 fn not_kept(limits: &Limits, error: &io::Error) -> HttpResponse {
-    let text = format!("cannot keep the snapshot in {}: {error}", limits.spool.display());
+    let text = format!("cannot write the snapshot to a temporary file in {}: {error}", limits.spool.display());
     Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, text).into_response()
 }
 
@@ -348,7 +349,7 @@ async fn restore_file(
             if left_out.is_empty() {
                 return response::empty();
             }
-            warn!("http: the snapshot was saved by Consul, and this has no place here: {left_out}");
+            warn!("http: the snapshot was saved by Consul, and these unsupported items were not restored: {left_out}");
             response::plain(StatusCode::OK, left_out.to_string())
         }
         Err(response) => {
@@ -390,7 +391,7 @@ async fn feed(
     let reading = spawn_blocking(move || {
         Ok(archive::read(BufReader::new(file), limit, |piece| {
             let piece = Bytes::copy_from_slice(piece);
-            sender.blocking_send(piece).map_err(|_| "the restoration was given up".to_owned())
+            sender.blocking_send(piece).map_err(|_| "the restore was aborted".to_owned())
         }))
     });
     let mut number = 0;

@@ -38,7 +38,10 @@ impl Summary {
 pub(super) async fn page(reader: &Reader<'_>, records: Records, opened: Option<Uuid>) -> Result<Content, Failure> {
     let (place, search) = (reader.place, Search::of(reader.place));
     if !reader.visitor.ui.has_access_control {
-        return Ok(Content::new("Access control is off", &html! { p.lead { "Everybody may do everything." } }));
+        return Ok(Content::new(
+            "Access control is disabled",
+            &html! { p.lead { "All requests are allowed without a token." } },
+        ));
     }
     let all = reader.records(match records {
         Records::Tokens => Query::Tokens { policy: None, role: None },
@@ -85,10 +88,12 @@ const fn title(records: Records) -> &'static str {
 const fn explanation(records: Records) -> &'static str {
     match records {
         Records::Tokens => {
-            "A token has the rules of its policies, roles and identities. Its secret is never shown here."
+            "A token grants the permissions of its policies, roles and identities. Token secrets are never shown here."
         }
-        Records::Policies => "A policy is a set of rules with a name, for any number of tokens and roles.",
-        Records::Roles => "A role gives the same policies and identities to any number of tokens.",
+        Records::Policies => "A policy is a named set of rules. It can be attached to any number of tokens and roles.",
+        Records::Roles => {
+            "A role is a named set of policies and identities. It can be attached to any number of tokens."
+        }
     }
 }
 
@@ -143,7 +148,7 @@ async fn record(reader: &Reader<'_>, all: &acl::Records, id: Uuid) -> Result<Con
         let users = summaries(&reader.records(query).await?);
         let Some(first) = users.first() else { continue };
         let rows: Vec<_> = users.iter().take(ROWS).map(|user| user.row(place.to(user.page()))).collect();
-        let title = format!("{} that have it", title(first.records));
+        let title = format!("{} that use it", title(first.records));
         content.body = html! { (content.body) (heading(&title, users.len())) (list(&rows)) (more(users.len(), ROWS)) };
     }
     Ok(content)
@@ -155,9 +160,9 @@ fn token(place: &Place, token: &Token) -> Content {
     let body = html! {
         dl {
             (fact("Accessor", html! { code { (token.accessor().to_string()) } }))
-            @if token.kind == Kind::Management { (fact("Type", "management: it may do everything")) }
+            @if token.kind == Kind::Management { (fact("Type", "management (unrestricted access)")) }
             @if let Some(details) = &token.details {
-                (fact("Valid in", name(details.local_to.as_deref().map_or("all datacenters", |only| if only.is_empty() { "its own datacenter" } else { only }))))
+                (fact("Valid in", name(details.local_to.as_deref().map_or("all datacenters", |only| if only.is_empty() { "its local datacenter" } else { only }))))
                 @if !details.created.is_zero() { (fact("Created", time_of_day(details.created))) }
                 (fact("Expires", details.expires.map_or_else(|| html! { "never" }, time_of_day)))
                 (grants(place, &details.grants))
@@ -211,8 +216,8 @@ fn grants(place: &Place, grants: &Grants) -> Markup {
     html! {
         (links(Records::Policies, &grants.policies))
         (links(Records::Roles, &grants.roles))
-        @if !services.is_empty() { (fact("Acts for the services", tags(&services))) }
-        @if !nodes.is_empty() { (fact("Acts for the nodes", tags(&nodes))) }
+        @if !services.is_empty() { (fact("Service identities", tags(&services))) }
+        @if !nodes.is_empty() { (fact("Node identities", tags(&nodes))) }
     }
 }
 

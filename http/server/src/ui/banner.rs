@@ -10,7 +10,7 @@ use maud::{Markup, html};
 use super::health::Status;
 use super::place::Page;
 use super::reader::{Reader, Visitor};
-use super::widgets::{link, more, name, time};
+use super::widgets::{count, link, more, name, time};
 
 /// The maximum number of servers that the banner names.
 const NAMED: usize = 3;
@@ -59,10 +59,10 @@ impl<'b> Banner<'b> {
         self.has_stopped = false;
         let (finding, consequence) = match reader.leader().await {
             Err(_) if !self.visitor.is_local() => {
-                ("This datacenter is out of reach.", "It may work for its own agents.")
+                ("This datacenter is unreachable.", "It may still be working for its own agents.")
             }
-            Err(_) => ("No server answers.", "Writes fail, and so do reads."),
-            Ok(None) => ("There is no leader.", "Writes fail, and this page may be out of date."),
+            Err(_) => ("No server is responding.", "Reads and writes are failing."),
+            Ok(None) => ("There is no leader.", "Writes are failing, and this page may be out of date."),
             Ok(Some(_)) if !self.may_ask_autopilot => return by_gossip(reader).await,
             Ok(Some(_)) => match reader.server_health().await {
                 Ok(health) => {
@@ -73,7 +73,10 @@ impl<'b> Banner<'b> {
                     self.may_ask_autopilot = false;
                     return by_gossip(reader).await;
                 }
-                Err(_) => ("The leader does not answer.", "Writes wait for it, or for a new one."),
+                Err(_) => (
+                    "The leader is not responding.",
+                    "Writes are blocked until it responds or a new leader is elected.",
+                ),
             },
         };
         self.has_stopped = true;
@@ -92,7 +95,7 @@ fn by_autopilot(health: &Health) -> (Verdict, Vec<Markup>) {
         unhealthy.iter().map(|server| html! { (name(&server_name(server))) ", " (ailment(server)) }).collect();
     let mut verdict = Verdict::of(health.servers.len(), unhealthy.len(), health.writes(), health.failure_tolerance);
     if let Some(cause) = &health.write_failure {
-        verdict.consequence = format!("Writes fail: {cause}.");
+        verdict.consequence = format!("Writes are failing: {cause}.");
     }
     (verdict, culprits)
 }
@@ -110,14 +113,14 @@ async fn by_gossip(reader: &Reader<'_>) -> (Verdict, Vec<Markup>) {
     let lost: Vec<_> =
         members.iter().filter(|member| member.status != MemberStatus::Alive).map(|m| silent(m)).collect();
     let (status, finding) = match (lost.len(), members.len()) {
-        (0, _) => (Status::Unchecked, "There is a leader.".to_owned()),
-        (count, all) => {
-            let has_spare = all - count > all / 2 + 1;
-            let finding = format!("{count} of {all} servers {} not healthy.", if count == 1 { "is" } else { "are" });
+        (0, _) => (Status::Unchecked, "The cluster has a leader.".to_owned()),
+        (down, all) => {
+            let has_spare = all - down > all / 2 + 1;
+            let finding = format!("{down} of {all} servers {} not healthy.", if down == 1 { "is" } else { "are" });
             (if has_spare { Status::Warning } else { Status::Critical }, finding)
         }
     };
-    let consequence = "To see whether writes work, a token needs operator = \"read\".".to_owned();
+    let consequence = "To see whether writes are working, use a token with operator = \"read\".".to_owned();
     (Verdict { status, finding, consequence }, lost)
 }
 
@@ -125,7 +128,7 @@ impl Verdict {
     /// Builds the verdict from autopilot's report on a cluster of `servers` servers, of which `unhealthy` are unhealthy.
     fn of(servers: usize, unhealthy: usize, writes: Writes, tolerance: usize) -> Self {
         let finding = match (servers, unhealthy) {
-            (1, 0) => "There is one server.".to_owned(),
+            (1, 0) => "The cluster has one server.".to_owned(),
             (1, _) => "The only server is not healthy.".to_owned(),
             (2, 0) => "Both servers are healthy.".to_owned(),
             (_, 0) => format!("All {servers} servers are healthy."),
@@ -134,12 +137,18 @@ impl Verdict {
         };
         let tolerance = Some(tolerance).filter(|_| writes == Writes::Working);
         let (status, consequence) = match (tolerance, unhealthy) {
-            (None, _) => (Status::Critical, "Writes may stall: the healthy voters are no majority.".to_owned()),
-            (Some(0), 0) if servers == 1 => (Status::Unchecked, "Writes work; its loss stops them.".to_owned()),
-            (Some(0), 0) => (Status::Warning, "Writes work; the next loss stops them.".to_owned()),
-            (Some(0), _) => (Status::Critical, "Writes work; the next loss stops them.".to_owned()),
-            (Some(spare), 0) => (Status::Passing, format!("Writes survive the loss of {spare}.")),
-            (Some(spare), _) => (Status::Warning, format!("Writes work, and survive the loss of {spare} more.")),
+            (None, _) => (Status::Critical, "Writes may stall: too few voters are healthy for a quorum.".to_owned()),
+            (Some(0), 0) if servers == 1 => {
+                (Status::Unchecked, "Writes work, but will stop if this server fails.".to_owned())
+            }
+            (Some(0), 0) => (Status::Warning, "Writes work, but will stop if one server fails.".to_owned()),
+            (Some(0), _) => (Status::Critical, "Writes work, but will stop if one more server fails.".to_owned()),
+            (Some(spare), 0) => {
+                (Status::Passing, format!("Writes work, and can tolerate {}.", count(spare, "server failure")))
+            }
+            (Some(spare), _) => {
+                (Status::Warning, format!("Writes work, and can tolerate {}.", count(spare, "more server failure")))
+            }
         };
         Self { status, finding, consequence }
     }
@@ -154,7 +163,7 @@ async fn servers_in_pool(reader: &Reader<'_>) -> Vec<Member> {
 }
 
 fn silent(server: &Member) -> Markup {
-    html! { (name(&server.name)) " is silent" }
+    html! { (name(&server.name)) " is not responding" }
 }
 
 pub(super) fn is_server(member: &Member) -> bool {
@@ -184,12 +193,12 @@ mod tests {
     #[test]
     fn verdict_follows_the_quorum_of_voters() {
         for (servers, unhealthy, writes, tolerance, status, consequence) in [
-            (1, 0, Writes::Working, 0, Status::Unchecked, "Writes work; its loss stops them."),
-            (2, 0, Writes::Working, 0, Status::Warning, "Writes work; the next loss stops them."),
-            (3, 0, Writes::Working, 1, Status::Passing, "Writes survive the loss of 1."),
-            (3, 1, Writes::Working, 0, Status::Critical, "Writes work; the next loss stops them."),
-            (3, 2, Writes::AtRisk, 0, Status::Critical, "Writes may stall: the healthy voters are no majority."),
-            (5, 1, Writes::Working, 1, Status::Warning, "Writes work, and survive the loss of 1 more."),
+            (1, 0, Writes::Working, 0, Status::Unchecked, "Writes work, but will stop if this server fails."),
+            (2, 0, Writes::Working, 0, Status::Warning, "Writes work, but will stop if one server fails."),
+            (3, 0, Writes::Working, 1, Status::Passing, "Writes work, and can tolerate 1 server failure."),
+            (3, 1, Writes::Working, 0, Status::Critical, "Writes work, but will stop if one more server fails."),
+            (3, 2, Writes::AtRisk, 0, Status::Critical, "Writes may stall: too few voters are healthy for a quorum."),
+            (5, 1, Writes::Working, 1, Status::Warning, "Writes work, and can tolerate 1 more server failure."),
         ] {
             let verdict = Verdict::of(servers, unhealthy, writes, tolerance);
             assert_eq!((verdict.status, &*verdict.consequence), (status, consequence), "{verdict:?}");

@@ -65,7 +65,7 @@ impl Draft {
         html! {
             p.notice.bad role="alert" {
                 @match &self.failure {
-                    Some(failure) if failure.status().is_server_error() => { strong { "Saving has failed: " } (failure.to_string()) "." },
+                    Some(failure) if failure.status().is_server_error() => { strong { "Saving failed: " } (failure.to_string()) "." },
                     Some(failure) => { strong { "Not saved: " } (failure.to_string()) "." },
                     None => { strong { "Not saved: " } (conflict) },
                 }
@@ -82,7 +82,7 @@ pub(super) fn for_new_key(place: &Place, prefix: &Key, draft: Option<&Draft>) ->
             autocomplete="off" autocapitalize="off" spellcheck="false";
     };
     let Some(draft) = draft else { return form(place, &name, &Edit::default(), "Create", false) };
-    let conflict = html! { (link(&place.to(Page::Key(draft.key.clone())), &text(&draft.key))) " exists already." };
+    let conflict = html! { (link(&place.to(Page::Key(draft.key.clone())), &text(&draft.key))) " already exists." };
     html! { (draft.notice(&conflict)) (form(place, &name, &draft.edit, "Create", true)) }
 }
 
@@ -95,7 +95,10 @@ pub(super) fn for_key(place: &Place, entry: Option<&Entry>, draft: Option<&Draft
         (Some(entry), None) => match Edit::of(entry) {
             Some(edit) => form(place, &html! {}, &edit, "Save", false),
             None => html! {
-                p.soft { "The value is not plain text, and a browser would damage it. " code { "lictor kv put" } " changes it." }
+                p.soft {
+                    "This value is not plain text, and editing it in a browser would corrupt it. Use "
+                    code { "lictor kv put" } " to change it."
+                }
                 (dump(&entry.value))
             },
         },
@@ -104,7 +107,7 @@ pub(super) fn for_key(place: &Place, entry: Option<&Entry>, draft: Option<&Draft
 
 /// Renders the editor with the submitted contents.
 pub(super) fn for_draft(place: &Place, draft: &Draft) -> Markup {
-    html! { (draft.notice(&html! { "somebody has changed this key." })) (form(place, &html! {}, &draft.edit, "Save", true)) }
+    html! { (draft.notice(&html! { "someone else has changed this key." })) (form(place, &html! {}, &draft.edit, "Save", true)) }
 }
 
 /// Renders the stored value above the draft. Only this form has the current index, so only it can overwrite that value.
@@ -112,12 +115,13 @@ fn conflict(place: &Place, entry: Option<&Entry>, draft: &Draft) -> Markup {
     let (index, flags) = entry.map_or((Index(0), draft.edit.flags), |entry| (entry.modify_index, entry.flags));
     let edit = Edit { text: draft.edit.text.clone(), is_crlf: draft.edit.is_crlf, flags, index };
     let Some(entry) = entry else {
-        let notice = draft.notice(&html! { "somebody has deleted this key while you edited it." });
+        let notice = draft.notice(&html! { "someone else deleted this key while you were editing it." });
         return html! { (notice) (form(place, &html! {}, &edit, "Create it again", true)) };
     };
     let own_lines: BTreeSet<_> = edit.text.lines().take(MARKED_LINES).collect();
     html! {
-        (draft.notice(&html! { "somebody has changed this key while you edited it. Their value is kept." }))
+        (draft.notice(&html! { "someone else changed this key while you were editing it. Their value was not \
+                                overwritten." }))
         h2 { "Their value" }
         @if let Some(theirs) = Edit::of(entry) {
             pre #theirs {
@@ -150,7 +154,7 @@ fn form(place: &Place, name: &Markup, edit: &Edit, action: &str, is_unsaved: boo
             div #outdated role="alert" {}
             div.buttons {
                 button.primary aria-keyshortcuts="Control+Enter" { (action) }
-                @if is_unsaved { a href=(place) data-discards { "Discard mine" } }
+                @if is_unsaved { a href=(place) data-discards { "Discard my changes" } }
             }
         }
     }

@@ -15,10 +15,7 @@ const RESULTS: usize = 10;
 pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
     let (place, search) = (reader.place, Search::of(reader.place));
     if search.is_empty() {
-        return Ok(Content::new(
-            "Find",
-            &html! { p.lead { "Type a part of the name of a service, a node or a key." } },
-        ));
+        return Ok(Content::new("Find", &html! { p.lead { "Type part of the name of a service, node or key." } }));
     }
     let root = Key::new();
     let (services, nodes, keys) = tokio::join!(reader.services(), reader.nodes(), keys::search(reader, &root));

@@ -27,7 +27,7 @@ pub(super) enum Submitted {
 
 /// Applies the change that a form requests. Fails with status 400 if the form is malformed or does not belong to the page.
 pub(super) async fn submit(visitor: Visitor<'_>, form: &[u8]) -> Result<Submitted, Refusal> {
-    let malformed = || Refusal::bad_request("this page has no such form");
+    let malformed = || Refusal::bad_request("the submitted form is malformed or does not belong to this page");
     let form = str::from_utf8(form).ok().filter(|form| form.split('&').count() <= MAX_FIELDS).ok_or_else(malformed)?;
     let (fields, place) = (Params::parse(form), visitor.place);
     let number = |name| fields.text(name).and_then(|number| number.parse::<u64>().ok()).ok_or_else(malformed);
@@ -43,7 +43,7 @@ pub(super) async fn submit(visitor: Visitor<'_>, form: &[u8]) -> Result<Submitte
             let path = [b"/", fields.first("key").unwrap_or_default()].concat();
             let key = Key::from(path::clean(&path).unwrap_or(path)).slice(1..);
             if key.is_empty() {
-                return Err(Refusal::bad_request("the name of the key is empty"));
+                return Err(Refusal::bad_request("the key name must not be empty"));
             }
             save(visitor, key.clone(), edit()?, place.to(Page::Key(key))).await
         }
@@ -72,10 +72,10 @@ async fn save(visitor: Visitor<'_>, key: Key, edit: Edit, then: Place) -> Submit
 async fn change(visitor: Visitor<'_>, request: Request, then: Submitted, what: &str) -> Submitted {
     let (status, why) = match visitor.write(request).await {
         Ok(true) => return then,
-        Ok(false) => (StatusCode::CONFLICT, "somebody has changed it meanwhile".to_owned()),
+        Ok(false) => (StatusCode::CONFLICT, "someone else changed it in the meantime".to_owned()),
         Err(failure) => (failure.status(), failure.to_string()),
     };
-    Submitted::Failed(Flash { text: format!("{what} has failed: {why}."), failure: Some(status) })
+    Submitted::Failed(Flash { text: format!("{what} failed: {why}."), failure: Some(status) })
 }
 
 /// Returns a redirect to a page that confirms the operation `what`; see [`Flash::of`].

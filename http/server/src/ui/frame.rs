@@ -24,8 +24,8 @@ impl Flash {
     /// Returns the message that `?done=` selects.
     pub(super) fn of(params: &Params<'_>) -> Option<Self> {
         let text = match params.first("done")? {
-            b"saved" => "The key is saved.",
-            b"deleted" => "The key is deleted.",
+            b"saved" => "The key was saved.",
+            b"deleted" => "The key was deleted.",
             b"ended" => "The session has ended.",
             _ => return None,
         };
@@ -46,7 +46,7 @@ pub(super) fn document(ui: &Ui, page: &Rendered, banner: &Markup, flash: Option<
     };
     let body = html! {
         header {
-            a.skip href="#main" { "Skip to the content" }
+            a.skip href="#main" { "Skip to content" }
             div #bar { (page.bar) }
             div #banner role="status" { (banner) }
             div #connection role="alert" {}
@@ -60,8 +60,8 @@ pub(super) fn document(ui: &Ui, page: &Rendered, banner: &Markup, flash: Option<
         footer {
             // The frame is the same for every token, and some tokens may not read the node's name.
             @if !ui.has_access_control { "Agent " (ui.options.node) " · " }
-            span.scripted { "this page updates by itself" }
-            noscript { "without its script, this page does not update, and has no token" }
+            span.scripted { "This page updates automatically" }
+            noscript { "Without JavaScript, this page does not update automatically and you cannot sign in" }
         }
         @if ui.has_access_control { (sign_in()) }
     };
@@ -129,7 +129,7 @@ pub(super) fn bar(visitor: Visitor<'_>, token: &Result<Option<String>, Failure>,
                 @match token {
                     Ok(None) => "Sign in",
                     Ok(Some(name)) => { span.soft { "Token " } (clip(name, 32)) },
-                    Err(Failure::UnknownToken) => "Token refused",
+                    Err(Failure::UnknownToken) => "Token rejected",
                     Err(_) => "Token",
                 }
             }
@@ -155,9 +155,9 @@ fn sign_in() -> Markup {
         dialog #sign-in aria-labelledby="sign-in-title" {
             form method="dialog" {
                 h2 #sign-in-title { "Sign in" }
-                label for="secret" { "Secret of your token" }
+                label for="secret" { "ACL token secret" }
                 input #secret type="password" required pattern=r"\s*[!-~]+\s*" autocomplete="off";
-                p.soft { "It stays in this tab, until you sign out or close the tab." }
+                p.soft { "The token is stored in this tab only, until you sign out or close the tab." }
                 div #refusal role="alert" {}
                 div.buttons {
                     button.primary { "Sign in" }

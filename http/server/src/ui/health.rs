@@ -78,7 +78,7 @@ pub(super) fn sort(checks: &mut [Arc<Check>]) {
 /// Returns a short summary of why a check is not passing.
 pub(super) fn gist(check: &Check) -> String {
     if check.id == SERF_CHECK_ID {
-        return "the node does not answer".to_owned();
+        return "the node is not responding".to_owned();
     }
     if check.id == NODE_MAINTENANCE || check.id.starts_with(SERVICE_MAINTENANCE) {
         return "in maintenance".to_owned();
@@ -102,13 +102,14 @@ pub(super) fn check(reader: &Reader<'_>, check: &Check, owner: Option<Markup>) -
             p.line {
                 (status.icon())
                 span.name { @if let Some(owner) = owner { (owner) span.soft { " · " (title) } } @else { (title) } }
-                span.num title="Last change of its status or output" { (moment(reader.time_of(check.modify_index))) }
+                span.num title="Last change of status or output" { (moment(reader.time_of(check.modify_index))) }
             }
             @if !check.notes.is_empty() { p.soft { (name(&check.notes)) } }
             @match (status.needs_attention(), output.is_empty()) {
                 (true, false) => (whole),
                 (false, false) => details { summary { "Output" } (whole) },
-                (true, true) if check.notes.is_empty() => p.soft { "It has no output. A new check is critical until its first result." },
+                (true, true) if check.notes.is_empty() => p.soft { "This check has no output. A new check is critical \
+                    until it reports its first result." },
                 (_, true) => {},
             }
         }
@@ -139,8 +140,8 @@ pub(super) fn overview(reader: &Reader<'_>, failing: &[Arc<Check>]) -> Markup {
     html! {
         @if failing.is_empty() {
             p.empty {
-                (Status::Passing.icon()) " No check fails"
-                @if reader.visitor.ui.has_access_control { ", of those that your token may read" } "."
+                (Status::Passing.icon()) " No checks are failing"
+                @if reader.visitor.ui.has_access_control { " among those that your token can read" } "."
             }
         } @else {
             (heading("Failing checks", failing.len()))

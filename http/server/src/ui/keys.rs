@@ -34,7 +34,7 @@ pub(super) async fn key(reader: &Reader<'_>, key: &Key, draft: Option<&Draft>) -
         (Err(_), Some(draft)) => Content::new(&text(key), &editor::for_draft(place, draft)),
         (Ok(None), _) => {
             let body = html! {
-                p.lead { "This key does not exist, or your token may not read it." }
+                p.lead { "This key does not exist, or your token is not allowed to read it." }
                 (editor::for_key(place, None, draft))
             };
             Content::new(&text(key), &body)
@@ -47,7 +47,7 @@ pub(super) async fn key(reader: &Reader<'_>, key: &Key, draft: Option<&Draft>) -
             let body = html! {
                 (facts(reader, entry).await)
                 (editor::for_key(place, Some(entry), draft))
-                (confirmed(place, "Delete this key", "There is no way to undo it.", &fields))
+                (confirmed(place, "Delete this key", "This cannot be undone.", &fields))
             };
             Content::new(&text(key), &body)
         }
@@ -87,7 +87,7 @@ async fn listing(reader: &Reader<'_>, prefix: &Key, opened: Option<&Key>) -> Mar
     };
     let row = |key: &Key| {
         let name = if key == prefix {
-            "(the folder's own key)".to_owned()
+            "(key with the same name as this folder)".to_owned()
         } else {
             text(key.get(prefix.len()..).unwrap_or(key))
         };
@@ -102,7 +102,7 @@ async fn listing(reader: &Reader<'_>, prefix: &Key, opened: Option<&Key>) -> Mar
     };
     let paged = Paged::list(place, &keys);
     html! {
-        (search_field(place, "Search this folder and those below"))
+        (search_field(place, "Search this folder and its subfolders"))
         (crumbs(place, prefix))
         @if keys.is_empty() { (nothing(place, "keys")) }
         (list(&paged.rows.iter().map(row).collect::<Vec<_>>()))
@@ -141,7 +141,8 @@ async fn facts(reader: &Reader<'_>, entry: &Entry) -> Markup {
         }
         @if let Some(holder) = holder {
             dl { (fact("Locked by", holder)) (fact("Lock index", entry.lock_index)) }
-            p.notice.warn { "The holder may rely on this value. Saving leaves it the lock, and sets the lock index to 0." }
+            p.notice.warn { "The lock holder may depend on this value. Saving does not release the lock, but resets \
+                             the lock index to 0." }
         }
     }
 }

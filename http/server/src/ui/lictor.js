@@ -70,7 +70,7 @@
     signal.addEventListener("abort", abort);
     setTimeout(() => {
       signal.removeEventListener("abort", abort);
-      both.abort(new DOMException("the agent does not answer", "TimeoutError"));
+      both.abort(new DOMException("the agent is not responding", "TimeoutError"));
     }, ANSWER_TIMEOUT_MS);
     return both.signal;
   }
@@ -133,7 +133,7 @@
     if (!isOffline) answered = new Date();
     if (root.classList.contains("offline") === isOffline) return;
     root.classList.toggle("offline", isOffline);
-    const text = `Reconnecting: the agent has not answered since ${localTime(answered)}. This page may be out of date.`;
+    const text = `Reconnecting: the agent has not responded since ${localTime(answered)}. This page may be out of date.`;
     say("connection", "banner warn", isOffline ? text : "");
     if (!isOffline && !hasDraft()) say("flash", "", "");
   }
@@ -157,7 +157,7 @@
       return "";
     } catch (error) {
       if (own.signal.aborted) return "";
-      return error instanceof RangeError ? error.message : "the agent does not answer";
+      return error instanceof RangeError ? error.message : "the agent is not responding";
     } finally {
       if (loading === own) {
         loading = undefined;
@@ -188,7 +188,7 @@
       scrollTo(0, 0);
       document.querySelector("h1")?.focus({ preventScroll: true });
     });
-    if (failure) say("flash", "notice bad", `${form ? "The change is not confirmed" : "The page cannot be loaded"}: ${failure}.`);
+    if (failure) say("flash", "notice bad", `${form ? "The change could not be confirmed" : "The page could not be loaded"}: ${failure}.`);
   }
 
   // Changing the page
@@ -204,7 +204,7 @@
     if (page.getElementById("main")) {
       postponed = page;
       const [mine, theirs] = [document, page].map((one) => editor(one)?.querySelector("[name=index]")?.getAttribute("value"));
-      const text = "Somebody has changed this key since you began. Saving shows both values, and overwrites nothing.";
+      const text = "Someone else changed this key while you were editing it. Saving will show both values without overwriting theirs.";
       if (theirs) say("outdated", "notice warn", theirs === mine ? "" : text);
     }
     apply(page, ["bar", "banner"]);
@@ -299,7 +299,7 @@
   }
 
   function mayLeave() {
-    return !hasDraft() || confirm("Discard what you have not saved?");
+    return !hasDraft() || confirm("Discard your unsaved changes?");
   }
 
   // The token
@@ -320,11 +320,11 @@
     const field = /** @type {HTMLInputElement} */ (part("secret"));
     const token = field.value.trim();
     const failure = await load(here(), { token }, (page) => {
-      if (page.querySelector("#token[data-refused]")) throw new RangeError("the cluster does not know this token");
+      if (page.querySelector("#token[data-refused]")) throw new RangeError("the cluster does not recognize this token");
       try {
         sessionStorage.setItem(TOKEN, token);
       } catch {
-        throw new RangeError("this browser lets the page keep nothing");
+        throw new RangeError("this browser does not allow the page to store the token");
       }
       field.value = "";
       dialog().close();

@@ -92,7 +92,7 @@ fn name_of(session: &Session) -> String {
 
 fn lock_table(reader: &Reader<'_>, locks: &[&Arc<Entry>], sessions: &Sessions<'_>) -> Markup {
     if locks.is_empty() {
-        return html! { p.empty { "No lock is held on a key that your token may read." } };
+        return html! { p.empty { "No locks are held on keys that your token can read." } };
     }
     let (place, paged) = (reader.place, Paged::detail(reader.place, locks));
     let rows = html! {
@@ -107,7 +107,7 @@ fn lock_table(reader: &Reader<'_>, locks: &[&Arc<Entry>], sessions: &Sessions<'_
             }
         }
     };
-    html! { (table("Locks", &["Key", "Holder", "Session since", "Locked or written", "Lock index"], &rows)) (paged.links) }
+    html! { (table("Locks", &["Key", "Holder", "Session created", "Last locked or written", "Lock index"], &rows)) (paged.links) }
 }
 
 fn session(reader: &Reader<'_>, session: &Session, locks: &Markup) -> Content {
@@ -116,9 +116,9 @@ fn session(reader: &Reader<'_>, session: &Session, locks: &Markup) -> Content {
         Behavior::Release => "released",
         Behavior::Delete => "deleted",
     };
-    let mut consequence = format!("Its keys are {fate}");
+    let mut consequence = format!("The keys that this session has locked will be {fate}");
     if !session.lock_delay.is_zero() {
-        consequence += &format!(", and nobody can lock them for {}", duration::format(session.lock_delay));
+        consequence += &format!(", and cannot be locked again for {}", duration::format(session.lock_delay));
     }
     consequence += ".";
     let body = html! {
@@ -127,7 +127,7 @@ fn session(reader: &Reader<'_>, session: &Session, locks: &Markup) -> Content {
             (fact("Node", link(&place.node(&session.node), &session.node)))
             (fact("Created", html! { (moment(reader.time_of(session.create_index))) ", at index " (session.create_index.0) }))
             (fact("TTL", name(if session.ttl.duration().is_some() { &session.ttl.text } else { "none" })))
-            (fact("Ends with the checks", if session.checks.is_empty() { html! { "none" } } else { tags(&session.checks) }))
+            (fact("Ends if any of these checks fails", if session.checks.is_empty() { html! { "none" } } else { tags(&session.checks) }))
             (fact("When it ends", &consequence))
         }
         h2 { "Locks" }

@@ -92,7 +92,11 @@ async fn node(reader: &Reader<'_>, node: &str) -> Result<Content, Failure> {
             (metadata(&node.meta))
         }
         (heading("Checks", checks.len()))
-        @if checks.is_empty() { p.empty { "It has no check: nobody knows whether it works." } } @else { (health::checks(reader, &checks, false)) }
+        @if checks.is_empty() {
+            p.empty { "This node has no health checks, so its health is unknown." }
+        } @else {
+            (health::checks(reader, &checks, false))
+        }
         @if !services.is_empty() {
             (heading("Services", services.len())) (list(&service_rows.collect::<Vec<_>>())) (more(services.len(), ROWS))
         }

@@ -113,8 +113,8 @@ impl From<Error> for Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::UnknownToken => "the cluster does not know your token",
-            Self::Denied => "your token does not allow it",
+            Self::UnknownToken => "the cluster does not recognize your token",
+            Self::Denied => "your token does not have the required permission",
             Self::Other(_, why) => why,
         })
     }
@@ -162,7 +162,7 @@ macro_rules! take {
     ($call:expr, $response:pat => $value:expr) => {
         match $call.await? {
             $response => Ok($value),
-            _ => Err(Failure::unavailable("the agent has answered another question")),
+            _ => Err(Failure::unavailable("the agent returned an unexpected type of response")),
         }
     };
 }
@@ -333,7 +333,7 @@ impl<'r> Reader<'r> {
     async fn call(&self, request: Request, limit: Duration) -> Result<Response, Failure> {
         let mut call = self.visitor.call(request);
         let reply = timeout(limit, (self.visitor.ui.call)(call.clone())).await;
-        let reply = reply.map_err(|_| Failure::unavailable("no server has answered in time"));
+        let reply = reply.map_err(|_| Failure::unavailable("no server responded in time"));
         let mut response = reply.and_then(|reply| Ok(reply?)).map_err(|failure| self.note(failure))?;
         if let (Some(meta), Some(read)) = (response.meta_mut(), call.request.read_options_mut()) {
             (read.index, read.wait) = (meta.index, Some(LONGEST_WAIT));

@@ -28,7 +28,7 @@ pub(super) async fn page(reader: &Reader<'_>) -> Content {
         @match pool {
             _ if !reader.visitor.is_local() => {
                 h2 { "Members" }
-                p.empty { "Only the agents of " (reader.place.datacenter) " know the members of its pool." }
+                p.empty { "Only the agents of " (reader.place.datacenter) " can list the members of its gossip pool." }
             },
             Ok(pool) => (members(reader.place, pool)),
             Err(failure) => { h2 { "Members" } (unread(&failure)) },
@@ -46,7 +46,12 @@ async fn servers(reader: &Reader<'_>, pool: &[Member]) -> Markup {
     let servers = match reader.raft_servers().await {
         Ok(servers) => servers,
         Err(Failure::Denied) => {
-            return html! { p.empty { "To see votes, lag and autopilot's opinion, a token needs " code { "operator = \"read\"" } "." } };
+            return html! {
+                p.empty {
+                    "To see voters, replication lag and server health, use a token with "
+                    code { "operator = \"read\"" } "."
+                }
+            };
         }
         Err(failure) => return unread(&failure),
     };
@@ -63,8 +68,11 @@ async fn servers(reader: &Reader<'_>, pool: &[Member]) -> Markup {
         }
     };
     html! {
-        p.lead { "No leader answers. These are the servers that one of them last knew; a majority of the voters elects a leader." }
-        (table("Servers", &["Server", "Role", "In gossip", "Address"], &rows))
+        p.lead {
+            "No leader is responding, so this list comes from another server and may be out of date. "
+            "Electing a leader requires a majority of the voters."
+        }
+        (table("Servers", &["Server", "Role", "Gossip state", "Address"], &rows))
     }
 }
 
@@ -95,7 +103,7 @@ fn health_table(place: &Place, health: &Health) -> Markup {
             }
         }
     };
-    table("Servers", &["Server", "Role", "Autopilot's opinion", "Lag", "Term", "Address"], &rows)
+    table("Servers", &["Server", "Role", "Health (autopilot)", "Lag", "Term", "Address"], &rows)
 }
 
 fn server_link(place: &Place, node: Option<&str>, address: SocketAddr) -> Markup {
@@ -106,17 +114,22 @@ const fn role(is_leader: bool, is_voter: bool) -> &'static str {
     match (is_leader, is_voter) {
         (true, _) => "leader",
         (false, true) => "voter",
-        (false, false) => "no vote yet",
+        (false, false) => "not yet a voter",
     }
 }
 
 fn autopilot(settings: &Autopilot) -> Markup {
     html! {
         p.soft {
-            "A server is healthy within " (duration::format(settings.last_contact_threshold)) " and "
-            (settings.max_trailing_logs) " entries of the leader. A new one gets its vote after "
+            "A server is healthy if it was in contact with the leader in the last "
+            (duration::format(settings.last_contact_threshold)) " and is at most " (settings.max_trailing_logs)
+            " log entries behind. A new server becomes a voter after it has been healthy for "
             (duration::format(settings.server_stabilization_time)) ". "
-            @if settings.cleanup_dead_servers { "A dead one is removed once another can replace it." } @else { "Dead ones stay." }
+            @if settings.cleanup_dead_servers {
+                "A failed server is removed once another server can replace it."
+            } @else {
+                "Failed servers are not removed automatically."
+            }
         }
     }
 }

@@ -62,7 +62,8 @@ async fn list(
     rows.sort_by_key(|(_, row)| !row.is_alarming);
     Ok(html! {
         (search_field(place, "Filter by name or tag"))
-        @if !is_complete { p.notice.warn { "So many nodes fail that some of their services stand further down." } }
+        @if !is_complete { p.notice.warn { "Too many nodes are failing to sort this list completely. Some affected \
+                                            services appear further down." } }
         @if found.is_empty() { (nothing(place, "services")) }
         (health::grouped(rows, found.partition_point(|(status, _)| status.needs_attention()), found.len()))
         (paged.links)
@@ -98,7 +99,7 @@ fn row(place: &Place, name: &str, instances: &[Instance], opened: Option<&str>) 
     let total = number(instances.len());
     let figure = if status.needs_attention() { format!("{} of {total}", number(serving(instances))) } else { total };
     let note = match status {
-        _ if instances.is_empty() => "your token may read none of its nodes".to_owned(),
+        _ if instances.is_empty() => "your token cannot read any node that runs this service".to_owned(),
         Status::Critical | Status::Warning => why(instances, status),
         Status::Unchecked | Status::Passing => String::new(),
     };
@@ -173,7 +174,7 @@ async fn service(reader: &Reader<'_>, service: &str) -> Result<Content, Failure>
     let domain = reader.visitor.ui.options.domain.trim_end_matches('.');
     let body = html! {
         p.lead {
-            (number(serving(&instances))) " of " (count(instances.len(), "instance")) " in service · "
+            (number(serving(&instances))) " of " (count(instances.len(), "instance")) " available · "
             code { (name(service)) ".service." (datacenter) (domain) }
         }
         (heading("Instances", instances.len()))
@@ -215,7 +216,8 @@ fn instance(reader: &Reader<'_>, instance: &Instance) -> Markup {
             }
             div.below {
                 (shown(failing))
-                @if status == Status::Unchecked { p.soft { "It has no check: nobody knows whether it works." } }
+                @if status == Status::Unchecked { p.soft { "This instance has no health checks, so its health is \
+                    unknown." } }
                 @if !passing.is_empty() || !service.meta.is_empty() {
                     details {
                         summary {

@@ -37,16 +37,16 @@ impl Content {
 
     /// Returns the 404 content for a `thing` that was not found.
     pub(super) fn missing(thing: &str) -> Self {
-        let body = html! { p.soft { "It does not exist, or your token may not read it." } };
+        let body = html! { p.soft { "It does not exist, or your token is not allowed to read it." } };
         Self { status: StatusCode::NOT_FOUND, ..Self::new(&format!("No such {thing}"), &body) }
     }
 
     /// Returns the error content for a failed read.
     pub(super) fn failed(failure: &Failure) -> Self {
         let (title, advice) = match failure {
-            Failure::UnknownToken => ("Your token is refused", "It may have expired, or have been deleted."),
-            Failure::Denied => ("Not allowed", "Sign in with a token that may read this."),
-            Failure::Other(..) => ("No answer", "This page keeps trying."),
+            Failure::UnknownToken => ("Your token was rejected", "The token may have expired or been deleted."),
+            Failure::Denied => ("Permission denied", "Sign in with a token that is allowed to read this page."),
+            Failure::Other(..) => ("Request failed", "This page retries automatically."),
         };
         Self { status: failure.status(), ..Self::new(title, &html! { (unread(failure)) p.soft { (advice) } }) }
     }
@@ -65,7 +65,7 @@ impl Content {
 
 /// Renders a notice that explains why a read failed.
 pub(super) fn unread(failure: &Failure) -> Markup {
-    html! { p.notice.warn { "This cannot be shown: " (failure.to_string()) "." } }
+    html! { p.notice.warn { "Cannot load this data: " (failure.to_string()) "." } }
 }
 
 /// A case-insensitive substring search.

@@ -87,7 +87,7 @@ pub(super) fn pieces(file: Arc<File>, size: u64) -> impl Iterator<Item = Bytes> 
             return None;
         }
         if let Err(error) = file.read_exact_at(&mut piece, at) {
-            warn!("http: the copy of a snapshot cannot be read again: {error}");
+            warn!("http: cannot read the temporary file of a downloaded snapshot: {error}");
             return None;
         }
         at += piece.len() as u64;
