@@ -216,7 +216,8 @@ mod tests {
         assert!(explained.contains("ignoring syslog_facility (no effect in this release): the log is"), "{explained}");
         assert!(
             warning.ends_with(
-                "b.json: ignoring ui_dir (no effect in this release): the web UI is built in, and its path is always /ui/"
+                "b.json: ignoring ui_dir (no effect in this release): the web UI is built in, and its path is \
+                 always /ui/"
             ),
             "{warning}"
         );
@@ -290,7 +291,7 @@ mod tests {
         );
         assert_eq!(
             read(&["/dev/zero".into()], None).unwrap_err(),
-            "Error reading '/dev/zero': open /dev/zero: it is longer than 65536 KiB, the most that is read"
+            "Error reading '/dev/zero': open /dev/zero: the input exceeds the size limit of 65536 KiB"
         );
     }
 }

@@ -112,27 +112,27 @@ async fn invalid_requests_are_refused_in_consuls_wording() {
             "PUT /v1/agent/service/register",
             r#"{"Name": "mail", "Check": {"HTTP": "http://x/", "Intervall": "10s"}}"#,
             400,
-            "Failed to register service 'mail': a check that is run needs an interval (unknown key Intervall of the check of \
-             service, did you mean interval?)",
+            "Failed to register service 'mail': a check that the agent runs needs an interval (unknown key Intervall \
+             of the service's check, did you mean interval?)",
         ),
         (
             "PUT /v1/agent/service/register",
             r#"{"Name": "mail", "Check": {"Htp": "http://x/", "Interval": "10s"}}"#,
             400,
-            "Failed to register service 'mail': a check names nothing to run (unknown key Htp of the check of service, did you \
-             mean http?)",
+            "Failed to register service 'mail': a check does not specify what to run (unknown key Htp of the \
+             service's check, did you mean http?)",
         ),
         (
             "PUT /v1/agent/service/register",
             r#"{"Name": "mail", "SocketPath": "/run/mail.sock"}"#,
             400,
-            "Failed to register service 'mail': there is no SocketPath in this release",
+            "Failed to register service 'mail': SocketPath is not supported in this release",
         ),
         (
             "PUT /v1/agent/check/register",
             r#"{"Name": "c", "GRPC": "h:1"}"#,
             400,
-            "Failed to register check 'c': a check that is run needs an interval",
+            "Failed to register check 'c': a check that the agent runs needs an interval",
         ),
         ("GET /v1/agent/monitor?loglevel=nosuch", "", 400, "Unknown log level: NOSUCH"),
     ] {

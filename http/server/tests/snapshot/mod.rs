@@ -105,9 +105,9 @@ async fn damaged_snapshot_does_not_reach_the_cluster() {
     let cases: [(&[u8], &str); 5] = [
         (b"not an archive", "failed to decompress snapshot: gzip: invalid header"),
         (b"", "failed to decompress snapshot: EOF"),
-        (&good[..good.len() / 2], "failed to decompress snapshot: unexpected EOF: the archive is cut short"),
+        (&good[..good.len() / 2], "failed to decompress snapshot: unexpected EOF: the archive is truncated"),
         (&flipped, "failed to "),
-        (&foreign, "failed to read snapshot: this is no snapshot of Lictor"),
+        (&foreign, "failed to read snapshot: the data is not a Lictor snapshot"),
     ];
     for (body, why) in cases {
         let answer = client.request("PUT", "/v1/snapshot", body).await;
