@@ -22,7 +22,7 @@ pub(crate) fn with_ignored_options(command: Command) -> Command {
 /// Makes mimalloc return unused memory to the operating system.
 fn release_memory() {
     // SAFETY: the function takes no pointer, and any thread may call it at any time.
-    #[expect(unsafe_code, reason = "the allocator's library has no safe form of it")]
+    #[expect(unsafe_code, reason = "mimalloc has no safe wrapper for this function")]
     unsafe {
         libmimalloc_sys::mi_collect(false);
     }

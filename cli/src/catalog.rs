@@ -39,7 +39,8 @@ enum Commands {
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Lists the known datacenters, the nearest one first.\n\n    $ lictor catalog datacenters"
+    long_about = "Lists the known datacenters, nearest first.\n\n    \
+                  $ lictor catalog datacenters"
 )]
 struct Datacenters {
     #[command(flatten)]
@@ -56,16 +57,16 @@ struct Datacenters {
 struct Nodes {
     #[command(flatten)]
     client: Options,
-    /// Show tagged addresses and metadata of each node.
+    /// Show the tagged addresses and metadata of each node.
     #[arg(long)]
     detailed: bool,
-    /// Sort by distance from this node; _agent for the queried agent.
+    /// Sort by estimated round-trip time from this node. Use _agent for the agent's own node.
     #[arg(long, value_name = "node", default_value = "")]
     near: String,
-    /// Only nodes with this metadata. Can be specified multiple times.
+    /// List only nodes with this metadata. Can be specified multiple times.
     #[arg(long, value_name = "key=value")]
     node_meta: Vec<String>,
-    /// Only nodes that run this service.
+    /// List only nodes that run this service.
     #[arg(long, value_name = "name", default_value = "")]
     service: String,
 }
@@ -80,10 +81,10 @@ struct Nodes {
 struct Services {
     #[command(flatten)]
     client: Options,
-    /// Only the services of this node.
+    /// List only the services on this node.
     #[arg(long, value_name = "name", default_value = "")]
     node: String,
-    /// Only services on nodes with this metadata. Can be specified multiple times.
+    /// List only services on nodes with this metadata. Can be specified multiple times.
     #[arg(long, value_name = "key=value")]
     node_meta: Vec<String>,
     /// Show the tags of each service.

@@ -300,7 +300,7 @@ fn token_in(file: &Path) -> Result<String, Error> {
     let text = lictor_runtime::read_file(file, LONGEST_TOKEN)
         .map_err(|error| failed(format!("open {name}: {}", go_file_reason(&error))))?;
     non_empty(Some(lictor_core::text_file::token(&text).map_err(failed)?))
-        .ok_or_else(|| failed("it is empty".to_owned()))
+        .ok_or_else(|| failed("the file is empty".to_owned()))
 }
 
 #[cfg(test)]
@@ -356,7 +356,7 @@ mod tests {
         assert_eq!(sent_token(given(None), &variables), "t2", "an option wins over the environment");
         assert_eq!(sent_token(Options::default(), &variables), "two");
         for (file, why) in
-            [(file("empty", " \n"), "it is empty"), (directory.path().join("no"), "no such file or directory")]
+            [(file("empty", " \n"), "the file is empty"), (directory.path().join("no"), "no such file or directory")]
         {
             let refused = Client::with_environment(given(Some(file)), |_| None).unwrap_err().to_string();
             assert!(refused.starts_with("Error loading token file ") && refused.ends_with(why), "{refused}");

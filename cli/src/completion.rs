@@ -14,7 +14,7 @@ use clap_complete::Shell;
                   \"${fpath[1]}/_lictor\"\n    $ lictor completion fish > ~/.config/fish/completions/lictor.fish"
 )]
 pub(crate) struct Args {
-    /// Shell.
+    /// Shell to generate the script for.
     shell: Shell,
 }
 

@@ -9,14 +9,15 @@ use crate::error::{self, CommandError};
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Validates configuration files without starting an agent, in the given order. Prints the error, and \
-                  nothing if the\nconfiguration is valid.\n\n    $ lictor configtest -config-dir=/etc/lictor"
+    long_about = "Validates configuration files in the given order, without starting an agent. The command prints\n\
+                  an error if the configuration is invalid, and prints nothing otherwise.\n\n    \
+                  $ lictor configtest -config-dir=/etc/lictor"
 )]
 pub(crate) struct Args {
-    /// Configuration file, in JSON or HCL by its name, or a directory of them. Can be specified multiple times.
+    /// Configuration file or directory. The file extension selects JSON or HCL. Can be specified multiple times.
     #[arg(long, value_name = "path", visible_alias = "config-dir")]
     config_file: Vec<PathBuf>,
-    /// Format of all files, whatever their names: json or hcl.
+    /// Format of all files, regardless of their extensions: json or hcl.
     #[arg(long, value_name = "format", default_value = "")]
     config_format: String,
     /// Same as -config-file.
@@ -27,17 +28,17 @@ pub(crate) struct Args {
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Validates configuration files without starting an agent, in the given order.\n\n    $ lictor \
-                  validate /etc/lictor"
+    long_about = "Validates configuration files in the given order, without starting an agent.\n\n    \
+                  $ lictor validate /etc/lictor"
 )]
 pub(crate) struct Validate {
     /// Print nothing if the configuration is valid.
     #[arg(long)]
     quiet: bool,
-    /// Configuration file, in JSON or HCL by its name, or a directory of them. Can be specified multiple times.
+    /// Configuration file or directory. The file extension selects JSON or HCL. Can be specified multiple times.
     #[arg(long, value_name = "path", visible_alias = "config-dir")]
     config_file: Vec<PathBuf>,
-    /// Format of all files, whatever their names: json or hcl.
+    /// Format of all files, regardless of their extensions: json or hcl.
     #[arg(long, value_name = "format", default_value = "")]
     config_format: String,
     /// Same as -config-file.

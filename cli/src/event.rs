@@ -10,9 +10,10 @@ use crate::{help, regexp};
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Fires a user event, which gossip distributes to every agent of the datacenter. The payload is \
-                  limited to a few\nhundred bytes.\n\n    $ lictor event -name=deploy 1.2.3\n    $ lictor event \
-                  -name=deploy -service=web -tag=canary 1.2.3"
+    long_about = "Fires a user event, which gossip delivers to every agent in the datacenter. The payload is\n\
+                  limited to a few hundred bytes.\n\n    \
+                  $ lictor event -name=deploy 1.2.3\n    \
+                  $ lictor event -name=deploy -service=web -tag=canary 1.2.3"
 )]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -23,7 +24,7 @@ pub(crate) struct Args {
     /// Regular expression to filter on node names.
     #[arg(long, value_name = "regexp", default_value = "")]
     node: String,
-    /// Regular expression to filter on the IDs of services.
+    /// Regular expression to filter on service IDs.
     #[arg(long, value_name = "regexp", default_value = "")]
     service: String,
     /// Regular expression to filter on service tags. Requires -service.

@@ -128,7 +128,7 @@ fn unknown_option(command: &Command, path: &[String], name: &str) -> String {
     let known = command.get_arguments().filter(|arg| !arg.is_hide_set()).flat_map(names);
     let hint = nearest(name, known).map_or_else(String::new, |near| format!(" Did you mean -{near}?"));
     let command = full_name(path);
-    format!("{command}: there is no option -{name}.{hint}\nSee: {command} -h")
+    format!("{command}: unknown option -{name}.{hint}\nSee: {command} -h")
 }
 
 fn unknown_command(command: &Command, path: &[String], name: &str) -> String {
@@ -138,7 +138,7 @@ fn unknown_command(command: &Command, path: &[String], name: &str) -> String {
     let known = command.get_subcommands().map(Command::get_name);
     let hint = nearest(name, known).map_or_else(String::new, |near| format!(" Did you mean \"{near}\"?"));
     let command = full_name(path);
-    format!("{command}: there is no command \"{name}\".{hint}\nSee: {command} -h")
+    format!("{command}: unknown command \"{name}\".{hint}\nSee: {command} -h")
 }
 
 /// Returns a command as users write it, beginning with the program's name.
@@ -205,11 +205,13 @@ mod tests {
 
     #[test]
     fn unknown_names_have_suggestions() {
-        assert!(rewritten("kv get -recures a").unwrap_err().contains("no option -recures. Did you mean -recurse?"));
+        assert!(
+            rewritten("kv get -recures a").unwrap_err().contains("unknown option -recures. Did you mean -recurse?")
+        );
         assert!(rewritten("agetn -dev").unwrap_err().contains("Did you mean \"agent\"?"));
         assert!(rewritten("nosuch").unwrap_err().ends_with("See: lictor -h"));
         let before_the_command = rewritten("-http-addr=x members").unwrap_err();
-        assert_eq!(before_the_command, "lictor: there is no option -http-addr.\nSee: lictor -h");
+        assert_eq!(before_the_command, "lictor: unknown option -http-addr.\nSee: lictor -h");
         assert!(rewritten("kv get -nosuch a").unwrap_err().ends_with("-nosuch.\nSee: lictor kv get -h"));
         assert!(rewritten("kv get -http-addr").unwrap_err().contains("-http-addr requires a value"));
     }

@@ -10,13 +10,14 @@ use crate::help;
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Forces a failed member into the left state, so that no agent tries to reach it any more. A member \
-                  that is still\nalive rejoins.\n\n    $ lictor force-leave node5"
+    long_about = "Forces a failed member into the left state, so that other agents stop trying to reach it. If the\n\
+                  member is still alive, it rejoins the cluster.\n\n    \
+                  $ lictor force-leave node5"
 )]
 pub(crate) struct Args {
     #[command(flatten)]
     client: AgentOptions,
-    /// Remove the member from the list of members at once.
+    /// Remove the member from the member list immediately.
     #[arg(long)]
     prune: bool,
     /// Node name of the member.

@@ -14,8 +14,8 @@ use crate::{flags, out};
 mod classic;
 
 /// Titles for commands and options that Consul 0.7 does not have.
-const MORE_COMMANDS: &str = "Further commands";
-const MORE_OPTIONS: &str = "Further options, with one dash or two";
+const MORE_COMMANDS: &str = "Additional commands";
+const MORE_OPTIONS: &str = "Additional options (one or two dashes are accepted)";
 
 /// Whom a help text is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -163,7 +163,7 @@ mod tests {
         let definition = crate::definition();
         let help = |reader| text("lictor", definition.find_subcommand("exec").unwrap(), &["exec".to_owned()], reader);
         let exec = help(Reader::Program);
-        let (classic, more) = exec.split_once("\nFurther options").unwrap();
+        let (classic, more) = exec.split_once("\nAdditional options").unwrap();
         assert!(classic.contains("\n  -wait-repl=<time>\n") && !classic.contains("canary=<"), "{exec}");
         assert!(more.contains("\n  --canary=<number>\n"), "{exec}");
         let for_people = help(Reader::Person);
@@ -171,7 +171,7 @@ mod tests {
         let (canary, wait) = (for_people.find("\n  -canary=<number>\n"), for_people.find("\n  -wait=<time>\n"));
         assert!(canary.is_some() && canary < wait && !for_people.contains("\n  --"), "{for_people}");
         let all = text("lictor", &definition, &[], Reader::Program);
-        let (classic, more) = all.split_once("\nFurther commands").unwrap();
+        let (classic, more) = all.split_once("\nAdditional commands").unwrap();
         assert!(classic.contains("\n    exec    ") && more.contains("\n  catalog  "), "{all}");
     }
 

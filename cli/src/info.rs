@@ -8,12 +8,13 @@ use crate::client::{AgentOptions, Client, Error};
 use crate::error::{self, CommandError};
 use crate::line::one_line;
 
-/// Prints statistics of the agent
+/// Prints the agent's statistics
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Prints statistics of the agent by subsystem, the starting point for troubleshooting.\n\n    $ \
-                  lictor info -http-addr=10.0.0.1:8500"
+    long_about = "Prints the agent's statistics, grouped by subsystem. This is a good starting point for\n\
+                  troubleshooting.\n\n    \
+                  $ lictor info -http-addr=10.0.0.1:8500"
 )]
 pub(crate) struct Args {
     #[command(flatten)]

@@ -12,13 +12,14 @@ use crate::help;
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Joins the agent to a cluster through any of its members. One successful contact is enough.\n\n    \
+    long_about = "Joins the agent to a cluster by contacting existing members. The command succeeds if at least one\n\
+                  of the given members responds.\n\n    \
                   $ lictor join 10.0.0.1 10.0.0.2:8301"
 )]
 pub(crate) struct Args {
     #[command(flatten)]
     client: AgentOptions,
-    /// Join servers of other datacenters.
+    /// Join the WAN pool, which connects the servers of all datacenters.
     #[arg(long)]
     wan: bool,
     /// Addresses or host names of members, with or without their gossip port.

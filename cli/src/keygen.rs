@@ -9,7 +9,9 @@ use base64::engine::general_purpose::STANDARD;
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Generates a gossip encryption key for -encrypt: 16 random bytes in base64.\n\n    $ lictor keygen"
+    long_about = "Generates a gossip encryption key for the agent's -encrypt option. The key is 16 random bytes,\n\
+                  encoded in base64.\n\n    \
+                  $ lictor keygen"
 )]
 pub(crate) struct Args {
     /// Extra arguments are ignored.

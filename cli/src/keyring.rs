@@ -14,23 +14,25 @@ use crate::help;
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Manages the gossip encryption keys. To rotate a key, install the new one, make it the primary one \
-                  with -use, and\nremove the old one. One of -list, -install, -use and -remove is required.\n\n    $ \
-                  lictor keyring -list\n    $ lictor keyring -install=\"$(lictor keygen)\""
+    long_about = "Manages the gossip encryption keys. To rotate a key, install the new key, make it the primary key\n\
+                  with -use, and then remove the old key. Exactly one of -list, -install, -use and -remove is\n\
+                  required.\n\n    \
+                  $ lictor keyring -list\n    \
+                  $ lictor keyring -install=\"$(lictor keygen)\""
 )]
 pub(crate) struct Args {
     #[command(flatten)]
     client: AgentOptions,
-    /// List all keys, and the number of members that have each.
+    /// List all keys, with the number of members that have each key.
     #[arg(long)]
     list: bool,
     /// Install a new key, without using it yet.
     #[arg(long, value_name = "key", default_value = "")]
     install: String,
-    /// Make an installed key the primary one, which encrypts messages.
+    /// Make an installed key the primary key, which is used to encrypt messages.
     #[arg(long = "use", value_name = "key", default_value = "")]
     used: String,
-    /// Remove a key, unless it is the primary one.
+    /// Remove a key. The primary key cannot be removed.
     #[arg(long, value_name = "key", default_value = "")]
     remove: String,
     /// Extra arguments are ignored.
@@ -78,7 +80,7 @@ fn run_operation(options: AgentOptions, operation: &Operation) -> Result<(), Com
 }
 
 fn connection_error(error: &Error) -> CommandError {
-    CommandError(error.message("asking for the keyring"))
+    CommandError(error.message("querying the keyring"))
 }
 
 /// Returns the requested operation, if there is one.
@@ -117,7 +119,7 @@ fn execute(client: &Client, operation: &Operation) -> Result<String, CommandErro
         }
         Err(error @ Error::Dial { .. }) => Err(connection_error(&error)),
         Err(error) => Err(CommandError(match error.decoding_problem() {
-            Some(problem) => format!("error: unreadable answer to operator/keyring: {problem}"),
+            Some(problem) => format!("error: cannot parse the response from operator/keyring: {problem}"),
             None => format!("error: {error}"),
         })),
     }

@@ -10,8 +10,9 @@ use crate::line::one_line;
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Gracefully leaves the cluster and shuts down the agent. The other members do not consider it \
-                  failed.\n\n    $ lictor leave -http-addr=10.0.0.5:8500"
+    long_about = "Gracefully leaves the cluster and shuts down the agent. The other members mark the agent as left\n\
+                  rather than failed.\n\n    \
+                  $ lictor leave -http-addr=10.0.0.5:8500"
 )]
 pub(crate) struct LeaveArgs {
     #[command(flatten)]
@@ -25,9 +26,10 @@ pub(crate) struct LeaveArgs {
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Reloads the agent's configuration files: services, checks, watches, tokens, certificates, DNS \
-                  settings, node metadata,\nconnection limits and the log level. Reports errors in the files, and \
-                  changed settings that need a restart.\n\n    $ lictor reload"
+    long_about = "Reloads the agent's configuration files. A reload applies changes to services, checks, watches,\n\
+                  tokens, certificates, DNS settings, node metadata, connection limits and the log level. The\n\
+                  command reports errors in the files, and lists any changed settings that require a restart.\n\n    \
+                  $ lictor reload"
 )]
 pub(crate) struct ReloadArgs {
     #[command(flatten)]
@@ -49,7 +51,7 @@ pub(crate) fn reload(args: ReloadArgs) -> ExitCode {
         say!("Configuration reload triggered");
         if !reloaded.restart_required.is_empty() {
             let keys = reloaded.restart_required.join(", ");
-            complain!("These settings have changed, and take effect only after a restart: {}", one_line(&keys));
+            complain!("These settings have changed but will take effect only after a restart: {}", one_line(&keys));
         }
     }))
 }

@@ -62,7 +62,7 @@ pub enum Error {
     #[error("failed to create session: {0}")]
     Session(client::Error),
     /// Session that ended before the lock was acquired.
-    #[error("the session ended, or could not be renewed, while waiting")]
+    #[error("the session ended or could not be renewed while waiting for the lock")]
     SessionLost,
     /// Failure to read the keys.
     #[error("failed to read {what}: {error}")]
@@ -131,7 +131,7 @@ pub enum Acquisition {
 /// Lock that is held by a session.
 ///
 /// Its futures need not be polled from more than one thread. Dropping one cancels its operation.
-#[expect(async_fn_in_trait, reason = "nobody sends them to other threads")]
+#[expect(async_fn_in_trait, reason = "the futures are never sent to other threads")]
 pub trait LockClient: Sized {
     /// Returns the HTTP client.
     fn client(&self) -> &Client;

@@ -49,7 +49,7 @@ use lictor_test_signals as _;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// A cluster engine behind the Consul HTTP API.
+/// A cluster engine that implements the Consul HTTP API.
 #[derive(Debug, Parser)]
 #[command(name = "lictor", disable_help_flag = true, disable_help_subcommand = true)]
 struct Cli {

@@ -15,14 +15,16 @@ const NODE_CHECK: &str = "_node_maintenance";
 /// Prefix of the ID of the check that marks a service in maintenance.
 const SERVICE_CHECK: &str = "_service_maintenance:";
 
-/// Controls maintenance mode of the node or a service
+/// Controls maintenance mode for the node or a service
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Enables or disables maintenance mode of the node or one of its services, which removes them from \
-                  queries for healthy\ninstances. Without options it lists the node and the services in maintenance \
-                  mode.\n\n    $ lictor maint\n    $ lictor maint -enable -reason=\"new disk\"\n    $ lictor maint \
-                  -disable -service=web1"
+    long_about = "Enables or disables maintenance mode for the node or for one of its services. A node or service\n\
+                  in maintenance mode is excluded from queries for healthy instances. Without options, the command\n\
+                  shows whether the node or any of its services is in maintenance mode.\n\n    \
+                  $ lictor maint\n    \
+                  $ lictor maint -enable -reason=\"new disk\"\n    \
+                  $ lictor maint -disable -service=web1"
 )]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -36,7 +38,7 @@ pub(crate) struct Args {
     /// Reason for the maintenance. Requires -enable.
     #[arg(long, value_name = "text", default_value = "")]
     reason: String,
-    /// ID of a service of the agent. [default: the whole node]
+    /// ID of a service that is registered with the agent. [default: the whole node]
     #[arg(long, value_name = "id", default_value = "")]
     service: String,
     /// Extra arguments are ignored.

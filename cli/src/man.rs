@@ -10,9 +10,10 @@ use crate::error::{self, CommandError};
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Generates the manual pages of all commands in a directory, which is created if necessary: \
-                  lictor.1, lictor-kv-put.1\nand so on.\n\n    $ lictor man /usr/local/share/man/man1\n    $ man \
-                  lictor-exec"
+    long_about = "Writes a manual page for each command (lictor.1, lictor-kv-put.1 and so on) to a directory. The\n\
+                  directory is created if it does not exist.\n\n    \
+                  $ lictor man /usr/local/share/man/man1\n    \
+                  $ man lictor-exec"
 )]
 pub(crate) struct Args {
     /// Output directory.
@@ -27,8 +28,9 @@ pub(crate) fn run(args: Args) -> ExitCode {
 }
 
 fn write(directory: &Path) -> Result<(), CommandError> {
-    let failed =
-        |error: std::io::Error| CommandError(format!("Cannot write pages into {}: {error}", directory.display()));
+    let failed = |error: std::io::Error| {
+        CommandError(format!("Cannot write the manual pages to {}: {error}", directory.display()))
+    };
     fs::create_dir_all(directory).map_err(failed)?;
     clap_mangen::generate_to(crate::definition(), directory).map_err(failed)
 }

@@ -17,9 +17,12 @@ mod versions;
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Lists the members of the cluster from the agent's view. The exit status is 2 if no member \
-                  matches.\n\n    $ lictor members\n    $ lictor members -status=failed\n    $ lictor members \
-                  -detailed\n    $ lictor members -versions"
+    long_about = "Lists the members of the cluster, as seen by the agent. The exit status is 2 if no member\n\
+                  matches.\n\n    \
+                  $ lictor members\n    \
+                  $ lictor members -status=failed\n    \
+                  $ lictor members -detailed\n    \
+                  $ lictor members -versions"
 )]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -30,10 +33,10 @@ pub(crate) struct Args {
     /// Regular expression to filter on the status: alive, leaving, left or failed.
     #[arg(long, value_name = "regexp", default_value = ".*")]
     status: String,
-    /// Show which build each member runs, the newest protocol between agents that it knows, and its version of gossip.
+    /// Show each member's build, the newest agent protocol version that it supports, and its gossip version.
     #[arg(long)]
     versions: bool,
-    /// List the servers of all datacenters instead.
+    /// List the WAN pool, which contains the servers of all datacenters.
     #[arg(long)]
     wan: bool,
     /// Extra arguments are ignored.
@@ -106,7 +109,9 @@ fn standard(member: &Member) -> Vec<String> {
     let build = member.tag("build").split(':').next().unwrap_or_default();
     let datacenter = match member.tag(OTHER_DATACENTER_TAG) {
         "" => member.tag("dc").to_owned(),
-        _ => format!("{} (another datacenter of this name: calls never reach it)", member.tag("dc")),
+        _ => {
+            format!("{} (a different datacenter with the same name; requests are never routed to it)", member.tag("dc"))
+        }
     };
     let cells = [&member.name, &address(member), member.status_name(), role, build, member.tag("vsn"), &datacenter];
     cells.map(str::to_owned).to_vec()
@@ -137,7 +142,7 @@ mod tests {
         assert_eq!(detailed(&member), ["foobar", "10.0.0.1:8301", "alive", tags]);
         let newcomer = json!({ "Name": "x.dc1", "Tags": { "role": "consul", "dc": "dc1", "dc_other": "1" } });
         let row = standard(&from_value(newcomer).unwrap());
-        assert_eq!(row[6], "dc1 (another datacenter of this name: calls never reach it)");
+        assert_eq!(row[6], "dc1 (a different datacenter with the same name; requests are never routed to it)");
         let client = json!({ "Name": "c", "Addr": "::1", "Port": 1, "Status": 4, "Tags": { "role": "node" } });
         assert_eq!(standard(&from_value(client).unwrap()), ["c", "[::1]:1", "failed", "client", "", "", ""]);
     }

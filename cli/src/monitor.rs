@@ -10,8 +10,9 @@ use crate::error::{self, CommandError};
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Streams the agent's log until interrupted. The log level may be more verbose than the agent's \
-                  own.\n\n    $ lictor monitor -log-level=debug"
+    long_about = "Streams the agent's log until interrupted. The log level can be more verbose than the level that\n\
+                  the agent is configured with.\n\n    \
+                  $ lictor monitor -log-level=debug"
 )]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -46,5 +47,5 @@ fn follow(args: Args) -> Result<(), CommandError> {
 
 /// Makes the error for the end of the log, which ends only with the agent.
 fn ended() -> CommandError {
-    CommandError("the log ended: the agent has stopped or crashed".to_owned())
+    CommandError("the log stream ended: the agent has stopped or crashed".to_owned())
 }

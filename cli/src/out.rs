@@ -32,7 +32,7 @@ pub(crate) fn print(text: fmt::Arguments<'_>) {
         && error.kind() != io::ErrorKind::BrokenPipe
     {
         LOST.store(true, Ordering::Relaxed);
-        print_error(format_args!("cannot print: {error}\n"));
+        print_error(format_args!("cannot write to standard output: {error}\n"));
     }
 }
 

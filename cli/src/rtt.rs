@@ -13,9 +13,11 @@ use crate::help;
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Estimates the round-trip time between two nodes from their network coordinates. The second node \
-                  defaults to the\nagent's own. With -wan the nodes are servers, named with their datacenter.\n\n    \
-                  $ lictor rtt node1 node2\n    $ lictor rtt -wan node1.dc1 node2.dc2"
+    long_about = "Estimates the round-trip time between two nodes from their network coordinates. The second node\n\
+                  defaults to the agent's own node. With -wan, both nodes must be servers, written as <node\n\
+                  name>.<datacenter>.\n\n    \
+                  $ lictor rtt node1 node2\n    \
+                  $ lictor rtt -wan node1.dc1 node2.dc2"
 )]
 pub(crate) struct Args {
     #[command(flatten)]

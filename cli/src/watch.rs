@@ -18,10 +18,11 @@ use crate::signals::{ENDING, Signals};
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Watches for changes and runs a command on each one, with the new value as JSON on its standard \
-                  input and\nCONSUL_INDEX in its environment. Without a command it prints the value once and \
-                  exits.\n\n    $ lictor watch -type=key -key=config/web ./reload.sh\n    $ lictor watch \
-                  -type=service -service=web -passingonly=true"
+    long_about = "Watches for changes and runs a command after each change. The command receives the new value as\n\
+                  JSON on its standard input, and the index in the environment variable CONSUL_INDEX. If no command\n\
+                  is given, the current value is printed once.\n\n    \
+                  $ lictor watch -type=key -key=config/web ./reload.sh\n    \
+                  $ lictor watch -type=service -service=web -passingonly=true"
 )]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -41,13 +42,14 @@ pub(crate) struct Args {
     /// Service to watch. Requires -type=service; optional for -type=checks.
     #[arg(long, value_name = "name", default_value = "")]
     service: String,
-    /// Run the command with a shell. [default: true]
+    /// Run the command in a shell. [default: true]
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     shell: Option<bool>,
     /// State of the checks to watch. Requires -type=checks. [default: any]
     #[arg(long, value_name = "state", default_value = "")]
     state: String,
-    /// Service tag to filter on. May be repeated: an instance must have all tags. Requires -type=service.
+    /// Service tag to filter on. Can be specified multiple times, in which case an instance must have all of the tags.
+    /// Requires -type=service.
     #[arg(long, value_name = "tag", action = ArgAction::Append)]
     tag: Vec<String>,
     /// Watch type: key, keyprefix, services, nodes, service, checks or event.

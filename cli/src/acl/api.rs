@@ -31,10 +31,10 @@ pub(super) struct Common {
 pub(super) struct One {
     #[command(flatten)]
     common: Common,
-    /// Its ID, or a beginning that no other has.
+    /// ID, or a unique prefix of the ID.
     #[arg(long, value_name = "id")]
     id: Option<String>,
-    /// Its name. In an update by -id, the new one.
+    /// Name. When updating by -id, this sets a new name.
     #[arg(long, value_name = "name")]
     name: Option<String>,
 }
@@ -91,7 +91,7 @@ impl Api {
         F: IntoFuture<Output = api_client::Result<T>>,
     {
         self.client.call(|api| request(api.acl())).map_err(|error| match error.decoding_problem() {
-            Some(problem) => CommandError(format!("The agent's answer is unreadable: {problem}")),
+            Some(problem) => CommandError(format!("Cannot parse the agent's response: {problem}")),
             None => CommandError(format!("{failure}: {error}")),
         })
     }
@@ -129,7 +129,7 @@ impl Api {
 
     /// Returns a legacy token's rules in the syntax of policies.
     pub(super) fn rules_of(&self, token: &str, is_secret: bool) -> Outcome {
-        let failure = "Error retrieving the rules of the token";
+        let failure = "Error retrieving the token's rules";
         let accessor = match is_secret {
             true => id_of(&self.call(failure, |acl| acl.get(Kind::Token, "self").param("token", token))?),
             false => self.whole_id(Kind::Token, token)?,
@@ -140,7 +140,7 @@ impl Api {
     /// Returns the only ID that starts with `beginning`.
     pub(super) fn whole_id(&self, kind: Kind, beginning: &str) -> Outcome {
         match (kind, beginning) {
-            (_, "") => Err(CommandError(format!("The ID of a {} cannot be empty", kind.name()))),
+            (_, "") => Err(CommandError(format!("The {} ID must not be empty", kind.name()))),
             (Kind::Token, "anonymous") => Ok(lictor_core::api::acl::ANONYMOUS_ACCESSOR.to_string()),
             (Kind::Policy, "global-management") => Ok(lictor_core::api::acl::GLOBAL_MANAGEMENT.to_string()),
             (_, id) if id.len() == ID_CHARS => Ok(id.to_owned()),
@@ -153,7 +153,9 @@ impl Api {
         match all.iter().filter(|record| fits(record)).collect::<Vec<_>>()[..] {
             [one] => Ok(id_of(one)),
             [] => Err(CommandError(format!("Error determining {name} ID: no such {name}: {sought}"))),
-            _ => Err(CommandError(format!("Error determining {name} ID: more than one begins with {sought}"))),
+            _ => Err(CommandError(format!(
+                "Error determining {name} ID: more than one ID starts with {sought}; give a longer prefix"
+            ))),
         }
     }
 
@@ -174,6 +176,6 @@ fn id_of(record: &Record) -> String {
 
 fn indented(value: &impl Serialize) -> String {
     let mut out = Serializer::with_formatter(Vec::new(), PrettyFormatter::with_indent(b"    "));
-    value.serialize(&mut out).expect("JSON can be written to memory");
+    value.serialize(&mut out).expect("serializing JSON to memory cannot fail");
     printable_json(&String::from_utf8_lossy(&out.into_inner()))
 }

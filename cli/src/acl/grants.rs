@@ -8,19 +8,19 @@ use crate::error::CommandError;
 /// What tokens and roles have alike.
 #[derive(Debug, clap::Args)]
 pub(super) struct Grants {
-    /// A text for people.
+    /// Human-readable description.
     #[arg(long, value_name = "text")]
     description: Option<String>,
-    /// ID of a policy. May be repeated.
+    /// ID of a policy to attach. Can be specified multiple times.
     #[arg(long, value_name = "id")]
     policy_id: Vec<String>,
-    /// Name of a policy. May be repeated.
+    /// Name of a policy to attach. Can be specified multiple times.
     #[arg(long, value_name = "name")]
     policy_name: Vec<String>,
-    /// A service that may be registered: NAME, or NAME:DC1,DC2. May be repeated.
+    /// Service identity, which allows registering that service: NAME or NAME:DC1,DC2. Can be specified multiple times.
     #[arg(long, value_name = "service")]
     service_identity: Vec<String>,
-    /// A node that may be registered: NAME:DATACENTER. May be repeated.
+    /// Node identity, which allows registering that node: NAME:DATACENTER. Can be specified multiple times.
     #[arg(long, value_name = "node", value_parser = node_identity)]
     node_identity: Vec<NodeIdentity>,
 }
@@ -50,7 +50,7 @@ impl Grants {
 }
 
 fn node_identity(given: &str) -> Result<NodeIdentity, &'static str> {
-    let (name, datacenter) = given.split_once(':').ok_or("a node identity is NAME:DATACENTER")?;
+    let (name, datacenter) = given.split_once(':').ok_or("a node identity must have the form NAME:DATACENTER")?;
     Ok(NodeIdentity::new(name, datacenter))
 }
 

@@ -23,8 +23,10 @@ use api::{Api, Common, Kind};
 #[command(
     disable_help_flag = true,
     disable_help_subcommand = true,
-    long_about = "Manages access control: tokens, and the policies and roles that say what they may do.\n\n    $ lictor acl bootstrap\n    \
-                  $ lictor acl policy create -name=app -rules=@app.hcl\n    $ lictor acl token create -policy-name=app"
+    long_about = "Manages access control: ACL tokens, and the policies and roles that define their permissions.\n\n    \
+                  $ lictor acl bootstrap\n    \
+                  $ lictor acl policy create -name=app -rules=@app.hcl\n    \
+                  $ lictor acl token create -policy-name=app"
 )]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -37,27 +39,27 @@ enum Commands {
     Bootstrap {
         #[command(flatten)]
         common: Common,
-        /// File with the secret that the token is to have, or - for standard input. [default: a new secret]
+        /// File that contains the token's secret ID, or - for standard input. [default: a generated secret ID]
         file: Option<String>,
     },
-    /// Manages policies: rules with a name
+    /// Manages policies, which are named sets of rules
     Policy {
         #[command(subcommand)]
         command: Option<policy::Commands>,
     },
-    /// Manages roles: policies and identities with a name
+    /// Manages roles, which are named sets of policies and identities
     Role {
         #[command(subcommand)]
         command: Option<role::Commands>,
     },
-    /// Gives the agent another token
+    /// Sets one of the agent's ACL tokens
     SetAgentToken {
         #[command(flatten)]
         common: Common,
-        /// Which one: default, agent, recovery, replication, dns or config_file_service_registration.
+        /// Token type: default, agent, recovery, replication, dns or config_file_service_registration.
         #[arg(value_name = "TYPE")]
         which: String,
-        /// The secret, @FILE, or - for standard input. An empty one takes the token away.
+        /// The token's secret ID, @FILE, or - for standard input. An empty value clears the token.
         #[arg(value_name = "TOKEN")]
         secret: String,
     },
@@ -66,14 +68,14 @@ enum Commands {
         #[command(subcommand)]
         command: Option<token::Commands>,
     },
-    /// Writes the rules of a token of Consul 0.7 as those of a policy
+    /// Translates the rules of a legacy (Consul 0.7) token into policy syntax
     TranslateRules {
         #[command(flatten)]
         common: Common,
-        /// The argument is the accessor of a token that has the rules.
+        /// Treat the argument as the accessor ID of a legacy token, and translate that token's rules.
         #[arg(long)]
         token_accessor: bool,
-        /// The argument is the secret of a token that has the rules.
+        /// Treat the argument as the secret ID of a legacy token, and translate that token's rules.
         #[arg(long, conflicts_with = "token_accessor")]
         token_secret: bool,
         /// The rules, @FILE, or - for standard input.
@@ -107,7 +109,7 @@ fn execute(command: Option<Commands>) -> Outcome {
                 "default" | "agent" | "replication" | "dns" | "config_file_service_registration" => &which,
                 _ => {
                     return Err(CommandError(
-                        "Unknown token type: there are default, agent, recovery, replication, dns and \
+                        "Unknown token type: expected default, agent, recovery, replication, dns or \
                          config_file_service_registration"
                             .to_owned(),
                     ));

@@ -17,10 +17,10 @@ pub(super) enum Commands {
         name: String,
         #[command(flatten)]
         content: Content,
-        /// Take the rules of the token of Consul 0.7 with this accessor.
+        /// Copy the rules from the legacy (Consul 0.7) token with this accessor ID.
         #[arg(long, value_name = "id", conflicts_with = "rules")]
         from_token: Option<String>,
-        /// -from-token is a secret.
+        /// Treat the value of -from-token as a secret ID instead of an accessor ID.
         #[arg(long, requires = "from_token")]
         token_secret: bool,
     },
@@ -30,13 +30,13 @@ pub(super) enum Commands {
     List(Common),
     /// Shows a policy with its rules
     Read(One),
-    /// Changes a policy
+    /// Updates a policy
     Update {
         #[command(flatten)]
         one: One,
         #[command(flatten)]
         content: Content,
-        /// Drop all that is not given, but for the name.
+        /// Replace the policy instead of merging: clear every field that is not specified, except the name.
         #[arg(long)]
         no_merge: bool,
     },
@@ -45,13 +45,13 @@ pub(super) enum Commands {
 /// What a policy has besides its name.
 #[derive(Debug, clap::Args)]
 pub(super) struct Content {
-    /// A text for people.
+    /// Human-readable description.
     #[arg(long, value_name = "text")]
     description: Option<String>,
     /// The rules, @FILE, or - for standard input.
     #[arg(long, value_name = "rules")]
     rules: Option<String>,
-    /// A datacenter in which the policy holds. May be repeated. [default: all]
+    /// Datacenter in which the policy applies. Can be specified multiple times. [default: all]
     #[arg(long, value_name = "name")]
     valid_datacenter: Vec<String>,
 }

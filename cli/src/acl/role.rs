@@ -24,13 +24,13 @@ pub(super) enum Commands {
     List(Common),
     /// Shows a role
     Read(One),
-    /// Adds to a role, or replaces it
+    /// Updates a role. Policies and identities are added to the existing ones by default
     Update {
         #[command(flatten)]
         one: One,
         #[command(flatten)]
         grants: Grants,
-        /// Drop all that is not given, but for the name.
+        /// Replace the role instead of merging: clear every field that is not specified, except the name.
         #[arg(long)]
         no_merge: bool,
     },

@@ -9,11 +9,11 @@ use crate::error::CommandError;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Commands {
-    /// Creates a token that may do what another one may
+    /// Creates a token with the same permissions as an existing token
     Clone {
         #[command(flatten)]
         token: Existing,
-        /// A text for people. [default: that of the other token]
+        /// Human-readable description. [default: the description of the original token]
         #[arg(long, value_name = "text")]
         description: Option<String>,
     },
@@ -23,16 +23,16 @@ pub(super) enum Commands {
         common: Common,
         #[command(flatten)]
         rights: Rights,
-        /// The accessor, a UUID. [default: a new one]
+        /// Accessor ID of the token, a UUID. [default: generated]
         #[arg(long, value_name = "uuid")]
         accessor: Option<String>,
-        /// The secret, a UUID. [default: a new one]
+        /// Secret ID of the token, a UUID. [default: generated]
         #[arg(long, value_name = "uuid")]
         secret: Option<String>,
-        /// Make it valid in this datacenter alone.
+        /// Make the token valid only in this datacenter.
         #[arg(long)]
         local: bool,
-        /// Time after which it expires, from 1m to 24h. [default: never]
+        /// Time after which the token expires, from 1m to 24h. [default: never]
         #[arg(long, value_name = "duration")]
         expires_ttl: Option<String>,
     },
@@ -44,29 +44,29 @@ pub(super) enum Commands {
     Read {
         #[command(flatten)]
         token: Existing,
-        /// Show the token with which this command runs.
+        /// Show the token that this command uses to authenticate.
         #[arg(long = "self")]
         own: bool,
     },
-    /// Changes a token. Any policy, role or identity that is given replaces all that it has
+    /// Updates a token. Specifying any policy, role or identity replaces all existing ones by default
     Update {
         #[command(flatten)]
         token: Existing,
         #[command(flatten)]
         rights: Rights,
-        /// Keep its policies.
+        /// Keep the token's existing policies.
         #[arg(long)]
         merge_policies: bool,
-        /// Keep its roles.
+        /// Keep the token's existing roles.
         #[arg(long)]
         merge_roles: bool,
-        /// Keep its service identities.
+        /// Keep the token's existing service identities.
         #[arg(long)]
         merge_service_identities: bool,
-        /// Keep its node identities.
+        /// Keep the token's existing node identities.
         #[arg(long)]
         merge_node_identities: bool,
-        /// Drop the rules that a token of Consul 0.7 has of its own.
+        /// Allow updating a legacy (Consul 0.7) token. This removes the token's embedded rules.
         #[arg(long)]
         upgrade_legacy: bool,
     },
@@ -77,7 +77,7 @@ pub(super) enum Commands {
 pub(super) struct Existing {
     #[command(flatten)]
     common: Common,
-    /// Its accessor, a beginning that no other has, or `anonymous`.
+    /// Accessor ID of the token, a unique prefix of the accessor ID, or `anonymous`.
     #[arg(long, alias = "accessor-id", value_name = "id")]
     id: Option<String>,
 }
@@ -96,10 +96,10 @@ impl Existing {
 pub(super) struct Rights {
     #[command(flatten)]
     grants: Grants,
-    /// ID of a role. May be repeated.
+    /// ID of a role to attach. Can be specified multiple times.
     #[arg(long, value_name = "id")]
     role_id: Vec<String>,
-    /// Name of a role. May be repeated.
+    /// Name of a role to attach. Can be specified multiple times.
     #[arg(long, value_name = "name")]
     role_name: Vec<String>,
 }
@@ -122,7 +122,8 @@ pub(super) fn run(command: Commands) -> Outcome {
             Ok(api.shown(&api.call("Error cloning token", |acl| acl.clone_token(&id, description.as_deref()))?))
         }
         Commands::Create { rights, .. } if rights.is_empty() => Err(CommandError(
-            "A token needs -policy-name, -policy-id, -role-name, -role-id, -service-identity or -node-identity"
+            "Must specify at least one of -policy-name, -policy-id, -role-name, -role-id, -service-identity or \
+             -node-identity"
                 .to_owned(),
         )),
         Commands::Create { common, rights, accessor, secret, local, expires_ttl } => {
@@ -151,7 +152,9 @@ pub(super) fn run(command: Commands) -> Outcome {
             let mut token = api.fetch(&id)?;
             if token.rules.take().is_some() && !upgrade_legacy {
                 return Err(CommandError(
-                    "This token has rules of its own, which it would lose: -upgrade-legacy allows that".to_owned(),
+                    "This is a legacy token, and the update would remove its embedded rules. Use -upgrade-legacy to \
+                     update it anyway"
+                        .to_owned(),
                 ));
             }
             if !rights.is_empty() {

@@ -89,7 +89,7 @@ impl Target {
         match &self.socket {
             Socket::Tcp(authority) => format!("tcp {authority}"),
             Socket::Unix(path) => format!("unix {}", path.display()),
-            Socket::Within(_) => "the agent of this process".to_owned(),
+            Socket::Within(_) => "the in-process agent".to_owned(),
         }
     }
 
@@ -133,7 +133,9 @@ fn go_connect_reason(error: &io::Error) -> String {
 /// `http://` address.
 fn parse(address: &str, ssl: bool) -> Result<(Socket, bool), Error> {
     let (is_encrypted, rest) = match address.split_once("://") {
-        Some(("unix", "")) => return Err(Error::Unsupported(format!("{address} has no path"))),
+        Some(("unix", "")) => {
+            return Err(Error::Unsupported(format!("The agent's address \"{address}\" has no socket path")));
+        }
         Some(("unix", path)) => return Ok((Socket::Unix(path.into()), ssl)),
         Some(("http", rest)) => (ssl, rest),
         Some(("https", rest)) => (true, rest),
@@ -147,13 +149,13 @@ fn parse(address: &str, ssl: bool) -> Result<(Socket, bool), Error> {
         return refused("has no host");
     }
     if authority.contains(|c: char| c.is_whitespace() || matches!(c, '/' | '?' | '#' | '@' | '\\')) {
-        return refused("must be a host and a port, with nothing before or behind them");
+        return refused("must contain only a host and a port");
     }
     if host_end == 0 && authority.matches(':').count() > 1 {
         return refused("needs brackets around its IPv6 address, as in [::1]:8500");
     }
     if authority[host_end..].split_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_err()) {
-        return refused("has a port that is none");
+        return refused("has an invalid port");
     }
     let port = if is_encrypted { DEFAULT_HTTPS_PORT } else { DEFAULT_PORT };
     let authority = if authority.starts_with(':') { format!("127.0.0.1{authority}") } else { authority.to_owned() };
@@ -178,7 +180,7 @@ fn secured(socket: &Socket, options: &Tls) -> Result<Secured, Error> {
     };
     let name = options.server_name.as_deref().unwrap_or(host);
     let parsed = ServerName::try_from(name.to_owned());
-    let name = parsed.map_err(|_| unsupported(format!("\"{name}\" cannot be the name of a server")))?;
+    let name = parsed.map_err(|_| unsupported(format!("\"{name}\" is not a valid TLS server name")))?;
     Ok(Secured { config, name })
 }
 
@@ -191,7 +193,7 @@ fn refusal(error: &io::Error) -> String {
             " (set -ca-file or CONSUL_CACERT to trust it)"
         }
         Some(rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. })) => {
-            " (set -tls-server-name or CONSUL_TLS_SERVER_NAME if it is the right agent)"
+            " (if this is the intended agent, set -tls-server-name or CONSUL_TLS_SERVER_NAME)"
         }
         _ => "",
     };
@@ -218,13 +220,13 @@ mod tests {
         assert_eq!(parsed("unix:///tmp/s", false), ("Unix(\"/tmp/s\")".to_owned(), false));
         for (address, why) in [
             ("ftp://x", "Unknown protocol scheme: ftp"),
-            ("unix://", "has no path"),
+            ("unix://", "has no socket path"),
             ("http://", "has no host"),
-            ("http://x:8500/consul", "nothing before or behind"),
-            ("user@x", "nothing before or behind"),
+            ("http://x:8500/consul", "only a host and a port"),
+            ("user@x", "only a host and a port"),
             ("::1", "needs brackets"),
-            ("x:port", "a port that is none"),
-            ("x:99999", "a port that is none"),
+            ("x:port", "an invalid port"),
+            ("x:99999", "an invalid port"),
         ] {
             assert!(parse(address, false).unwrap_err().to_string().contains(why), "{address}");
         }
@@ -240,6 +242,6 @@ mod tests {
         assert_eq!(name("lictor.example:9", None).unwrap(), "lictor.example");
         assert_eq!(name("unix:///tmp/s", None).unwrap(), "localhost");
         assert_eq!(name("10.0.0.1:9", Some("server.dc1.consul")).unwrap(), "server.dc1.consul");
-        assert!(name("x", Some("not a name")).unwrap_err().to_string().contains("cannot be the name"));
+        assert!(name("x", Some("not a name")).unwrap_err().to_string().contains("is not a valid TLS server name"));
     }
 }

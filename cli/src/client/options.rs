@@ -14,25 +14,25 @@ pub struct Agent {
     /// 127.0.0.1:8500]
     #[arg(long, value_name = "address")]
     pub(super) http_addr: Option<String>,
-    /// ACL token. [default: $CONSUL_HTTP_TOKEN, or the agent's own]
+    /// ACL token. [default: $CONSUL_HTTP_TOKEN, or the agent's default token]
     #[arg(long, value_name = "token")]
     pub(super) token: Option<String>,
-    /// File with the ACL token. Overrides any other token. [default: $CONSUL_HTTP_TOKEN_FILE]
+    /// File that contains the ACL token. Overrides any other token. [default: $CONSUL_HTTP_TOKEN_FILE]
     #[arg(long, value_name = "path")]
     pub(super) token_file: Option<PathBuf>,
-    /// File with the certificates of trusted authorities, for HTTPS. [default: $CONSUL_CACERT, or those of the system]
+    /// File of CA certificates to trust for HTTPS. [default: $CONSUL_CACERT, or the system's CA certificates]
     #[arg(long, value_name = "path")]
     pub(super) ca_file: Option<PathBuf>,
-    /// Directory of such files. [default: $CONSUL_CAPATH]
+    /// Directory of CA certificate files to trust for HTTPS. [default: $CONSUL_CAPATH]
     #[arg(long, value_name = "path")]
     pub(super) ca_path: Option<PathBuf>,
-    /// File with a client certificate, for agents with verify_incoming. [default: $CONSUL_CLIENT_CERT]
+    /// Client certificate file, for agents that set verify_incoming. [default: $CONSUL_CLIENT_CERT]
     #[arg(long, value_name = "path")]
     pub(super) client_cert: Option<PathBuf>,
-    /// File with the key of the client certificate. [default: $CONSUL_CLIENT_KEY]
+    /// Private key file for the client certificate. [default: $CONSUL_CLIENT_KEY]
     #[arg(long, value_name = "path")]
     pub(super) client_key: Option<PathBuf>,
-    /// Name that the agent's certificate must have. [default: $CONSUL_TLS_SERVER_NAME, or the host of the address]
+    /// Name to verify in the agent's certificate. [default: $CONSUL_TLS_SERVER_NAME, or the host in the address]
     #[arg(long, value_name = "name")]
     pub(super) tls_server_name: Option<String>,
 }
@@ -91,10 +91,10 @@ pub(super) fn switch(variable: impl Fn(&str) -> Option<String>, name: &str) -> R
 pub struct Options {
     #[command(flatten)]
     pub(super) agent: Agent,
-    /// Datacenter to query. [default: the agent's own]
+    /// Datacenter to query. [default: the agent's datacenter]
     #[arg(long, value_name = "name", default_value = "")]
     pub(super) datacenter: String,
-    /// Allow any server to answer, not only the leader. Faster, but possibly stale.
+    /// Allow any server to respond, not only the leader. This is faster, but the result may be stale.
     #[arg(long)]
     pub(super) stale: bool,
 }
@@ -128,8 +128,8 @@ impl Options {
 pub struct AgentOptions {
     #[command(flatten)]
     pub(super) agent: Agent,
-    /// RPC address of older releases. Lictor uses HTTP: if no HTTP address is given, it connects to port 8500 of this
-    /// host. [default: $CONSUL_RPC_ADDR]
+    /// RPC address, as used by older Consul releases. Lictor uses HTTP instead: if no HTTP address is given, it
+    /// connects to port 8500 of the host in this address. [default: $CONSUL_RPC_ADDR]
     #[arg(long, value_name = "address")]
     pub(super) rpc_addr: Option<String>,
 }

@@ -19,7 +19,8 @@ impl Runtime {
     /// If the system is out of resources.
     pub(super) fn new() -> Result<Self, Error> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| Error::Unsupported(format!("cannot use the network: {error}")))?;
+        let runtime =
+            runtime.map_err(|error| Error::Unsupported(format!("cannot start the async runtime: {error}")))?;
         Ok(Self(Some(runtime)))
     }
 
@@ -28,7 +29,7 @@ impl Runtime {
     /// # Panics
     /// If it is called within another runtime.
     pub fn block_on<F: Future>(&self, future: F) -> F::Output {
-        self.0.as_ref().expect("the runtime lasts until it is dropped").block_on(future)
+        self.0.as_ref().expect("the runtime is only taken on drop").block_on(future)
     }
 }
 

@@ -38,12 +38,15 @@ const FINISH_TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Runs a command on many nodes, or a script from standard input if the command is -. Each line of \
-                  output has the\nnode's name in front. The exit status is 0 if the command succeeded on all nodes, \
-                  2 if it failed on any or if an\nagent that takes part did not answer, and 1 if it could not be run. \
-                  Agents take part only if their configuration sets\ndisable_remote_exec to false.\n\n    $ lictor exec uptime\n    $ lictor exec -service=web \
-                  -tag=canary 'systemctl restart web'\n    $ lictor exec -node='^db' -max-parallel=1 - < \
-                  upgrade.sh\n    $ lictor exec -canary=10% -json ./deploy 1.2.3"
+    long_about = "Runs a command on many nodes. If the command is -, a script is read from standard input. Each\n\
+                  line of output is prefixed with the name of its node. Only agents that set disable_remote_exec to\n\
+                  false take part.\n\n\
+                  The exit status is 0 if the command succeeded on all nodes, 2 if it failed on any node or a\n\
+                  participating agent did not respond, and 1 if the job could not be run.\n\n    \
+                  $ lictor exec uptime\n    \
+                  $ lictor exec -service=web -tag=canary 'systemctl restart web'\n    \
+                  $ lictor exec -node='^db' -max-parallel=1 - < upgrade.sh\n    \
+                  $ lictor exec -canary=10% -json ./deploy 1.2.3"
 )]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -57,33 +60,34 @@ pub(crate) struct Args {
     /// Regular expression to filter on service tags. Requires -service.
     #[arg(long, value_name = "regexp", default_value = "")]
     tag: String,
-    /// Prefix in the key-value store for the job's data.
+    /// Key prefix under which the job's data is stored in the key-value store.
     #[arg(long, value_name = "prefix", default_value = "_rexec")]
     prefix: String,
-    /// Run the command with a shell. Otherwise its words are a program and its arguments.
+    /// Run the command in a shell. If false, the first argument is the program and the rest are its arguments.
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true",
           default_value_t = true)]
     shell: bool,
-    /// Time without any response after which the job is complete, if the responding nodes are not known in advance.
-    /// Twice as long while nodes are running the command. [default: 2s]
+    /// Consider the job complete after this long without a response, if the responding nodes are not known in advance.
+    /// The timeout is doubled while any node is running the command. [default: 2s]
     #[arg(long, value_name = "time", default_value = "2s", hide_default_value = true)]
     wait: String,
-    /// Time for the job to be replicated to all servers before the event is fired. [default: 200ms]
+    /// Time to wait for the job to replicate to all servers before the event is fired. [default: 200ms]
     #[arg(long, value_name = "time", default_value = "200ms", hide_default_value = true)]
     wait_repl: String,
-    /// Print each step; and the expected nodes, on standard error.
+    /// Print each step, and list the expected nodes on standard error.
     #[arg(long)]
     verbose: bool,
-    /// Print one JSON object for each line and each step.
+    /// Print one JSON object for each line of output and each step.
     #[arg(long)]
     json: bool,
-    /// Maximum number of nodes that run the command at a time. After a failure, no further nodes start.
+    /// Maximum number of nodes that run the command at the same time. After a failure, no more nodes start.
     #[arg(long, value_name = "number")]
     max_parallel: Option<String>,
-    /// Number or percentage of nodes that run the command first: 3, or 10%. The others follow if it succeeds there.
+    /// Number or percentage of nodes that run the command first, such as 3 or 10%. The remaining nodes run it only if
+    /// it succeeds on these nodes.
     #[arg(long, value_name = "number")]
     canary: Option<String>,
-    /// Command; - for a script on standard input.
+    /// Command to run, or - to read a script from standard input.
     command: Vec<String>,
 }
 
@@ -283,12 +287,16 @@ fn number(text: Option<&str>) -> Result<Option<usize>, String> {
     let number = text.parse().ok().filter(|number| *number > 0);
     number
         .map(Some)
-        .ok_or_else(|| format!("invalid value \"{text}\" for flag -max-parallel: expected a number above 0"))
+        .ok_or_else(|| format!("invalid value \"{text}\" for flag -max-parallel: expected a positive integer"))
 }
 
 fn canary(text: Option<&str>) -> Result<Option<Canary>, String> {
     let Some(text) = text else { return Ok(None) };
-    let error = || format!("invalid value \"{text}\" for flag -canary: expected a number above 0, or 1% to 100%");
+    let error = || {
+        format!(
+            "invalid value \"{text}\" for flag -canary: expected a positive integer, or a percentage from 1% to 100%"
+        )
+    };
     Canary::parse(text).map(Some).ok_or_else(error)
 }
 

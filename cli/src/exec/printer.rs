@@ -108,9 +108,9 @@ impl Printer {
     fn notes(&self, event: &CoordinatorEvent) -> Vec<String> {
         let failure = match event {
             CoordinatorEvent::Failed(why) => Some(why.clone()),
-            CoordinatorEvent::LeftBehind(why) => {
-                Some(format!("Failed to remove the job's data, which will expire with its session: {why}"))
-            }
+            CoordinatorEvent::LeftBehind(why) => Some(format!(
+                "Failed to remove the job's data (it will be deleted when the job's session expires): {why}"
+            )),
             _ => None,
         };
         if let Some(why) = failure {
@@ -276,9 +276,9 @@ impl Progress {
 
 fn expected_nodes(nodes: &[String], certain: bool) -> String {
     if nodes.is_empty() {
-        return "no live node that matches takes part".to_owned();
+        return "no live node matches the filters and has remote exec enabled".to_owned();
     }
-    let sure = if certain { "" } else { ", and perhaps others" };
+    let sure = if certain { "" } else { " (there may be others)" };
     format!("{} live node(s) match{sure}: {}", nodes.len(), nodes.join(", "))
 }
 
@@ -287,7 +287,7 @@ fn unresponsive_nodes(summary: &Summary, is_watched: bool) -> Vec<String> {
     let mut notes = Vec::new();
     let disabled = if is_watched { &summary.disabled[..] } else { &[] };
     for (nodes, what) in [
-        (&summary.unfinished[..], "acknowledged, no exit"),
+        (&summary.unfinished[..], "acknowledged but did not finish"),
         (&summary.silent[..], "never acknowledged"),
         (disabled, "remote exec disabled"),
         (&summary.not_started[..], "not started"),
@@ -394,9 +394,15 @@ mod tests {
             ..Summary::default()
         };
         let notes = unresponsive_nodes(&summary, true);
-        assert_eq!(notes, ["acknowledged, no exit: a, b", "never acknowledged: c", "remote exec disabled: d"]);
+        assert_eq!(
+            notes,
+            ["acknowledged but did not finish: a, b", "never acknowledged: c", "remote exec disabled: d"]
+        );
         let line = log_line(&notes[0]);
-        assert!(line.ends_with(" [INFO] exec: acknowledged, no exit: a, b") && line.starts_with("20"), "{line}");
+        assert!(
+            line.ends_with(" [INFO] exec: acknowledged but did not finish: a, b") && line.starts_with("20"),
+            "{line}"
+        );
         assert_eq!(shortened(&["a"; 10]), "a, a, a, a, a, a, a, a and 2 more");
     }
 }

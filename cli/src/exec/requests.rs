@@ -38,7 +38,10 @@ async fn send_within(client: &Client, call: Call, timeout: Duration) -> Answer {
     // Each call names its own datacenter and consistency mode.
     let client = client.clone().with_datacenter(call.datacenter.unwrap_or_default()).with_stale_reads(false);
     let Some(response) = client.timeout(limit, exchange(&client, &call.request)).await else {
-        return Err(RequestError { text: format!("no answer within {}", duration::format(limit)), is_transient: true });
+        return Err(RequestError {
+            text: format!("the agent did not respond within {}", duration::format(limit)),
+            is_transient: true,
+        });
     };
     response
         .map_err(client::Error::from)
@@ -108,7 +111,7 @@ async fn exchange(client: &Client, request: &Request) -> Result<Response, Error>
             Response::Fired(event::Event { id: parsed(&fired.id)?, ..event.clone() })
         }
         Request::Exec(request) => output(client, request).await?,
-        _ => return Err(Error::Invalid(format!("no HTTP request for {request:?}"))),
+        _ => return Err(Error::Invalid(format!("{request:?} has no HTTP equivalent"))),
     })
 }
 
@@ -254,7 +257,10 @@ mod tests {
         let client = client::Client::at(agent.local_addr().unwrap().to_string());
         let call = Call::new(Request::Agent(agent::Request::AgentInfo));
         let error = send_within(client.api(), call, Duration::from_millis(50)).await.unwrap_err();
-        assert_eq!(error, RequestError { text: "no answer within 50ms".to_owned(), is_transient: true });
+        assert_eq!(
+            error,
+            RequestError { text: "the agent did not respond within 50ms".to_owned(), is_transient: true }
+        );
     }
 
     #[test]

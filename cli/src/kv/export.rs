@@ -14,13 +14,13 @@ use crate::client::{self, Client};
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Exports all entries with a prefix as JSON, for lictor kv import.\n\n    $ lictor kv export config/ \
-                  > config.json"
+    long_about = "Exports all entries under a prefix as JSON, in the format that lictor kv import reads.\n\n    \
+                  $ lictor kv export config/ > config.json"
 )]
 pub(crate) struct Args {
     #[command(flatten)]
     client: client::Options,
-    /// Prefix. [default: all keys]
+    /// Key prefix to export. [default: all keys]
     prefix: Vec<String>,
 }
 
@@ -47,7 +47,7 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     match print(&exported) {
         // The reader has closed the pipe.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        printed => printed.map_err(|error| CommandError::error(format!("Cannot print: {error}"))),
+        printed => printed.map_err(|error| CommandError::error(format!("Cannot write to standard output: {error}"))),
     }
 }
 
@@ -62,7 +62,7 @@ fn print(entries: &[Exported]) -> io::Result<()> {
 fn serialize(entries: &[Exported]) -> Vec<u8> {
     let mut text = Vec::new();
     let mut serializer = Serializer::with_formatter(&mut text, PrettyFormatter::with_indent(b"\t"));
-    entries.serialize(&mut serializer).expect("memory takes every write");
+    entries.serialize(&mut serializer).expect("serializing JSON to memory cannot fail");
     text
 }
 

@@ -28,7 +28,7 @@ pub(crate) struct Args {
     /// Print all entries with the prefix.
     #[arg(long)]
     recurse: bool,
-    /// List keys only up to this separator after the prefix. Applies to -keys.
+    /// With -keys, list keys only up to the first occurrence of this separator after the prefix.
     #[arg(long, value_name = "text", default_value = "/")]
     separator: String,
     /// Key or prefix.
@@ -54,7 +54,7 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     // The reader has closed the pipe.
     printed.or_else(|error| match error.kind() {
         io::ErrorKind::BrokenPipe => Ok(()),
-        _ => Err(CommandError::error(format!("Cannot print: {error}"))),
+        _ => Err(CommandError::error(format!("Cannot write to standard output: {error}"))),
     })
 }
 

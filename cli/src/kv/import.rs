@@ -24,16 +24,17 @@ const EXAMPLE: &str = r#"[{"key": "shop/name", "flags": 0, "value": "eA=="}]"#;
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Imports entries that were exported with lictor kv export. The data is the JSON itself, @file to \
-                  read a file, or - to\nread standard input.\n\n    $ lictor kv import @config.json"
+    long_about = "Imports entries that were exported with lictor kv export. DATA is either the JSON itself, @file\n\
+                  to read a file, or - to read standard input.\n\n    \
+                  $ lictor kv import @config.json"
 )]
 pub(crate) struct Args {
     #[command(flatten)]
     client: client::Options,
-    /// Folder in which the keys are stored.
+    /// Key prefix under which the imported keys are stored.
     #[arg(long, value_name = "prefix", default_value = "")]
     prefix: String,
-    /// Data.
+    /// JSON to import, @file, or - for standard input.
     data: Vec<OsString>,
 }
 
@@ -84,7 +85,7 @@ fn joined(prefix: &str, key: String) -> String {
 /// Parses the entries. The error for invalid JSON has Go's wording.
 fn read(data: &[u8]) -> Result<Vec<Exported>, String> {
     let Value::Array(entries) = parse::value(data)? else {
-        return Err(format!("the data must be a list of entries, as lictor kv export writes it: {EXAMPLE}"));
+        return Err(format!("the data must be a JSON array of entries, in the format of lictor kv export: {EXAMPLE}"));
     };
     entries
         .into_iter()
@@ -95,7 +96,7 @@ fn read(data: &[u8]) -> Result<Vec<Exported>, String> {
 
 /// Reads an entry. An answer of /v1/kv has capital letters, and null for what is empty.
 fn read_entry(entry: Value) -> Result<Exported, String> {
-    let Value::Object(fields) = entry else { return Err(format!("it must be an object, as in {EXAMPLE}")) };
+    let Value::Object(fields) = entry else { return Err(format!("expected a JSON object, as in {EXAMPLE}")) };
     let given = fields.into_iter().filter(|(_, value)| !value.is_null());
     let fields = given.map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
     serde_json::from_value(Value::Object(fields)).map_err(|error| error.to_string())
@@ -124,10 +125,13 @@ mod tests {
     fn invalid_json_is_reported_in_gos_wording() {
         assert_eq!(read(b"not json").unwrap_err(), "invalid character 'o' in literal null (expecting 'u')");
         for (data, why) in [
-            (&br#"{"shop/name": "x"}"#[..], "the data must be a list of entries, as lictor kv export writes it: [{"),
-            (br#"{"key": "a"}"#, "must be a list"),
-            (b"null", "must be a list"),
-            (br#"[{"key": "a"}, "b"]"#, "entry 2: it must be an object, as in"),
+            (
+                &br#"{"shop/name": "x"}"#[..],
+                "the data must be a JSON array of entries, in the format of lictor kv export: [{",
+            ),
+            (br#"{"key": "a"}"#, "must be a JSON array"),
+            (b"null", "must be a JSON array"),
+            (br#"[{"key": "a"}, "b"]"#, "entry 2: expected a JSON object, as in"),
             (br#"[{"kee": "a"}]"#, "entry 1: missing field `key`"),
         ] {
             let error = read(data).unwrap_err();

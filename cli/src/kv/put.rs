@@ -15,16 +15,16 @@ const LONGEST: u64 = 64 << 20;
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Stores a value under a key. The data is the value itself, @file to read a file, or - to read \
-                  standard input. Without\ndata the value is empty."
+    long_about = "Stores a value under a key. DATA is either the value itself, @file to read a file, or - to read\n\
+                  standard input. If DATA is omitted, the value is empty."
 )]
 pub(crate) struct Args {
     #[command(flatten)]
     client: Options,
-    /// Acquire the lock on the key with -session.
+    /// Acquire the lock on the key for the session given by -session.
     #[arg(long)]
     acquire: bool,
-    /// Store only if the key's modify index equals -modify-index.
+    /// Store the value only if the key's modify index equals -modify-index.
     #[arg(long)]
     cas: bool,
     /// Unsigned integer to store with the value. Its meaning is up to the client.
@@ -33,7 +33,7 @@ pub(crate) struct Args {
     /// Modify index for -cas.
     #[arg(long, value_name = "number", default_value_t = 0, value_parser = flags::number::<u64>)]
     modify_index: u64,
-    /// Release the lock on the key with -session.
+    /// Release the lock on the key that is held by the session given by -session.
     #[arg(long)]
     release: bool,
     /// Session ID for -acquire and -release.
@@ -90,7 +90,7 @@ fn key_and_value(args: Vec<OsString>) -> Result<(String, Vec<u8>), CommandError>
         (None, ..) => return Err(CommandError::error("Missing KEY argument")),
         _ => return Err(CommandError::error(format!("Too many arguments (expected 1 or 2, got {number})"))),
     };
-    let key = key.into_string().map_err(|key| CommandError::error(format!("The key {key:?} is not UTF-8")))?;
+    let key = key.into_string().map_err(|key| CommandError::error(format!("The key {key:?} is not valid UTF-8")))?;
     Ok((key, value(data, LONGEST)?))
 }
 

@@ -32,29 +32,33 @@ const HANDLED: [Signal; 8] =
 /// Exit status for a command that failed or was stopped because the lock was lost, with `-child-exit-code`.
 const CHILD_FAILED: u8 = 2;
 
-/// Runs a command while a lock is held
+/// Runs a command while holding a lock
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Acquires the lock on a prefix, runs a command while it is held, and releases it. If the lock is \
-                  lost, the command\nreceives SIGTERM, and SIGKILL five seconds later. With -n greater than 1 it is \
-                  a semaphore with that many holders;\nall of them must use the same number.\n\n    $ lictor lock \
-                  service/leader ./work.sh\n    $ lictor lock -n=3 backup/slots tar cf /backup.tar /data\n\nThe \
-                  command's environment has CONSUL_LOCK_HELD=true. For a lock, LICTOR_LOCK_KEY, LICTOR_LOCK_SESSION \
-                  and\nLICTOR_LOCK_INDEX identify its tenure. The index increases with each holder, so that a \
-                  resource can reject a holder\nthat does not yet know that it has lost the lock."
+    long_about = "Acquires the lock on a prefix, runs a command while holding the lock, and then releases the lock.\n\
+                  If the lock is lost, the command receives SIGTERM, followed by SIGKILL five seconds later.\n\
+                  With -n greater than 1, the lock is a semaphore that allows that many holders. All holders must\n\
+                  use the same value of -n.\n\n    \
+                  $ lictor lock service/leader ./work.sh\n    \
+                  $ lictor lock -n=3 backup/slots tar cf /backup.tar /data\n\n\
+                  The command runs with CONSUL_LOCK_HELD=true in its environment. For a lock (but not a semaphore),\n\
+                  the variables LICTOR_LOCK_KEY, LICTOR_LOCK_SESSION and LICTOR_LOCK_INDEX identify this\n\
+                  acquisition. The index increases with each new holder, so it can serve as a fencing token: a\n\
+                  resource can reject a holder that has not yet noticed that it lost the lock."
 )]
 pub(crate) struct Args {
     #[command(flatten)]
     client: Options,
-    /// Exit with status 2 if the command fails, or is stopped because the lock is lost. By default this is ignored.
+    /// Exit with status 2 if the command fails or is stopped because the lock was lost. By default, neither affects the
+    /// exit status.
     #[arg(long)]
     child_exit_code: bool,
-    /// Time for which nobody else can acquire the lock after it was lost rather than released. [default: 15s]
+    /// Time during which the lock cannot be acquired after it was lost rather than released. [default: 15s]
     #[arg(long, value_name = "duration")]
     lock_delay: Option<String>,
-    /// Number of retries, one second apart, after consecutive errors of the agent, before the lock is considered lost.
-    /// [default: 3]
+    /// Number of consecutive retries, one second apart, when the agent returns errors. After that, the lock is
+    /// considered lost. [default: 3]
     #[arg(long, value_name = "number", default_value_t = 3, allow_negative_numbers = true,
           value_parser = flags::number::<i64>)]
     monitor_retry: i64,
@@ -68,7 +72,7 @@ pub(crate) struct Args {
     /// Pass standard input to the command.
     #[arg(long)]
     pass_stdin: bool,
-    /// Run the command with a shell. [default: true]
+    /// Run the command in a shell. [default: true]
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     shell: Option<bool>,
     /// Maximum time to wait for the lock. [default: unlimited]

@@ -34,13 +34,20 @@ pub(super) fn held_back(members: &[Member], in_force: u16) -> Option<String> {
     }
     let servers = members.iter().filter(|member| member.tag("role") == "consul" && member.status_name() != "left");
     let reasons = servers.filter_map(|server| match versions(server).1 {
-        protocol if protocol < newest => Some(format!("{} is at {protocol}", server.name)),
-        _ if server.status_name() == "failed" => Some(format!("{} does not answer", server.name)),
+        protocol if protocol < newest => Some(format!("{} supports only up to version {protocol}", server.name)),
+        _ if server.status_name() == "failed" => Some(format!("{} is not responding", server.name)),
         _ => None,
     });
     let reasons: Vec<_> = reasons.collect();
-    let reasons = if reasons.is_empty() { "it follows now".to_owned() } else { reasons.join(", ") };
-    Some(format!("Protocol {in_force} is in force. {newest} waits until all servers know it: {reasons}."))
+    let reasons = if reasons.is_empty() {
+        "all servers do, so it will be activated shortly".to_owned()
+    } else {
+        reasons.join(", ")
+    };
+    Some(format!(
+        "The active protocol version is {in_force}. Version {newest} becomes active once all servers support it: \
+         {reasons}."
+    ))
 }
 
 #[cfg(test)]
@@ -71,11 +78,15 @@ mod tests {
         let (new, old) = (member("s1", 1, "consul", Some("8")), member("s2", 1, "consul", None));
         let (failed, left) = (member("s3", 4, "consul", Some("8")), member("s4", 3, "consul", None));
         let client = member("c1", 1, "node", None);
-        let why = |reasons| Some(format!("Protocol 7 is in force. 8 waits until all servers know it: {reasons}."));
+        let why = |reasons| {
+            Some(format!(
+                "The active protocol version is 7. Version 8 becomes active once all servers support it: {reasons}."
+            ))
+        };
         let all = [new.clone(), old, failed, left.clone(), client.clone()];
-        assert_eq!(held_back(&all, 7), why("s2 is at 7, s3 does not answer"));
+        assert_eq!(held_back(&all, 7), why("s2 supports only up to version 7, s3 is not responding"));
         let upgraded = [new, left, client];
-        assert_eq!(held_back(&upgraded, 7), why("it follows now"));
+        assert_eq!(held_back(&upgraded, 7), why("all servers do, so it will be activated shortly"));
         assert_eq!(held_back(&upgraded, 8), None);
         assert_eq!(held_back(&[], 7), None);
     }

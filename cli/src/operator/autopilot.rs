@@ -11,7 +11,7 @@ use crate::client::{Client, Options};
 use crate::error::{self, CommandError};
 use crate::line::one_line;
 
-/// Autopilot settings and server health
+/// Manages the autopilot settings and displays server health
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
@@ -47,8 +47,8 @@ struct GetConfig {
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Changes the autopilot settings. Those that are not given stay unchanged.\n\n    $ lictor operator \
-                  autopilot set-config -last-contact-threshold=500ms -max-trailing-logs=1000"
+    long_about = "Changes the autopilot settings. Settings that you do not specify keep their current values.\n\n    \
+                  $ lictor operator autopilot set-config -last-contact-threshold=500ms -max-trailing-logs=1000"
 )]
 struct SetConfig {
     #[command(flatten)]
@@ -62,7 +62,7 @@ struct SetConfig {
     /// Remove dead servers once a replacement is available.
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     cleanup_dead_servers: Option<bool>,
-    /// Maximum time without contact to the leader for a healthy server, such as 200ms.
+    /// Maximum time that a server can go without contact with the leader and still be healthy, such as 200ms.
     #[arg(long, value_name = "duration")]
     last_contact_threshold: Option<String>,
     /// Maximum number of log entries by which a healthy server may trail the leader.
@@ -77,7 +77,8 @@ struct SetConfig {
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Displays the health of the servers from the leader's view.\n\n    $ lictor operator autopilot state"
+    long_about = "Displays the health of the servers, as seen by the leader.\n\n    \
+                  $ lictor operator autopilot state"
 )]
 struct State {
     #[command(flatten)]

@@ -10,14 +10,15 @@ use clap::Subcommand;
 
 use crate::{error, help};
 
-/// Tools for cluster operators
+/// Provides tools for cluster operators
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
     disable_help_subcommand = true,
-    long_about = "Tools for cluster operators. Use them with care: removing too many servers causes an outage and \
-                  possibly data loss.\n\n    $ lictor operator raft list-peers\n    $ lictor operator autopilot \
-                  get-config"
+    long_about = "Provides tools for cluster operators. Use them with care: removing too many servers causes an\n\
+                  outage and can lose data.\n\n    \
+                  $ lictor operator raft list-peers\n    \
+                  $ lictor operator autopilot get-config"
 )]
 pub(crate) struct Args {
     #[command(subcommand)]

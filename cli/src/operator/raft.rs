@@ -17,9 +17,11 @@ use crate::table::table;
 #[command(
     disable_help_flag = true,
     disable_help_subcommand = true,
-    long_about = "Lists and removes raft peers, and transfers leadership. Listing and removing are also available as \
-                  options, as in\nConsul 0.7.\n\n    $ lictor operator raft list-peers\n    $ lictor operator raft \
-                  remove-peer -address=10.0.0.5:8300\n    $ lictor operator raft -list-peers"
+    long_about = "Lists and removes raft peers, and transfers leadership. For compatibility with Consul 0.7, you\n\
+                  can also list and remove peers with options instead of subcommands.\n\n    \
+                  $ lictor operator raft list-peers\n    \
+                  $ lictor operator raft remove-peer -address=10.0.0.5:8300\n    \
+                  $ lictor operator raft -list-peers"
 )]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -27,7 +29,7 @@ pub(crate) struct Args {
     /// List the raft peers.
     #[arg(long)]
     list_peers: bool,
-    /// Remove the peer with -address.
+    /// Remove the peer given by -address.
     #[arg(long)]
     remove_peer: bool,
     /// Address of the peer to remove, IP:port. Requires -remove-peer.
@@ -49,8 +51,9 @@ enum Commands {
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Lists the raft peers from the leader's view; with -stale from any server's, for a cluster without \
-                  a leader.\n\n    $ lictor operator raft list-peers -stale"
+    long_about = "Lists the raft peers, as seen by the leader. With -stale, any server can respond, which is useful\n\
+                  when the cluster has no leader.\n\n    \
+                  $ lictor operator raft list-peers -stale"
 )]
 struct ListPeers {
     #[command(flatten)]
@@ -61,8 +64,8 @@ struct ListPeers {
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Removes a failed server from the raft configuration. One of -address and -id is required.\n\n    $ \
-                  lictor operator raft remove-peer -address=10.0.0.5:8300"
+    long_about = "Removes a failed server from the raft configuration. Either -address or -id is required.\n\n    \
+                  $ lictor operator raft remove-peer -address=10.0.0.5:8300"
 )]
 struct RemovePeer {
     #[command(flatten)]
@@ -70,7 +73,7 @@ struct RemovePeer {
     /// Address of the peer, IP:port.
     #[arg(long, value_name = "address", default_value = "")]
     address: String,
-    /// ID of the peer, as in list-peers.
+    /// ID of the peer, as shown by list-peers.
     #[arg(long, value_name = "id", default_value = "")]
     id: String,
 }
@@ -79,13 +82,13 @@ struct RemovePeer {
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Transfers leadership to another server, for instance before the leader's machine is \
-                  restarted.\n\n    $ lictor operator raft transfer-leader"
+    long_about = "Transfers leadership to another server, for example before you restart the leader's machine.\n\n    \
+                  $ lictor operator raft transfer-leader"
 )]
 struct TransferLeader {
     #[command(flatten)]
     client: Options,
-    /// ID of the new leader, as in list-peers. [default: the most up-to-date server]
+    /// ID of the new leader, as shown by list-peers. [default: the most up-to-date server]
     #[arg(long, value_name = "id", default_value = "")]
     id: String,
 }

@@ -14,15 +14,16 @@ use serde_json::{Value, json};
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Prepares a stopped server for recovery from a lost quorum. Writes raft/peers.json with the servers that are \
-                  left, and\nprints what may be lost. Run it with the same -servers on each of them, then start them.\n\n    $ \
-                  lictor operator raft recover -data-dir=/var/lib/lictor -servers=10.1.0.1:8300,10.1.0.2:8300"
+    long_about = "Prepares a stopped server for recovery from a lost quorum. The command writes the list of\n\
+                  surviving servers to raft/peers.json and prints which writes may be lost. Run it on every\n\
+                  surviving server with the same value of -servers, and then start the servers.\n\n    \
+                  $ lictor operator raft recover -data-dir=/var/lib/lictor -servers=10.1.0.1:8300,10.1.0.2:8300"
 )]
 pub(super) struct Args {
     /// Data directory of the server.
     #[arg(long, value_name = "path")]
     data_dir: PathBuf,
-    /// Addresses of all servers that are left, IP:port, separated by commas. [default: this server alone]
+    /// Comma-separated addresses (IP:port) of all surviving servers. [default: only this server]
     #[arg(long, value_name = "addresses", value_delimiter = ',')]
     servers: Vec<SocketAddr>,
 }
@@ -33,7 +34,10 @@ pub(super) fn run(Args { data_dir, servers }: Args) -> Result<(), String> {
     }
     let file = data_dir.join(PEERS);
     if file.exists() {
-        return Err(format!("{} exists already: start the server, or remove the file", file.display()));
+        return Err(format!(
+            "{} already exists: start the server to apply the file, or remove the file",
+            file.display()
+        ));
     }
     let directory = DataDir::open(data_dir).map_err(|error| error.to_string())?;
     let recovered = directory.inspect().map_err(|error| error.to_string())?;
@@ -52,7 +56,7 @@ pub(super) fn run(Args { data_dir, servers }: Args) -> Result<(), String> {
     go.iter().for_each(|(id, server)| say!("Removes  {} ({id})", server.address));
     say!("This server's log ends at entry {} of term {}.", last.index, last.term);
     say!("Writes that reached only the removed servers are lost, even if they were acknowledged.");
-    say!("Unacknowledged writes in the remaining logs take effect.");
+    say!("Unacknowledged writes in the logs of the surviving servers will take effect.");
     say!("Empty the data directory of a removed server before you start it again.");
     Ok(())
 }
@@ -60,16 +64,21 @@ pub(super) fn run(Args { data_dir, servers }: Args) -> Result<(), String> {
 /// Returns the IDs of the servers at these addresses, which must include the server `own`. Without addresses, returns that one alone.
 fn survivors(known: &Configuration, own: PeerId, addresses: &[SocketAddr]) -> Result<Vec<PeerId>, String> {
     let Some(this) = known.servers.get(&own) else {
-        return Err(format!("this server ({own}) is not a member in its own log: recover from another server"));
+        return Err(format!(
+            "this server ({own}) is not in the raft configuration stored in its log: recover from another server"
+        ));
     };
     if !addresses.is_empty() && !addresses.contains(&this.address) {
-        return Err(format!("-servers must include this server, {}", this.address));
+        return Err(format!("-servers must include this server's address, {}", this.address));
     }
     let id_at = |address: &SocketAddr| {
         let found = known.servers.iter().find(|(_, server)| server.address == *address).map(|(id, _)| *id);
         found.ok_or_else(|| {
             let all: Vec<String> = known.servers.values().map(|server| server.address.to_string()).collect();
-            format!("no server of this cluster had the address {address}; its servers are {}", all.join(", "))
+            format!(
+                "the raft configuration has no server with the address {address}; the known addresses are {}",
+                all.join(", ")
+            )
         })
     };
     addresses.iter().map(id_at).chain([Ok(own)]).collect()
@@ -90,6 +99,6 @@ mod tests {
         assert!(survivors(&known, id(1), &[address(2), address(1)]).unwrap().contains(&id(2)));
         assert!(survivors(&known, id(1), &[address(2)]).unwrap_err().contains("must include"));
         assert!(survivors(&known, id(1), &[address(1), address(4)]).unwrap_err().contains("10.0.0.4:8300"));
-        assert!(survivors(&known, id(4), &[]).unwrap_err().contains("not a member"));
+        assert!(survivors(&known, id(4), &[]).unwrap_err().contains("not in the raft configuration"));
     }
 }

@@ -19,8 +19,9 @@ const INVALID_SNAPSHOT: u8 = 2;
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Verifies a snapshot and displays its metadata. Requires no agent. Snapshots of Consul are read, too.\n\n    $ lictor snapshot inspect \
-                  backup.snap"
+    long_about = "Verifies a snapshot file and displays its metadata. The command does not need a running agent. It\n\
+                  also reads snapshots that were saved by Consul.\n\n    \
+                  $ lictor snapshot inspect backup.snap"
 )]
 pub(crate) struct Args {
     /// Snapshot file.
@@ -36,7 +37,7 @@ pub(super) fn run(args: Args) -> ExitCode {
         Ok((meta, left_out)) => {
             say!("{}", format_meta(&meta));
             if let Some(left_out) = left_out {
-                say!("Saved by Consul. What has no place in Lictor: {}", none_if_empty(&left_out));
+                say!("Saved by Consul. Unsupported data that a restore would skip: {}", none_if_empty(&left_out));
             }
             ExitCode::SUCCESS
         }
@@ -59,7 +60,7 @@ fn verified(mut file: File) -> Result<(Meta, Option<LeftOut>), archive::Error> {
 }
 
 fn none_if_empty(left_out: &LeftOut) -> String {
-    if left_out.is_empty() { "nothing".to_owned() } else { left_out.to_string() }
+    if left_out.is_empty() { "none".to_owned() } else { left_out.to_string() }
 }
 
 fn format_meta(meta: &Meta) -> String {

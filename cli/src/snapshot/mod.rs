@@ -19,9 +19,11 @@ use crate::error::CommandError;
 #[command(
     disable_help_flag = true,
     disable_help_subcommand = true,
-    long_about = "Saves, restores and inspects snapshots of the cluster's state, for disaster recovery and migration \
-                  to another\ncluster.\n\n    $ lictor snapshot save backup.snap\n    $ lictor snapshot inspect \
-                  backup.snap\n    $ lictor snapshot restore backup.snap"
+    long_about = "Saves, restores and inspects snapshots of the cluster's state. Use snapshots for disaster\n\
+                  recovery and to migrate to another cluster.\n\n    \
+                  $ lictor snapshot save backup.snap\n    \
+                  $ lictor snapshot inspect backup.snap\n    \
+                  $ lictor snapshot restore backup.snap"
 )]
 pub(crate) struct Args {
     #[command(subcommand)]

@@ -12,9 +12,11 @@ use crate::error::{self, CommandError};
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Replaces the cluster's state by a snapshot, also by one that Consul saved. The agent verifies the \
-                  snapshot first; an invalid\none changes nothing. The file may be - to read standard input.\n\n    $ lictor snapshot restore \
-                  backup.snap\n    $ lictor snapshot restore - < backup.snap"
+    long_about = "Replaces the cluster's state with a snapshot that was saved by Lictor or by Consul. The agent\n\
+                  verifies the snapshot first, and leaves the state unchanged if the snapshot is invalid. Use - as\n\
+                  the file name to read from standard input.\n\n    \
+                  $ lictor snapshot restore backup.snap\n    \
+                  $ lictor snapshot restore - < backup.snap"
 )]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -41,7 +43,7 @@ fn restore(args: Args) -> Result<(), CommandError> {
     let left_out = answer.map_err(failed)?;
     say!("Restored snapshot");
     if let Some(left_out) = left_out {
-        say!("Consul saved it, and this has no place here: {left_out}");
+        say!("The snapshot was saved by Consul. Unsupported data that was skipped: {left_out}");
     }
     Ok(())
 }

@@ -16,14 +16,16 @@ use crate::error::{self, CommandError};
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Saves a snapshot of the cluster's state to a file. An existing file is replaced, but only once the \
-                  new one is\ncomplete and verified.\n\n    $ lictor snapshot save backup.snap\n    $ lictor \
-                  snapshot save -stale backup.snap\n    $ lictor snapshot save -format=consul moving-out.snap"
+    long_about = "Saves a snapshot of the cluster's state to a file. An existing file is replaced only after the\n\
+                  new snapshot is complete and verified.\n\n    \
+                  $ lictor snapshot save backup.snap\n    \
+                  $ lictor snapshot save -stale backup.snap\n    \
+                  $ lictor snapshot save -format=consul moving-out.snap"
 )]
 pub(crate) struct Args {
     #[command(flatten)]
     client: Options,
-    /// Format of the file: lictor, or consul for a snapshot that Consul (0.7 to 1.10) restores.
+    /// Format of the file: lictor, or consul for a snapshot that Consul 0.7 to 1.10 can restore.
     #[arg(long, value_name = "format", default_value = "lictor")]
     format: String,
     /// Snapshot file.
@@ -71,7 +73,7 @@ fn target(name: &OsStr) -> Result<OsString, CommandError> {
         Ok(there) if there.is_file() => fs::canonicalize(name)
             .map(PathBuf::into_os_string)
             .map_err(|error| CommandError(file_error("creating", name, &error))),
-        Ok(_) => Err(refused("is not an ordinary file")),
+        Ok(_) => Err(refused("is not a regular file")),
         Err(_) => Ok(name.to_owned()),
     }
 }
@@ -150,7 +152,7 @@ mod tests {
         std::os::unix::fs::symlink(at("there"), at("link")).unwrap();
         assert_eq!((target(&at("link")).unwrap(), target(&at("new")).unwrap()), (at("there"), at("new")));
         let refused = |name: &str| target(OsStr::new(name)).unwrap_err().0;
-        assert_eq!(refused("/dev/null"), "Error creating snapshot file: open /dev/null: is not an ordinary file");
+        assert_eq!(refused("/dev/null"), "Error creating snapshot file: open /dev/null: is not a regular file");
         assert_eq!(refused("/"), "Error creating snapshot file: open /: is a directory");
     }
 

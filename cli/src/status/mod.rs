@@ -24,10 +24,15 @@ const NODES_ASKED: usize = 100;
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Displays the health of the servers, how many more may fail, and which checks are critical.\n\nThe exit status \
-                  follows from the servers alone: 0 if all are healthy, 1 if one is not, 2 if writes fail or there is no leader,\nand 3 if the agent does \
-                  not tell. With access control, the token needs read for operator, nodes and services,\nand \
-                  for the agent to show what the servers refuse to register for it.\n\n    $ lictor status"
+    long_about = "Displays the health of the servers, how many more server failures the cluster can tolerate, and\n\
+                  which health checks are critical.\n\n\
+                  The exit status depends only on the servers. It is 0 if all servers are healthy, 1 if any server\n\
+                  is unhealthy, 2 if writes are failing or there is no leader, and 3 if the agent cannot be\n\
+                  queried.\n\n\
+                  If ACLs are enabled, the token needs read access to operator, nodes and services. With read\n\
+                  access to the agent as well, the command also reports the agent's registrations that the servers\n\
+                  have rejected.\n\n    \
+                  $ lictor status"
 )]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -94,7 +99,8 @@ pub(crate) fn run(args: Args) -> ExitCode {
             complain!("{}", error.message("querying the health of the cluster"));
             if matches!(error, Error::Status { status: StatusCode::FORBIDDEN, .. }) {
                 complain!(
-                    "The token needs operator = \"read\", and read for the nodes and services that are to be shown."
+                    "The ACL token needs operator = \"read\", and read access to the nodes and services that you \
+                     want to see."
                 );
             }
             ExitCode::from(UNKNOWN)

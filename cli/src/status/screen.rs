@@ -30,7 +30,7 @@ pub(super) fn of(cluster: &Cluster) -> String {
         Leadership::Led(health) => (summary(cluster, health), led_servers(cluster, health)),
         Leadership::Lost { voters } => (without_leader(cluster, voters), gossiping_servers(cluster, Some(voters))),
         Leadership::Unreachable(why) => {
-            (format!("This agent reaches no server: {why}"), gossiping_servers(cluster, None))
+            (format!("This agent cannot reach any server: {why}"), gossiping_servers(cluster, None))
         }
     };
     let mut screen = format!("{}\n\n", one_line(&format!("{}: {verdict}. {summary}", cluster.datacenter)));
@@ -58,17 +58,19 @@ fn summary(cluster: &Cluster, health: &ClusterHealth) -> String {
     let unhealthy: Vec<_> = health.servers.iter().filter(|server| !server.healthy).collect();
     let count = unhealthy.len();
     let servers = match (count, unhealthy.iter().all(|server| has_failed(cluster, server))) {
-        (0, _) if all == 1 => "The only server answers.".to_owned(),
-        (0, _) => format!("All {all} servers answer."),
-        (_, true) => format!("{count} of {} {} not answer.", counted(all, "server"), verb(count, "does", "do")),
+        (0, _) if all == 1 => "The only server is healthy.".to_owned(),
+        (0, _) => format!("All {all} servers are healthy."),
+        (_, true) => format!("{count} of {} {} not responding.", counted(all, "server"), verb(count, "is", "are")),
         (_, false) => format!("{count} of {} {} not healthy.", counted(all, "server"), verb(count, "is", "are")),
     };
+    let more = if count > 0 { " more" } else { "" };
     let writes = match (&health.write_failure, health.writes, health.failure_tolerance) {
-        (Some(cause), ..) => format!("Writes fail: {cause}."),
-        (None, Some(_), _) => "Writes may stall: the healthy voters are no majority.".to_owned(),
-        (None, None, 0) => "Writes work; the next loss stops them.".to_owned(),
+        (Some(cause), ..) => format!("Writes are failing: {cause}."),
+        (None, Some(_), _) => "Writes may stall: too few voters are healthy for a quorum.".to_owned(),
+        (None, None, 0) if all == 1 => "Writes work, but will stop if this server fails.".to_owned(),
+        (None, None, 0) => format!("Writes work, but will stop if one{more} server fails."),
         (None, None, spare) => {
-            format!("Writes work, and survive the loss of {spare}{}.", if count > 0 { " more" } else { "" })
+            format!("Writes work, and can tolerate {spare}{more} server failure{}.", if spare == 1 { "" } else { "s" })
         }
     };
     format!("{servers} {writes}")
@@ -77,17 +79,18 @@ fn summary(cluster: &Cluster, health: &ClusterHealth) -> String {
 /// Tells why there is no leader, as far as gossip knows.
 fn without_leader(cluster: &Cluster, voters: &[SocketAddr]) -> String {
     if voters.is_empty() {
-        return "The server that was asked belongs to no cluster yet: its log says what it waits for.".to_owned();
+        return "The queried server has not joined a cluster yet. Its log shows what it is waiting for.".to_owned();
     }
     let is_alive = |voter: &&SocketAddr| cluster.servers().any(|server| server.is_alive() && server.serves_at(voter));
     let (alive, all, needed) = (voters.iter().filter(is_alive).count(), voters.len(), voters.len() / 2 + 1);
     match alive {
         // The token may see no member, or gossip has not noticed a failure yet.
         _ if alive >= needed || cluster.members.is_empty() => {
-            format!("Writes fail until {needed} of {all} voters elect one.")
+            format!("Writes will fail until {needed} of the {all} voters elect a leader.")
         }
         _ => format!(
-            "{alive} of {all} voters {} alive, and writes fail until {needed} are. If the others are lost: docs/guide/recovery.md",
+            "{alive} of {all} voters {} alive. Writes will fail until {needed} are alive. If the other voters are \
+             permanently lost, see docs/guide/recovery.md",
             verb(alive, "is", "are")
         ),
     }
@@ -110,7 +113,7 @@ fn led_servers(cluster: &Cluster, health: &ClusterHealth) -> Vec<Vec<String>> {
             }
             ServerHealth { last_contact, last_index, problem, .. } => {
                 let problem = problem.as_ref().map(|problem| format!("{problem}, ")).unwrap_or_default();
-                format!("UNHEALTHY: {problem}heard {last_contact} ago, lags by {}", last - last_index)
+                format!("UNHEALTHY: {problem}last contact {last_contact} ago, {} entries behind", last - last_index)
             }
         };
         let version = cluster.server(&server.name).map_or("", Member::version);
@@ -187,7 +190,8 @@ fn services(cluster: &Cluster) -> String {
         critical.iter().take(LISTED).map(|check| vec![String::new(), subject(check), reason(check)]).collect();
     text += &table(&rows);
     if critical.len() > LISTED {
-        let _ = writeln!(text, "  and {} more: /v1/health/state/critical has all", critical.len() - LISTED);
+        let _ =
+            writeln!(text, "  and {} more; see /v1/health/state/critical for the full list", critical.len() - LISTED);
     }
     text
 }
@@ -313,15 +317,23 @@ mod tests {
     #[test]
     fn first_line_tells_what_the_next_loss_does() {
         for (servers, line) in [
-            ("h", "HEALTHY. The only server answers. Writes work; the next loss stops them."),
-            ("hhh", "HEALTHY. All 3 servers answer. Writes work, and survive the loss of 1."),
-            ("hhhhs", "DEGRADED. 1 of 5 servers is not healthy. Writes work, and survive the loss of 1 more."),
-            ("hhhff", "DEGRADED. 2 of 5 servers do not answer. Writes work; the next loss stops them."),
-            ("hsf", "DEGRADED. 2 of 3 servers are not healthy. Writes may stall: the healthy voters are no majority."),
+            ("h", "HEALTHY. The only server is healthy. Writes work, but will stop if this server fails."),
+            ("hhh", "HEALTHY. All 3 servers are healthy. Writes work, and can tolerate 1 server failure."),
+            ("hhhhs", "DEGRADED. 1 of 5 servers is not healthy. Writes work, and can tolerate 1 more server failure."),
+            (
+                "hhhff",
+                "DEGRADED. 2 of 5 servers are not responding. Writes work, but will stop if one more server fails.",
+            ),
+            (
+                "hsf",
+                "DEGRADED. 2 of 3 servers are not healthy. Writes may stall: too few voters are healthy for a quorum.",
+            ),
         ] {
             assert_eq!(of(&cluster(servers)).lines().next().unwrap(), format!("dc1: {line}"));
         }
-        assert!(of(&cluster("hhs")).contains("voter   UNHEALTHY: lagging, heard 2s ago, lags by 800  1.2.3"));
+        assert!(
+            of(&cluster("hhs")).contains("voter   UNHEALTHY: lagging, last contact 2s ago, 800 entries behind  1.2.3")
+        );
     }
 
     #[test]
@@ -350,7 +362,8 @@ mod tests {
         let cluster =
             Cluster { leadership: Leadership::Lost { voters: (1..=3).map(address).collect() }, ..cluster("hf") };
         let expected = "\
-dc1: NO LEADER. 1 of 3 voters is alive, and writes fail until 2 are. If the others are lost: docs/guide/recovery.md
+dc1: NO LEADER. 1 of 3 voters is alive. Writes will fail until 2 are alive. \
+If the other voters are permanently lost, see docs/guide/recovery.md
 
 SERVER  ADDRESS   ROLE   STATE    VERSION
 s1      10.0.0.1  voter  alive    1.2.3
@@ -371,7 +384,7 @@ s2      10.0.0.2  voter  FAILED   1.2.3
         let lines: Vec<_> = screen.lines().skip(5).collect();
         assert_eq!(lines[0], "1 client agent, alive. 4 services, 1 of them critical; 1 critical node:");
         assert!(lines[1].starts_with("  node c1 ") && lines[1].ends_with(" disk: no output"), "{screen}");
-        assert_eq!(lines[LISTED + 1..], ["  and 21 more: /v1/health/state/critical has all"]);
+        assert_eq!(lines[LISTED + 1..], ["  and 21 more; see /v1/health/state/critical for the full list"]);
         assert!(!screen.contains('\u{1b}') && lines.iter().all(|line| line.len() < 400), "{screen}");
     }
 }

@@ -6,19 +6,20 @@ use super::{files, parameters};
 use crate::error::CommandError;
 use crate::flags;
 
-/// Makes a certificate authority
+/// Creates a certificate authority (CA)
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Makes a certificate authority, which signs the certificates of a cluster. Keep its key secret: it \
-                  makes servers.\nWrites consul-agent-ca.pem and consul-agent-ca-key.pem to the current directory, \
-                  and never replaces a file.\n\n    $ lictor tls ca create"
+    long_about = "Creates a certificate authority (CA) that signs the certificates of a cluster. The command writes\n\
+                  consul-agent-ca.pem and consul-agent-ca-key.pem to the current directory, and never overwrites an\n\
+                  existing file. Keep the CA key secret: anyone who has it can issue server certificates.\n\n    \
+                  $ lictor tls ca create"
 )]
 pub(super) struct Args {
-    /// Days for which the authority is valid.
+    /// Number of days for which the CA is valid.
     #[arg(long, value_name = "number", default_value = "1825", value_parser = flags::number::<u32>)]
     days: u32,
-    /// Domain of the cluster, with which the names of the files begin.
+    /// Domain of the cluster. It is also the prefix of the file names.
     #[arg(long, value_name = "name", default_value = "consul")]
     domain: String,
 }
@@ -37,7 +38,7 @@ pub(super) fn create(args: &Args) -> Result<(), CommandError> {
 
 /// Makes an authority, and returns its certificate and key in PEM format.
 pub(super) fn make(days: u32) -> Result<(String, String), String> {
-    let failed = |error: rcgen::Error| format!("cannot make the authority: {error}");
+    let failed = |error: rcgen::Error| format!("cannot create the CA: {error}");
     // Two authorities of one name could not be told apart.
     let name = format!("Lictor Agent CA {:016x}", lictor_runtime::random_seed());
     let mut parameters = parameters(name, days)?;

@@ -17,23 +17,24 @@ const WARNING: &str = "==> WARNING: Server Certificates grants authority to beco
                        in the cluster including root keys\n    and all ACL tokens. Do not distribute them to \
                        production hosts\n    that are not server nodes. Store them as securely as CA keys.";
 
-/// Makes a certificate for an agent or a user
+/// Creates a certificate for an agent or a user
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Makes a certificate, signed by the authority in the current directory. Writes it and its key to new \
-                  files there, such\nas dc1-server-consul-0.pem and dc1-server-consul-0-key.pem. One of -server, \
-                  -client and -cli is required.\n\n    $ lictor tls cert create -server\n    $ lictor tls cert create \
-                  -client -dc=east"
+    long_about = "Creates a certificate that is signed by the CA in the current directory. The certificate and its\n\
+                  key are written to new files in the current directory, such as dc1-server-consul-0.pem and\n\
+                  dc1-server-consul-0-key.pem. Exactly one of -server, -client and -cli is required.\n\n    \
+                  $ lictor tls cert create -server\n    \
+                  $ lictor tls cert create -client -dc=east"
 )]
 pub(super) struct Args {
-    /// Make a certificate for a server. It also proves that its owner is one.
+    /// Create a certificate for a server. The certificate identifies its holder as a server.
     #[arg(long)]
     server: bool,
-    /// Make a certificate for a client agent.
+    /// Create a certificate for a client agent.
     #[arg(long)]
     client: bool,
-    /// Make a certificate for the commands and other clients of the HTTPS API.
+    /// Create a certificate for the command line and other clients of the HTTPS API.
     #[arg(long)]
     cli: bool,
     /// Datacenter of the agent.
@@ -42,19 +43,19 @@ pub(super) struct Args {
     /// Domain of the cluster.
     #[arg(long, value_name = "name", default_value = "consul")]
     domain: String,
-    /// Further name by which clients reach the agent. Can be specified multiple times.
+    /// Additional DNS name that clients use to reach the agent. Can be specified multiple times.
     #[arg(long, value_name = "name")]
     additional_dnsname: Vec<String>,
-    /// Further address by which clients reach the agent. Can be specified multiple times.
+    /// Additional IP address that clients use to reach the agent. Can be specified multiple times.
     #[arg(long, value_name = "address")]
     additional_ipaddress: Vec<IpAddr>,
-    /// Days for which the certificate is valid.
+    /// Number of days for which the certificate is valid.
     #[arg(long, value_name = "number", default_value = "365", value_parser = flags::number::<u32>)]
     days: u32,
-    /// Certificate of the authority. [default: consul-agent-ca.pem]
+    /// CA certificate file. [default: consul-agent-ca.pem]
     #[arg(long, value_name = "path")]
     ca: Option<PathBuf>,
-    /// Key of the authority. [default: consul-agent-ca-key.pem]
+    /// CA private key file. [default: consul-agent-ca-key.pem]
     #[arg(long, value_name = "path")]
     key: Option<PathBuf>,
 }
@@ -112,28 +113,31 @@ fn issuer(ca: &Path, key: &Path) -> Result<Issuer<'static, Signer>, String> {
     let unusable = |why: String| format!("{}: the certificate cannot be used: {why}", ca.display());
     let parsed = ParsedCertificate::try_from(&certificates[0]).map_err(|error| unusable(error.to_string()))?;
     if *parsed.subject_public_key_info() != *signer.public_key() {
-        return Err(format!("{}: the key does not belong to the certificate in {}", key.display(), ca.display()));
+        return Err(format!("{}: the key does not match the certificate in {}", key.display(), ca.display()));
     }
     let issuer = Issuer::from_ca_cert_der(&certificates[0], signer).map_err(|error| unusable(error.to_string()))?;
     // An authority that lists no usages may do anything.
     match issuer.key_usages().is_empty() || issuer.key_usages().contains(&KeyUsagePurpose::KeyCertSign) {
         true => Ok(issuer),
-        false => Err(format!("{}: this certificate is not that of an authority", ca.display())),
+        false => Err(format!("{}: the certificate is not a CA certificate", ca.display())),
     }
 }
 
 /// Makes a certificate, and returns it with its key in PEM format.
 fn make(args: &Args, role: Role, issuer: &Issuer<'_, Signer>) -> Result<(String, String), String> {
-    let failed = |error: rcgen::Error| format!("cannot make the certificate: {error}");
+    let failed = |error: rcgen::Error| format!("cannot create the certificate: {error}");
     let server_name = format!("server.{}.{}", args.dc, args.domain);
     if role != Role::Server && args.additional_dnsname.iter().any(|name| name.eq_ignore_ascii_case(&server_name)) {
-        return Err(format!("the name {server_name} would make a server of its owner: use -server"));
+        return Err(format!(
+            "a certificate with the name {server_name} identifies its holder as a server: use -server to create one"
+        ));
     }
     let own_name = format!("{}.{}.{}", role.name(), args.dc, args.domain);
     let mut parameters = parameters(own_name.clone(), args.days)?;
     let names = args.additional_dnsname.iter().cloned().chain([own_name, "localhost".to_owned()]);
     for name in names {
-        let parsed = name.clone().try_into().map_err(|_| format!("\"{name}\" cannot be a name in a certificate"))?;
+        let parsed =
+            name.clone().try_into().map_err(|_| format!("\"{name}\" is not a valid DNS name for a certificate"))?;
         parameters.subject_alt_names.push(SanType::DnsName(parsed));
     }
     let local = (role != Role::Cli).then_some(IpAddr::V4(Ipv4Addr::LOCALHOST));

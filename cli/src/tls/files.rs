@@ -22,7 +22,7 @@ pub(super) fn write_numbered(prefix: &str, certificate: &str, key: &str) -> Resu
             return Ok(names);
         }
     }
-    Err(format!("there are {MAX_CERTIFICATES} certificates {prefix} in this directory already"))
+    Err(format!("this directory already contains {MAX_CERTIFICATES} certificates with the prefix {prefix}"))
 }
 
 /// Writes a certificate and its key to new files. If one exists already, nothing is written, and its name returned.

@@ -13,13 +13,15 @@ use rcgen::{CertificateParams, DnType};
 
 use crate::error;
 
-/// Makes certificates for HTTPS and for connections between agents
+/// Creates certificates for HTTPS and for connections between agents
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
     disable_help_subcommand = true,
-    long_about = "Makes certificates for HTTPS and for connections between agents: first an authority, then with it \
-                  a certificate\nfor each agent.\n\n    $ lictor tls ca create\n    $ lictor tls cert create -server"
+    long_about = "Creates certificates for HTTPS and for connections between agents. First create a certificate\n\
+                  authority (CA), and then use the CA to create a certificate for each agent.\n\n    \
+                  $ lictor tls ca create\n    \
+                  $ lictor tls cert create -server"
 )]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -32,7 +34,7 @@ enum Commands {
     Cert(Cert),
 }
 
-/// Makes a certificate authority
+/// Creates a certificate authority (CA)
 #[derive(Debug, clap::Args)]
 #[command(disable_help_flag = true, disable_help_subcommand = true)]
 struct Ca {
@@ -45,7 +47,7 @@ enum CaCommands {
     Create(ca::Args),
 }
 
-/// Makes certificates of an authority
+/// Creates certificates that are signed by a CA
 #[derive(Debug, clap::Args)]
 #[command(disable_help_flag = true, disable_help_subcommand = true)]
 struct Cert {
@@ -74,7 +76,7 @@ const CLOCK_TOLERANCE: Duration = Duration::from_secs(60);
 /// Returns the parameters of a certificate with this name that is valid from now on.
 fn parameters(common_name: String, days: u32) -> Result<CertificateParams, String> {
     if !(1..=MAX_DAYS).contains(&days) {
-        return Err(format!("-days must be from 1 to {MAX_DAYS}, not {days}"));
+        return Err(format!("-days must be between 1 and {MAX_DAYS}, not {days}"));
     }
     let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let now = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(since_1970.as_secs());

@@ -32,8 +32,8 @@ impl Signer {
         let key = ring::default_provider().key_provider.load_private_key(key);
         let key = key.map_err(|error| format!("the key cannot be used: {error}"))?;
         let known = ALGORITHMS.into_iter().find(|(scheme, _)| key.choose_scheme(&[*scheme]).is_some());
-        let (scheme, algorithm) = known.ok_or("the algorithm of the key is not supported")?;
-        let public_key = key.public_key().ok_or("the key has no public key")?.to_vec();
+        let (scheme, algorithm) = known.ok_or("the key's algorithm is not supported")?;
+        let public_key = key.public_key().ok_or("cannot derive a public key from the private key")?.to_vec();
         Ok(Self { key, scheme, algorithm, public_key })
     }
 
