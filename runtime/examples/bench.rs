@@ -21,9 +21,9 @@ const VALUE: &[u8] = &[b'v'; 64];
 fn main() {
     let mut arguments = std::env::args().skip(1);
     let directory = arguments.next().filter(|argument| argument != "-");
-    let seconds = arguments.next().map_or(3.0, |text| text.parse().expect("seconds are a number"));
+    let seconds = arguments.next().map_or(3.0, |text| text.parse().expect("the duration must be a number of seconds"));
     let length = Duration::from_secs_f64(seconds);
-    let mut number = || arguments.next().map(|text| text.parse().expect("a number"));
+    let mut number = || arguments.next().map(|text| text.parse().expect("the argument must be a number"));
     let servers: Option<usize> = number();
     let callers: Option<usize> = number();
     let tokio = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("threads");
@@ -36,7 +36,7 @@ fn main() {
 }
 
 async fn measure(count: usize, callers: &[usize], directory: Option<&Path>, length: Duration) {
-    let root = directory.map(|path| tempfile::tempdir_in(path).expect("a directory to write in"));
+    let root = directory.map(|path| tempfile::tempdir_in(path).expect("cannot create a temporary directory"));
     let servers = start(count, root.as_ref().map(tempfile::TempDir::path));
     let handle = leader(&servers).await;
     let place = if root.is_some() { "disk" } else { "memory" };
@@ -56,16 +56,16 @@ async fn measure(count: usize, callers: &[usize], directory: Option<&Path>, leng
 }
 
 fn start(count: usize, root: Option<&Path>) -> Vec<Runtime> {
-    let listeners: Vec<_> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port")).collect();
+    let listeners: Vec<_> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0").expect("cannot bind a port")).collect();
     let addresses: Vec<_> = listeners.iter().map(|listener| listener.local_addr().expect("bound")).collect();
     let ids = || (1..).map(PeerId::numbered);
     let members = Configuration::new(ids().zip(addresses.iter().copied()));
     let server = |((id, listener), address)| {
         let storage = root.map_or(Storage::Memory, |root| {
-            DataDir::open_as(root.join(format!("{id}")), id).expect("a data directory").into()
+            DataDir::open_as(root.join(format!("{id}")), id).expect("cannot open the data directory").into()
         });
         let mut config = Config { bootstrap: Some(members.clone()), ..Config::new(id, format!("node-{id}"), address) };
-        let gossip = GossipSockets::bind(SocketAddr::new(address.ip(), 0)).expect("a free port");
+        let gossip = GossipSockets::bind(SocketAddr::new(address.ip(), 0)).expect("cannot bind the gossip port");
         config.gossip.address = gossip.address().expect("bound");
         Runtime::start(Options {
             config,
@@ -78,7 +78,7 @@ fn start(count: usize, root: Option<&Path>) -> Vec<Runtime> {
             seed: address.port().into(),
             guard: None,
         })
-        .expect("a server")
+        .expect("cannot start the server")
     };
     ids().zip(listeners).zip(addresses.iter().copied()).map(server).collect()
 }
@@ -121,7 +121,7 @@ async fn run(
                 let mut n = caller as u64 * 7919;
                 while begun.elapsed() < length {
                     let asked = Instant::now();
-                    handle.call(call(n)).await.expect("an answer");
+                    handle.call(call(n)).await.expect("the request failed");
                     latencies.push(asked.elapsed());
                     n += 1;
                     // Reads never wait, and would keep their thread from the other callers.
@@ -135,7 +135,7 @@ async fn run(
         .collect();
     let mut latencies = Vec::new();
     for task in tasks {
-        latencies.extend(task.await.expect("a caller's task"));
+        latencies.extend(task.await.expect("a caller task panicked"));
     }
     let rate = latencies.len() as f64 / begun.elapsed().as_secs_f64();
     latencies.sort_unstable();

@@ -47,8 +47,9 @@ enum Pace {
 
 fn main() {
     let mut arguments = std::env::args().skip(1);
-    let directory = arguments.next().expect("a directory to measure in is given").into();
-    let mut number = |default: u64| arguments.next().map_or(default, |text| text.parse().expect("a number"));
+    let directory = arguments.next().expect("the first argument must be a directory").into();
+    let mut number =
+        |default: u64| arguments.next().map_or(default, |text| text.parse().expect("the argument must be a number"));
     let (keys, bytes) = (number(1_000_000), number(1024));
     let value: Vec<u8> = (0..bytes).map(|n| (n % 251) as u8).collect();
     let (rate, undisturbed) = (number(2000), Duration::from_secs(number(20)));
@@ -58,7 +59,7 @@ fn main() {
 }
 
 async fn measure(parameters: &Parameters) {
-    let root = tempfile::tempdir_in(&parameters.directory).expect("a directory to write in");
+    let root = tempfile::tempdir_in(&parameters.directory).expect("cannot create a temporary directory");
     let mut cluster = Cluster::start(root.path());
     let begun = Instant::now();
     fill(&cluster.leader().await.1, parameters).await;
@@ -67,7 +68,7 @@ async fn measure(parameters: &Parameters) {
             grow(&cluster.leader().await.1).await;
         }
     }
-    println!("{} keys of {} bytes filled in {:.0?}", parameters.keys, parameters.value.len(), begun.elapsed());
+    println!("wrote {} keys of {} bytes in {:.0?}", parameters.keys, parameters.value.len(), begun.elapsed());
     print_row(["pace", "phase", "seconds", "writes/s", "p50 ms", "p99 ms", "max ms", "ratio"].map(str::to_owned));
     for (name, pace) in [
         (format!("{} writes/s", parameters.rate), Pace::Fixed(parameters.rate)),
@@ -83,12 +84,12 @@ async fn measure(parameters: &Parameters) {
         start_a_snapshot(&handle, || cluster.is_taking_snapshot(leader)).await;
         let load = Load::start(&handle, pace, parameters);
         cluster.wait_for_snapshots().await;
-        load.stop().await.print(&name, "all three take one", undisturbed.percentile(99));
+        load.stop().await.print(&name, "all servers snapshotting", undisturbed.percentile(99));
 
         let new = cluster.start_empty();
         let load = Load::start(&handle, pace, parameters);
         cluster.join(new, &handle).await;
-        load.stop().await.print(&name, "one is sent and installed", undisturbed.percentile(99));
+        load.stop().await.print(&name, "snapshot transfer", undisturbed.percentile(99));
         cluster.leave(new, &handle).await;
     }
     cluster.stop().await;
@@ -102,14 +103,14 @@ async fn fill(handle: &Handle, parameters: &Parameters) {
         .map(|writer| {
             let (handle, value) = (handle.clone(), value.clone());
             tokio::spawn(async move {
-                for n in (writer..keys).step_by(usize::try_from(WRITERS * 4).expect("a small number")) {
-                    handle.call(put(n, value.clone())).await.expect("an answer");
+                for n in (writer..keys).step_by(usize::try_from(WRITERS * 4).expect("the writer count fits in usize")) {
+                    handle.call(put(n, value.clone())).await.expect("the write failed");
                 }
             })
         })
         .collect();
     for writer in writers {
-        writer.await.expect("a writer's task");
+        writer.await.expect("a writer task panicked");
     }
 }
 
@@ -130,7 +131,7 @@ async fn grow(handle: &Handle) {
         })
         .collect();
     for write in writes {
-        write.await.expect("a writer's task").expect("an answer");
+        write.await.expect("a writer task panicked").expect("the write failed");
     }
 }
 
@@ -170,7 +171,7 @@ impl Load {
         self.stop.store(true, Ordering::Relaxed);
         let mut latencies = Vec::new();
         for task in self.tasks {
-            latencies.extend(task.await.expect("a writer's task"));
+            latencies.extend(task.await.expect("a writer task panicked"));
         }
         latencies.sort_unstable();
         Measurements { seconds, latencies }
@@ -196,15 +197,15 @@ async fn write_at_a_rate(
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        let due = begun + Duration::from_secs(n) / u32::try_from(rate).expect("a rate that a machine can keep");
+        let due = begun + Duration::from_secs(n) / u32::try_from(rate).expect("the rate is too high");
         tokio::time::sleep_until(due.into()).await;
         let (handle, call) = (handle.clone(), put(scattered(n, keys), value.clone()));
         writes.spawn(async move {
-            handle.call(call).await.expect("an answer");
+            handle.call(call).await.expect("the write failed");
             due.elapsed()
         });
         while let Some(latency) = writes.try_join_next() {
-            latencies.push(latency.expect("a writer's task"));
+            latencies.push(latency.expect("a writer task panicked"));
         }
     }
     latencies.extend(writes.join_all().await);
@@ -222,7 +223,7 @@ async fn write_when_answered(
     let mut n = writer << 32;
     while !stop.load(Ordering::Relaxed) {
         let asked = Instant::now();
-        handle.call(put(scattered(n, keys), value.clone())).await.expect("an answer");
+        handle.call(put(scattered(n, keys), value.clone())).await.expect("the write failed");
         latencies.push(asked.elapsed());
         n += 1;
     }
@@ -237,7 +238,7 @@ struct Measurements {
 
 impl Measurements {
     fn percentile(&self, percent: usize) -> f64 {
-        let last = self.latencies.len().checked_sub(1).expect("something was written");
+        let last = self.latencies.len().checked_sub(1).expect("no write completed");
         self.latencies[last * percent / 100].as_secs_f64() * 1000.0
     }
 
@@ -270,7 +271,7 @@ struct Cluster {
 impl Cluster {
     fn start(root: &Path) -> Self {
         let listeners: Vec<_> =
-            (0..INITIAL_MEMBERS).map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port")).collect();
+            (0..INITIAL_MEMBERS).map(|_| TcpListener::bind("127.0.0.1:0").expect("cannot bind a port")).collect();
         let addresses = listeners.iter().map(|listener| listener.local_addr().expect("bound")).collect();
         let mut cluster = Self { root: root.to_owned(), addresses, servers: Vec::new() };
         for (n, listener) in listeners.into_iter().enumerate() {
@@ -287,9 +288,10 @@ impl Cluster {
             bootstrap: initial_members.is_member(id).then_some(initial_members),
             ..Config::new(id, format!("node-{id}"), self.addresses[n])
         };
-        let gossip = GossipSockets::bind(SocketAddr::new(self.addresses[n].ip(), 0)).expect("a free port");
+        let gossip =
+            GossipSockets::bind(SocketAddr::new(self.addresses[n].ip(), 0)).expect("cannot bind the gossip port");
         config.gossip.address = gossip.address().expect("bound");
-        let storage = DataDir::open_as(self.directory(n), id).expect("a data directory").into();
+        let storage = DataDir::open_as(self.directory(n), id).expect("cannot open the data directory").into();
         Runtime::start(Options {
             config,
             storage,
@@ -301,7 +303,7 @@ impl Cluster {
             seed: n as u64,
             guard: None,
         })
-        .expect("a server")
+        .expect("cannot start the server")
     }
 
     fn directory(&self, n: usize) -> PathBuf {
@@ -309,7 +311,7 @@ impl Cluster {
     }
 
     fn handle(&self, n: usize) -> Handle {
-        self.servers[n].as_ref().expect("it is up").handle()
+        self.servers[n].as_ref().expect("the server is not running").handle()
     }
 
     async fn leader(&self) -> (usize, Handle) {
@@ -338,7 +340,7 @@ impl Cluster {
 
     /// Starts another server, on an empty disk.
     fn start_empty(&mut self) -> usize {
-        let (n, listener) = (self.servers.len(), TcpListener::bind("127.0.0.1:0").expect("a free port"));
+        let (n, listener) = (self.servers.len(), TcpListener::bind("127.0.0.1:0").expect("cannot bind a port"));
         self.addresses.push(listener.local_addr().expect("bound"));
         let server = self.server(n, listener);
         self.servers.push(Some(server));
@@ -348,7 +350,7 @@ impl Cluster {
     /// Adds a server, and waits until it has installed a snapshot.
     async fn join(&self, n: usize, leader: &Handle) {
         let request = operator::Request::AddPeer { id: id(n), address: self.addresses[n] };
-        leader.call(Call::new(request)).await.expect("it may join");
+        leader.call(Call::new(request)).await.expect("cannot add the server");
         while last_snapshot(&self.handle(n)).await == 0 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -357,9 +359,9 @@ impl Cluster {
     /// Removes a server, with all that it has.
     async fn leave(&mut self, n: usize, leader: &Handle) {
         let request = operator::Request::RemovePeer(operator::Peer::Id(id(n).0.to_string()));
-        leader.call(Call::new(request)).await.expect("it may leave");
-        self.servers[n].take().expect("it is up").abort().await;
-        std::fs::remove_dir_all(self.directory(n)).expect("its directory can be removed");
+        leader.call(Call::new(request)).await.expect("cannot remove the server");
+        self.servers[n].take().expect("the server is not running").abort().await;
+        std::fs::remove_dir_all(self.directory(n)).expect("cannot remove the data directory");
     }
 
     async fn stop(self) {
@@ -375,7 +377,9 @@ fn id(n: usize) -> PeerId {
 
 async fn last_snapshot(handle: &Handle) -> u64 {
     match handle.call(Call::new(agent::Request::AgentInfo)).await {
-        Ok(Response::AgentInfo(itself)) => itself.stats["raft"]["last_snapshot_index"].parse().expect("a number"),
+        Ok(Response::AgentInfo(itself)) => {
+            itself.stats["raft"]["last_snapshot_index"].parse().expect("the index is not a number")
+        }
         other => panic!("unexpected: {other:?}"),
     }
 }

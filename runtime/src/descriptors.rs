@@ -57,7 +57,8 @@ impl Share {
 
     /// Returns the share of so many descriptors.
     fn of(self, limit: usize) -> usize {
-        let (_, parts, most) = Self::ALL.into_iter().find(|(share, ..)| *share == self).expect("all shares are listed");
+        let (_, parts, most) =
+            Self::ALL.into_iter().find(|(share, ..)| *share == self).expect("`Share::ALL` lists every share");
         // Where the rest would be smaller than the reserve, the shares are.
         let divided = limit.min(limit.saturating_sub(RESERVE).saturating_mul(PARTS) / TAKEN);
         (divided / PARTS * parts + divided % PARTS * parts / PARTS).clamp(1, most)

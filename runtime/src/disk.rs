@@ -144,7 +144,7 @@ impl DiskThreads {
         let worker =
             Worker { files, tasks, pending: VecDeque::new(), events, abort: abort.clone(), lacks_space: false };
         let log = Builder::new().name("lictor-disk".to_owned()).spawn(move || {
-            let _guard = panic_abort::AbortOnPanic("the disk's thread");
+            let _guard = panic_abort::AbortOnPanic("the disk thread");
             worker.run();
         })?;
         Ok((DiskLink::Threads(link, file_tasks), Self { abort, threads: [log, background] }))
@@ -261,7 +261,7 @@ impl Worker {
             && error.is_out_of_space()
             && !self.abort.load(Ordering::Acquire)
         {
-            tracing::error!("{error}. What it was to keep is written again until there is room");
+            tracing::error!("{error}. Rewriting the unsynced data until disk space is available");
             self.refuse_reservations();
             done = self.retry_while_full(|files| {
                 unsynced.iter().try_for_each(|op| files.apply(op))?;
@@ -283,7 +283,7 @@ impl Worker {
             match action(&mut self.files) {
                 Err(error) if error.is_full() && !self.abort.load(Ordering::Acquire) => {
                     if !std::mem::replace(&mut logged, true) {
-                        tracing::error!("{error}. It is tried again until there is room");
+                        tracing::error!("{error}. Retrying until disk space is available");
                     }
                     self.refuse_reservations();
                 }
@@ -320,5 +320,5 @@ impl Worker {
 /// Ends the process. A sync that failed for another reason than lack of space is never tried again: the system may have
 /// dropped the pages that it could not write, and a second sync would report them as safe.
 fn stop_process(error: &FilesError) -> ! {
-    panic_abort::stop(&format!("{error}: the agent stops, what it has acknowledged is safe on disk"))
+    panic_abort::stop(&format!("{error}: stopping the agent. All acknowledged writes are safe on disk"))
 }

@@ -269,7 +269,10 @@ impl Driver {
             }
             let late = now >= stopping.at_latest;
             if late {
-                tracing::warn!("the disk has not answered for {FLUSH_TIMEOUT:?}: the agent stops without waiting");
+                tracing::warn!(
+                    "pending disk writes did not complete within {FLUSH_TIMEOUT:?}: stopping the agent without \
+                     waiting for them"
+                );
             }
             late || self.durable >= stopping.flushed
         })
@@ -288,5 +291,6 @@ pub(crate) fn stop(shared: &Shared, events: &std::sync::mpsc::Sender<Event>, how
 fn drop_in_background(store: Box<Store>) {
     let dropping = std::thread::Builder::new().name("lictor-drop".to_owned()).spawn(move || drop(store));
     // Without a thread the store is dropped here.
-    dropping.map_or_else(|error| tracing::debug!("no thread to free memory on: {error}"), drop);
+    dropping
+        .map_or_else(|error| tracing::debug!("cannot start a thread to free memory in the background: {error}"), drop);
 }

@@ -35,7 +35,8 @@ pub enum StartError {
     },
     /// The file with the node ID does not contain one.
     #[error(
-        "{} does not hold a UUID: restore the file, or remove it if this server may rejoin its cluster as a new one",
+        "{} does not contain a UUID: restore the file, or remove it to let this server rejoin its cluster as a new \
+         server",
         path.display()
     )]
     MalformedNodeId {
@@ -54,8 +55,8 @@ pub enum StartError {
     },
     /// There is a log, but no file with the node ID.
     #[error(
-        "{} is missing, although there is a raft log beside it: restore the file, or move the whole directory away if \
-         this server may rejoin its cluster as a new one",
+        "{} is missing, but the data directory contains a raft log: restore the file, or move the whole directory \
+         away to let this server rejoin its cluster as a new server",
         path.display()
     )]
     MissingNodeId {
@@ -85,10 +86,10 @@ pub enum StartError {
     #[error("cannot start a thread: {0}")]
     Thread(io::Error),
     /// The socket for peers cannot be used.
-    #[error("cannot listen to peers: {0}")]
+    #[error("cannot listen for peer connections: {0}")]
     Listen(io::Error),
     /// The sockets for gossip cannot be used.
-    #[error("cannot use the sockets for gossip: {0}")]
+    #[error("cannot use the gossip sockets: {0}")]
     Gossip(io::Error),
 }
 

@@ -93,7 +93,7 @@ impl Io {
         let (resolver, tasks) = (self.resolver.clone(), self.tasks.clone());
         self.tasks.spawn(async move {
             let addresses = resolver.addresses(&name).await.unwrap_or_else(|error| {
-                tracing::warn!("cannot find the address of {name}: {error}");
+                tracing::warn!("cannot resolve {name}: {error}");
                 Vec::new()
             });
             tasks.send(Input::Resolved { name, addresses });

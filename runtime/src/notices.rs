@@ -44,7 +44,7 @@ impl NoticeLog {
             Notice::Exec(event) => tracing::info!("agent: {event}"),
             Notice::Pool(event) => log_pool(event, ""),
             Notice::Wan(event) => log_pool(event, " (WAN)"),
-            Notice::Left => tracing::info!("agent: left the pool for good: the agent stops"),
+            Notice::Left => tracing::info!("agent: left the gossip pool; shutting down"),
             Notice::Servers(
                 event @ (ServerEvent::Bootstrapped { .. }
                 | ServerEvent::WaitingForOthers { .. }
@@ -65,34 +65,39 @@ impl NoticeLog {
             Notice::Servers(event @ ServerEvent::CannotCommit { .. }) => tracing::error!("{event}"),
             Notice::Servers(event) => tracing::warn!("{event}"),
             Notice::PeersRecovered => {
-                tracing::warn!("{PEERS}: the members that it names are committed and in force; the file is removed");
+                tracing::warn!(
+                    "{PEERS}: the servers listed in the file are now the committed raft configuration; removing the \
+                     file"
+                );
             }
             Notice::Dropped { from, reason } => {
                 if let Some(suppressed) = self.suppressed_if_due(now) {
                     let from = from.map_or_else(|| "an unknown sender".to_owned(), |from| from.to_string());
                     tracing::warn!(
-                        "dropped a message from {from}: {reason} ({suppressed} more since the last such line)"
+                        "dropped a message from {from}: {reason} ({suppressed} similar log lines suppressed)"
                     );
                 }
             }
             Notice::UselessToken { name, index, reason } => tracing::warn!(
-                "acl: the token {name:?} (ModifyIndex {index}) allows nothing, as its rules cannot be read: {reason}; update \
-                 its rules, or destroy it"
+                "acl: the token {name:?} (ModifyIndex {index}) grants no permissions because its rules cannot be \
+                 parsed: {reason}. Update the token's rules, or delete the token"
             ),
-            Notice::Denied { token, rule } => tracing::warn!("acl: a request is refused: {token} lacks {rule}"),
+            Notice::Denied { token, rule } => tracing::warn!("acl: denied a request: {token} lacks {rule}"),
             Notice::NoManagementToken { reset_index: Index(0) } => tracing::warn!(
-                "acl: everything is denied by default, and there is no management token yet: `lictor acl bootstrap` creates one, for whoever \
-                 asks first"
+                "acl: the default policy is deny, and no management token exists yet. Run `lictor acl bootstrap` to \
+                 create one. The first caller to do so receives the token"
             ),
             Notice::NoManagementToken { reset_index } => tracing::warn!(
-                "acl: everything is denied by default, and no management token is left: write {reset_index} into the file \
-                 acl-bootstrap-reset in the leader's data directory, and run `lictor acl bootstrap`"
+                "acl: the default policy is deny, and no management token remains. To create one, write \
+                 {reset_index} to the file acl-bootstrap-reset in the leader's data directory, and then run `lictor \
+                 acl bootstrap`"
             ),
             Notice::DiskFull => tracing::error!(
-                "no space left on the disk that holds the raft log: writes are refused until some is freed, reads go on"
+                "no space left on the disk that holds the raft log: writes are rejected until space is freed. Reads \
+                 are still served"
             ),
             Notice::DiskHasRoom { after } => {
-                tracing::info!("the disk has room for the raft log again after {after:.1?}: writes are accepted");
+                tracing::info!("disk space for the raft log is available again after {after:.1?}: accepting writes");
             }
         }
     }
@@ -105,15 +110,16 @@ impl NoticeLog {
             return;
         }
         if config.acl.datacenter.as_ref() != Some(&config.datacenter) {
-            return tracing::info!("snapshot: a restored snapshot has replaced the state at index {index}");
+            return tracing::info!("snapshot: restored a snapshot, which replaced the state at index {index}");
         }
         tracing::warn!(
-            "snapshot: a restored snapshot has replaced the state at index {index}, and with it all tokens. Agents whose tokens it \
-             lacks are refused until they get others: lictor acl set-agent-token"
+            "snapshot: restored a snapshot, which replaced the state at index {index}, including all ACL tokens. \
+             Agents whose tokens are not in the snapshot are denied access until you give them new tokens with \
+             `lictor acl set-agent-token`"
         );
         for (which, secret) in [("agent", &config.acl.agent_token), ("default", &config.acl.token)] {
             if secret.as_ref().is_some_and(|secret| store.token(secret).is_none()) {
-                tracing::warn!("snapshot: the {which} token of this server is not in the restored snapshot");
+                tracing::warn!("snapshot: this server's {which} token is not in the restored snapshot");
             }
         }
     }
@@ -131,7 +137,8 @@ impl NoticeLog {
                 && let Err(BadRules(reason)) = Policy::check_words_as(&token.rules, token.syntax)
             {
                 tracing::warn!(
-                    "acl: a part of the rules of the token {:?} (ModifyIndex {index}) counts as absent: {reason}; update its rules",
+                    "acl: some rules of the token {:?} (ModifyIndex {index}) are ignored: {reason}. Update the \
+                     token's rules",
                     token.name
                 );
             }
@@ -157,11 +164,12 @@ fn log_raft(event: &Event) {
         Event::BecameLeader { term } => tracing::info!("this server was elected leader for term {term}"),
         Event::SteppedDown { term, reason } => {
             let why = match reason {
-                StepDown::HigherTerm => "another server began a later term",
+                StepDown::HigherTerm => "another server has a higher term",
                 StepDown::LostQuorum => "it could not reach a quorum of servers",
-                StepDown::Removed => "it no longer takes part in raft",
+                StepDown::Removed => "it is no longer a voter",
                 StepDown::LogRefused => {
-                    "the other servers have no space for its log, so one of them must lead to serve reads"
+                    "the followers have no disk space for its log entries, so one of them must become leader to \
+                     serve reads"
                 }
             };
             let line = format!("this server stepped down as leader of term {term}: {why}");
@@ -175,7 +183,7 @@ fn log_raft(event: &Event) {
             tracing::info!("there is no known leader in term {term}");
         }
         Event::Campaigning { term } => {
-            tracing::info!("no leader was heard from: this server asks for votes for term {term}");
+            tracing::info!("no contact with a leader: this server is starting an election for term {term}");
         }
     }
 }
@@ -245,10 +253,10 @@ fn log_snapshot(event: &SnapshotEvent) {
     match event {
         SnapshotEvent::Taken { position, bytes } => {
             let (index, size) = (position.index, mebibytes(*bytes));
-            tracing::info!("a snapshot of the log up to index {index} is on the disk ({size})");
+            tracing::info!("saved a snapshot up to index {index} ({size})");
         }
         SnapshotEvent::Sending { to, position } => tracing::info!(
-            "server {to} lacks more than the log in memory holds: it is sent a snapshot up to index {}",
+            "server {to} is too far behind to catch up from the in-memory log: sending it a snapshot up to index {}",
             position.index
         ),
         SnapshotEvent::Installed { from, position, bytes } => {
@@ -256,11 +264,12 @@ fn log_snapshot(event: &SnapshotEvent) {
             tracing::info!("installed a snapshot up to index {index} from server {from} ({size})");
         }
         SnapshotEvent::Refused { from, reason } => tracing::error!(
-            "cannot use the snapshot that server {from} sends: {reason}. If the servers run different versions, make \
-             them the same"
+            "rejected a snapshot from server {from}: {reason}. If the servers run different versions of Lictor, \
+             upgrade them to the same version"
         ),
         SnapshotEvent::NoRoom => tracing::error!(
-            "no space left on the disk for a snapshot: it is tried again, and the raft log grows meanwhile"
+            "no space left on the disk for a snapshot: the server will retry, and the raft log keeps growing until a \
+             snapshot succeeds"
         ),
     }
 }

@@ -33,7 +33,7 @@ impl Drop for AbortOnPanic {
     fn drop(&mut self) {
         if std::thread::panicking() {
             // The panic hook has already printed the panic's own message.
-            exit(&format!("{} panicked, which is a bug: the agent stops", self.0), 101);
+            exit(&format!("{} panicked, which is a bug: stopping the agent", self.0), 101);
         }
     }
 }

@@ -80,7 +80,7 @@ impl Group {
             None => return,
         };
         if let Err(error) = sent {
-            tracing::warn!("cannot send {signal:?} to the processes of a command: {error}");
+            tracing::warn!("cannot send {signal:?} to a command's process group: {error}");
         }
     }
 
@@ -89,7 +89,7 @@ impl Group {
         let status = match &mut self.leader {
             Some(Leader::Child(child, _)) => child.wait().await?,
             Some(Leader::Guarded(guarded)) => guarded.wait().await?,
-            None => return Err(io::Error::other("it was waited for already")),
+            None => return Err(io::Error::other("the process has already been reaped")),
         };
         if let Some(Leader::Guarded(guarded)) = self.leader.take() {
             self.end_guard(guarded);
@@ -132,7 +132,7 @@ fn start(name: &str, arguments: &[&str], output: io::PipeWriter) -> io::Result<L
         command.spawn()?
     };
     let number = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
-    let number = number.ok_or_else(|| io::Error::other("the process has no number"))?;
+    let number = number.ok_or_else(|| io::Error::other("the child process has no process ID"))?;
     Ok(Leader::Child(child, number))
 }
 

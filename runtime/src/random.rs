@@ -15,7 +15,7 @@ pub(crate) fn random_bytes<const N: usize>() -> [u8; N] {
             Ok(count) => filled += count,
             Err(rustix::io::Errno::INTR) => {}
             // Every supported Linux has this call.
-            Err(errno) => panic!("the system gives no random bytes: {errno}"),
+            Err(errno) => panic!("cannot get random bytes from the operating system: {errno}"),
         }
     }
     bytes

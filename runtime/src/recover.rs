@@ -22,22 +22,22 @@ const BLOCK_BYTES: usize = 1 << 20;
 const AGENT_DEPTH: usize = 4;
 
 const PEERS_INFO_TEXT: &str = "\
-raft/peers.json is the way out when so many servers are lost for good that the others find no quorum.
-It is not there as long as it is not needed: the servers keep the list of members in their logs.
+Use raft/peers.json to recover a cluster that has permanently lost so many servers that the rest cannot form a quorum.
+The file does not exist in normal operation, because servers keep the raft configuration in their logs.
 
-To use it, stop all servers that are left. Write the same raft/peers.json into the data directory of each of them: a list
-of the servers that are left,
+To recover, stop all surviving servers. Write the same raft/peers.json to the data directory of each one. The file lists
+the surviving servers:
 
 [
   { \"id\": \"adf4238a-882b-9ddc-4a9d-5b6758e4159e\", \"address\": \"10.1.0.1:8300\", \"non_voter\": false }
 ]
 
-where \"id\" is what that server's file node-id holds. A list of nothing but addresses, [\"10.1.0.1:8300\"], does too, if they
-are those that the servers had before. Then start them again. Each says in its log what it made of the file, and removes
-it when that is done.
+The value of \"id\" is the content of that server's node-id file. If the servers' addresses have not changed, a plain
+list of addresses also works: [\"10.1.0.1:8300\"]. Then start the servers. Each server logs how it interpreted the file,
+and removes the file when the recovery is complete.
 
-All that a server had on its disk counts as committed then, and what none of those that are left has is lost. A server
-that is not in the list must not come back with the data that it had.
+After the recovery, every entry that a surviving server had on disk is treated as committed. Writes that no surviving
+server has are lost. A server that is not in the list must not rejoin the cluster with its old data.
 ";
 
 /// Reads a data directory, makes the repairs that recovery requests, and logs its warnings. If recovery refuses,
@@ -59,7 +59,10 @@ pub(crate) fn recover(
     let mut on_disk = OnDisk { directory, server, folders: Vec::new() };
     let refuse = |failure| refusal(directory, failure);
     if server && directory.join("peers.json").exists() {
-        tracing::warn!("peers.json in the data directory is ignored: for a recovery, move it to {}", recovery::PEERS);
+        tracing::warn!(
+            "ignoring peers.json at the top level of the data directory: to use it for recovery, move it to {}",
+            recovery::PEERS
+        );
     }
     let recovered = match recovery::recover_server(&mut on_disk, id) {
         Ok(recovered) => recovered,
@@ -69,15 +72,16 @@ pub(crate) fn recover(
             Some(id) => {
                 let (what, last) = match failure {
                     Failure::LogMark { last, .. } => {
-                        ("agent/log is damaged, and the raft log may have lost its end", last)
+                        ("agent/log is corrupt, and the raft log may have lost its most recent entries", last)
                     }
-                    Failure::LogLost { last, .. } => ("the raft log has lost its end", last),
-                    _ => ("the raft log has lost its end", Position::START),
+                    Failure::LogLost { last, .. } => ("the raft log has lost its most recent entries", last),
+                    _ => ("the raft log has lost its most recent entries", Position::START),
                 };
                 tracing::error!(
-                    "{what}. Its rest, up to entry {} of term {}, is kept as raft/lost-…, and this server joins its cluster again as {id}, \
-                     without a vote until it has caught up. Check the disk. If all servers say so, none can add the others: \
-                     raft/lost-info has the way out.",
+                    "{what}. The remaining log, up to entry {} of term {}, is kept as raft/lost-…. This server \
+                     rejoins its cluster with the new ID {id}, as a non-voter until it has caught up. Check the disk. \
+                     If every server logs this error, the cluster cannot recover by itself: follow the instructions \
+                     in raft/lost-info.",
                     last.index,
                     last.term
                 );
@@ -195,7 +199,7 @@ impl recovery::Files for OnDisk<'_> {
 
     fn size(&mut self, name: &str) -> Result<u64, StartError> {
         let path = self.path(name);
-        let metadata = path.metadata().map_err(StartError::io("look at", &path))?;
+        let metadata = path.metadata().map_err(StartError::io("read the metadata of", &path))?;
         Ok(metadata.len())
     }
 }
@@ -292,7 +296,7 @@ mod tests {
         let peers = directory.path().join(recovery::PEERS);
         std::fs::write(&peers, "10.1.0.1:8300").unwrap();
         let said = attempt(directory.path()).unwrap_err().to_string();
-        assert!(said.contains("raft/peers.json") && said.contains("not JSON"), "{said}");
+        assert!(said.contains("raft/peers.json") && said.contains("invalid JSON"), "{said}");
         assert_eq!(std::fs::read_dir(&raft).unwrap().count(), 1);
     }
 }

@@ -43,7 +43,7 @@ impl<'a> Host<'a> {
             return Ok(ip.to_ipv4_mapped().map_or(Self::Zoned(ip, zone), |ip| Self::Ip(ip.into())));
         }
         if text.split('.').all(is_number) {
-            let reason = "an IPv4 address must be four decimal numbers up to 255, without leading zeros";
+            let reason = "an IPv4 address must consist of four decimal numbers from 0 to 255, without leading zeros";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
         }
         Ok(Self::Name(text))
@@ -98,17 +98,17 @@ impl Resolver {
     async fn zone_number(&self, zone: &str) -> io::Result<u32> {
         match self.look_up(&format!("fe80::1%{zone}")).await.as_deref() {
             Ok([SocketAddr::V6(found), ..]) if found.scope_id() != 0 => Ok(found.scope_id()),
-            _ => Err(io::Error::new(io::ErrorKind::NotFound, format!("no network interface {zone:?}"))),
+            _ => Err(io::Error::new(io::ErrorKind::NotFound, format!("unknown network interface {zone:?}"))),
         }
     }
 
     async fn look_up(&self, name: &str) -> io::Result<Vec<SocketAddr>> {
         let Ok(_waiting) = self.waiting.try_acquire() else {
-            return Err(io::Error::other("too many names are being looked up"));
+            return Err(io::Error::other("too many concurrent DNS lookups"));
         };
         let found = match timeout(TIMEOUT, self.ask(name.to_owned())).await {
             Ok(found) => found?,
-            Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the lookup took too long")),
+            Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the DNS lookup timed out")),
         };
         if found.is_empty() {
             return Err(io::Error::new(io::ErrorKind::NotFound, "no such host"));
@@ -177,7 +177,7 @@ mod tests {
             );
         }
         let error = resolver.endpoints("::1%no-such", 80).await.unwrap_err();
-        assert_eq!(error.to_string(), "no network interface \"no-such\"");
+        assert_eq!(error.to_string(), "unknown network interface \"no-such\"");
     }
 
     #[tokio::test(start_paused = true)]

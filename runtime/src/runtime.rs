@@ -162,7 +162,7 @@ impl Runtime {
         let agent = Builder::new()
             .name("lictor-agent".to_owned())
             .spawn(move || {
-                let _guard = panic_abort::AbortOnPanic("the agent's thread");
+                let _guard = panic_abort::AbortOnPanic("the agent thread");
                 driver.run();
             })
             .map_err(StartError::Thread)?;

@@ -26,7 +26,7 @@ impl TaskTrackerEnd {
     pub(crate) async fn end(self) {
         self.0.send_replace(true);
         if timeout(TIMEOUT, self.0.closed()).await.is_err() {
-            tracing::warn!("something that the agent began has not ended for {TIMEOUT:?}: it is not waited for");
+            tracing::warn!("a background task did not stop within {TIMEOUT:?}: shutting down without waiting for it");
         }
     }
 }

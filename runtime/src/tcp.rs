@@ -39,7 +39,7 @@ fn prepare(stream: &TcpStream) {
         ("TCP_USER_TIMEOUT", socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED))),
     ] {
         if let Err(error) = result {
-            tracing::debug!("{what} could not be set on a connection between peers: {error}");
+            tracing::debug!("cannot set {what} on a peer connection: {error}");
         }
     }
 }

@@ -45,7 +45,7 @@ impl Datagrams {
             ("SO_SNDBUF", SockRef::from(&socket).set_send_buffer_size(SYSTEM_BYTES)),
         ] {
             if let Err(error) = result {
-                tracing::debug!("{what} could not be set on the socket for gossip: {error}");
+                tracing::debug!("cannot set {what} on the gossip socket: {error}");
             }
         }
         socket.set_nonblocking(true)?;
@@ -66,7 +66,7 @@ impl Datagrams {
             _ => to,
         };
         if let Err(error) = self.socket.send_to(bytes, address) {
-            tracing::debug!("a datagram of {} bytes to {to} is not sent: {error}", bytes.len());
+            tracing::debug!("cannot send a datagram of {} bytes to {to}: {error}", bytes.len());
         }
     }
 }
@@ -86,7 +86,7 @@ async fn receive(socket: UdpSocket, tasks: TaskTracker, pool: Pool) {
                 continue;
             }
         };
-        let cost = u32::try_from(length + COST_BYTES).expect("no datagram is longer than its buffer");
+        let cost = u32::try_from(length + COST_BYTES).expect("a datagram cannot be longer than its buffer");
         let Ok(share) = unread.clone().try_acquire_many_owned(cost) else {
             dropped.add_one();
             continue;
@@ -112,7 +112,10 @@ impl Dropped {
         if self.logged_at.is_none_or(|logged_at| logged_at.elapsed() >= DROPPED_EVERY) {
             self.logged_at = Some(Instant::now());
             let count = std::mem::take(&mut self.suppressed);
-            tracing::warn!("dropped {count} datagrams since the last such line: they arrive faster than they are read");
+            tracing::warn!(
+                "dropped {count} gossip datagrams since the last warning: they are arriving faster than the agent \
+                 can process them"
+            );
         }
     }
 }

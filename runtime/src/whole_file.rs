@@ -20,7 +20,7 @@ pub fn read_all(from: impl Read, limit: u64) -> Result<Vec<u8>> {
     let mut content = Vec::new();
     from.take(limit + 1).read_to_end(&mut content)?;
     if content.len() as u64 > limit {
-        let why = format!("it is longer than {} KiB, the most that is read", limit >> 10);
+        let why = format!("the input exceeds the size limit of {} KiB", limit >> 10);
         return Err(Error::new(ErrorKind::FileTooLarge, why));
     }
     Ok(content)
@@ -33,7 +33,7 @@ mod tests {
     #[test]
     fn endless_files_are_refused() {
         let error = read_file(Path::new("/dev/zero"), 3 << 10).unwrap_err();
-        assert_eq!(error.to_string(), "it is longer than 3 KiB, the most that is read");
+        assert_eq!(error.to_string(), "the input exceeds the size limit of 3 KiB");
         assert_eq!(read_all(&b"four"[..], 4).unwrap(), b"four");
         assert!(read_all(&b"fives"[..], 4).is_err());
         assert_eq!(read_file(Path::new("/no/such/file"), 4).unwrap_err().kind(), ErrorKind::NotFound);

@@ -60,10 +60,10 @@ pub enum Error {
     #[error("failed to read snapshot: {0}")]
     Malformed(String),
     /// The archive has an unsupported format version.
-    #[error("failed to read snapshot: its version is {0}, and this release knows version {VERSION} only")]
+    #[error("failed to read snapshot: its format version is {0}, but this release supports only version {VERSION}")]
     Version(u32),
     /// The checksum of the named file does not match.
-    #[error("failed to read snapshot: the checksum of {0} does not match, the archive is damaged")]
+    #[error("failed to read snapshot: the checksum of {0} does not match, so the archive is corrupt")]
     Checksum(&'static str),
     /// The state exceeds the size limit.
     #[error("the snapshot exceeds the limit of {limit} bytes")]

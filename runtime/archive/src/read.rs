@@ -42,7 +42,7 @@ pub fn verify(archive: impl Read, limit: u64) -> Result<Meta, Error> {
     })?;
     match left {
         0 => Ok(meta),
-        _ => Err(Error::State("the state is too short".to_owned())),
+        _ => Err(Error::State("the state is truncated".to_owned())),
     }
 }
 
@@ -67,7 +67,7 @@ pub fn read(archive: impl Read, limit: u64, mut take: impl FnMut(&[u8]) -> Resul
     let mut tar = Tar::open(archive)?;
     let described = tar.small(META)?;
     let meta: Meta = serde_json::from_slice(&described)
-        .map_err(|error| Error::Malformed(format!("{META} does not describe a snapshot: {error}")))?;
+        .map_err(|error| Error::Malformed(format!("{META} does not contain valid snapshot metadata: {error}")))?;
     if meta.version != VERSION {
         return Err(Error::Version(meta.version));
     }
@@ -91,7 +91,7 @@ pub fn read(archive: impl Read, limit: u64, mut take: impl FnMut(&[u8]) -> Resul
 
 /// Compares the checksums listed in `sums` with the computed checksums in `files`.
 fn compare(sums: &[u8], files: [(&'static str, [u8; 32]); 2]) -> Result<(), Error> {
-    let sums = std::str::from_utf8(sums).map_err(|_| Error::Malformed(format!("{SUMS} is not text")))?;
+    let sums = std::str::from_utf8(sums).map_err(|_| Error::Malformed(format!("{SUMS} is not valid UTF-8")))?;
     let lines: Vec<(&str, &str)> = sums.lines().filter_map(|line| line.split_once("  ")).collect();
     if lines.len() != files.len() || sums.lines().count() != files.len() {
         return Err(Error::Malformed(format!("{SUMS} does not have one line for each file")));
@@ -99,7 +99,7 @@ fn compare(sums: &[u8], files: [(&'static str, [u8; 32]); 2]) -> Result<(), Erro
     for (name, hash) in files {
         let expected: String = hash.iter().map(|byte| format!("{byte:02x}")).collect();
         let sum = lines.iter().find(|(_, file)| *file == name).map(|(sum, _)| *sum);
-        let sum = sum.ok_or_else(|| Error::Malformed(format!("{SUMS} lacks {name}")))?;
+        let sum = sum.ok_or_else(|| Error::Malformed(format!("{SUMS} has no entry for {name}")))?;
         if sum != expected {
             return Err(Error::Checksum(name));
         }
@@ -133,19 +133,19 @@ impl<R: Read> Tar<R> {
         let mut block = [0; BLOCK];
         self.gzip.read_exact(&mut block).map_err(|error| decompression_error(&error))?;
         let header = tar::Header::from_byte_slice(&block);
-        let malformed = |what: &str| Error::Malformed(format!("{what} where {name} should begin"));
+        let malformed = |what: &str| Error::Malformed(format!("expected {name}, but found {what}"));
         if block.iter().all(|byte| *byte == 0) {
-            return Err(malformed("the archive ends"));
+            return Err(malformed("the end of the archive"));
         }
         // A tar header's checksum is computed with the checksum field itself filled with spaces.
         let summed = block.iter().enumerate().map(|(at, byte)| if (148..156).contains(&at) { b' ' } else { *byte });
         if header.cksum().ok() != Some(summed.map(u32::from).sum()) {
-            return Err(malformed("there is no header of a tar"));
+            return Err(malformed("an invalid tar header"));
         }
         if *header.path_bytes() != *name.as_bytes() || !header.entry_type().is_file() {
-            return Err(malformed(&format!("there is {:?}", String::from_utf8_lossy(&header.path_bytes()))));
+            return Err(malformed(&format!("{:?}", String::from_utf8_lossy(&header.path_bytes()))));
         }
-        header.entry_size().map_err(|_| malformed("the header has no length"))
+        header.entry_size().map_err(|_| malformed("a tar header without a valid size"))
     }
 
     /// Reads the current file's content and the padding after it.
@@ -168,7 +168,7 @@ impl<R: Read> Tar<R> {
     fn small(&mut self, name: &'static str) -> Result<Vec<u8>, Error> {
         let size = self.enter(name)?;
         if size > SMALL_FILE_LIMIT {
-            return Err(Error::Malformed(format!("{name} has {size} bytes, which is too much")));
+            return Err(Error::Malformed(format!("{name} is too large ({size} bytes)")));
         }
         let mut contents = Vec::new();
         self.contents(size, |piece| {
@@ -194,7 +194,7 @@ impl<R: Read> Tar<R> {
             }
         }
         if padding < 2 * BLOCK as u64 {
-            return Err(Error::Malformed("the end of the tar is missing".to_owned()));
+            return Err(Error::Malformed("the tar end-of-archive marker is missing".to_owned()));
         }
         let mut rest = self.gzip.into_inner();
         match rest.fill_buf().map_err(Error::Io)? {
@@ -207,14 +207,14 @@ impl<R: Read> Tar<R> {
 fn all_zero(padding: &[u8]) -> Result<(), Error> {
     match padding.iter().all(|byte| *byte == 0) {
         true => Ok(()),
-        false => Err(Error::Malformed("there is data where only padding may be".to_owned())),
+        false => Err(Error::Malformed("the tar padding contains non-zero bytes".to_owned())),
     }
 }
 
 /// Classifies an error from the decompressor as either corrupt gzip data or a failure to read the input.
 fn decompression_error(error: &io::Error) -> Error {
     match error.kind() {
-        io::ErrorKind::UnexpectedEof => Error::Gzip("unexpected EOF: the archive is cut short".to_owned()),
+        io::ErrorKind::UnexpectedEof => Error::Gzip("unexpected EOF: the archive is truncated".to_owned()),
         io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData => Error::Gzip(error.to_string()),
         kind => Error::Io(io::Error::new(kind, error.to_string())),
     }
@@ -354,7 +354,7 @@ mod tests {
         let meta = br#"{"Version":2,"ID":"x","Index":1,"Term":1,"Size":0}"#;
         assert_eq!(
             error_of(&tar_of(&[(META, meta), (STATE, b""), (SUMS, b"")])),
-            "failed to read snapshot: its version is 2, and this release knows version 1 only"
+            "failed to read snapshot: its format version is 2, but this release supports only version 1"
         );
     }
 
@@ -368,16 +368,16 @@ mod tests {
         assert!(read_meta(&tar_of(&[(META, meta), (STATE, b"s"), (SUMS, good.as_bytes())])).is_ok());
         type Files<'a> = &'a [(&'a str, &'a [u8])];
         let cases: [(Files<'_>, &str); 8] = [
-            (&[], "the archive ends where meta.json should begin"),
-            (&[(STATE, b"s"), (META, meta)], "there is \"state.bin\" where meta.json should begin"),
-            (&[(META, b"{}")], "meta.json does not describe a snapshot"),
+            (&[], "expected meta.json, but found the end of the archive"),
+            (&[(STATE, b"s"), (META, meta)], "expected meta.json, but found \"state.bin\""),
+            (&[(META, b"{}")], "meta.json does not contain valid snapshot metadata"),
             (&[(META, meta), (STATE, b"ss")], "state.bin has 2 bytes instead of 1"),
-            (&[(META, meta), (STATE, b"s")], "the archive ends where SHA256SUMS should begin"),
+            (&[(META, meta), (STATE, b"s")], "expected SHA256SUMS, but found the end of the archive"),
             (&[(META, meta), (STATE, b"t"), (SUMS, good.as_bytes())], "the checksum of state.bin does not match"),
             (&[(META, meta), (STATE, b"s"), (SUMS, b"")], "does not have one line for each file"),
             (
                 &[(META, meta), (STATE, b"s"), (SUMS, good.as_bytes()), ("more", b"")],
-                "there is data where only padding may be",
+                "the tar padding contains non-zero bytes",
             ),
         ];
         for (files, why) in cases {
@@ -398,10 +398,10 @@ mod tests {
         let verified = |state: &[u8]| verify(&*archive(&[&state[..5], &state[5..]]), LIMIT).map_err(|e| e.to_string());
         assert!(verified(&[&head(1), &b"and so on"[..]].concat()).is_ok());
         let error = verified(&head(99)).unwrap_err();
-        assert!(error.starts_with("failed to read snapshot: the snapshot is of format version 99"), "{error}");
+        assert!(error.starts_with("failed to read snapshot: the snapshot has format version 99"), "{error}");
         let consul_s = [0x85; 40];
-        assert!(verified(&consul_s).unwrap_err().contains("no snapshot of Lictor"));
-        assert!(verified(&head(1)[..20]).unwrap_err().contains("too short"));
+        assert!(verified(&consul_s).unwrap_err().contains("not a Lictor snapshot"));
+        assert!(verified(&head(1)[..20]).unwrap_err().contains("the state is truncated"));
     }
 
     #[test]
@@ -418,8 +418,8 @@ mod tests {
         let mut damaged = state.clone();
         damaged[pieces[0].len() + HEADER_BYTES + 5] ^= 1;
         assert!(verify(&*archive(&[&damaged]), LIMIT).is_ok(), "the checksums are those of what is there");
-        assert!(verified(&damaged).unwrap_err().contains("the checksum of piece 1 of the snapshot does not match"));
-        assert!(verified(&state[..state.len() - 1]).unwrap_err().contains("cut short"));
+        assert!(verified(&damaged).unwrap_err().contains("the checksum of chunk 1 does not match"));
+        assert!(verified(&state[..state.len() - 1]).unwrap_err().contains("truncated"));
     }
 
     #[test]

@@ -95,7 +95,7 @@ impl Docker {
         let path = format!("{base}/containers/{}/exec", escaped(container));
         let created = self.ask(Method::POST, &path, Some(&command)).await;
         let created = parsed(created.map_err(failed("create"))?).await.map_err(failed("create"))?;
-        let id = created["Id"].as_str().ok_or_else(|| failed("create")("the answer names none".to_owned()))?;
+        let id = created["Id"].as_str().ok_or_else(|| failed("create")("the response has no exec ID".to_owned()))?;
         let id = escaped(id);
 
         let how = json!({ "Detach": false, "Tty": false });
@@ -116,7 +116,7 @@ impl Docker {
             match (&state["Running"], state["ExitCode"].as_i64()) {
                 (Value::Bool(true), _) => tokio::time::sleep(AGAIN_AFTER).await,
                 (_, Some(code)) => return Ok(tail.exited(i32::try_from(code).ok())),
-                (_, None) => return Err(failed("inspect")("the answer names no exit code".to_owned())),
+                (_, None) => return Err(failed("inspect")("the response has no exit code".to_owned())),
             }
         }
     }
@@ -205,7 +205,7 @@ fn escaped(part: &str) -> String {
 
 async fn parsed(mut answer: Answer) -> Result<Value, String> {
     let body = answer.beginning(ANSWER_BYTES).await.map_err(|error| with_cause(&error))?;
-    serde_json::from_slice(&body).map_err(|error| format!("the answer is not JSON: {error}"))
+    serde_json::from_slice(&body).map_err(|error| format!("the response is not valid JSON: {error}"))
 }
 
 /// Demultiplexer of the stream in which the engine sends a command's outputs: pieces, each after a header of eight

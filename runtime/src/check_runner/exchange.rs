@@ -55,7 +55,7 @@ pub(super) async fn exchange(
         http1::Builder::new().max_buf_size(HEAD_BYTES).max_headers(HEADERS).handshake(TokioIo::new(stream)).await?;
     let connection = tasks.spawn(async move {
         if let Err(error) = connection.await {
-            tracing::debug!("a check's connection broke: {error}");
+            tracing::debug!("a health check's connection failed: {error}");
         }
     });
     let mut guard = Guard(Some(connection.clone()));

@@ -63,7 +63,7 @@ pub(super) async fn ping(resolver: &Resolver, tls: &Tls, question: Question<'_>)
     let answered = async {
         let (stream, _) = connect(resolver, tls, &question).await?;
         let (_sender, mut connection) = h2::client::handshake(stream).await.map_err(|error| error.to_string())?;
-        let mut pings = connection.ping_pong().expect("nobody else has asked for it");
+        let mut pings = connection.ping_pong().expect("the ping handle is only taken once");
         tokio::select! {
             biased;
             pong = pings.ping(h2::Ping::opaque()) => pong.map(drop).map_err(|error| error.to_string()),
@@ -102,7 +102,7 @@ async fn try_ask(tasks: &TaskTracker, resolver: &Resolver, tls: &Tls, question: 
         .map_err(|error| error.to_string())?;
     let response = sender.send_request(request).await.map_err(failed)?;
     if !response.status().is_success() {
-        return Err(format!("the server answers with HTTP status {}", response.status()));
+        return Err(format!("the server responded with HTTP status {}", response.status()));
     }
     // An answer without a message has its status at the beginning.
     fail_by_status(response.headers())?;
@@ -114,7 +114,7 @@ async fn try_ask(tasks: &TaskTracker, resolver: &Resolver, tls: &Tls, question: 
             fail_by_status(trailers)?;
         } else if let Some(data) = frame.data_ref() {
             if answer.len() + data.len() > ANSWER_BYTES {
-                return Err("the answer is too long".to_owned());
+                return Err("the response is too large".to_owned());
             }
             answer.extend_from_slice(data);
         }
@@ -123,7 +123,7 @@ async fn try_ask(tasks: &TaskTracker, resolver: &Resolver, tls: &Tls, question: 
         Some(SERVING) => Ok(()),
         Some(NOT_SERVING) => Err("the service is not serving".to_owned()),
         Some(_) => Err("the state of the service is unknown".to_owned()),
-        None => Err("the answer is not one of a health service".to_owned()),
+        None => Err("the response is not a valid gRPC health check response".to_owned()),
     }
 }
 
@@ -162,10 +162,10 @@ fn fail_by_status(headers: &HeaderMap) -> Result<(), String> {
     let text = |name: &str| headers.get(name).map(HeaderValue::as_bytes).map(String::from_utf8_lossy);
     match text("grpc-status").as_deref() {
         None | Some("0") => Ok(()),
-        Some("5") => Err("the server does not know the service".to_owned()),
-        Some("12") => Err("the server has no health service".to_owned()),
+        Some("5") => Err("the server does not recognize the service name".to_owned()),
+        Some("12") => Err("the server does not implement the gRPC health service".to_owned()),
         Some(status) => {
-            Err(format!("the server answers with status {status}: {}", text("grpc-message").unwrap_or_default()))
+            Err(format!("the server responded with gRPC status {status}: {}", text("grpc-message").unwrap_or_default()))
         }
     }
 }
@@ -239,7 +239,7 @@ mod tests {
         let failed = |why: &str| CheckResult::Failed { reason: format!("gRPC check {address}: {why}") };
         assert_eq!(ask_for(&address, "pay").await, CheckResult::Connected);
         assert_eq!(ask_for(&address, "").await, failed("the service is not serving"));
-        assert_eq!(ask_for(&address, "who?").await, failed("the server does not know the service"));
+        assert_eq!(ask_for(&address, "who?").await, failed("the server does not recognize the service name"));
         let CheckResult::Failed { reason } = ask_for("127.0.0.1:1", "").await else { panic!("nobody listens there") };
         assert!(reason.ends_with("connection refused"), "{reason}");
     }

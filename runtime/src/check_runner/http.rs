@@ -110,8 +110,8 @@ impl Client {
         });
         match timeout_at(deadline, reading).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!("{what}: the answer's body broke off: {}", with_cause(&error)),
-            Err(_) => tracing::warn!("{what}: the answer's body took too long"),
+            Ok(Err(error)) => tracing::warn!("{what}: failed to read the response body: {}", with_cause(&error)),
+            Err(_) => tracing::warn!("{what}: timed out reading the response body"),
         }
         CheckResult::Answered { status: status.as_u16(), reason, body: body.into_last() }
     }
@@ -138,12 +138,12 @@ impl Client {
         }
         let mut request = hyper::Request::new(Full::new(step.body.clone()));
         *request.method_mut() = step.method.clone();
-        *request.uri_mut() = target.parse().map_err(|error| format!("{target:?} cannot be asked for: {error}"))?;
+        *request.uri_mut() = target.parse().map_err(|error| format!("invalid request target {target:?}: {error}"))?;
         *request.headers_mut() = step.headers.clone();
         let host = match &step.host {
             Some(host) => host.clone(),
             None => HeaderValue::from_str(&step.url.authority())
-                .map_err(|_| "a host that cannot be named in a header".to_owned())?,
+                .map_err(|_| "the URL's host is not a valid Host header value".to_owned())?,
         };
         request.headers_mut().insert(header::HOST, host);
         if let Some(value) = proxy.and_then(credentials) {
@@ -185,7 +185,7 @@ impl Step {
         for (name, values) in &request.header {
             let field = HeaderName::from_bytes(name.as_bytes()).map_err(|_| format!("invalid header name {name:?}"))?;
             for value in values {
-                let value = HeaderValue::from_str(value).map_err(|_| format!("invalid value of header {name:?}"))?;
+                let value = HeaderValue::from_str(value).map_err(|_| format!("invalid value for header {name:?}"))?;
                 if field == header::HOST {
                     host.get_or_insert(value);
                 } else {

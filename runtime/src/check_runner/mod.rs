@@ -61,8 +61,8 @@ impl CheckRunner {
     pub(crate) fn start(&mut self, check: CheckRun) {
         let (id, tools) = (check.id, self.tools.clone());
         if self.running.len() >= AT_ONCE {
-            tracing::warn!("a check is not run: {AT_ONCE} others are running");
-            let reason = format!("{AT_ONCE} other checks are running");
+            tracing::warn!("skipped a health check: the limit of {AT_ONCE} concurrent checks has been reached");
+            let reason = format!("the check was not run: the limit of {AT_ONCE} concurrent checks has been reached");
             return self.tools.tasks.send(Input::CheckDone { id, finding: CheckResult::Failed { reason } });
         }
         let handle = self.tools.tasks.spawn(async move {
@@ -118,7 +118,7 @@ impl Tools {
             CheckKind::Docker { container, command, shell } => {
                 within(timeout, self.docker.run(&container, &command, &shell)).await
             }
-            CheckKind::Connecting { .. } => unreachable!("the loop has unwrapped it"),
+            CheckKind::Connecting { .. } => unreachable!("the loop above unwraps `CheckKind::Connecting`"),
         }
     }
 }

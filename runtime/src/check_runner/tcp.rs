@@ -79,7 +79,7 @@ async fn race(endpoints: impl Iterator<Item = SocketAddr>) -> Result<TcpStream, 
             // The first address is the one that users expect in the error.
             Some(Ok(Err(error))) => drop(failed.get_or_insert(error)),
             Some(Err(panic)) => std::panic::resume_unwind(panic.into_panic()),
-            None => return Err(failed.expect("a name that was found has an address")),
+            None => return Err(failed.expect("a successful lookup returns at least one address")),
         }
     }
 }

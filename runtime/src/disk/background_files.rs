@@ -125,7 +125,7 @@ impl BackgroundFiles {
             let open = Open::open_or_create(&self.directory, name)?;
             self.current = Some(Current { name: name.clone(), ahead: open.size, open, dirty: 0 });
         }
-        Ok(self.current.as_mut().expect("it was just opened"))
+        Ok(self.current.as_mut().expect("the file was opened above"))
     }
 
     fn sync(&mut self) -> Result<(), FilesError> {

@@ -21,7 +21,7 @@ pub(super) fn start(
 ) -> io::Result<(Sender<Job>, JoinHandle<()>)> {
     let (link, file_tasks) = channel();
     let thread = Builder::new().name("lictor-jobs".to_owned()).spawn(move || {
-        let _guard = panic_abort::AbortOnPanic("the thread for file tasks beside the log");
+        let _guard = panic_abort::AbortOnPanic("the background file thread");
         run(files, &file_tasks, &events, &abort);
     })?;
     Ok((link, thread))

@@ -146,7 +146,7 @@ impl Files {
         if self.tail.bytes.is_empty() {
             return Ok(());
         }
-        let name = self.dirty.clone().expect("bytes that wait belong to the dirty file");
+        let name = self.dirty.clone().expect("buffered bytes always belong to the dirty file");
         let Tail { offset, bytes } = std::mem::take(&mut self.tail);
         let written = self.write_at(&name, offset, &bytes);
         self.tail = Tail { offset, bytes };
@@ -231,7 +231,7 @@ impl Files {
                 }
                 Ok(false)
             }
-            Err(error) => Err(failed("set disk space aside for", &path)(error)),
+            Err(error) => Err(failed("reserve disk space for", &path)(error)),
         }
     }
 
@@ -242,7 +242,7 @@ impl Files {
             let open = Open::open_or_create(&self.directory, name)?;
             self.open.insert(name.to_owned(), open);
         }
-        Ok(self.open.get_mut(name).expect("it was just opened"))
+        Ok(self.open.get_mut(name).expect("the file was opened above"))
     }
 
     /// Closes files until another one may be opened. Files with an unsynced change or directory entry stay open,

@@ -214,7 +214,8 @@ pub(crate) fn sync_directory(path: &Path) -> Result<(), FilesError> {
         Err(error) if has_no_sync(&error) => {
             WARNED.call_once(|| {
                 tracing::warn!(
-                    "{} cannot be synced ({error}): a power loss may take new files from it. Use a disk of this machine",
+                    "cannot sync the directory {} ({error}): newly created files may be lost in a power failure. Use \
+                     a local disk",
                     path.display()
                 );
             });
@@ -284,7 +285,7 @@ pub(super) fn allocate_behind_end(open: &Open, size: u64) -> Result<bool, FilesE
             Ok(()) => Ok(true),
             Err(Errno::INTR) => continue,
             Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::NOSPC | Errno::DQUOT) => Ok(false),
-            Err(errno) => Err(failed("set disk space aside for", &open.path)(errno.into())),
+            Err(errno) => Err(failed("reserve disk space for", &open.path)(errno.into())),
         };
     }
 }

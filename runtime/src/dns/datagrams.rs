@@ -47,7 +47,10 @@ impl Datagrams {
             SocketAddr::V6(_) => setsockopt(&socket, Ipv6RecvPacketInfo, &true),
         };
         if let Err(error) = set {
-            tracing::warn!("dns: the system chooses the address from which {address} answers: {error}");
+            tracing::warn!(
+                "dns: cannot enable packet info on {address}, so the operating system will choose the source address \
+                 of responses: {error}"
+            );
         }
         Ok(Self(UdpSocket::from_std(socket)?))
     }
@@ -75,7 +78,7 @@ impl Datagrams {
             let v4 = address.as_sockaddr_in().map(|address| SocketAddr::from(*address));
             v4.or_else(|| address.as_sockaddr_in6().map(|address| SocketAddr::from(*address)))
         });
-        let client = client.ok_or_else(|| io::Error::other("a datagram has come from nowhere"))?;
+        let client = client.ok_or_else(|| io::Error::other("received a datagram without a source address"))?;
         Ok((received.bytes, Route { client, asked }))
     }
 

@@ -189,7 +189,7 @@ fn without_own_recursors(mut options: Options, own: &[SocketAddr]) -> Options {
     options.recursors.retain(|recursor| {
         let is_own = own.iter().any(|own| serves(*own, *recursor));
         if is_own {
-            tracing::warn!("dns: {recursor} is this agent itself, and is not asked about other domains");
+            tracing::warn!("dns: ignoring the recursor {recursor} because it is this agent's own address");
         }
         !is_own
     });
@@ -235,7 +235,7 @@ impl Resolver {
                 Ok(received) => received,
                 // Such as that a client has closed its port: no reason to stop.
                 Err(error) => {
-                    tracing::debug!("dns: cannot receive: {error}");
+                    tracing::debug!("dns: cannot receive a UDP query: {error}");
                     tokio::task::yield_now().await;
                     continue;
                 }
@@ -279,7 +279,13 @@ impl Resolver {
             match accepted {
                 Ok((stream, from)) => {
                     let Some(place) = addresses.enter(from.ip().to_canonical()) else {
-                        refusals.note(from, format_args!("{} are open from there already", addresses.limit()));
+                        refusals.note(
+                            from,
+                            format_args!(
+                                "the limit of {} connections from that address has been reached",
+                                addresses.limit()
+                            ),
+                        );
                         continue;
                     };
                     let resolver = Arc::clone(&self);
@@ -312,7 +318,7 @@ impl Resolver {
             timeout(IDLE_TIMEOUT, (&mut stream).take(length).read_to_end(&mut question)).await??;
             let answering = timeout(ANSWER_TIMEOUT * 2, self.respond(&question, from, Transport::Tcp)).await?;
             let Some(answer) = answering else { return Ok(()) };
-            let length = u16::try_from(answer.len()).expect("an answer is cut to what a length can say");
+            let length = u16::try_from(answer.len()).expect("TCP responses are truncated to fit a 16-bit length");
             let framed = [&length.to_be_bytes()[..], &answer].concat();
             timeout(IDLE_TIMEOUT, stream.write_all(&framed)).await??;
         }

@@ -35,7 +35,7 @@ pub(super) struct Recursing {
 impl Recursing {
     pub(super) fn new(most: usize) -> Self {
         let lines = |what| Lines(Arc::new((what, Mutex::default())));
-        let (refused, unanswered) = (lines("were refused"), lines("were not answered by a recursor"));
+        let (refused, unanswered) = (lines("were rejected"), lines("were not answered by a recursor"));
         Self { most, places: Semaphore::new(most), refused, unanswered, silent: Arc::default() }
     }
 }
@@ -87,7 +87,7 @@ impl Lines {
         while let Some(due) = self.due() {
             sleep_until(due).await;
             let Some(count) = self.repeated().rest(Instant::now()) else { return };
-            tracing::warn!("dns: {count} more questions for other domains {} within {LINE_EVERY:?}", self.0.0);
+            tracing::warn!("dns: {count} more queries for external domains {} in the last {LINE_EVERY:?}", self.0.0);
         }
     }
 
@@ -106,7 +106,9 @@ impl Resolver {
     pub(super) async fn ask_recursors(&self, question: &[u8], request: &Request, transport: Transport) -> Vec<u8> {
         let Recursing { most, places, refused, unanswered, silent } = &self.recursing;
         let Ok(_place) = places.try_acquire() else {
-            refused.note(format_args!("refused a question for another domain, as {most} wait for recursors already"));
+            refused.note(format_args!(
+                "rejected a query for an external domain: {most} queries are already waiting for recursors"
+            ));
             return request.failed();
         };
         let options = self.options.load_full();
@@ -126,13 +128,13 @@ impl Resolver {
                     return answer;
                 }
                 Ok(Ok((_, Reply::Failure(code)))) => {
-                    unanswered.note(format_args!("{recursor} did not answer: {code}"));
+                    unanswered.note(format_args!("the recursor {recursor} returned an error: {code}"));
                     failure = failure.or(Some(code));
                 }
-                Ok(Err(error)) => unanswered.note(format_args!("{recursor} did not answer: {error}")),
+                Ok(Err(error)) => unanswered.note(format_args!("the query to the recursor {recursor} failed: {error}")),
                 Err(_) => {
                     let limit = options.recursor_timeout;
-                    unanswered.note(format_args!("{recursor} did not answer within {limit:?}"));
+                    unanswered.note(format_args!("the recursor {recursor} did not respond within {limit:?}"));
                     silent_here.push(recursor);
                 }
             }
@@ -197,7 +199,7 @@ async fn ask(
             let mut answer = Vec::new();
             stream.take(length).read_to_end(&mut answer).await?;
             let reply = request.reply_in(&answer);
-            reply.map(|reply| (answer, reply)).ok_or_else(|| io::Error::other("it has answered another question"))
+            reply.map(|reply| (answer, reply)).ok_or_else(|| io::Error::other("the response does not match the query"))
         }
     }
 }

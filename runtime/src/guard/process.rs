@@ -42,7 +42,10 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
 
 async fn serve(arguments: &[OsString]) -> io::Result<()> {
     let [group, input, files, program, arguments @ ..] = arguments else {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "only lictor itself starts this"));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            "this is an internal command and cannot be run directly",
+        ));
     };
     let socket = StdUnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let mut ignored = IGNORED_SIGNALS.into_iter().map(signal).collect::<io::Result<Vec<_>>>()?;
@@ -106,7 +109,7 @@ struct GuardedProcess {
 impl GuardedProcess {
     fn of(child: &Child, has_group: bool) -> io::Result<Self> {
         let number = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
-        Ok(Self { number: number.ok_or_else(|| io::Error::other("the process has no number"))?, has_group })
+        Ok(Self { number: number.ok_or_else(|| io::Error::other("the child process has no process ID"))?, has_group })
     }
 
     fn send(&self, signal: Option<Signal>) {
@@ -150,5 +153,5 @@ fn receive_input(socket: &StdUnixStream) -> io::Result<OwnedFd> {
         RecvAncillaryMessage::ScmRights(mut handed) => handed.next(),
         _ => None,
     });
-    handed.ok_or_else(|| io::Error::other("nothing to read was handed over"))
+    handed.ok_or_else(|| io::Error::other("the parent process did not pass a file descriptor for standard input"))
 }

@@ -131,7 +131,7 @@ impl Command {
     /// Follows the command to its end.
     async fn follow(mut self, mut requests: UnboundedReceiver<Request>) -> io::Result<Ended> {
         match self.read_all(&mut requests).await? {
-            Reading::Unwanted => return Err(io::Error::other("the agent has ended")),
+            Reading::Unwanted => return Err(io::Error::other("the agent has stopped")),
             Reading::Killed | Reading::Ended => {}
         }
         let Self { group, output, _program, .. } = self;
@@ -146,7 +146,7 @@ impl Command {
                 request = requests.recv() => match request {
                     Some(Request::Signal(signal)) => signal,
                     Some(Request::Read(_) | Request::Discard) => continue,
-                    None => return Err(io::Error::other("the agent has ended")),
+                    None => return Err(io::Error::other("the agent has stopped")),
                 },
             };
             group.signal(system(signal));
@@ -196,8 +196,10 @@ async fn script(bytes: Bytes) -> io::Result<(Vec<String>, TempPath)> {
     let says_itself = bytes.starts_with(SHEBANG);
     let writing = tokio::task::spawn_blocking(move || write_program(&bytes));
     let file = writing.await.map_err(io::Error::other)??;
-    let path =
-        file.to_str().ok_or_else(|| super::invalid("the folder of temporary files has no proper name"))?.to_owned();
+    let path = file
+        .to_str()
+        .ok_or_else(|| super::invalid("the path of the temporary directory is not valid UTF-8"))?
+        .to_owned();
     let program = if says_itself { vec![path] } else { vec![system_shell(), path] };
     Ok((program, file))
 }

@@ -100,12 +100,18 @@ async fn accept(listener: TcpListener, receiver: Receiver, limits: Limits, mut s
             Ok((stream, from)) => {
                 let from = SocketAddr::new(from.ip().to_canonical(), from.port());
                 if connections.len() >= limits.all {
-                    refusals.note(from, format_args!("{} are open already", limits.all));
+                    refusals.note(from, format_args!("the limit of {} open connections has been reached", limits.all));
                     continue;
                 }
                 let addresses = addresses.within(&limits.per_address);
                 let Some(place) = addresses.enter(from.ip()) else {
-                    refusals.note(from, format_args!("{} are open from there already", addresses.limit()));
+                    refusals.note(
+                        from,
+                        format_args!(
+                            "the limit of {} connections from that address has been reached",
+                            addresses.limit()
+                        ),
+                    );
                     continue;
                 };
                 super::prepare(&stream);
@@ -151,7 +157,7 @@ impl Connection {
             Ok(Ok(1)) => self.read(&mut stream, Peer::new(PeerIdentity::Unknown)).await,
             Ok(Ok(_)) => {}
             Ok(Err(error)) => tracing::debug!("lost a connection from {}: {error}", self.from),
-            Err(_) => tracing::debug!("closed a connection from {}: nothing came for {TIMEOUT:?}", self.from),
+            Err(_) => tracing::debug!("closed a connection from {}: no data received for {TIMEOUT:?}", self.from),
         }
     }
 
@@ -159,13 +165,16 @@ impl Connection {
         let from = self.from;
         let Some((tls, acceptor)) = self.receiver.protection.tls.as_ref().and_then(|tls| Some((tls, tls.acceptor()?)))
         else {
-            tracing::warn!(target: RATE_LIMITED, "refused a connection from {from}: it uses TLS, and this agent has no certificate");
+            tracing::warn!(
+                target: RATE_LIMITED,
+                "refused a connection from {from}: the peer uses TLS, but this agent has no certificate"
+            );
             return;
         };
         match tls::accept(acceptor, stream).await {
             Ok(mut stream) => {
                 let sender = tls.identity(stream.get_ref().1.peer_certificates());
-                tracing::debug!("{sender} has connected from {from}, over TLS");
+                tracing::debug!("{sender} connected from {from} over TLS");
                 self.read(&mut stream, Peer::new(sender)).await;
             }
             Err(why) => tracing::warn!(target: RATE_LIMITED, "refused a connection from {from}: {why}"),
@@ -175,7 +184,7 @@ impl Connection {
     async fn receive_keyed(self, stream: TcpStream) {
         match self.receiver.protection.keys.accept(stream).await {
             Ok((mut stream, key)) => {
-                tracing::debug!("a member has connected from {}", self.from);
+                tracing::debug!("a member connected from {} with a gossip key", self.from);
                 self.read(&mut stream, Peer { identity: PeerIdentity::Member, key: Some(key) }).await;
             }
             Err(why) => tracing::warn!(target: RATE_LIMITED, "refused a connection from {}: {why}", self.from),
@@ -227,7 +236,10 @@ impl Connection {
                 deadline = (!buffer.is_empty()).then(|| Instant::now() + TIMEOUT);
             }
             if !self.hold(&mut held, buffer.len(), deadline).await {
-                tracing::debug!("closed a connection from {}: too much is on its way", self.from);
+                tracing::debug!(
+                    "closed a connection from {}: the memory limit for partially received messages has been reached",
+                    self.from
+                );
                 return Ok(());
             }
             buffer.reserve(READ_BYTES);
@@ -236,7 +248,10 @@ impl Connection {
                 Some(deadline) => match timeout_at(deadline, read).await {
                     Ok(count) => count,
                     Err(_) => {
-                        tracing::debug!("closed a connection from {}: nothing of use for {TIMEOUT:?}", self.from);
+                        tracing::debug!(
+                            "closed a connection from {}: no complete, valid message received for {TIMEOUT:?}",
+                            self.from
+                        );
                         return Ok(());
                     }
                 },
@@ -261,7 +276,7 @@ impl Connection {
         }
         let missing =
             length.div_ceil(SHARE_BYTES).saturating_sub(held.as_ref().map_or(0, OwnedSemaphorePermit::num_permits));
-        let more = u32::try_from(missing).expect("a frame is far below 4 TiB");
+        let more = u32::try_from(missing).expect("a frame is much smaller than 4 TiB");
         let deadline = deadline.unwrap_or_else(|| Instant::now() + TIMEOUT);
         match timeout_at(deadline, self.receiver.unfinished.clone().acquire_many_owned(more)).await {
             Ok(Ok(permit)) => match held {
@@ -275,7 +290,7 @@ impl Connection {
 
     /// Waits for a share of the memory for unread messages.
     async fn share(&self, length: usize) -> OwnedSemaphorePermit {
-        let shares = u32::try_from(length.div_ceil(SHARE_BYTES)).expect("a frame is far below 4 TiB");
+        let shares = u32::try_from(length.div_ceil(SHARE_BYTES)).expect("a frame is much smaller than 4 TiB");
         self.receiver.unread.clone().acquire_many_owned(shares).await.expect("the semaphore is never closed")
     }
 }

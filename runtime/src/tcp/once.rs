@@ -51,7 +51,7 @@ impl Streams {
         let frame = wire::gossip_frame(bytes);
         self.tasks.spawn(async move {
             if let Err(reason) = deliver(to, &frame).await {
-                tracing::debug!("gossip could not be delivered to {to}: {reason}");
+                tracing::debug!("cannot deliver a gossip message to {to}: {reason}");
                 tasks.send(pool.input(Received::Unreachable { to, reason }));
             }
             drop(slot);
@@ -61,19 +61,22 @@ impl Streams {
     /// Returns a permit for one more connection. An error says why there is none.
     fn slot(&self, bytes: &[u8]) -> Result<OwnedSemaphorePermit, String> {
         if bytes.len() > wire::MAX_BODY_BYTES {
-            return Err(format!("{} bytes are more than any agent takes", bytes.len()));
+            return Err(format!("the message of {} bytes exceeds the maximum message size", bytes.len()));
         }
-        self.free.clone().try_acquire_owned().map_err(|_| format!("{} others are being spoken to", self.limit))
+        self.free
+            .clone()
+            .try_acquire_owned()
+            .map_err(|_| format!("the limit of {} concurrent gossip connections has been reached", self.limit))
     }
 }
 
 async fn deliver(to: SocketAddr, frame: &[u8]) -> Result<(), String> {
     let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await;
-    let connected = connected.map_err(|_| "connect: no answer".to_owned())?;
+    let connected = connected.map_err(|_| "connect: timed out".to_owned())?;
     let stream = connected.map_err(|error| format!("connect: {}", describe(&error)))?;
     let delivered = timeout(DELIVERY_TIMEOUT, write_frame(stream, frame)).await;
-    let delivered = delivered.map_err(|_| "connected, but it does not read what it is sent".to_owned())?;
-    delivered.map_err(|error| format!("connected, but then: {}", describe(&error)))
+    let delivered = delivered.map_err(|_| "connected, but timed out sending the message".to_owned())?;
+    delivered.map_err(|error| format!("connected, but failed to send the message: {}", describe(&error)))
 }
 
 /// Writes a frame. There is no reply: the other side closes the connection once it has read the frame.

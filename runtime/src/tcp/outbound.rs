@@ -148,7 +148,9 @@ impl Peers {
         self.lanes.retain(|_, lane| !lane.queue.is_closed());
         if self.lanes.len() >= self.limit {
             let (address, limit) = (to.address, self.limit);
-            tracing::debug!("a message to {address} is dropped: {limit} other addresses are being spoken to");
+            tracing::debug!(
+                "dropped a message to {address}: the limit of {limit} outbound peer connections has been reached"
+            );
             return None;
         }
         let queue = Arc::new(Queue::default());
@@ -171,7 +173,7 @@ fn encode(address: SocketAddr, envelope: &Envelope) -> Option<Bytes> {
     let frame = wire::encode_frame(envelope);
     let fits = frame.len() <= wire::HEADER_BYTES + wire::MAX_BODY_BYTES;
     if !fits {
-        tracing::warn!("a message of {} bytes to {address} exceeds what peers accept: dropped", frame.len());
+        tracing::warn!("dropped a message of {} bytes to {address}: it exceeds the maximum message size", frame.len());
     }
     fits.then_some(frame)
 }
@@ -335,7 +337,7 @@ impl Buf for Frames {
     fn advance(&mut self, mut count: usize) {
         self.bytes -= count;
         while count > 0 {
-            let front = self.frames.front_mut().expect("only bytes that are there are passed over");
+            let front = self.frames.front_mut().expect("cannot advance past the end of the queued bytes");
             if count < front.len() {
                 front.advance(count);
                 return;
@@ -370,7 +372,7 @@ async fn keep_connected(to: Destination, queue: Arc<Queue>, protection: Protecti
     loop {
         if !queue.wait().await {
             if queue.close_if_empty() {
-                tracing::debug!("peer {address} was not spoken to for {IDLE:?} and is forgotten");
+                tracing::debug!("removed the send queue for peer {address} after {IDLE:?} without messages");
                 return;
             }
             continue;
@@ -380,7 +382,7 @@ async fn keep_connected(to: Destination, queue: Arc<Queue>, protection: Protecti
             // The queued messages are stale, and their senders retry them if needed. A peer that closed may accept a new connection.
             let unsent = if matches!(failure, Failure::Closed) { Vec::new() } else { queue.clear() };
             match failure {
-                Failure::Closed => tracing::debug!("peer {address} has closed the connection"),
+                Failure::Closed => tracing::debug!("peer {address} closed the connection"),
                 // One line is enough for the operator, who must act.
                 Failure::Refused(why) if last_refusal.as_ref() != Some(&why) => {
                     tracing::warn!("no connection to peer {address}: {why}");
@@ -404,10 +406,10 @@ async fn keep_connected(to: Destination, queue: Arc<Queue>, protection: Protecti
 /// Opens a connection.
 async fn connect(address: SocketAddr) -> io::Result<WatchedStream> {
     let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-    let stream = connected.unwrap_or_else(|_| Err(late("no answer to the attempt to connect")))?;
+    let stream = connected.unwrap_or_else(|_| Err(late("the connection attempt timed out")))?;
     super::prepare(&stream);
     if let Err(error) = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES) {
-        tracing::debug!("TCP_NOTSENT_LOWAT could not be set on a connection between peers: {error}");
+        tracing::debug!("cannot set TCP_NOTSENT_LOWAT on a peer connection: {error}");
     }
     Ok(WatchedStream::new(stream))
 }
@@ -426,19 +428,24 @@ async fn connect_and_send(to: &Destination, queue: &Queue, protection: &Protecti
             return send_with_keys(to, queue, protection, stream, &keys).await;
         }
         tracing::debug!("connected to peer {}", to.address);
-        let refusal = || "it requires the gossip key (encrypt), or TLS (verify_outgoing)".to_owned();
+        let refusal = || "the peer requires the gossip key (encrypt) or TLS (verify_outgoing)".to_owned();
         return send_frames(stream, queue, || true, refusal).await;
     };
     let secured = timeout(HANDSHAKE_TIMEOUT, connector.connect(name, stream)).await;
-    let secured = secured.unwrap_or_else(|_| Err(late("no answer to the TLS handshake")));
+    let secured = secured.unwrap_or_else(|_| Err(late("the TLS handshake timed out")));
     let stream = secured.map_err(|error| match error.kind() {
-        io::ErrorKind::UnexpectedEof => Failure::Refused("it does not accept TLS: has it a certificate?".to_owned()),
+        io::ErrorKind::UnexpectedEof => {
+            Failure::Refused("the peer does not accept TLS: check that it has a certificate".to_owned())
+        }
         _ => error.into(),
     })?;
-    tracing::debug!("connected to peer {}, over TLS", to.address);
+    tracing::debug!("connected to peer {} over TLS", to.address);
     let refusal = || {
         let name = tls.map_or("", PeerTls::server_name);
-        format!("it accepts such messages from servers alone, and our certificate is not for {name}")
+        format!(
+            "the peer accepts this type of message only from servers, and this agent's certificate is not valid for \
+             {name}"
+        )
     };
     send_frames(stream, queue, || true, refusal).await
 }
@@ -459,11 +466,11 @@ async fn send_with_keys(
             None => connect(to.address).await?,
         };
         let secured = timeout(HANDSHAKE_TIMEOUT, protection.keys.connect(stream, key)).await;
-        match secured.unwrap_or_else(|_| Err(late("no answer to our proof"))) {
+        match secured.unwrap_or_else(|_| Err(late("the gossip key handshake timed out"))) {
             Ok(stream) => {
-                tracing::debug!("connected to peer {}, by a gossip key", to.address);
+                tracing::debug!("connected to peer {} with a gossip key", to.address);
                 let is_current = || protection.keys.outbound_key().as_ref() == keys.first() && protection.keys.has(key);
-                let refusal = || "it requires TLS: set verify_outgoing".to_owned();
+                let refusal = || "the peer requires TLS: set verify_outgoing".to_owned();
                 return send_frames(stream, queue, is_current, refusal).await;
             }
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => refusal = Some(error.to_string()),

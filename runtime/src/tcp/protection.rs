@@ -36,7 +36,7 @@ impl Protection {
     pub(super) fn refusal(&self, sender: &Sender, envelope: &Envelope) -> Option<String> {
         // An operator removes a key so that nobody who has it can reach the cluster.
         if sender.key.as_ref().is_some_and(|key| !self.keys.has(key)) {
-            return Some("its gossip key was removed".to_owned());
+            return Some("the sender's gossip key has been removed from the keyring".to_owned());
         }
         let body = &envelope.body;
         let required = |tls: &PeerTls| {
@@ -49,12 +49,15 @@ impl Protection {
                 PeerIdentity::Unknown | PeerIdentity::Member => "verify_incoming requires TLS".to_owned(),
                 PeerIdentity::Agent | PeerIdentity::ServerElsewhere | PeerIdentity::Server => {
                     let name = self.tls.as_ref().map_or("", PeerTls::server_name);
-                    format!("only servers send it, and the certificate is not for {name}")
+                    format!(
+                        "only servers may send this type of message, and the sender's certificate is not valid for \
+                         {name}"
+                    )
                 }
             });
         }
         let is_stranger = sender.identity == PeerIdentity::Unknown && self.keys.verifies_senders();
-        is_stranger.then(|| "it has proven neither to know the gossip key nor to have a certificate".to_owned())
+        is_stranger.then(|| "the sender did not authenticate with a gossip key or a certificate".to_owned())
     }
 }
 

@@ -61,7 +61,7 @@ where
             close_after_refusal(stream).await;
             Err(explain(&error).unwrap_or_else(|| format!("the TLS handshake failed: {error}")))
         }
-        Err(_) => Err(format!("the TLS handshake took more than {HANDSHAKE_TIMEOUT:?}")),
+        Err(_) => Err(format!("the TLS handshake timed out after {HANDSHAKE_TIMEOUT:?}")),
     }
 }
 

@@ -115,7 +115,8 @@ impl ClusterKeys {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let denied = || io::Error::new(io::ErrorKind::PermissionDenied, "it does not know our gossip key");
+        let denied =
+            || io::Error::new(io::ErrorKind::PermissionDenied, "the peer does not have this agent's gossip key");
         let closed = |error: io::Error| match error.kind() {
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => denied(),
             _ => error,
@@ -142,9 +143,9 @@ impl ClusterKeys {
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let Some(encryption) = self.0.encryption.load_full() else {
-            return Err("it uses a gossip key, and this agent has none".to_owned());
+            return Err("the peer uses a gossip key, but this agent has none".to_owned());
         };
-        let lost = |error: io::Error| format!("it did not prove that it knows a gossip key: {error}");
+        let lost = |error: io::Error| format!("the peer did not complete the gossip key handshake: {error}");
         stream.read_u8().await.map_err(lost)?;
         let mut stream = accept(TlsAcceptor::from(self.0.inbound.clone()), stream).await?;
         let secret = stream.get_ref().1.export_keying_material([0; PROOF_BYTES], LABEL, None);
@@ -155,7 +156,7 @@ impl ClusterKeys {
         let keys = encryption.keyring.keys();
         let Some(key) = keys.iter().find(|key| is_proof(key, Side::Sender, &secret, &proof)) else {
             refuse(stream).await;
-            return Err("its gossip key is not in this agent's keyring".to_owned());
+            return Err("the peer's gossip key is not in this agent's keyring".to_owned());
         };
         stream.write_all(prove(key, Side::Receiver, &secret).as_ref()).await.map_err(lost)?;
         stream.flush().await.map_err(lost)?;

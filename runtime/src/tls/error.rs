@@ -51,10 +51,10 @@ pub fn explain(error: &(dyn StdError + 'static)) -> Option<String> {
 fn describe_tls(error: &rustls::Error) -> String {
     match error {
         rustls::Error::InvalidCertificate(why) => describe_certificate(why),
-        rustls::Error::NoCertificatesPresented => "the other side has shown no certificate".to_owned(),
-        rustls::Error::InvalidMessage(_) => "the other side does not speak TLS on this port".to_owned(),
+        rustls::Error::NoCertificatesPresented => "the peer did not present a certificate".to_owned(),
+        rustls::Error::InvalidMessage(_) => "the peer does not use TLS on this port".to_owned(),
         rustls::Error::PeerIncompatible(why) => {
-            format!("the other side supports no version or algorithm in common: {why:?}")
+            format!("no TLS version or algorithm is supported by both sides: {why:?}")
         }
         rustls::Error::AlertReceived(alert) => describe_alert(*alert),
         other => other.to_string(),
@@ -65,16 +65,16 @@ fn describe_certificate(error: &CertificateError) -> String {
     match error {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => "the certificate has expired".to_owned(),
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            "the certificate is not valid yet: compare the clocks".to_owned()
+            "the certificate is not valid yet: check the clocks on both machines".to_owned()
         }
         CertificateError::UnknownIssuer => "the certificate is signed by an unknown authority".to_owned(),
-        CertificateError::BadSignature => "the signature of the certificate is wrong".to_owned(),
+        CertificateError::BadSignature => "the certificate has an invalid signature".to_owned(),
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            "the certificate is not made for this purpose".to_owned()
+            "the certificate's extended key usage does not allow this purpose".to_owned()
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
             let names = if presented.is_empty() { "no name".to_owned() } else { presented.join(", ") };
-            format!("the certificate is for {}, not for {}", plain_names(&names), expected.to_str())
+            format!("the certificate is valid for {}, not for {}", plain_names(&names), expected.to_str())
         }
         other => super::trust::description(other).unwrap_or_else(|| format!("the certificate is invalid: {other}")),
     }
@@ -90,19 +90,19 @@ fn describe_alert(alert: AlertDescription) -> String {
     let reason = match alert {
         AlertDescription::CertificateRequired => "it requires a client certificate",
         // TLS has one word for both.
-        AlertDescription::CertificateExpired => "our certificate has expired, or is not valid yet",
-        AlertDescription::UnknownCA => "our certificate is signed by an authority that it does not trust",
+        AlertDescription::CertificateExpired => "our certificate has expired or is not valid yet",
+        AlertDescription::UnknownCA => "it does not trust the CA that signed our certificate",
         AlertDescription::BadCertificate
         | AlertDescription::UnsupportedCertificate
         | AlertDescription::CertificateUnknown => "it does not accept our certificate",
         AlertDescription::ProtocolVersion => "it does not support TLS 1.2 or 1.3",
         AlertDescription::HandshakeFailure => {
-            "there is no algorithm in common, or it requires a client certificate (this program speaks TLS 1.2 and 1.3 with \
-             ECDHE on X25519, P-256 or P-384, and AES-GCM or ChaCha20)"
+            "it requires a client certificate, or it supports none of our algorithms (Lictor supports TLS 1.2 and \
+             1.3, with ECDHE on X25519, P-256 or P-384, and AES-GCM or ChaCha20)"
         }
-        other => return format!("the other side has refused the connection: {other:?}"),
+        other => return format!("the peer refused the connection: {other:?}"),
     };
-    format!("the other side has refused the connection: {reason}")
+    format!("the peer refused the connection: {reason}")
 }
 
 #[cfg(test)]

@@ -65,7 +65,7 @@ impl Material {
                 Some(Arc::new(made.map_err(|error| match error {
                     rustls::Error::InconsistentKeys(_) => pem::content(
                         key,
-                        format!("the key does not belong to the certificate in {}", certificate.display()),
+                        format!("the key does not match the certificate in {}", certificate.display()),
                     ),
                     rustls::Error::InvalidCertificate(_) => {
                         let named = own.and_then(|own| trust::unusable(&error, &own));
@@ -74,8 +74,12 @@ impl Material {
                     _ => pem::content(key, format!("the key cannot be used: {error}")),
                 })?))
             }
-            (Some(_), None) => return Err(Error::Incomplete("a certificate needs its key".to_owned())),
-            (None, Some(_)) => return Err(Error::Incomplete("a key needs its certificate".to_owned())),
+            (Some(_), None) => {
+                return Err(Error::Incomplete("a certificate file is set, but its key file is not".to_owned()));
+            }
+            (None, Some(_)) => {
+                return Err(Error::Incomplete("a key file is set, but its certificate file is not".to_owned()));
+            }
         };
         let roots = (!trusted.is_empty()).then(|| Arc::new(roots));
         Ok(Self { roots, identity, min_version: files.min_version })
@@ -133,7 +137,8 @@ impl Material {
             _ => self.client_verifier(clients == ClientCertificates::Required)?,
         };
         let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(self.versions());
-        let builder = builder.expect("the provider has what these versions need").with_client_cert_verifier(verifier);
+        let builder =
+            builder.expect("the crypto provider supports these TLS versions").with_client_cert_verifier(verifier);
         Ok(Arc::new(builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))))
     }
 
@@ -168,7 +173,7 @@ impl Material {
 
     pub(super) fn client_builder(&self) -> ConfigBuilder<ClientConfig, WantsVerifier> {
         let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(self.versions());
-        builder.expect("the provider has what these versions need")
+        builder.expect("the crypto provider supports these TLS versions")
     }
 
     /// Completes the configuration of a client with the own certificate, if there is one.

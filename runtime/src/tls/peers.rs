@@ -38,7 +38,7 @@ impl fmt::Display for PeerIdentity {
             Self::Unknown => "an unknown peer",
             Self::Member => "a member",
             Self::Agent => "an agent",
-            Self::ServerElsewhere => "a server of another datacenter",
+            Self::ServerElsewhere => "a server in a remote datacenter",
             Self::Server => "a server",
         })
     }
@@ -107,7 +107,10 @@ impl PeerTls {
     /// If something is missing that the policy needs.
     pub fn new(policy: Policy, material: &Material) -> Result<Self, Error> {
         let server_name = ServerName::try_from(policy.server_name.clone()).map_err(|_| {
-            Error::Incomplete(format!("\"{}\" cannot be a name in a certificate: check the domain", policy.server_name))
+            Error::Incomplete(format!(
+                "\"{}\" is not a valid DNS name for a certificate: check the domain setting",
+                policy.server_name
+            ))
         })?;
         let configurations = ArcSwap::from_pointee(Configurations::new(&policy, material)?);
         Ok(Self(Arc::new(Shared { name: policy.server_name, server_name, configurations })))
@@ -215,7 +218,7 @@ impl Configurations {
             }
             // Servers open connections to client agents, too, so each agent accepts some.
             if required && material.identity.is_none() {
-                return Err(Error::Incomplete(format!("{key} needs cert_file and key_file, on client agents as well")));
+                return Err(Error::Incomplete(format!("{key} needs cert_file and key_file, even on client agents")));
             }
         }
         let clients = match (policy.verify_incoming, &material.roots) {

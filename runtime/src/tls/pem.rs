@@ -20,7 +20,7 @@ const LONGEST: u64 = 16 << 20;
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     let found = certificates_in(path, &read(path)?)?;
     match found.is_empty() {
-        true => Err(content(path, "there is no certificate in this file, which must be in PEM format")),
+        true => Err(content(path, "the file contains no certificate in PEM format")),
         false => Ok(found),
     }
 }
@@ -32,10 +32,13 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> 
 pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
     let text = read(path)?;
     if text.windows(9).any(|word| word == b"ENCRYPTED") {
-        return Err(content(path, "the key is protected by a passphrase: save it without one"));
+        return Err(content(
+            path,
+            "the key is protected by a passphrase, which is not supported: save the key without a passphrase",
+        ));
     }
     PrivateKeyDer::from_pem_slice(&text).map_err(|error| match error {
-        pem::Error::NoItemsFound => content(path, "there is no private key in this file, which must be in PEM format"),
+        pem::Error::NoItemsFound => content(path, "the file contains no private key in PEM format"),
         error => damaged(path, &error),
     })
 }
@@ -54,7 +57,7 @@ pub(super) fn certificates_of_directory(path: &Path) -> Result<Vec<CertificateDe
         found.extend(certificates_in(&file, &read(&file)?)?);
     }
     match found.is_empty() {
-        true => Err(content(path, "there is no certificate in the files of this directory")),
+        true => Err(content(path, "the files in this directory contain no certificate")),
         false => Ok(found),
     }
 }
@@ -77,10 +80,10 @@ pub(super) fn content(path: &Path, why: impl Into<String>) -> Error {
 
 fn damaged(path: &Path, error: &pem::Error) -> Error {
     let why = match error {
-        pem::Error::MissingSectionEnd { .. } => "the file is incomplete: a block has no END line".to_owned(),
-        pem::Error::IllegalSectionStart { .. } => "the file is damaged: a BEGIN line is malformed".to_owned(),
-        pem::Error::Base64Decode(_) => "the file is damaged: a block is not in base64".to_owned(),
-        other => format!("the file is damaged: {other}"),
+        pem::Error::MissingSectionEnd { .. } => "the file is incomplete: a PEM block has no END line".to_owned(),
+        pem::Error::IllegalSectionStart { .. } => "the file is corrupt: a BEGIN line is malformed".to_owned(),
+        pem::Error::Base64Decode(_) => "the file is corrupt: a PEM block is not valid base64".to_owned(),
+        other => format!("the file is corrupt: {other}"),
     };
     content(path, why)
 }
@@ -123,7 +126,7 @@ mod tests {
             (certificates(file(b"").path()).unwrap_err(), "no certificate"),
             (certificates(file(key.as_bytes()).path()).unwrap_err(), "no certificate"),
             (certificates(file(cut.as_bytes()).path()).unwrap_err(), "no END line"),
-            (certificates(file(garbled.as_bytes()).path()).unwrap_err(), "not in base64"),
+            (certificates(file(garbled.as_bytes()).path()).unwrap_err(), "not valid base64"),
             (private_key(file(certificate.as_bytes()).path()).unwrap_err(), "no private key"),
             (private_key(file(b"-----BEGIN ENCRYPTED PRIVATE KEY-----").path()).unwrap_err(), "passphrase"),
             (private_key(Path::new("/nosuch.pem")).unwrap_err(), "cannot read /nosuch.pem: no such file"),

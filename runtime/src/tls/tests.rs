@@ -107,8 +107,8 @@ async fn certificates_prove_servers_and_agents() {
     assert_eq!(connect(&server, &elsewhere, Proof::ServerOf("dc2".into())).await, Ok(PeerIdentity::Server));
     assert!(connect(&server, &elsewhere, Proof::Server).await.is_err(), "it is no server of this datacenter");
     let [ours, theirs] = connect(&server, &client, Proof::Server).await.unwrap_err();
-    assert_eq!(ours, "the certificate is for client.dc1.consul, not for server.dc1.consul");
-    assert!(theirs.contains("the other side has refused the connection"), "{theirs}");
+    assert_eq!(ours, "the certificate is valid for client.dc1.consul, not for server.dc1.consul");
+    assert!(theirs.contains("the peer refused the connection"), "{theirs}");
 }
 
 #[tokio::test]
@@ -119,10 +119,10 @@ async fn foreign_and_expired_certificates_are_refused_on_both_sides() {
     let expired = agent(&authority.sign(SERVER, 2020), true);
     let [ours, theirs] = connect(&foreign, &server, Proof::Server).await.unwrap_err();
     assert_eq!(theirs, "the certificate is signed by an unknown authority");
-    assert!(ours.ends_with("our certificate is signed by an authority that it does not trust"), "{ours}");
+    assert!(ours.ends_with("it does not trust the CA that signed our certificate"), "{ours}");
     let [ours, theirs] = connect(&expired, &server, Proof::Server).await.unwrap_err();
     assert_eq!(theirs, "the certificate has expired");
-    assert!(ours.ends_with("our certificate has expired, or is not valid yet"), "{ours}");
+    assert!(ours.ends_with("our certificate has expired or is not valid yet"), "{ours}");
     let [ours, _] = connect(&server, &expired, Proof::Server).await.unwrap_err();
     assert_eq!(ours, "the certificate has expired");
 }
@@ -131,7 +131,7 @@ async fn foreign_and_expired_certificates_are_refused_on_both_sides() {
 async fn certificate_of_the_future_is_not_called_expired() {
     let authority = Authority::new();
     let (server, early) = (authority.sign(SERVER, 4000), authority.sign_between(SERVER, 3000, 4001));
-    let why = "the certificate is not valid yet: compare the clocks";
+    let why = "the certificate is not valid yet: check the clocks on both machines";
     assert_eq!(Material::load(&early).unwrap().warning().as_deref(), Some(why));
     let (server, early) = (agent(&server, true), agent(&early, true));
     let [ours, theirs] = connect(&early, &server, Proof::Server).await.unwrap_err();
@@ -159,9 +159,9 @@ fn an_expired_certificate_is_a_warning_and_a_wrong_key_an_error() {
     assert_eq!(Material::load(&valid).unwrap().warning(), None);
     assert_eq!(Material::load(&expired).unwrap().warning().as_deref(), Some("the certificate has expired"));
     let mixed = Files { key_file: expired.key_file, ..valid.clone() };
-    assert!(Material::load(&mixed).unwrap_err().to_string().contains("the key does not belong to the certificate"));
+    assert!(Material::load(&mixed).unwrap_err().to_string().contains("the key does not match the certificate"));
     let half = Files { key_file: None, ..valid };
-    assert_eq!(Material::load(&half).unwrap_err().to_string(), "a certificate needs its key");
+    assert_eq!(Material::load(&half).unwrap_err().to_string(), "a certificate file is set, but its key file is not");
 }
 
 #[test]
@@ -186,7 +186,7 @@ async fn usage_any_is_for_servers_and_clients() {
     assert_eq!(connect(&any, &any, Proof::Agent).await, Ok(PeerIdentity::Server));
     for other in [ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::TimeStamping] {
         let [_, theirs] = connect(&with_usage(other), &any, Proof::Server).await.unwrap_err();
-        assert_eq!(theirs, "the certificate is not made for this purpose");
+        assert_eq!(theirs, "the certificate's extended key usage does not allow this purpose");
     }
 }
 
@@ -231,8 +231,9 @@ async fn certificates_that_cannot_be_their_owners_are_refused_by_name() {
     });
     assert!(Material::load(&of_an_authority).unwrap().warning().unwrap().contains("(CA:TRUE)"));
     let of_an_authority = agent(&of_an_authority, true);
-    let why = "the certificate of \"CN=web 1\" is that of an authority (CA:TRUE), not of one who is certified: make another with \
-               lictor tls cert create -client -ca=<authority> -key=<its key>, with -server for a server";
+    let why = "the certificate of \"CN=web 1\" is a CA certificate (CA:TRUE), not an end-entity certificate: create a \
+               new one with `lictor tls cert create -client -ca=<CA certificate> -key=<CA key>`. Replace \
+               -client with -server for a server, or with -cli for users and their tools";
     assert!(connect(&of_an_authority, &server, Proof::Agent).await.unwrap_err()[1].starts_with(why));
     assert!(connect(&server, &of_an_authority, Proof::Server).await.unwrap_err()[0].starts_with(why));
 
@@ -241,8 +242,8 @@ async fn certificates_that_cannot_be_their_owners_are_refused_by_name() {
     std::fs::write(&old, format!("-----BEGIN CERTIFICATE-----\n{VERSION_1}\n-----END CERTIFICATE-----\n")).unwrap();
     let verifies = Material::load(&files).unwrap();
     let certificate = certificates(&old).unwrap().remove(0);
-    let why =
-        "the certificate of \"CN=old tool\" is of X.509 version 1, which cannot say what it is for: make another with";
+    let why = "the certificate of \"CN=old tool\" uses X.509 version 1, which cannot specify a key usage: create a \
+               new one with";
     let refused = verifies.client_verifier(true).unwrap().verify_client_cert(&certificate, &[], UnixTime::now());
     assert!(explain(&refused.unwrap_err()).unwrap().starts_with(why));
     files.cert_file = Some(old);

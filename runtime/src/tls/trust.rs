@@ -113,14 +113,15 @@ fn named(error: rustls::Error, certificate: &CertificateDer<'_>) -> rustls::Erro
 /// Describes a certificate that cannot be its owner's, whoever has signed it; returns `None` if the error has another reason.
 pub(super) fn unusable(error: &rustls::Error, certificate: &CertificateDer<'_>) -> Option<String> {
     let why = match reason(error)? {
-        webpki::Error::UnsupportedCertVersion => "is of X.509 version 1, which cannot say what it is for",
-        webpki::Error::CaUsedAsEndEntity => "is that of an authority (CA:TRUE), not of one who is certified",
+        webpki::Error::UnsupportedCertVersion => "uses X.509 version 1, which cannot specify a key usage",
+        webpki::Error::CaUsedAsEndEntity => "is a CA certificate (CA:TRUE), not an end-entity certificate",
         _ => return None,
     };
     let subject = parsed(certificate).map(|parsed| parsed.subject().to_string()).unwrap_or_default();
     Some(format!(
-        "the certificate of \"{subject}\" {why}: make another with lictor tls cert create -client -ca=<authority> -key=<its key>, \
-         with -server for a server, or with -cli for people and their tools"
+        "the certificate of \"{subject}\" {why}: create a new one with `lictor tls cert create -client -ca=<CA \
+         certificate> -key=<CA key>`. Replace -client with -server for a server, or with -cli for users and their \
+         tools"
     ))
 }
 

@@ -293,7 +293,7 @@ async fn unwritable_log_ends_the_process() {
     let output = tokio::task::spawn_blocking(move || child.output().unwrap()).await.unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(said.contains("raft/wal-") && said.contains("the agent stops"), "{said}");
+    assert!(said.contains("raft/wal-") && said.contains("stopping the agent"), "{said}");
 }
 
 /// Removes the log's directory from under a running agent, which soon needs new files in it.

@@ -40,11 +40,11 @@ pub(super) fn contents(mut state: impl BufRead) -> Result<(Contents, LeftOut), E
 /// Reads one MessagePack value.
 fn value<T: DeserializeOwned>(state: &mut impl Read) -> Result<T, Error> {
     T::deserialize(&mut rmp_serde::Deserializer::new(state))
-        .map_err(|error| Error::State(format!("a record of Consul's state is malformed: {error}")))
+        .map_err(|error| Error::State(format!("a record in the Consul snapshot is malformed: {error}")))
 }
 
 /// The label under which records of non-default namespaces and partitions are counted.
-const ELSEWHERE: &str = "records of other namespaces and partitions";
+const ELSEWHERE: &str = "records in non-default namespaces or partitions";
 
 /// The state accumulated from the records read so far.
 #[derive(Default)]
@@ -92,7 +92,7 @@ impl Reader {
             // A restore resets the tombstones, as it does the other table indexes.
             TOMBSTONE => drop(value::<IgnoredAny>(state)?),
             CHUNKS if value::<records::Chunks>(state)?.chunk_map.is_empty() => {}
-            CHUNKS => self.left_out.count("writes that were under way"),
+            CHUNKS => self.left_out.count("incomplete chunked writes"),
             other => {
                 value::<IgnoredAny>(state)?;
                 self.left_out.count(&records::name_of(other));
@@ -117,9 +117,9 @@ impl Reader {
             // Nodes and services imported from a cluster peer may have the same names as local ones.
             let has_checks = registration.check.is_some() || !registration.checks.is_empty();
             return self.left_out.count(match (&registration.service, has_checks) {
-                (Some(_), _) => "services of peers",
-                (None, true) => "checks of peers",
-                (None, false) => "nodes of peers",
+                (Some(_), _) => "services imported from cluster peers",
+                (None, true) => "checks imported from cluster peers",
+                (None, false) => "nodes imported from cluster peers",
             });
         }
         if self.leaves_out("", &registration.partition) {
@@ -162,9 +162,9 @@ impl Reader {
         let addresses = service.tagged_addresses.into_iter();
         let addresses = addresses.map(|(kind, it)| (kind, ServiceAddress { address: it.address, port: it.port }));
         for (what, is_there) in [
-            ("proxies of the service mesh", !service.kind.is_empty()),
-            ("services of the service mesh", service.connect.is_some_and(|connect| connect.native)),
-            ("unix sockets of services", !service.socket_path.is_empty()),
+            ("service mesh proxy settings", !service.kind.is_empty()),
+            ("Connect-native service settings", service.connect.is_some_and(|connect| connect.native)),
+            ("Unix socket paths of services", !service.socket_path.is_empty()),
         ] {
             if is_there {
                 self.left_out.count(what);
@@ -266,7 +266,7 @@ impl Reader {
             Some(coordinate) => {
                 self.contents.coordinates.push(coordinate::NodeCoordinate { node: node.node, coordinate });
             }
-            None => self.left_out.count("coordinates with other dimensions"),
+            None => self.left_out.count("invalid or incompatible network coordinates"),
         }
     }
 
@@ -292,7 +292,7 @@ impl Reader {
         }
         if !peer.is_empty() || !sameness_group.is_empty() {
             // Without its peer or sameness group, the query would wrongly return services of the local cluster.
-            self.left_out.count("prepared queries for peers");
+            self.left_out.count("prepared queries that target cluster peers");
             return Ok(());
         }
         let mut datacenters = failover.datacenters;
@@ -300,7 +300,7 @@ impl Reader {
             if target.peer.is_empty() && !is_elsewhere(&target.namespace, &target.partition) {
                 datacenters.get_or_insert_default().push(target.datacenter);
             } else {
-                self.left_out.count("failovers to peers");
+                self.left_out.count("failover targets in cluster peers or other namespaces or partitions");
             }
         }
         let failover = prepared::Failover { nearest_n: failover.nearest_n, datacenters };
@@ -334,7 +334,7 @@ impl Reader {
 
     fn autopilot(&mut self, settings: &records::Autopilot) {
         if settings.min_quorum > 0 {
-            self.left_out.count("min_quorum of autopilot");
+            self.left_out.count("autopilot min_quorum setting");
         }
         self.contents.autopilot = operator::Autopilot {
             cleanup_dead_servers: settings.cleanup_dead_servers,
@@ -358,5 +358,5 @@ impl Reader {
 }
 
 pub(super) fn wrong(what: &str, id: &str) -> Error {
-    Error::State(format!("the {what} {id:?} of Consul's state is malformed"))
+    Error::State(format!("the {what} {id:?} in the Consul snapshot is malformed"))
 }

@@ -32,14 +32,14 @@ pub(super) fn name_of(kind: u8) -> String {
     let name = match kind {
         10 => "network areas",
         12 => "intentions",
-        13..=15 | 21 => "records of the certificate authority",
+        13..=15 | 21 => "certificate authority records",
         22 => "config entries",
         25 => "ACL binding rules",
         27 => "ACL auth methods",
         30 => "federation states",
         31 => "system metadata",
-        32 | 33 => "virtual addresses of the service mesh",
-        35 | 38 | 40 => "records of cluster peering",
+        32 | 33 => "service mesh virtual IPs",
+        35 | 38 | 40 => "cluster peering records",
         42 => "resources",
         _ => return format!("records of type {kind}"),
     };

@@ -276,9 +276,10 @@ fn what_belongs_to_others_is_counted_and_changes_nothing_here() {
     );
     assert_eq!((read.entries.len(), read.queries.len()), (1, 1));
     assert_eq!(read.queries[0].service.failover.datacenters, Some(vec!["dc2".to_owned(), "dc3".to_owned()]));
-    let expected = "checks of peers (1), failovers to peers (1), min_quorum of autopilot (1), nodes of peers (1), prepared queries for peers (1), \
-                    records of cluster peering (1), records of other namespaces and partitions (2), records of type 99 (1), services of peers \
-                    (1), virtual addresses of the service mesh (1)";
+    let expected = "autopilot min_quorum setting (1), checks imported from cluster peers (1), cluster peering records (1), \
+         failover targets in cluster peers or other namespaces or partitions (1), nodes imported from cluster peers \
+         (1), prepared queries that target cluster peers (1), records in non-default namespaces or partitions (2), \
+         records of type 99 (1), service mesh virtual IPs (1), services imported from cluster peers (1)";
     assert_eq!(left_out.to_string(), expected);
 }
 
@@ -293,9 +294,9 @@ fn damage_is_an_error() {
     let policy = serde_json::json!({ "ID": "p", "Name": "odd", "Rules": "key \"a\" { policy = \"some\" }" });
     let token = serde_json::json!({ "SecretID": "s", "Policies": [{ "ID": "p" }] });
     let odd = archive_of(&[(records::POLICY, policy), (records::TOKEN, token)]);
-    assert!(read_back(&odd).unwrap_err().to_string().contains("the ACL policy \"odd\": Invalid key policy"));
+    assert!(read_back(&odd).unwrap_err().to_string().contains("the ACL policy \"odd\" is invalid: Invalid key policy"));
     let twice = archive_of(&[(records::KV, serde_json::json!({ "Key": "a", "CreateIndex": 1, "ModifyIndex": 90 }))]);
-    assert!(convert(&*twice, LIMIT, &std::env::temp_dir()).unwrap_err().to_string().contains("cannot be"));
+    assert!(convert(&*twice, LIMIT, &std::env::temp_dir()).unwrap_err().to_string().contains("invalid create"));
 }
 
 proptest! {

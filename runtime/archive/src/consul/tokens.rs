@@ -34,9 +34,10 @@ impl Tokens {
             self.policies
         {
             let syntax = if syntax == 1 { Syntax::CONSUL_TOKEN } else { Syntax::for_policy(&rules) };
-            Rules::parse_as(&rules, syntax).map_err(|why| Error::State(format!("the ACL policy {name:?}: {why}")))?;
+            Rules::parse_as(&rules, syntax)
+                .map_err(|why| Error::State(format!("the ACL policy {name:?} is invalid: {why}")))?;
             if Rules::check_words_as(&rules, syntax).is_err() {
-                left_out.count("rules of ACL policies that mean nothing here");
+                left_out.count("unsupported rules in ACL policies");
             }
             let rules = RuleSet { text: rules, syntax, datacenters };
             let (create_index, modify_index) = (Index(create_index), Index(modify_index));

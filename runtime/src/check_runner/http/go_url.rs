@@ -207,9 +207,7 @@ fn host_in_brackets(text: &str) -> Result<String, String> {
             Ok(format!("{address}%{}", percent_decode_str(zone).decode_utf8_lossy()))
         }
         (Err(_), None) if !text.is_empty() && !text.contains([':', '%']) => host_name(text),
-        _ if text.contains('%') => {
-            Err(format!("invalid IPv6 address {text:?}: a zone is written as in [fe80::1%25eth0]"))
-        }
+        _ if text.contains('%') => Err(format!("invalid IPv6 address {text:?}: write a zone as in [fe80::1%25eth0]")),
         _ => Err(format!("invalid IPv6 address {text:?}")),
     }
 }
@@ -273,10 +271,7 @@ mod tests {
             ("http://a%2Fb/", "invalid character '/' in host name"),
             ("http://[::1/", "missing ']' in host"),
             ("http://[::1::]/", "invalid IPv6 address \"::1::\""),
-            (
-                "http://[fe80::1%eth0]/",
-                "invalid IPv6 address \"fe80::1%eth0\": a zone is written as in [fe80::1%25eth0]",
-            ),
+            ("http://[fe80::1%eth0]/", "invalid IPv6 address \"fe80::1%eth0\": write a zone as in [fe80::1%25eth0]"),
             // Browsers read this as 127.0.63.1.
             ("http://１27.0.077.1/", "invalid host name \"１27.0.077.1\""),
         ] {

@@ -137,7 +137,7 @@ pub(super) async fn connect(
         "http" => Box::new(stream),
         "https" => {
             let secured = tls.secure(stream, proxy.host().to_owned(), false).await;
-            Box::new(secured.map_err(|why| format!("the proxy {}: {why}", proxy.host()))?)
+            Box::new(secured.map_err(|why| format!("proxy {}: {why}", proxy.host()))?)
         }
         "socks5" | "socks5h" => {
             socks::connect(&mut stream, proxy.credentials(), (host, port)).await?;
@@ -153,7 +153,7 @@ pub(super) async fn connect(
 
 /// Asks a proxy to connect this stream to a server. An error is a sentence.
 async fn open_tunnel(stream: &mut Box<dyn Stream>, proxy: &GoUrl, server: &str) -> Result<(), String> {
-    let failed = |error: std::io::Error| format!("the proxy {}: {error}", proxy.host());
+    let failed = |error: std::io::Error| format!("proxy {}: {error}", proxy.host());
     let authorization = proxy.credentials().map(|value| format!("Proxy-Authorization: {value}\r\n"));
     let request = format!("CONNECT {server} HTTP/1.1\r\nHost: {server}\r\n{}\r\n", authorization.unwrap_or_default());
     stream.write_all(request.as_bytes()).await.map_err(failed)?;
@@ -162,14 +162,14 @@ async fn open_tunnel(stream: &mut Box<dyn Stream>, proxy: &GoUrl, server: &str) 
         // What follows the head belongs to the server.
         answer.push(stream.read_u8().await.map_err(failed)?);
         if answer.len() > ANSWER_BYTES {
-            return Err("the proxy's answer is too long".to_owned());
+            return Err("the proxy's response is too large".to_owned());
         }
     }
     let head = String::from_utf8_lossy(&answer);
     let line = head.lines().next().unwrap_or_default();
     match line.split(' ').nth(1) {
         Some("200") => Ok(()),
-        _ => Err(format!("the proxy does not connect to {server}: {line}")),
+        _ => Err(format!("the proxy did not connect to {server}: {line}")),
     }
 }
 

@@ -25,7 +25,7 @@ pub(super) async fn connect(
     credentials: Option<&str>,
     (host, port): (&str, u16),
 ) -> Result<(), String> {
-    let failed = |error: std::io::Error| format!("the SOCKS proxy: {error}");
+    let failed = |error: std::io::Error| format!("SOCKS proxy: {error}");
     let methods: &[u8] = if credentials.is_some() { &[NO_AUTHENTICATION, BY_PASSWORD] } else { &[NO_AUTHENTICATION] };
     let greeting = [&[VERSION, methods.len() as u8], methods].concat();
     stream.write_all(&greeting).await.map_err(failed)?;
@@ -38,18 +38,18 @@ pub(super) async fn connect(
             let mut accepted = [0; 2];
             stream.read_exact(&mut accepted).await.map_err(failed)?;
             if accepted[1] != 0 {
-                return Err("the SOCKS proxy does not accept the user and the password".to_owned());
+                return Err("the SOCKS proxy rejected the username and password".to_owned());
             }
         }
-        ([VERSION, _], _) => return Err("the SOCKS proxy wants another authentication".to_owned()),
-        _ => return Err("the proxy does not speak SOCKS 5".to_owned()),
+        ([VERSION, _], _) => return Err("the SOCKS proxy requires a different authentication method".to_owned()),
+        _ => return Err("the proxy does not support SOCKS 5".to_owned()),
     }
     let request = [&[VERSION, CONNECT, 0], &*address(host)?, &port.to_be_bytes()].concat();
     stream.write_all(&request).await.map_err(failed)?;
     let mut head = [0; 4];
     stream.read_exact(&mut head).await.map_err(failed)?;
     if head[1] != 0 {
-        return Err(format!("the SOCKS proxy does not connect to {host}: {}", reason(head[1])));
+        return Err(format!("the SOCKS proxy did not connect to {host}: {}", reason(head[1])));
     }
     // What follows is the proxy's own address, which nobody needs.
     let length = match head[3] {
@@ -68,7 +68,7 @@ fn authentication(credentials: &str) -> Result<Vec<u8>, String> {
     let colon = pair.iter().position(|byte| *byte == b':').unwrap_or(pair.len());
     let mut message = vec![1];
     for part in [&pair[..colon], pair.get(colon + 1..).unwrap_or_default()] {
-        message.push(u8::try_from(part.len()).map_err(|_| "the SOCKS proxy's user or password is too long")?);
+        message.push(u8::try_from(part.len()).map_err(|_| "the username or password for the SOCKS proxy is too long")?);
         message.extend(part);
     }
     Ok(message)
@@ -80,7 +80,7 @@ fn address(host: &str) -> Result<Vec<u8>, String> {
         Ok(IpAddr::V4(ip)) => [&[IPV4], &ip.octets()[..]].concat(),
         Ok(IpAddr::V6(ip)) => [&[IPV6], &ip.octets()[..]].concat(),
         Err(_) => {
-            let length = u8::try_from(host.len()).map_err(|_| format!("host {host} is too long"))?;
+            let length = u8::try_from(host.len()).map_err(|_| format!("the host name {host} is too long"))?;
             [&[NAME, length], host.as_bytes()].concat()
         }
     })
@@ -88,11 +88,11 @@ fn address(host: &str) -> Result<Vec<u8>, String> {
 
 fn reason(code: u8) -> &'static str {
     match code {
-        2 => "its rules do not allow it",
+        2 => "connection not allowed by the proxy's rules",
         3 => "network unreachable",
         4 => "host unreachable",
         5 => "connection refused",
-        6 => "it took too long",
-        _ => "it failed",
+        6 => "TTL expired",
+        _ => "general failure",
     }
 }

@@ -234,7 +234,10 @@ async fn ambiguous_address_is_not_asked() {
     urls.extend(["127.0.077.1", "2130706433", "0x7f.1", "127.1"].map(|host| format!("http://{host}:{port}/")));
     for url in urls {
         let reason = failure(ask(get(url)).await);
-        assert!(reason.ends_with("an IPv4 address must be four decimal numbers up to 255, without leading zeros"));
+        assert!(
+            reason
+                .ends_with("an IPv4 address must consist of four decimal numbers from 0 to 255, without leading zeros")
+        );
     }
     assert_eq!(listener.accept().unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
 }
@@ -393,7 +396,7 @@ async fn proxy_is_asked_for_the_whole_url() {
     let found = client.ask(get("http://web.example/x?y"), Instant::now() + TIMEOUT).await;
     assert_eq!(found, answered(200, "OK", "by proxy"));
     let ambiguous = client.ask(get("http://010.0.0.1/"), Instant::now() + TIMEOUT).await;
-    assert!(failure(ambiguous).contains("host 010.0.0.1: an IPv4 address must be"));
+    assert!(failure(ambiguous).contains("host 010.0.0.1: an IPv4 address must consist of"));
     let request = proxy.seen().remove(0);
     assert!(request.contains("proxy-authorization: Basic dTpw") && request.contains("host: web.example"), "{request}");
 }
