@@ -13,7 +13,7 @@ pub const MAX_BYTES: usize = 64 << 20;
 
 /// The error for bytes that are not a value of the expected type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the bytes are not a value of the expected kind")]
+#[error("the bytes cannot be decoded as the expected type")]
 pub struct Invalid;
 
 fn options() -> impl bincode::config::Config {
@@ -26,7 +26,7 @@ fn options() -> impl bincode::config::Config {
 /// If the value cannot be encoded, which is true of no value of these crates.
 #[must_use]
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    bincode::serde::encode_to_vec(value, bincode::config::standard()).expect("our own values can be encoded")
+    bincode::serde::encode_to_vec(value, bincode::config::standard()).expect("encoding an internal type cannot fail")
 }
 
 /// Encodes a value into a writer, behind what it already holds. Returns the number of bytes. See [`encode`].
@@ -35,7 +35,7 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 /// As [`encode`] does, and if the writer fails, which memory does not.
 pub fn encode_into<T: Serialize>(value: &T, writer: &mut impl io::Write) -> usize {
     bincode::serde::encode_into_std_write(value, writer, bincode::config::standard())
-        .expect("our own values can be encoded")
+        .expect("encoding an internal type cannot fail")
 }
 
 /// Returns the number of bytes of an encoded value, without encoding it.

@@ -56,7 +56,7 @@ impl Rng {
     /// It multiplies and shifts: the bias is below 2⁻³² for every bound that is used here, and one draw is always
     /// enough, so that streams stay easy to follow.
     pub fn below(&mut self, bound: u64) -> u64 {
-        assert!(bound > 0, "a number below 0 was asked for");
+        assert!(bound > 0, "the upper bound must be greater than 0");
         ((u128::from(self.u64()) * u128::from(bound)) >> 64) as u64
     }
 

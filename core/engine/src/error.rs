@@ -22,7 +22,7 @@ pub enum Error {
     #[error("No path to datacenter")]
     NoPathToDatacenter,
     /// `?dc=` names a datacenter of which no server answers. Nothing was done.
-    #[error("No path to datacenter {0}: none of its servers answers")]
+    #[error("No path to datacenter {0}: none of its servers responds")]
     DatacenterUnreachable(String),
     /// A write was sent to another datacenter, and no answer came back: it may have taken place or not.
     #[error("rpc error: lost contact with datacenter {0}; a write may or may not have taken place")]
@@ -182,11 +182,12 @@ pub enum Error {
         limit: u64,
     },
     /// The leader's disk has no room for the log. Reads still work.
-    #[error("no space left on the disk that holds the raft log: free some and try again")]
+    #[error("no space left on the disk that holds the raft log: free some space and try again")]
     DiskFull,
     /// The result of a read that was forwarded is larger than a message between servers may be.
     #[error(
-        "an answer of {size} bytes is too large to be passed on between servers: ask the leader itself, or for less"
+        "a response of {size} bytes is too large to forward between servers: query the leader directly, or request \
+         less data"
     )]
     AnswerTooLarge {
         /// The approximate size in bytes.
@@ -199,20 +200,20 @@ pub enum Error {
     #[error("id \"{0}\" was not found in the Raft configuration")]
     NoSuchPeerId(String),
     /// The address belongs to another server.
-    #[error("address \"{0}\" belongs to another server of the Raft configuration")]
+    #[error("address \"{0}\" belongs to another server in the Raft configuration")]
     AddressTaken(String),
     /// The last voter cannot be removed: the cluster could never commit anything again.
     #[error("cannot remove the last voting server of the cluster")]
     LastVoter,
     /// The Raft configuration cannot be changed while another change is in progress.
-    #[error("another change of the Raft configuration is under way: try again later")]
+    #[error("another Raft configuration change is in progress: try again later")]
     ChangeUnderWay,
     /// Leadership cannot be transferred: no other server is up to date.
     #[error("cannot find peer to transfer leadership to")]
     NoSuccessor,
     /// A step of a restoration does not follow the previous one: another restoration has started since, or this one was
     /// aborted.
-    #[error("the restoration was interrupted: another one has begun, or it took too long; start again")]
+    #[error("the restore was interrupted because another restore started or this one timed out; start it again")]
     RestoreInterrupted,
     /// The data to restore is no image, or is damaged.
     #[error("cannot restore: {0}")]
@@ -238,13 +239,13 @@ pub enum Error {
         limit: usize,
     },
     /// An agent that leaves the pool joins nobody and fires no events.
-    #[error("this agent is leaving the pool")]
+    #[error("this agent is leaving the gossip pool")]
     Leaving,
     /// Only servers join the WAN pool.
     #[error("Must be a server to join WAN cluster")]
     NotAServer,
     /// The WAN pool is off.
-    #[error("this server is in no WAN pool: ports.serf_wan is -1")]
+    #[error("the WAN pool is disabled on this server: ports.serf_wan is -1")]
     NoWan,
     /// The definition of a service or check is invalid. The text is Consul's (400).
     #[error("{0}")]
@@ -274,25 +275,25 @@ pub enum Error {
     #[error("No known Consul servers")]
     NoServers,
     /// The whole state was requested from an agent that holds none of it, or that of another datacenter. A server there does.
-    #[error("this agent does not keep that state: ask a server that does, such as the one at {0}")]
+    #[error("this agent does not store the requested state: send the request to a server that does, such as {0}")]
     NoStateHere(std::net::IpAddr),
     /// The leader does not keep the copy of which a piece was requested (any more).
-    #[error("the server that made this snapshot does not keep it any more: save it again")]
+    #[error("the server that created this snapshot has discarded it: save the snapshot again")]
     SnapshotGone,
     /// The agent did not complete the operation in time.
-    #[error("nothing came of it in time: look at the agent's log, and try again")]
+    #[error("the operation timed out: check the agent's log and try again")]
     NoAnswer,
     /// The agent is shutting down.
     #[error("the agent is shutting down")]
     ShuttingDown,
     /// The output of the job is not collected on this agent (any more) (404).
-    #[error("the output of this job is not collected here")]
+    #[error("this agent is not collecting the output of this job")]
     NotCollected,
     /// A client wants a server's own service to go.
     #[error("Deregistering the consul service is not allowed")]
     ProtectedService,
     /// The request needs a version of the protocol that is not in force yet. Holds what keeps it back, one text for each server (503).
-    #[error("not before all servers have been upgraded: {}", behind.join(", "))]
+    #[error("this request requires all servers to be upgraded first: {}", behind.join(", "))]
     NotYet {
         /// The servers that hold it back.
         behind: Vec<String>,
@@ -333,10 +334,13 @@ pub enum Error {
 #[non_exhaustive]
 pub enum CommitFailure {
     /// These servers have no disk space for the log, and the others are no quorum.
-    #[error("no space left on the disk that holds the raft log of {}: free some and try again", .0.join(", "))]
+    #[error("no space left on the disk that holds the raft log of {}: free some space and try again", .0.join(", "))]
     NoSpace(Vec<String>),
     /// These servers have not stored the pending entries for seconds, and the others are no quorum.
-    #[error("the leader cannot commit: the raft log of {} does not advance; check the disks and the network", .0.join(", "))]
+    #[error(
+        "the leader cannot commit: the raft log of {} is not advancing; check the disks and the network",
+        .0.join(", ")
+    )]
     Stalled(Vec<String>),
 }
 
@@ -425,9 +429,9 @@ impl std::fmt::Display for Busy {
             Self::Joins => "agents to join",
             Self::Services => "services on this agent",
             Self::Checks => "checks on this agent",
-            Self::Inboxes => "jobs whose output is collected on this agent",
-            Self::KeyOperations => "operations on the gossip encryption keys",
-            Self::Snapshots => "snapshots that other agents read",
+            Self::Inboxes => "jobs collecting output on this agent",
+            Self::KeyOperations => "gossip keyring operations",
+            Self::Snapshots => "snapshot downloads by other agents",
         })
     }
 }

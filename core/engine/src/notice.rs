@@ -136,7 +136,7 @@ pub enum SnapshotEvent {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ServerEvent {
     /// This agent has bootstrapped a cluster.
-    #[error("founded a cluster of {members} servers")]
+    #[error("bootstrapped a cluster of {members} servers")]
     Bootstrapped {
         /// The number of initial members.
         members: usize,
@@ -158,13 +158,13 @@ pub enum ServerEvent {
         names: String,
     },
     /// No cluster is bootstrapped, as a server bootstraps one alone.
-    #[error("no cluster is founded: {name} has -bootstrap set, and founds one alone")]
+    #[error("not bootstrapping a cluster: {name} has -bootstrap set and bootstraps a cluster by itself")]
     BootstrapsAlone {
         /// The server's name.
         name: String,
     },
     /// No cluster is bootstrapped, as servers disagree on the expected number.
-    #[error("no cluster is founded: {name} expects {expects} servers, this agent expects {we}")]
+    #[error("not bootstrapping a cluster: {name} expects {expects} servers, but this agent expects {we}")]
     ExpectMismatch {
         /// The other server's name.
         name: String,
@@ -174,20 +174,21 @@ pub enum ServerEvent {
         we: u32,
     },
     /// No cluster is bootstrapped, as there is one: it will add this agent.
-    #[error("no cluster is founded: {name} belongs to one already, or once did")]
+    #[error("not bootstrapping a cluster: {name} is or was already part of a cluster")]
     AlreadyInCluster {
         /// The name of a server that belongs to it.
         name: String,
     },
     /// A version of the protocol is in force.
-    #[error("protocol version {version} is in force: earlier releases cannot read this server's data any more")]
+    #[error("protocol version {version} is now active: earlier releases can no longer read this server's data")]
     InForce {
         /// The version.
         version: Protocol,
     },
     /// The build of a server is too old for the cluster.
     #[error(
-        "server {name} takes no part in the cluster: it knows protocol version {knows}, and {needed} is in force; upgrade it"
+        "server {name} cannot participate in the cluster: it supports protocol version {knows}, but the active version \
+         is {needed}; upgrade it"
     )]
     TooOld {
         /// The server's name.
@@ -198,19 +199,19 @@ pub enum ServerEvent {
         needed: Protocol,
     },
     /// No cluster is bootstrapped before a failed server returns or is forced to leave (`force-leave`).
-    #[error("no cluster is founded while {name} is failed: it may belong to one")]
+    #[error("not bootstrapping a cluster while server {name} is marked as failed: it may already be part of a cluster")]
     WaitingForFailed {
         /// The failed server's name.
         name: String,
     },
     /// This server leads, but its disk is full, hangs or is too slow: another one is asked to lead.
-    #[error("the disk of this server is full, hangs or is too slow: leadership goes to server {to}")]
+    #[error("this server's disk is full, stalled or too slow: transferring leadership to server {to}")]
     HandsOver {
         /// The other server.
         to: PeerId,
     },
     /// Autopilot has given a server a vote.
-    #[error("{name} ({address}) is a voter now, as it has been healthy for long enough")]
+    #[error("promoted {name} ({address}) to voter: it has been healthy for long enough")]
     Promoted {
         /// The server's name.
         name: String,
@@ -218,7 +219,8 @@ pub enum ServerEvent {
         address: SocketAddr,
     },
     /// Autopilot has removed a dead server from the cluster.
-    #[error("removed {name} ({address}) from the cluster: it has not answered for {}s, and is not needed", silent_for.as_secs())]
+    #[error("removed {name} ({address}) from the cluster: it has not responded for {}s and is no longer \
+        needed", silent_for.as_secs())]
     RemovedDead {
         /// The server's name.
         name: String,
@@ -228,7 +230,7 @@ pub enum ServerEvent {
         silent_for: Duration,
     },
     /// A server is not added to the cluster, as both it and another one bootstrap alone.
-    #[error("{name} is not added to the cluster: more than one server has -bootstrap set, but only one may")]
+    #[error("not adding {name} to the cluster: more than one server has -bootstrap set; set it on one server only")]
     SecondBootstrap {
         /// The server's name.
         name: String,
@@ -251,23 +253,23 @@ pub enum ServerEvent {
     },
     /// The leader has created the configured management token in a cluster that has had tokens before.
     #[error(
-        "acl: created the management token of acl.tokens.initial_management (acl_master_token), which was missing; to delete it \
-         permanently, also remove that setting from all servers"
+        "acl: created the missing management token configured in acl.tokens.initial_management (acl_master_token); to \
+         delete it permanently, also remove that setting from all servers"
     )]
     InitialTokenCreated,
     /// This server leads and cannot commit entries.
-    #[error("writes fail, and reads go on: {cause}")]
+    #[error("writes are failing, but reads still work: {cause}")]
     CannotCommit {
         /// The cause.
         cause: CommitFailure,
     },
     /// This server commits entries again.
-    #[error("the cluster commits writes again")]
+    #[error("the cluster is committing writes again")]
     CommitsAgain,
     /// A follower needs a snapshot although it has not caught up from the last one.
     #[error(
-        "server {name} needs another snapshot before it has caught up from the last one: its link or its disk may be slower than \
-         the rate of writes"
+        "server {name} needs another snapshot before it has caught up from the previous one: its network or disk may \
+         be too slow for the write rate"
     )]
     SnapshotRepeated {
         /// The follower's name.
@@ -287,7 +289,7 @@ pub enum PoolEvent {
         address: SocketAddr,
     },
     /// A member has new tags or another address.
-    #[error("{name} at {address} has new tags or another address")]
+    #[error("{name} at {address} has changed its tags or address")]
     Updated {
         /// The member's name.
         name: String,
@@ -311,17 +313,19 @@ pub enum PoolEvent {
         address: SocketAddr,
     },
     /// A failed or left member was removed from the pool.
-    #[error("{name}, which is gone, is forgotten")]
+    #[error("removed {name} from the member list: it had failed or left")]
     Reaped {
         /// The member's name.
         name: String,
     },
     /// Others took this agent for failed, and it refuted that.
-    #[error("others took this agent for failed, and it objected: are datagrams lost, or is this machine too busy?")]
+    #[error("refuted a report that this agent has failed: check for UDP packet loss or an overloaded machine")]
     Refuted,
     /// Two agents have the same name, or one has moved and not all members know yet. The one that was known first keeps
     /// the name.
-    #[error("two agents claim the name {name}: {known}, which keeps it, and {claimed}")]
+    #[error(
+        "two agents claim the node name {name}: the agent at {known} keeps it, and the claim from {claimed} is rejected"
+    )]
     Conflict {
         /// The name: this agent's own, or that of another member.
         name: String,
@@ -333,8 +337,8 @@ pub enum PoolEvent {
     /// Most members know another agent by this agent's name, and that agent answers to it. This agent is out of the
     /// pool and silent, and ends ([`Notice::is_fatal`]).
     #[error(
-        "the node name {name} belongs to the agent at {holder}: give this one another name, and an empty data directory if it is a \
-         clone of that agent"
+        "the node name {name} belongs to the agent at {holder}: give this agent another name, and an empty data \
+         directory if it is a clone of that agent"
     )]
     NameLost {
         /// This agent's name.
@@ -345,8 +349,8 @@ pub enum PoolEvent {
     /// Two agents have the same ID: one runs on a copy of the other's data. The one that was known first keeps it, and the
     /// other is not taken into the pool.
     #[error(
-        "two agents have one node ID, so one has a copy of the other's data: {known} at {at}, which keeps it, and \
-         {claimed_by} at {claimed}, which is refused"
+        "two agents have the same node ID, so one runs on a copy of the other's data directory: {known} at {at} keeps \
+         the ID, and {claimed_by} at {claimed} is rejected"
     )]
     IdConflict {
         /// The name of the agent that keeps the ID.
@@ -360,7 +364,10 @@ pub enum PoolEvent {
     },
     /// This agent's ID belongs to another one that is alive. This agent is out of the pool and silent, and ends
     /// ([`Notice::is_fatal`]).
-    #[error("the node ID of this agent belongs to {holder} at {at}: start this one with a data directory of its own")]
+    #[error(
+        "the node ID of this agent belongs to {holder} at {at}: start this agent with an empty data directory instead \
+         of a copy"
+    )]
     IdLost {
         /// The name of the agent that has it.
         holder: String,
@@ -370,8 +377,8 @@ pub enum PoolEvent {
     /// A server of the pool of all datacenters says that it belongs to this datacenter, and is not in its pool: two datacenters have one
     /// name.
     #[error(
-        "server {name} at {address} has the name of this datacenter, and does not belong to it: calls from here never \
-         reach the other one. Give one of them another name"
+        "server {name} at {address} belongs to a different datacenter with the same name as this one, so requests from \
+         here never reach it. Rename one of the two datacenters"
     )]
     SameDatacenter {
         /// The server's name in the pool.
@@ -381,9 +388,9 @@ pub enum PoolEvent {
     },
     /// A server of the pool of all datacenters names a datacenter that it does not belong to: two datacenters have one name.
     #[error(
-        "server {name} at {address} has the name of datacenter {datacenter}, and does not belong to it: calls for {datacenter} never reach \
-         it. Give its datacenter another name. But if it takes the place of the former {datacenter}, start its servers with \
-         -datacenter-id={expected}"
+        "server {name} at {address} uses the datacenter name {datacenter}, which belongs to a different datacenter, so \
+         requests for {datacenter} never reach it. Rename its datacenter. If it replaces the former {datacenter}, \
+         start its servers with -datacenter-id={expected} instead"
     )]
     NameTaken {
         /// The server's name in the pool.
@@ -398,8 +405,8 @@ pub enum PoolEvent {
     /// Servers of the pool of all datacenters have the name of one datacenter and different IDs, and this agent does not know to which the
     /// name belongs.
     #[error(
-        "servers with the name of datacenter {datacenter} do not have the same ID, and calls for it reach them all: {servers}. If these \
-         are two datacenters, give one of them another name"
+        "servers that use the datacenter name {datacenter} have different datacenter IDs, and requests for that name \
+         may reach any of them: {servers}. If these are two datacenters, rename one of them"
     )]
     NameUndecided {
         /// The datacenter.
@@ -409,16 +416,14 @@ pub enum PoolEvent {
     },
     /// An agent of another pool, most likely of another datacenter, sends gossip to this one. Reported once for each
     /// address.
-    #[error(
-        "an agent at {from} is not of this pool: it has another datacenter, and what it sends is dropped from now on"
-    )]
+    #[error("dropping gossip from the agent at {from}: it belongs to another datacenter or gossip pool")]
     ForeignAgent {
         /// The sender's address.
         from: IpAddr,
     },
     /// An agent's gossip is refused: it has another gossip encryption key or none, or another version. Reported once for
     /// each address and reason.
-    #[error("gossip from the agent at {from} is dropped from now on: {reason}")]
+    #[error("dropping gossip from the agent at {from}: {reason}")]
     RefusedAgent {
         /// The sender's address.
         from: IpAddr,
@@ -427,21 +432,22 @@ pub enum PoolEvent {
     },
     /// The configuration has a gossip encryption key that the keyring in the data directory lacks. The keyring counts.
     #[error(
-        "the gossip key in the configuration is NOT used: {file} in the data directory has other keys, and not this one. If the \
-         cluster has replaced the key, correct encrypt. To replace it: docs/guide/security.md#replacing-a-key"
+        "the gossip key in the configuration is NOT used: the keyring {file} in the data directory takes precedence \
+         and does not contain it. If the cluster has rotated its key, update the encrypt setting. To rotate the key, \
+         see docs/guide/security.md#replacing-a-key"
     )]
     KeyUnused {
         /// The file of the keyring.
         file: &'static str,
     },
     /// The agents from the configuration are joined.
-    #[error("joined the pool: {contacted} of the configured agents answered")]
+    #[error("joined the gossip pool: {contacted} of the configured agents responded")]
     RetrySucceeded {
         /// The number of configured agents that answered.
         contacted: usize,
     },
     /// None of the agents from the configuration has answered. Another attempt follows.
-    #[error("attempt {attempt} to join the configured agents failed, the next one follows in {again_in:.1?}: {reason}")]
+    #[error("attempt {attempt} to join the configured agents failed, retrying in {again_in:.1?}: {reason}")]
     RetryFailed {
         /// The number of the attempt, from 1.
         attempt: u32,
@@ -459,13 +465,13 @@ pub enum PoolEvent {
         reason: String,
     },
     /// This agent has rejoined the members of its previous run.
-    #[error("joined the members of an earlier life again, through {address}")]
+    #[error("rejoined the previously known members through {address}")]
     Rejoined {
         /// The address of the member that answered.
         address: SocketAddr,
     },
     /// None of the members of the previous run has answered. The agent retries as long as it is alone.
-    #[error("none of the {asked} members of an earlier life answers; it is tried again every {again_in:.1?}")]
+    #[error("none of the {asked} previously known members responded; retrying every {again_in:.1?}")]
     RejoinFailed {
         /// The number of members that were asked.
         asked: usize,
@@ -473,7 +479,7 @@ pub enum PoolEvent {
         again_in: Duration,
     },
     /// The state file of the pool from a previous run is unreadable.
-    #[error("{file}: cannot be read, and is begun anew: {reason}")]
+    #[error("cannot read {file}, so it will be recreated: {reason}")]
     Unreadable {
         /// The state file.
         file: FileName,

@@ -23,12 +23,11 @@ pub fn token(bytes: &[u8]) -> Result<String, String> {
     let token = text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}' | '\u{1a}'));
     if token.contains('\0') {
         return Err(
-            "the text contains NUL characters, as UTF-16 without a byte-order mark does: save the file as UTF-8"
-                .to_owned(),
+            "the file contains NUL characters and may be UTF-16 without a byte-order mark: save it as UTF-8".to_owned()
         );
     }
     if token.contains(['\n', '\r']) {
-        return Err("the text has several lines: it must contain only the token".to_owned());
+        return Err("the file has several lines: it must contain only the token".to_owned());
     }
     Ok(token.to_owned())
 }
@@ -41,14 +40,14 @@ fn utf8(text: &[u8]) -> Result<String, String> {
     let before = String::from_utf8_lossy(&text[..error.valid_up_to()]);
     let line = before.matches('\n').count() + 1;
     let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
-    Err(format!("the text is not UTF-8 at line {line} column {column}: save the file in that encoding"))
+    Err(format!("invalid UTF-8 at line {line} column {column}: save the file as UTF-8"))
 }
 
 fn utf16(text: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
     let (pairs, rest) = text.as_chunks::<2>();
     let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
     let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
-    text.ok_or_else(|| "the text is damaged UTF-16: save the file as UTF-8".to_owned())
+    text.ok_or_else(|| "the file contains invalid UTF-16: save it as UTF-8".to_owned())
 }
 
 #[cfg(test)]
@@ -81,7 +80,7 @@ mod tests {
     #[test]
     fn other_encodings_are_named_with_their_place() {
         let error = decode(b"{\n  \"name\": \"M\xFCller\"}").unwrap_err();
-        assert_eq!(error, "the text is not UTF-8 at line 2 column 13: save the file in that encoding");
+        assert_eq!(error, "invalid UTF-8 at line 2 column 13: save the file as UTF-8");
         assert!(decode(b"\xFF\xFE{").unwrap_err().contains("UTF-16"));
     }
 }

@@ -64,7 +64,7 @@ impl Gossip {
         if merged.profile && member.name.as_str() != name.as_str() {
             // Another one has taken the place of a member that wrote the name in other letters.
             member.name = name.clone();
-            let member = self.members.remove(name).expect("it is there");
+            let member = self.members.remove(name).expect("the member was looked up above");
             self.members.insert(name.clone(), member);
         }
         if merged.state {

@@ -138,9 +138,9 @@ impl fmt::Display for JoinError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unreachable(reason) => reason.fmt(f),
-            Self::Silent => f.write_str(
-                "i/o timeout. An agent does not answer one of another datacenter, or with another gossip encryption key",
-            ),
+            Self::Silent => {
+                f.write_str("i/o timeout. Agents do not respond if their datacenter or gossip encryption key differs")
+            }
         }
     }
 }

@@ -63,11 +63,11 @@ const STREAM_EVERY: u32 = 3;
 /// The most operations in progress.
 const MAX_QUERIES: usize = 16;
 
-const FAILED: &str =
-    "it has failed, and comes back with the keys that it had: repeat the command then, or force it to leave";
-const UNMET: &str =
-    "nothing was heard of it since this agent started: repeat the command in a moment, or force it to leave";
-const JOINED: &str = "it has joined meanwhile: repeat the command";
+const FAILED: &str = "the member has failed and would return with its old keys: repeat the command when it is back, or \
+    force it to leave";
+const UNMET: &str = "this agent has not heard from the member since startup: repeat the command in a moment, or force \
+    the member to leave";
+const JOINED: &str = "the member joined during the operation: repeat the command";
 
 /// How an operation on all keyrings is carried out.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -421,5 +421,5 @@ impl Gossip {
 }
 
 fn not_taken_back(why: &str) -> String {
-    format!("it has made the change, and not taken it back: {why}")
+    format!("the member applied the change but did not roll it back: {why}")
 }

@@ -13,9 +13,9 @@ use lictor_base::time::Instant;
 /// The most answers that wait for the owner. Whoever gets none asks again.
 const MAX_HELD: usize = 1024;
 /// The refusal of a change that names another revision.
-const CHANGED: &str = "its keyring has changed meanwhile: repeat the command";
+const CHANGED: &str = "the member's keyring changed during the operation: repeat the command";
 /// The refusal of a member that has all others change their keyrings.
-pub(super) const BUSY: &str = "it carries out another change of the keys: repeat the command";
+pub(super) const BUSY: &str = "the member is running another keyring change: repeat the command";
 
 /// The address for an answer, and whether it goes over a stream; `None` for ourselves.
 pub(super) type ReplyTo = Option<(SocketAddr, bool)>;

@@ -31,7 +31,7 @@ pub enum KeyError {
     #[error("Removing the primary key is not allowed")]
     Primary,
     /// The ring is full.
-    #[error("the keyring has {MAX_KEYS} keys already: remove one first")]
+    #[error("the keyring already has the maximum of {MAX_KEYS} keys: remove one first")]
     Full,
     /// The ring would have no key.
     #[error("a keyring needs at least one key")]
@@ -90,7 +90,7 @@ impl Key {
         let nonce = Nonce::from(nonce);
         let tag = with_cipher!(self, cipher => cipher.encrypt_in_place_detached(&nonce, context, text));
         // The cipher's limit is 64 GiB.
-        tag.expect("a packet is far smaller than what one nonce can encrypt").into()
+        tag.expect("a packet is smaller than the cipher's limit for one nonce").into()
     }
 
     /// Decrypts `text` in place. Returns false, and leaves it as it is, if it was not encrypted with this key and

@@ -123,25 +123,28 @@ impl Form {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Malformed {
     /// They are too short or too long, or do not begin with `LCTG`.
-    #[error("not a packet of this protocol")]
+    #[error("the data is not a Lictor gossip packet")]
     Magic,
     /// The packet has a protocol version that this program does not support.
-    #[error("protocol version {0} is not supported, this agent speaks version {VERSION}")]
+    #[error("protocol version {0} is not supported; this agent supports version {VERSION}")]
     Version(u8),
     /// The packet belongs to another pool: another datacenter, or another kind of pool.
-    #[error("a packet of another pool: is a member of another datacenter configured to join this one?")]
+    #[error(
+        "the packet belongs to another gossip pool: check whether an agent in another datacenter is configured to join \
+         this one"
+    )]
     ForeignPool,
     /// The packet is not encrypted, and must be.
-    #[error("it is not encrypted: does its sender lack the gossip encryption key?")]
+    #[error("the packet is not encrypted: check that the sender has the gossip encryption key")]
     Unencrypted,
     /// The packet is encrypted, and this member has no key.
-    #[error("it is encrypted, and this agent has no gossip encryption key")]
+    #[error("the packet is encrypted, but this agent has no gossip encryption key")]
     Encrypted,
     /// The packet was encrypted with another key, or tampered with.
-    #[error("it is encrypted with a key that is not in this agent's keyring, or was tampered with")]
+    #[error("the packet is encrypted with a key that is not in this agent's keyring, or was tampered with")]
     Undecryptable,
     /// The packet was damaged in transit.
-    #[error("the checksum does not match")]
+    #[error("the packet's checksum does not match")]
     Checksum,
     /// A message in the packet is invalid.
     #[error("a message in the packet is malformed")]

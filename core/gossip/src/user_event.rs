@@ -39,7 +39,7 @@ pub struct TimedEvent {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FireError {
     /// It would not fit into a datagram.
-    #[error("user event exceeds the limit of {limit} bytes for name and payload, as it has {bytes}")]
+    #[error("user event exceeds the limit of {limit} bytes: its name and payload take {bytes} bytes")]
     TooLarge {
         /// The size of its name and payload.
         bytes: usize,
@@ -47,7 +47,7 @@ pub enum FireError {
         limit: usize,
     },
     /// This member is leaving, or has left.
-    #[error("this agent is leaving the pool, and fires no more events")]
+    #[error("cannot fire an event: this agent is leaving the gossip pool")]
     Leaving,
 }
 

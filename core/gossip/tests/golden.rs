@@ -385,7 +385,7 @@ fn too_large_event_is_refused_with_its_size() {
     let mut pool = Pool::joined(15, 1);
     let event = UserEvent { id: Uuid::nil(), name: "big".to_owned(), payload: vec![0; 510].into() };
     let error = pool.with("n1", |gossip, now| gossip.fire(now, event)).unwrap_err();
-    assert_eq!(error.to_string(), "user event exceeds the limit of 512 bytes for name and payload, as it has 513");
+    assert_eq!(error.to_string(), "user event exceeds the limit of 512 bytes: its name and payload take 513 bytes");
     assert_eq!(pool.machines["n1"].gossip.as_ref().unwrap().event_clock(), LamportTime(0));
 }
 

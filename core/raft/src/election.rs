@@ -113,7 +113,7 @@ impl Raft {
     }
 
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<PeerId>) {
-        assert!(term >= self.term, "terms go backwards: {term} after {}", self.term);
+        assert!(term >= self.term, "the term must not decrease: {term} after {}", self.term);
         self.step_down(if term > self.term { StepDown::HigherTerm } else { StepDown::LostQuorum });
         if term > self.term {
             self.term = term;
@@ -314,7 +314,7 @@ impl Raft {
         });
         let heard = quorum::reached_by_majority(heard);
         if self.now.since(heard) >= self.config.election_timeout {
-            lictor_base::reached!("a leader that hears of no majority steps down");
+            lictor_base::reached!("a leader steps down after losing contact with a quorum");
             self.become_follower(self.term, None);
         }
     }

@@ -210,8 +210,8 @@ impl Log {
     /// If its index leaves a gap, or its term is lower than that of the last entry.
     pub fn push(&mut self, entry: Entry) {
         let last = self.last();
-        assert_eq!(entry.index, last.index.next(), "a gap in the log after {last}");
-        assert!(entry.term >= last.term, "terms go backwards in the log: {} after {last}", entry.position());
+        assert_eq!(entry.index, last.index.next(), "the new entry leaves a gap in the log after {last}");
+        assert!(entry.term >= last.term, "terms must not decrease in the log: {} after {last}", entry.position());
         self.bytes += entry.size();
         self.entries.push_back(entry);
     }
@@ -221,7 +221,7 @@ impl Log {
     /// # Panics
     /// If one of them was not applied.
     pub fn compact(&mut self, index: Index) {
-        assert!(index <= self.applied, "entry {index} was not applied, and cannot be compacted");
+        assert!(index <= self.applied, "cannot compact entry {index}: it has not been applied");
         while let Some(entry) = self.entries.pop_front_if(|entry| entry.index <= index) {
             self.bytes -= entry.size();
             self.base = entry.position();
@@ -238,7 +238,7 @@ impl Log {
     /// # Panics
     /// If the snapshot is older than what is committed.
     pub fn install(&mut self, position: Position) -> bool {
-        assert!(position.index > self.commit, "a snapshot up to {position} is older than what is committed");
+        assert!(position.index > self.commit, "the snapshot at {position} is not newer than the commit index");
         let follows = self.has(position);
         self.commit = position.index;
         self.applied = position.index;
@@ -310,7 +310,7 @@ impl Log {
     pub fn advance_commit(&mut self, to: Index) {
         if to > self.commit {
             let last = self.last();
-            assert!(to <= last.index, "commit {to} lies beyond the end of the log, {last}");
+            assert!(to <= last.index, "commit index {to} is beyond the end of the log, {last}");
             self.commit = to;
         }
     }
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "was not applied")]
+    #[should_panic(expected = "has not been applied")]
     fn compaction_of_unapplied_entries_panics() {
         let mut log = log(&[1, 1]);
         log.advance_commit(Index(2));

@@ -387,7 +387,7 @@ impl Progress {
             // The follower has every piece but does not acknowledge the snapshot: the message was lost, or the follower
             // crashed. The entry behind the snapshot shows which. If the follower refuses that, it gets another
             // snapshot.
-            lictor_base::reached!("a follower has all pieces of a snapshot, and does not say that it has installed it");
+            lictor_base::reached!("a follower has all chunks of a snapshot but has not confirmed the installation");
             self.next = transfer.position.index.max(self.matched).next();
             self.mode = Mode::Probe { paused_until: Instant::ZERO };
         }

@@ -149,7 +149,7 @@ impl Stable {
 
     /// Records that the batch's write leaves as number `seq`, with all that memory holds.
     pub(super) fn submitted(&mut self, seq: WriteSeq, hard_state: HardState, log: &Log) {
-        assert!(seq > self.last_seq, "writes leave in order: {seq} after {}", self.last_seq);
+        assert!(seq > self.last_seq, "writes must be submitted in order: {seq} after {}", self.last_seq);
         self.last_seq = seq;
         self.written = log.last().index;
         self.unstable_base = None;
@@ -169,7 +169,11 @@ impl Stable {
 
     /// Records that all writes up to `seq` are durable, and moves the messages that waited for them to `outbox`.
     pub(super) fn persisted(&mut self, seq: WriteSeq, outbox: &mut VecDeque<(PeerId, Message)>) {
-        assert!(seq <= self.last_seq, "write {seq} was never asked for, the last was {}", self.last_seq);
+        assert!(
+            seq <= self.last_seq,
+            "write {seq} was reported as persisted, but the last write submitted was {}",
+            self.last_seq
+        );
         self.persisted = self.persisted.max(seq);
         while let Some(write) = self.pending.pop_front_if(|write| write.seq <= seq) {
             self.durable_hard_state = write.hard_state;

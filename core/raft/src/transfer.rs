@@ -100,7 +100,7 @@ impl Raft {
         if let Role::Leader(leader) = &mut self.role
             && leader.transfer.is_some_and(|transfer| transfer.deadline <= self.now)
         {
-            lictor_base::reached!("a transfer of leadership fails");
+            lictor_base::reached!("a leadership transfer fails");
             leader.transfer = None;
         }
     }

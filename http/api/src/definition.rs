@@ -156,7 +156,7 @@ fn unnamed_check(fields: &Fields<'_>) -> CheckDefinition {
         ..CheckDefinition::default()
     };
     for name in check.header.keys().filter(|name| HeaderName::from_bytes(name.as_bytes()).is_err()) {
-        fields.refuse(format!("HTTP has no header with the name {name:?}"));
+        fields.refuse(format!("{name:?} is not a valid HTTP header name"));
     }
     let is_run = check.ttl.is_zero() && check.later.alias_service.is_empty() && check.later.alias_node.is_empty();
     check.set_options(&options(fields, is_run));
@@ -174,7 +174,9 @@ fn options(fields: &Fields<'_>, is_run: bool) -> CheckOptions {
     let repeats = |name: &str| {
         let number = number(name);
         if number > 1 && !is_run {
-            fields.refuse(format!("there is no {name} for checks that are not run: each result counts"));
+            fields.refuse(format!(
+                "{name} applies only to checks that the agent runs: other checks change status with every result"
+            ));
         }
         number
     };
@@ -214,7 +216,7 @@ mod tests {
         assert!(with(r#""TTL": "1s", "SuccessBeforePassing": 1, "FailuresBeforeCritical": 0"#).is_ok());
         for not_run in [r#""TTL": "1s""#, r#""AliasService": "db""#] {
             let refused = with(&format!("{not_run}, \"FailuresBeforeCritical\": 3")).unwrap_err();
-            assert!(refused.contains("there is no FailuresBeforeCritical for checks that are not run"), "{refused}");
+            assert!(refused.contains("FailuresBeforeCritical applies only to checks that the agent runs"), "{refused}");
         }
         let run = with(r#""TCP": "h:1", "Interval": "1s", "failures_before_critical": 3, "FailuresBeforeWarning": 2"#)
             .unwrap();

@@ -125,7 +125,10 @@ pub(crate) type Parsing = Result<Parsed, Unparsed>;
 
 /// A parsed request.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "nearly all are calls, and a box would cost each an allocation")]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "nearly all values are calls, and boxing would add an allocation to each"
+)]
 pub enum Parsed {
     /// A call to the agent.
     Call(ApiCall),

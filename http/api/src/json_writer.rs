@@ -16,7 +16,7 @@ pub(crate) fn write(value: &impl Serialize, pretty: bool, out: &mut impl io::Wri
         value.serialize(&mut Serializer::with_formatter(&mut *out, Escaping { inner: CompactFormatter }))
     };
     written.map_err(|error| {
-        assert!(error.is_io(), "an answer can be written as JSON: {error}");
+        assert!(error.is_io(), "failed to serialize a response as JSON: {error}");
         io::Error::from(error)
     })?;
     if pretty { out.write_all(b"\n") } else { Ok(()) }

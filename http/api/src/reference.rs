@@ -12,7 +12,7 @@ pub fn reference() -> String {
     for (subject, routes) in SUBJECTS {
         let _ = write!(
             tables,
-            "\n## {subject}\n\n| request | what it does | parameters | token | more |\n|---|---|---|---|---|\n"
+            "\n## {subject}\n\n| request | description | parameters | required ACL | details |\n|---|---|---|---|---|\n"
         );
         for Route { methods, path, name, params, needs, page, summary, .. } in *routes {
             let params = params.split(' ').map(|name| match name {
@@ -50,7 +50,7 @@ mod tests {
         if env::var_os("LICTOR_WRITE").is_some() {
             fs::write(&path, [introduction, MARK, &reference()].concat()).unwrap();
         } else {
-            assert!(tables == reference(), "write {} anew: see the line above its tables", path.display());
+            assert!(tables == reference(), "regenerate {}: see the comment above its tables", path.display());
         }
         for route in SUBJECTS.iter().flat_map(|(_, routes)| *routes) {
             for param in route.params.split_whitespace().filter(|param| *param != "reads") {

@@ -105,8 +105,9 @@ pub(crate) fn respond(reply: &Reply, shape: Shape, target: Target<'_>, options: 
         | Response::SnapshotPiece(_)
         | Response::CaughtUpAt(_)
         | Response::AclChanges(_)
-        | Response::TokenUnchanged => {
-            response::plain(StatusCode::INTERNAL_SERVER_ERROR, "the agent's answer cannot be shown")
-        }
+        | Response::TokenUnchanged => response::plain(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "the agent returned an internal response that has no HTTP representation",
+        ),
     }
 }

@@ -29,11 +29,14 @@ const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 const BEARER: &[u8] = b"Bearer ";
 
 /// Reasons for which a browser's request is refused.
-const FOREIGN_PAGE: &str = "A web page of another site cannot use this agent, unless http_allowed_hosts has its host";
-const FOREIGN_NAME: &str = "Browsers reach this agent by its address, or by a name in http_allowed_hosts";
-const REMOTE_SCRIPT: &str = "Checks that run programs can be registered from this machine only: set enable_script_checks to allow \
-                             others";
-const ONLY_READS: &str = "A browser that does not say whose page it shows can only read: use another program";
+const FOREIGN_PAGE: &str =
+    "Cross-origin requests are not allowed unless the page's host is listed in http_allowed_hosts";
+const FOREIGN_NAME: &str =
+    "Browsers must reach this agent by its IP address, or by a host name that is listed in http_allowed_hosts";
+const REMOTE_SCRIPT: &str = "Checks that run programs can only be registered from this machine: set \
+    enable_script_checks to allow remote registration";
+const ONLY_READS: &str =
+    "Browser requests that do not identify their origin are read-only: use another HTTP client to write";
 
 /// The client at the other end of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -135,7 +138,7 @@ impl Api {
         let question = match self.parse(&routed, Some(body), &drop) {
             Ok(Parsed::Call(call)) => self.question(&routed, call),
             Ok(Parsed::Server(..)) => {
-                let text = format!("/v1/{} needs a real server", routed.route.path);
+                let text = format!("/v1/{} is only available on a real HTTP server", routed.route.path);
                 return Translation::Unsupported(response::plain(StatusCode::NOT_IMPLEMENTED, text));
             }
             Err(Unparsed::Refused(refusal)) => Err(refusal),

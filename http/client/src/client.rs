@@ -307,8 +307,9 @@ impl Request {
         {
             let Some(value) = value else { continue };
             // The authorization is base64, so only the token can be invalid.
-            let mut value = HeaderValue::from_str(value)
-                .map_err(|_| Error::Invalid("the token has characters that are not allowed in a header".to_owned()))?;
+            let mut value = HeaderValue::from_str(value).map_err(|_| {
+                Error::Invalid("the token contains characters that are not allowed in an HTTP header".to_owned())
+            })?;
             value.set_sensitive(true);
             request.headers_mut().insert(name, value);
         }

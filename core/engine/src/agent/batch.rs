@@ -96,7 +96,7 @@ impl Agent {
                     self.calls.reply(ticket, reply);
                 } else {
                     // Another leader's entry took this place: ours never happened, and may be tried again.
-                    lictor_base::reached!("another leader's entry takes the place of a proposal");
+                    lictor_base::reached!("another leader's entry replaces a proposal");
                     self.restart(ticket);
                 }
             }
@@ -117,7 +117,7 @@ impl Agent {
             }
             Payload::Command(bytes) => match Command::decode(bytes, self.cx.config.protocol) {
                 Ok(command) => self.apply_command(entry.index, command),
-                Err(error) => panic!("entry {} of the log is no command: {error}", entry.position()),
+                Err(error) => panic!("log entry {} is not a valid command: {error}", entry.position()),
             },
         }
     }

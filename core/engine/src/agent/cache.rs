@@ -189,7 +189,7 @@ impl ReadCache {
         }
 
         let (now, freshness) = (cx.now, cached.freshness);
-        let entry = self.entries.get_mut(&id).expect("the entry was just found or made");
+        let entry = self.entries.get_mut(&id).expect("the cache entry was found or inserted above");
         entry.used = now;
         let blocks = may_block && refresh == Refresh::Watch && known > Index(0);
         let is_followed = entry.copy.as_ref().is_some_and(|copy| !copy.was_idle);
@@ -251,7 +251,7 @@ impl ReadCache {
                 }
             };
         }
-        lictor_base::reached!("a cached answer is dropped because the rules of its token have changed");
+        lictor_base::reached!("a cached response is dropped because its token's rules have changed");
         (entry.authority, entry.has_new_rules) = (authority, true);
         self.drop_copy(id);
         self.fetch(cx, id, true);
@@ -291,7 +291,7 @@ impl ReadCache {
         let miss = || Outcome::Reply(Ok(Response::Cached(Answer { response: Arc::clone(&response), age: None })));
         let has_room = self.make_room(cx, bytes);
 
-        let entry = self.entries.get_mut(&id).expect("only entries with a copy are evicted");
+        let entry = self.entries.get_mut(&id).expect("only entries that hold a response are evicted");
         let mut outcomes: Vec<_> = entry.waiting.drain(..).map(|(ticket, _)| (ticket, miss())).collect();
         let has_new_rules = std::mem::take(&mut entry.has_new_rules);
         // A change that the filter hides moves the index too. Clients that hold this very result stay blocked.

@@ -111,7 +111,9 @@ impl Agent {
             self.cx.notify(Notice::Servers(ServerEvent::HandsOver { to }));
         }
         if self.leadership.should_step_aside(&self.cx.config, &RaftView::of(&self.raft)) {
-            lictor_base::reached!("a new leader steps aside, as its followers have no space for its log");
+            lictor_base::reached!(
+                "a new leader gives up leadership because its followers have no disk space for its log"
+            );
             return self.raft.step_aside();
         }
         while let Some(command) = self.leadership.poll_command(self.cx.now, self.raft.is_leader(), &self.store) {
@@ -229,7 +231,7 @@ impl Agent {
     /// Replaces log and store with a leader's snapshot that is durable, unless the log has passed it.
     fn install_snapshot(&mut self, Snapshot { meta, store, .. }: Snapshot, receipt: Receipt) {
         if !self.raft.install(&meta) {
-            lictor_base::reached!("a snapshot is complete when the log has passed it");
+            lictor_base::reached!("a snapshot completes after the log has already moved past it");
             return self.storage.snapshots.remove_unless_needed(&mut self.cx, meta.position);
         }
         self.storage.snapshots.retire(Some(std::mem::replace(&mut self.store, store)));

@@ -31,13 +31,13 @@ const HEADER_BYTES: usize = 12;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unreadable {
     /// The magic bytes are missing.
-    #[error("it is no file of this agent")]
+    #[error("the file is not a Lictor state file")]
     Magic,
     /// A later version of the program wrote it.
-    #[error("its form has version {0}, this agent reads version {VERSION}")]
+    #[error("the file has format version {0}, but this agent reads version {VERSION}")]
     Version(u16),
     /// The checksum or the value does not match.
-    #[error("it is damaged")]
+    #[error("the file is damaged")]
     Damaged,
 }
 

@@ -63,7 +63,7 @@ pub fn format_key(key: &Key) -> String {
 #[must_use]
 pub fn encode(keyring: &Keyring) -> Vec<u8> {
     let keys: Vec<String> = keyring.keys().iter().map(format_key).collect();
-    serde_json::to_vec_pretty(&keys).expect("texts can be written as JSON")
+    serde_json::to_vec_pretty(&keys).expect("a list of strings can be encoded as JSON")
 }
 
 /// Decodes the content of a keyring's file.
@@ -72,7 +72,7 @@ pub fn encode(keyring: &Keyring) -> Vec<u8> {
 /// Returns a sentence for the operator if it is no keyring. It contains no part of a key.
 pub fn decode(bytes: &[u8]) -> Result<Keyring, String> {
     let keys: Vec<String> =
-        serde_json::from_slice(bytes).map_err(|_| "it is no JSON list of keys in base64".to_owned())?;
+        serde_json::from_slice(bytes).map_err(|_| "the file is not a JSON list of base64-encoded keys".to_owned())?;
     let keys: Result<Vec<Key>, InvalidKey> = keys.iter().map(|text| parse_key(text)).collect();
     let keyring = keys.and_then(|keys| Ok(Keyring::new(keys)?));
     keyring.map_err(|error| error.to_string())

@@ -29,7 +29,7 @@ const MAGIC: [u8; 4] = *b"LCTR";
 
 /// The content of a frame.
 #[derive(Clone, Debug, PartialEq)]
-#[expect(clippy::large_enum_variant, reason = "it is taken apart as soon as it is there")]
+#[expect(clippy::large_enum_variant, reason = "a frame is destructured as soon as it is decoded")]
 pub enum Frame {
     /// A message between agents.
     Envelope(Envelope),
@@ -44,31 +44,34 @@ const GOSSIP: u8 = 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     /// The magic bytes are missing.
-    #[error("not a frame of this protocol")]
+    #[error("the data is not a Lictor protocol frame")]
     Magic,
     /// The message is in a version of the protocol that this agent does not know.
-    #[error("protocol version {0} is not supported, this agent knows {oldest} to {newest}", oldest = Protocol::default(), newest = Protocol::NEWEST)]
+    #[error(
+        "protocol version {0} is not supported; this agent supports versions {oldest} to {newest}",
+        oldest = Protocol::default(), newest = Protocol::NEWEST
+    )]
     Version(u16),
     /// The body is longer than any message may be.
-    #[error("a body of {0} bytes exceeds the limit of {MAX_BODY_BYTES}")]
+    #[error("a frame body of {0} bytes exceeds the limit of {MAX_BODY_BYTES} bytes")]
     TooLong(usize),
     /// The checksum of the body does not match.
-    #[error("the checksum of the body does not match")]
+    #[error("the checksum of the frame body does not match")]
     Checksum,
     /// The body is no message.
-    #[error("the body is not a message")]
+    #[error("the frame body is not a valid message")]
     Body,
     /// The term of a message is one that no cluster reaches.
-    #[error("term {0} is not one that a cluster reaches")]
+    #[error("raft term {0} is implausibly large")]
     Term(Term),
     /// The request is one that an agent takes from its own clients alone.
-    #[error("a request that only the agent's own clients may make")]
+    #[error("the request is only allowed from this agent's local clients")]
     Request,
     /// The message belongs to another cluster or is for another agent.
-    #[error("a message for another agent or of another cluster")]
+    #[error("the message is addressed to another agent or belongs to another cluster")]
     Misdirected,
     /// The sender has the ID of a server that speaks from another address at the same time.
-    #[error("a server with this ID is at {0}: is this one a copy of it?")]
+    #[error("a server with the same ID is running at {0}: the sender may be a clone of that server")]
     Copied(std::net::SocketAddr),
 }
 
@@ -112,7 +115,7 @@ pub fn gossip_frame(packet: &[u8]) -> Bytes {
 /// Fills in the header, for which the frame has left room.
 fn seal(mut frame: Vec<u8>, kind: u8, version: Protocol, knows: Protocol) -> Bytes {
     let (header, body) = frame.split_at_mut(HEADER_BYTES);
-    let length = u32::try_from(body.len()).expect("a message is far below 4 GiB");
+    let length = u32::try_from(body.len()).expect("a message is smaller than 4 GiB");
     header[0..4].copy_from_slice(&MAGIC);
     header[4..6].copy_from_slice(&version.0.to_le_bytes());
     header[6] = kind;

@@ -8,13 +8,14 @@ use crate::id::Index;
 use crate::raft::Position;
 use crate::state::snapshot::Damaged;
 
-const ADVICE: &str = "If the other servers of the cluster are healthy, move the whole data directory away and let this \
-    server join again and copy their data; a single server needs a backup.";
+const ADVICE: &str = "If the other servers are healthy, move the whole data directory away and let this server rejoin \
+    and replicate their data. A single server must be restored from a backup.";
 
 /// Returns instructions that tell the operator how to make a server continue with the remainder of its log.
 fn go_on(has_peers: bool) -> &'static str {
     if has_peers {
-        "If all servers have lost the end of their logs, the one that reaches furthest can go on: name it alone in raft/peers.json."
+        "If all servers have lost the end of their logs, recover from the server with the most recent log: list only \
+         that server in its raft/peers.json."
     } else {
         "To continue with the log as it is, remove agent/log."
     }
@@ -31,7 +32,8 @@ pub enum Failure<E> {
     Corrupt(Corrupt),
     /// A snapshot is damaged, and data would be lost without it.
     #[error(
-        "snapshot {file}, which the log builds on, is damaged: {problem}. Nothing was changed. {ADVICE} Check the disk."
+        "snapshot {file}, which the log depends on, is damaged: {problem}. Nothing was changed. {ADVICE} Check the \
+         disk."
     )]
     SnapshotDamaged {
         /// The file, relative to the data directory.
@@ -41,9 +43,9 @@ pub enum Failure<E> {
     },
     /// No snapshot reaches the start of the log.
     #[error(
-        "snapshot {}, which the log builds on, is missing or damaged. Nothing was changed. If files were moved out of \
+        "snapshot {}, which the log depends on, is missing or damaged. Nothing was changed. If files were moved out of \
          the data directory, put them back and start again. {ADVICE}",
-        .file.clone().unwrap_or_else(|| format!("of the log up to index {up_to} or further"))
+        .file.clone().unwrap_or_else(|| format!("at index {up_to} or later"))
     )]
     SnapshotMissing {
         /// The file, relative to the data directory, if the log names it.
@@ -53,16 +55,16 @@ pub enum Failure<E> {
     },
     /// There are snapshots but no log.
     #[error(
-        "the raft log is missing: there are snapshots, and not a single segment raft/wal-…, which would say how this \
-         server voted. Nothing was changed. If files were moved out of the data directory, put them back and start \
-         again. {ADVICE}"
+        "the raft log is missing: there are snapshots but no log segments (raft/wal-…), which record how this server \
+         voted. Nothing was changed. If files were moved out of the data directory, put them back and start again. \
+         {ADVICE}"
     )]
     NoLog,
     /// The log is shorter than its mark records.
     #[error(
-        "the raft log has lost its end: {} was {} bytes long, and the log had write {}; it ends at write {}, with entry {} of term {}. \
-         Entries that this server acknowledged may be lost. Nothing was changed. If files were moved out of the data directory, put them \
-         back and start again. {ADVICE} {}",
+        "the raft log has lost its end: {} was {} bytes long and the log reached write {}, but it now ends at write \
+         {}, with entry {} of term {}. Entries that this server acknowledged may be lost. Nothing was changed. If \
+         files were moved out of the data directory, put them back and start again. {ADVICE} {}",
         segment_name(.mark.extent.segment), .mark.extent.bytes, .mark.extent.seq, .found.seq, .last.index, .last.term,
         go_on(.mark.has_peers)
     )]
@@ -76,8 +78,8 @@ pub enum Failure<E> {
     },
     /// The log mark, which records how far the log reached, is unreadable.
     #[error(
-        "agent/log tells how far the raft log reached, and cannot be read: {problem}. The log ends with entry {} of term {}, and may have \
-         lost what came after that. Nothing was changed. {ADVICE} {}",
+        "cannot read agent/log, which records how far the raft log reached: {problem}. The log ends with entry {} of \
+         term {}, and later entries may be lost. Nothing was changed. {ADVICE} {}",
         .last.index, .last.term, go_on(*.has_peers)
     )]
     LogMark {
@@ -90,7 +92,7 @@ pub enum Failure<E> {
     },
     /// The keyring that encrypts gossip is invalid.
     #[error(
-        "serf/local.keyring: {0}. Nothing was changed. Correct the file, or remove it to begin with the key of the \
+        "serf/local.keyring: {0}. Nothing was changed. Correct the file, or remove it to use the key from the \
          configuration, and start again."
     )]
     Keyring(String),
@@ -125,6 +127,6 @@ pub enum SnapshotProblem {
     #[error(transparent)]
     Damaged(#[from] Damaged),
     /// The file is a complete snapshot, but of a different log position than its name says.
-    #[error("it is the snapshot {0} under another name")]
+    #[error("the file contains snapshot {0}, which does not match its name")]
     Renamed(FileName),
 }

@@ -132,8 +132,9 @@ impl Recovered {
         let (needed, most) = (self.protocol(), config.protocol);
         if config.server && needed > most {
             return Err(format!(
-                "max_protocol is {most}, but this server's data already needs protocol {needed}. Remove max_protocol. To go back to an \
-                 earlier release, restore a snapshot from before the upgrade into empty data directories"
+                "max_protocol is {most}, but this server's data already needs protocol {needed}. Remove max_protocol. \
+                 To go back to an earlier release, restore a snapshot from before the upgrade into empty data \
+                 directories"
             ));
         }
         let Some(forced) = self.forced.as_ref().filter(|forced| !forced.servers.contains_key(&config.id)) else {
@@ -141,10 +142,12 @@ impl Recovered {
         };
         let (own, address) = (config.id, config.address);
         let problem = match forced.servers.iter().find(|(_, server)| server.address == address) {
-            Some((id, _)) => format!("names this server's address {address} with the ID {id}"),
-            None => "does not name this server".to_owned(),
+            Some((id, _)) => format!("lists this server's address {address} with the ID {id}"),
+            None => "does not list this server".to_owned(),
         };
-        Err(format!("{PEERS} {problem}, but node-id is {own}. Correct the file, or remove it, and start again"))
+        Err(format!(
+            "{PEERS} {problem}, but this server's node-id is {own}. Correct the file, or remove it, and start again"
+        ))
     }
 
     /// Returns the latest membership in the log or the snapshot.
@@ -208,7 +211,9 @@ fn recover_from<F: Files>(files: &mut F, id: Option<PeerId>) -> Result<Recovered
     for name in names.agent {
         match read_state_file(files, &name).map_err(Failure::Files)? {
             Some(bytes) => drop(recovered.files.insert(name, bytes)),
-            None => recovered.warnings.push(format!("{name} is too large for a file of this agent and is not read")),
+            None => {
+                recovered.warnings.push(format!("ignoring {name}: it is too large to be a state file of this agent"))
+            }
         }
     }
     if let Some(Err(why)) = recovered.files.get(keyring::LOCAL).map(|bytes| keyring::decode(bytes)) {
@@ -258,7 +263,7 @@ fn recover_from<F: Files>(files: &mut F, id: Option<PeerId>) -> Result<Recovered
     scan.select(files, &mut recovered)?;
     recovered.repairs.extend(remove(obsolete.into_iter().map(wal::segment_name).collect()));
     for name in names.unknown {
-        recovered.warnings.push(format!("{name} is none of this server's files and is left alone"));
+        recovered.warnings.push(format!("ignoring {name}: it is not a file that this server uses"));
     }
     if let Some(text) = peers {
         let is_blank = found.seq == WriteSeq(0);

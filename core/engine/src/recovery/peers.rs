@@ -42,8 +42,8 @@ pub(super) fn go_on_alone(text: &[u8], recovered: &mut Recovered) -> Result<(), 
     let (log, list) = (&mut recovered.log, describe(&members));
     let last = log.last();
     recovered.warnings.push(format!(
-        "{PEERS}: the cluster goes on with what is left of this server's log, up to entry {} of term {}, and its members are now {list}. \
-         What came after that is lost. The file is removed once that is committed",
+        "{PEERS}: the cluster continues from the remainder of this server's log, up to entry {} of term {}, and its \
+         members are now {list}. Later entries are lost. The file is removed once the new membership is committed",
         last.index, last.term
     ));
     (log.hard_state.term, log.hard_state.vote) = (Term(log.hard_state.term.0 + SKIPPED_TERMS), None);
@@ -56,8 +56,8 @@ pub(super) fn go_on_alone(text: &[u8], recovered: &mut Recovered) -> Result<(), 
 pub(super) fn ignore(text: &[u8], recovered: &mut Recovered) -> Result<(), String> {
     parse(text, &Configuration::default())?;
     recovered.warnings.push(format!(
-        "{PEERS} is removed: this server has lost its log, and has no vote until the cluster has added it again. To go on with the \
-         rest of its log, name it alone, by the ID that its file node-id holds"
+        "{PEERS} is ignored and removed: this server has lost its log and cannot vote until the cluster adds it again. \
+         To continue from the remainder of its log, list only this server, with the ID from its node-id file"
     ));
     recovered.repairs.extend(remove(vec![PEERS.to_owned()]));
     Ok(())
@@ -85,31 +85,31 @@ pub(super) fn force(text: &[u8], recovered: &mut Recovered) -> Result<(), String
 /// Parses the list of members. `known` is the last membership that this server knew, and maps addresses to IDs.
 fn parse(text: &[u8], known: &Configuration) -> Result<Configuration, String> {
     if text.len() > MAX_BYTES {
-        return Err(format!("longer than {MAX_BYTES} bytes, which no list of servers is"));
+        return Err(format!("the file exceeds the limit of {MAX_BYTES} bytes"));
     }
     // Some editors start a file with a byte order mark.
     let text = text.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(text);
-    let value: Value = serde_json::from_slice(text).map_err(|error| format!("not JSON: {error}"))?;
+    let value: Value = serde_json::from_slice(text).map_err(|error| format!("invalid JSON: {error}"))?;
     let Value::Array(items) = value else {
-        return Err("not a list of addresses, [\"10.1.0.1:8300\"], or of servers".to_owned());
+        return Err("expected a list of addresses, such as [\"10.1.0.1:8300\"], or a list of server objects".to_owned());
     };
     let mut members = Configuration::default();
     for (n, item) in (1..).zip(&items) {
         let (id, server) = match item {
             Value::String(text) => by_address(text, known),
             Value::Object(fields) => by_id(fields),
-            _ => Err("neither an address in quotes nor a server in braces".to_owned()),
+            _ => Err("expected an address string or a server object".to_owned()),
         }
         .map_err(|problem| format!("server {n} of {}: {problem}", items.len()))?;
         if let Some((other, _)) = members.servers.iter().find(|(_, other)| other.address == server.address) {
-            return Err(format!("the address {} is named twice, for {other} and for {id}", server.address));
+            return Err(format!("the address {} is listed twice, for {other} and for {id}", server.address));
         }
         if members.servers.insert(id, server).is_some() {
-            return Err(format!("the server {id} is named twice"));
+            return Err(format!("the server {id} is listed twice"));
         }
     }
     if members.voter_count() == 0 {
-        return Err("names no server that has a vote, and a cluster needs one".to_owned());
+        return Err("the list has no voter; a cluster needs at least one".to_owned());
     }
     Ok(members)
 }
@@ -119,10 +119,10 @@ fn by_address(text: &str, known: &Configuration) -> Result<(PeerId, Server), Str
     let server = known.servers.iter().find(|(_, server)| server.address == address);
     let (id, _) = server.ok_or_else(|| {
         let others: Vec<_> = known.servers.values().map(|server| server.address.to_string()).collect();
-        let others = if others.is_empty() { "none at all".to_owned() } else { others.join(", ") };
+        let others = if others.is_empty() { "none".to_owned() } else { others.join(", ") };
         format!(
-            "this server knows of no server at {address}, but of {others}; to name others, use the form with ids, \
-             [{{\"id\": \"…\", \"address\": \"{address}\"}}]"
+            "no server is known at {address} (known addresses: {others}); to list other servers, use the format with \
+             IDs: [{{\"id\": \"…\", \"address\": \"{address}\"}}]"
         )
     })?;
     Ok((*id, Server { address, voter: true }))
@@ -131,18 +131,19 @@ fn by_address(text: &str, known: &Configuration) -> Result<(PeerId, Server), Str
 fn by_id(fields: &Map<String, Value>) -> Result<(PeerId, Server), String> {
     let text = |name: &str| match fields.get(name) {
         Some(Value::String(text)) => Ok(text.as_str()),
-        Some(_) => Err(format!("\"{name}\" is not a text in quotes")),
-        None => Err(format!("has no \"{name}\"")),
+        Some(_) => Err(format!("\"{name}\" must be a string")),
+        None => Err(format!("\"{name}\" is missing")),
     };
     let id = text("id")?;
     let uuid = Some(id).filter(|id| id.len() == 36).and_then(|id| Uuid::try_parse(id).ok());
-    let uuid =
-        uuid.ok_or_else(|| format!("{id:?} is not a server's id, such as \"adf4238a-882b-9ddc-4a9d-5b6758e4159e\""))?;
+    let uuid = uuid.ok_or_else(|| {
+        format!("{id:?} is not a valid server ID; expected a UUID such as \"adf4238a-882b-9ddc-4a9d-5b6758e4159e\"")
+    })?;
     let address = address(text("address")?)?;
     let voter = match fields.get("non_voter") {
         None => true,
         Some(Value::Bool(non_voter)) => !non_voter,
-        Some(_) => return Err("\"non_voter\" is neither true nor false".to_owned()),
+        Some(_) => return Err("\"non_voter\" must be true or false".to_owned()),
     };
     Ok((PeerId(uuid), Server { address, voter }))
 }
@@ -158,7 +159,7 @@ fn describe(configuration: &Configuration) -> String {
     let mut text = format!("{count} server{} (", if count == 1 { "" } else { "s" });
     for (n, server) in configuration.servers.values().enumerate() {
         let separator = if n == 0 { "" } else { ", " };
-        let suffix = if server.voter { "" } else { " without a vote" };
+        let suffix = if server.voter { "" } else { " as non-voter" };
         let _ = write!(text, "{separator}{}{suffix}", server.address);
     }
     text.push(')');

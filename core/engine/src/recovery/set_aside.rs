@@ -99,23 +99,24 @@ fn was_interrupted(names: &FileNames) -> bool {
 
 fn info(rest: Option<Position>) -> String {
     let reach = rest.map_or_else(
-        || "None of its entries can be read.".to_owned(),
-        |last| format!("It reaches up to entry {} of term {}.", last.index, last.term),
+        || "None of the log's entries can be read.".to_owned(),
+        |last| format!("The log reaches up to entry {} of term {}.", last.index, last.term),
     );
     format!(
-        "The raft log of this server had lost its end. What was left of it is kept beside this file, as lost-…
+        "The end of this server's raft log was lost. The remainder is kept in the lost-… files next to this one.
 {reach}
 
-The server waits until its cluster adds it again, and then copies what the others have. Once it has a vote, these files may be
-deleted.
+The server waits until the cluster adds it again, and then replicates the data from the other servers. You can delete
+these files once the server is a voter again.
 
-If all servers of the cluster have such a file, nobody is left who could add them. Then one of them goes on with what it has: the one
-whose log reaches furthest, that is with the latest term, and among these with the highest entry. Stop all servers, write
-raft/peers.json into the data directory of that one alone, with its address and what its file node-id holds,
+If all servers of the cluster have a file like this one, no server is left that could add them. In that case, recover
+from the server with the most recent log: the one with the highest term and, among those, the highest entry. Stop all
+servers. Create raft/peers.json in the data directory of that server only, with its address and the ID from its
+node-id file:
 
 [ {{ \"id\": \"adf4238a-882b-9ddc-4a9d-5b6758e4159e\", \"address\": \"10.1.0.1:8300\" }} ]
 
-and start all servers again.
+Then start all servers again.
 "
     )
 }

@@ -104,12 +104,12 @@ impl SnapshotScan {
     ) -> Result<(), Failure<F::Error>> {
         for (position, problem) in &self.damaged {
             let older = match self.position() {
-                Some(older) => format!("The older one, {}, and the log are used", snapshot::file_name(older)),
-                None => "The log alone is used".to_owned(),
+                Some(older) => format!("Recovering from the older snapshot {} and the log", snapshot::file_name(older)),
+                None => "Recovering from the log alone".to_owned(),
             };
             let name = snapshot::file_name(*position);
             recovered.warnings.push(format!(
-                "snapshot {name} is damaged ({problem}) and is removed. {older}; nothing is lost. Check the disk"
+                "removing snapshot {name}, which is damaged ({problem}). {older}; nothing is lost. Check the disk"
             ));
         }
         let damaged = self.damaged.iter().map(|(position, _)| snapshot::file_name(*position)).collect();

@@ -271,7 +271,7 @@ fn a_server_without_its_log_takes_no_members_from_a_file() {
     // A bare address cannot be resolved, because the IDs of the old members were lost with the log.
     disk.0.insert(PEERS.to_owned(), br#"["10.1.0.1:8300"]"#.to_vec());
     let refusal = recover_server(&mut disk, PeerId::numbered(9)).unwrap_err().to_string();
-    assert!(refusal.contains("use the form with ids"), "{refusal}");
+    assert!(refusal.contains("use the format with IDs"), "{refusal}");
 }
 
 #[test]

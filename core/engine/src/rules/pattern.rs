@@ -213,7 +213,7 @@ impl<'a> Reader<'a> {
 
     fn literal(&mut self, code: u32) {
         match char::from_u32(code) {
-            Some(_) => write!(self.out, "\\x{{{code:X}}}").expect("a string takes all"),
+            Some(_) => write!(self.out, "\\x{{{code:X}}}").expect("writing to a String cannot fail"),
             // A surrogate code point never occurs in valid UTF-8.
             None => self.out.push_str(NOTHING),
         }
@@ -264,7 +264,7 @@ impl<'a> Reader<'a> {
         } else if on.is_empty() && off.is_empty() {
             return;
         }
-        write!(self.out, "(?{on}{minus}{off}{end}").expect("a string takes all");
+        write!(self.out, "(?{on}{minus}{off}{end}").expect("writing to a String cannot fail");
     }
 
     /// Parses an escape sequence outside a character class.
@@ -295,7 +295,7 @@ impl<'a> Reader<'a> {
             _ => {}
         }
         if let Some(class) = self.named_class()? {
-            write!(self.out, "[{class}]").expect("a string takes all");
+            write!(self.out, "[{class}]").expect("writing to a String cannot fail");
         } else {
             let code = self.escaped_char()?;
             self.literal(code);
@@ -410,13 +410,13 @@ impl<'a> Reader<'a> {
                 let low = if char::from_u32(low).is_none() { 0xE000 } else { low };
                 let high = if char::from_u32(high).is_none() { 0xD7FF } else { high };
                 if low <= high {
-                    write!(content, "\\x{{{low:X}}}-\\x{{{high:X}}}").expect("a string takes all");
+                    write!(content, "\\x{{{low:X}}}-\\x{{{high:X}}}").expect("writing to a String cannot fail");
                 }
             }
         }
         self.take();
         match (content.is_empty(), not.is_empty()) {
-            (false, _) => write!(self.out, "[{not}{content}]").expect("a string takes all"),
+            (false, _) => write!(self.out, "[{not}{content}]").expect("writing to a String cannot fail"),
             (true, true) => self.out.push_str(NOTHING),
             (true, false) => self.out.push_str("[\\x{0}-\\x{10FFFF}]"),
         }

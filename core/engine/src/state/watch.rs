@@ -155,7 +155,7 @@ impl Watches {
 
 /// Removes `call` from the set under `key`, and returns whether that removed the set.
 fn leave<K: Ord>(sets: &mut BTreeMap<K, BTreeSet<Ticket>>, key: &K, call: Ticket) -> bool {
-    let calls = sets.get_mut(key).expect("what a call waits for is watched");
+    let calls = sets.get_mut(key).expect("a blocked call is registered under the key that it watches");
     calls.remove(&call);
     let last = calls.is_empty();
     if last {

@@ -264,7 +264,7 @@ fn member_that_has_failed_is_named_and_keeps_its_key() {
     for operation in [KeyOperation::Use(key(2)), KeyOperation::Remove(key(2)), KeyOperation::Install(key(3))] {
         let outcome = operate(&mut pool, "n2", operation.clone());
         assert_eq!((outcome.members, named(&outcome).0), (4, vec!["n4"]), "{operation:?}");
-        assert!(named(&outcome).1.starts_with("it has failed"), "{outcome:?}");
+        assert!(named(&outcome).1.starts_with("the member has failed"), "{outcome:?}");
     }
     let listed = operate(&mut pool, "n2", KeyOperation::List);
     assert_eq!((listed.members, named(&listed).0, listed.keys[0].1), (4, vec!["n4"], 3));
@@ -315,7 +315,7 @@ fn staged_change_is_made_kept_or_taken_back_as_its_owner_decides() {
         assert_eq!(primaries(&pool), vec![key(1); 3], "it is not made before its owner has decided");
         // Whoever else wants to change keys must wait.
         let refused = operate(&mut pool, "n1", KeyOperation::Remove(key(2)));
-        assert!(named(&refused).1.starts_with("it carries out another change"), "{refused:?}");
+        assert!(named(&refused).1.starts_with("the member is running another keyring change"), "{refused:?}");
         pool.clear_events();
         pool.with("n2", |gossip, now| gossip.decide_keys(now, id, KeyDecision::Proceed));
         assert!(answer(&mut pool, "n2", id).errors.is_empty());

@@ -26,7 +26,7 @@ pub(crate) fn register(form: Form<'_>) -> Parsing {
     })?;
     let id = &registration.node.id;
     if !id.is_empty() && Uuid::try_parse(id).is_err() {
-        return Err(Refusal::of(&Error::Invalid(format!("Bad node ID: {id:?} is no UUID"))).into());
+        return Err(Refusal::of(&Error::Invalid(format!("Bad node ID: {id:?} is not a UUID"))).into());
     }
     let request = if keeps_node { Request::RegisterKeepingNode(registration) } else { Request::Register(registration) };
     write(request, &datacenter, form)

@@ -93,7 +93,7 @@ pub(crate) fn state(form: Form<'_>) -> Parsing {
 pub(crate) fn usage(form: Form<'_>) -> Parsing {
     form.check_method()?;
     if form.params.has("global") {
-        return Err(Refusal::bad_request("there is no ?global: ask each datacenter, with ?dc").into());
+        return Err(Refusal::bad_request("?global is not supported: query each datacenter with ?dc").into());
     }
     form.call(Request::Usage { read: form.params.read_at_once()? }, Shape::Read)
 }
@@ -126,7 +126,7 @@ fn peer(params: &Params<'_>) -> Result<Peer, Refusal> {
 fn transfer_target(params: &Params<'_>) -> Result<Option<PeerId>, Refusal> {
     let Some(text) = params.text("id") else { return Ok(None) };
     let id = Uuid::try_parse(&text).map_err(|_| {
-        Refusal::new(StatusCode::BAD_REQUEST, format!("?id={text} is not the ID of a server: it must be a UUID"))
+        Refusal::new(StatusCode::BAD_REQUEST, format!("?id={text} is not a valid server ID: it must be a UUID"))
     })?;
     Ok(Some(PeerId(id)))
 }
@@ -146,18 +146,18 @@ fn settings(body: &[u8]) -> Result<Autopilot, Refusal> {
                 settings.last_contact_threshold = span(value).ok_or_else(|| unfit("a duration such as \"200ms\""))?;
             }
             "maxtrailinglogs" => {
-                settings.max_trailing_logs = value.as_u64().ok_or_else(|| unfit("a number from 0 on"))?;
+                settings.max_trailing_logs = value.as_u64().ok_or_else(|| unfit("a non-negative integer"))?;
             }
             "serverstabilizationtime" => {
                 settings.server_stabilization_time = span(value).ok_or_else(|| unfit("a duration such as \"10s\""))?;
             }
-            "minquorum" if *value != 0 => return Err(unfit("0: to keep dead servers, switch CleanupDeadServers off")),
+            "minquorum" if *value != 0 => return Err(unfit("0 (to keep dead servers, turn CleanupDeadServers off)")),
             // Clients send these Consul Enterprise settings with their default values, so the defaults are accepted.
             "redundancyzonetag" | "upgradeversiontag" if *value != "" => {
-                return Err(unfit("empty, as all servers are treated alike"));
+                return Err(unfit("empty (Lictor does not support this feature)"));
             }
             "disableupgrademigration" if *value != false => {
-                return Err(unfit("false, as all servers are treated alike"));
+                return Err(unfit("false (Lictor does not support this feature)"));
             }
             _ => {}
         }
@@ -315,7 +315,7 @@ mod tests {
         let expected = Request::TransferLeader { to: Some(to) };
         assert_eq!(transfer("id=adf4238a-882b-9ddc-4a9d-5b6758e4159e"), Ok(expected));
         assert_eq!(transfer("id=foobar").unwrap_err(), {
-            (400, "?id=foobar is not the ID of a server: it must be a UUID".to_owned())
+            (400, "?id=foobar is not a valid server ID: it must be a UUID".to_owned())
         });
     }
 
@@ -344,7 +344,7 @@ mod tests {
             (r#"{"LastContactThreshold": "200"}"#, "LastContactThreshold must be a duration such as \"200ms\""),
             (r#"{"LastContactThreshold": "-1s"}"#, "not \"-1s\""),
             (r#"{"ServerStabilizationTime": -1}"#, "not -1"),
-            (r#"{"MaxTrailingLogs": 1.5}"#, "MaxTrailingLogs must be a number from 0 on"),
+            (r#"{"MaxTrailingLogs": 1.5}"#, "MaxTrailingLogs must be a non-negative integer"),
             (r#"{"CleanupDeadServers": "yes"}"#, "CleanupDeadServers must be true or false"),
         ] {
             let (status, text) = status_and_text(read(wrong).unwrap_err());

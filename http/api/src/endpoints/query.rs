@@ -104,7 +104,7 @@ fn template(fields: &Fields<'_>) -> Template {
 
 fn service(fields: &Fields<'_>) -> Service {
     for name in ["Peer", "SamenessGroup"].into_iter().filter(|name| !fields.text(name).is_empty()) {
-        fields.refuse(format!("there is no peering, and so no {name}"));
+        fields.refuse(format!("{name} is not supported, because Lictor has no cluster peering"));
     }
     Service {
         connect: fields.flag("Connect"),
@@ -121,7 +121,7 @@ fn service(fields: &Fields<'_>) -> Service {
 
 fn failover(fields: &Fields<'_>) -> Failover {
     if !fields.objects("Targets", |_| ()).is_empty() {
-        fields.refuse("a failover has no Targets here: name its Datacenters".to_owned());
+        fields.refuse("Failover.Targets is not supported: use Failover.Datacenters".to_owned());
     }
     Failover { nearest_n: fields.number("NearestN"), datacenters: fields.texts("Datacenters") }
 }

@@ -24,7 +24,7 @@ macro_rules! object {
     ) => {
         object! { $(#[$meta])* $owned { $($(#[$doc])* $json $([$($serde)*])? $field: $type,)* } }
 
-        #[doc = concat!("The borrowed twin of [`", stringify!($owned), "`].")]
+        #[doc = concat!("The borrowed counterpart of [`", stringify!($owned), "`].")]
         #[derive(serde::Serialize)]
         pub(crate) struct $twin $(<$lifetime>)? {
             $(#[serde(rename = $json $(, $($serde)*)?)] pub(crate) $field: last_type!($type $(, $borrowed)?),)*

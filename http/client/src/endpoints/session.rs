@@ -18,7 +18,11 @@ impl Sessions<'_> {
     /// Creates a session and returns its ID.
     pub async fn create(self, session: &NewSession) -> Result<String> {
         let created: CreatedSession = self.0.put("session/create").json(session).decoded().await?;
-        if created.id.is_empty() { Err(Error::Decode("a session without an ID".to_owned())) } else { Ok(created.id) }
+        if created.id.is_empty() {
+            Err(Error::Decode("the created session has no ID".to_owned()))
+        } else {
+            Ok(created.id)
+        }
     }
 
     /// Restarts the session's TTL. Returns `None` if the session has ended.

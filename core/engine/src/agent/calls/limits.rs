@@ -21,7 +21,10 @@ pub(crate) fn check(limits: &Limits, request: &Request) -> Result<(), Error> {
         Request::Snapshot(snapshot::Request::Restore { step: Step::Piece { bytes, .. }, .. })
             if bytes.len() > PIECE_BYTES =>
         {
-            let text = format!("a step of {} bytes is over the limit of {PIECE_BYTES}; take smaller ones", bytes.len());
+            let text = format!(
+                "a chunk of {} bytes exceeds the limit of {PIECE_BYTES} bytes; send smaller chunks",
+                bytes.len()
+            );
             Err(Error::MalformedImage(text))
         }
         Request::Catalog(

@@ -445,7 +445,7 @@ impl Calls {
     fn refetch_if_too_stale(&mut self, ticket: Ticket, reply: &mut Reply) -> bool {
         let Some(open) = self.open.get_mut(&ticket) else { return false };
         let Some(refinement) = open.refinement.as_mut().filter(|it| it.is_too_stale(reply)) else { return false };
-        lictor_base::reached!("a stale answer is too old, so the leader is asked");
+        lictor_base::reached!("a stale read is retried on the leader because the result is too old");
         refinement.is_refetched = true;
         open.call.request.read_options_mut().into_iter().for_each(|read| *read = ReadOptions::default());
         (open.block_until, open.seen) = (None, None);

@@ -133,7 +133,10 @@ impl TokenCopies {
         let State::Committing { from, deadline } = &self.state else { return };
         match store.replica_cursor().filter(|cursor| *cursor != from) {
             Some(cursor) if *cursor == Cursor::default() => {
-                self.fail(now, "the replica differs from the primary's tokens, and is copied again in full".to_owned());
+                self.fail(
+                    now,
+                    "the local tokens differ from those in the primary datacenter; starting a full resync".to_owned(),
+                );
             }
             Some(cursor) if cursor.scan.is_none() && self.has_caught_up => self.succeed(now, cursor.tokens, PAUSE),
             Some(_) => {
@@ -143,7 +146,9 @@ impl TokenCopies {
             None if *deadline <= now => {
                 self.fail(
                     now,
-                    "changes cannot be committed in this datacenter: check its disks and its quorum".to_owned(),
+                    "cannot commit the changes in this datacenter: check the servers' disks and that a quorum is \
+                     available"
+                        .to_owned(),
                 );
             }
             None => {}
@@ -197,13 +202,17 @@ impl TokenCopies {
                     (self.state, self.propose_at, self.has_caught_up) = (State::Writing, Some(now + PAUSE), false);
                 }
             }
-            Ok(_) => self.fail(now, "the primary's reply is of an unexpected type".to_owned()),
+            Ok(_) => self.fail(now, "the primary datacenter sent an unexpected type of response".to_owned()),
             Err(Error::NotYet { .. }) => {
                 self.refusals += 1;
                 self.state = State::Idle(if self.refusals < REFUSALS { now + PERIOD / 2 } else { now + STEP });
             }
             Err(Error::UnknownToken) => {
-                self.fail(now, "ACL not found: the primary does not know acl.tokens.replication".to_owned());
+                self.fail(
+                    now,
+                    "ACL not found: the token in acl.tokens.replication does not exist in the primary datacenter"
+                        .to_owned(),
+                );
             }
             Err(Error::PermissionDenied) => {
                 self.fail(now, "Permission denied: acl.tokens.replication needs acl = \"write\"".to_owned());
@@ -211,7 +220,8 @@ impl TokenCopies {
             Err(Error::AnswerTooLarge { .. }) => {
                 self.fail(
                     now,
-                    "the token list exceeds the size of a message: upgrade the servers of both datacenters".to_owned(),
+                    "the token list exceeds the maximum message size: upgrade the servers in both datacenters"
+                        .to_owned(),
                 );
                 // Each attempt costs the primary dearly.
                 self.state = State::Idle(now + REPORT_PERIOD);

@@ -59,7 +59,9 @@ impl StoredKeyring {
     ) {
         let config = cx.config.gossip.encryption.clone();
         let files = self.files(&cx.config);
-        let found = stored.get(files[0]).map(|bytes| keyring::decode(bytes).expect("recovery has read the keyring"));
+        let found = stored
+            .get(files[0])
+            .map(|bytes| keyring::decode(bytes).expect("the keyring was validated during recovery"));
         if config.key.as_ref().zip(found.as_ref()).is_some_and(|(key, found)| !found.keys().contains(key)) {
             cx.notify(Notice::Pool(PoolEvent::KeyUnused { file: files[0] }));
         }
@@ -113,6 +115,10 @@ impl StoredKeyring {
         if is_full {
             self.retry_at = Some(now + RETRY_AFTER);
         }
-        gossip.handle_keyring_stored(now, revision, is_full.then_some("no space left on the disk for the keyring"));
+        gossip.handle_keyring_stored(
+            now,
+            revision,
+            is_full.then_some("cannot save the keyring: no space left on the disk"),
+        );
     }
 }

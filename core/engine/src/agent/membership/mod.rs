@@ -136,7 +136,7 @@ pub(super) struct Membership {
 /// If others could not take us in, which [`Config::check`] tells beforehand.
 pub(super) fn gossip(config: &Config, rng: Rng, now: Instant) -> Gossip {
     let gossip = Gossip::new(config.gossip.options.clone(), config.identity(), rng, now);
-    let mut gossip = gossip.expect("the configuration was checked");
+    let mut gossip = gossip.expect("the configuration was validated");
     gossip.skip_event_times(FIRST_EVENTS);
     gossip
 }
@@ -513,7 +513,7 @@ impl Membership {
             _ => None,
         });
         let behind: Vec<String> = behind.collect();
-        if behind.is_empty() { vec!["the last one is being added, try again".to_owned()] } else { behind }
+        if behind.is_empty() { vec!["the last server is still being added; try again".to_owned()] } else { behind }
     }
 
     /// Advances the bootstrap, if there is no cluster yet.

@@ -31,7 +31,7 @@ pub(super) fn member(member: &gossip::Member) -> agent::Member {
 
 /// Returns a view of the pools, in time linear in their members.
 pub(super) fn take(config: &Config, gossip: &Gossip, wan: Option<&Wan>) -> PoolView {
-    let us = gossip.member(gossip.name().as_str()).expect("we are a member of our own pool");
+    let us = gossip.member(gossip.name().as_str()).expect("the local agent is always a member of its gossip pool");
     let (mut names, mut failed, mut live_servers) = (BTreeMap::new(), BTreeSet::new(), 0);
     for other in gossip.members() {
         let status = other.status();

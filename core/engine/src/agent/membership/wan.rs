@@ -90,7 +90,7 @@ impl Wan {
         let mut rng = Rng::seeded(seed);
         let gossip = Gossip::new(options, config.wan_identity()?, Rng::seeded(rng.u64()), now);
         Some(Self {
-            gossip: gossip.expect("the configuration was checked"),
+            gossip: gossip.expect("the configuration was validated"),
             joins: Joins::new(Pool::Wan, config, now),
             keyring: StoredKeyring::new(Pool::Wan),
             names: DatacenterNames::new(now),

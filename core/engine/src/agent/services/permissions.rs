@@ -122,7 +122,7 @@ impl Permissions<'_> {
         let is_guarded = local.script_checks && local.api_scripts == ApiScripts::NeedAgentWrite;
         if is_guarded && runs_program(check, local) && self.authority.agent_access(&self.config.name) < Access::Write {
             let rule = self.rule_here("agent", Access::Write);
-            return Err(lacks(self.authority, format!("{rule}, which a check needs to run a program")));
+            return Err(lacks(self.authority, format!("{rule}, which is required for a check that runs a program")));
         }
         self.read_aliased(check)
     }
@@ -177,7 +177,7 @@ impl Permissions<'_> {
         if looks_readable {
             return Ok(Target::Unknown);
         }
-        Err(lacks(self.authority, "service or node write for the owner of the check with this ID".to_owned()))
+        Err(lacks(self.authority, "write access to the service or node that owns the check with this ID".to_owned()))
     }
 
     fn service_name(&self, id: &str) -> Option<&str> {
@@ -230,7 +230,7 @@ impl Permissions<'_> {
         if self.authority.may_read_node(node) || self.authority.agent_access(node) >= Access::Read {
             rule(kind, node, word(access))
         } else {
-            format!("{kind} {} for the node of this agent", word(access))
+            format!("{kind} {} for this agent's node", word(access))
         }
     }
 }

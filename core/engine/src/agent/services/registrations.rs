@@ -170,7 +170,7 @@ impl Services {
                 self.registrations.set_node_maintenance(now, enable, (&reason, token))
             }
             agent::Request::Redefine(definitions) => self.registrations.reload(now, &definitions),
-            other => unreachable!("{other:?} is not about registrations"),
+            other => unreachable!("{other:?} is not a registration request"),
         }
     }
 
@@ -220,7 +220,7 @@ fn unknown(config: &Config, request: agent::Request) -> Reply {
         }
         agent::Request::UpdateCheck { status, .. } => Error::BadCheckStatus(status),
         agent::Request::RegisterCheck(check) => Error::NoSuchService(check.service_id),
-        other => unreachable!("{other:?} names no service or check by its ID"),
+        other => unreachable!("{other:?} does not refer to a service or check by ID"),
     })
 }
 

@@ -80,7 +80,7 @@ impl Agent {
             },
             // It asks for the permission that was just checked.
             Request::Acl(_) => Served::Now(Ok(Response::Done(true))),
-            other => unreachable!("{other:?} is not about this agent"),
+            other => unreachable!("{other:?} is not an agent-local request"),
         };
         self.calls.handle_served(ticket, served);
     }

@@ -75,7 +75,7 @@ impl Agent {
             }
             (Evaluation::Deferred, _) if has_turn => self.calls.reply(ticket, Err(Error::NoAnswer)),
             (Evaluation::Deferred, _) => {
-                lictor_base::reached!("a long read waits for its turn");
+                lictor_base::reached!("an expensive read is queued");
                 self.calls.queue(ticket);
             }
         }

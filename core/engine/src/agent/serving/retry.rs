@@ -89,7 +89,7 @@ impl Agent {
                     == (Some(address), sent.term, sent.run)
             };
             if self.calls.forwarded(ticket).is_some_and(is_current) {
-                lictor_base::reached!("a write has not left this agent, as its server is down");
+                lictor_base::reached!("a write was never sent because its server is down");
                 self.hold(ticket);
             }
         }
@@ -185,7 +185,7 @@ impl Agent {
         }
         router.suspect_leader(self.cx.now);
         if may_repeat && router.relay().is_some() {
-            lictor_base::reached!("another server passes a call on to a leader that this agent does not reach");
+            lictor_base::reached!("another server forwards a call to a leader that this agent cannot reach");
             self.abandon(attempt.to, ticket);
             return self.restart(ticket);
         }

@@ -100,7 +100,7 @@ impl Storage {
         let seq = self.last_seq().next();
         self.writer.raise(needed(entries));
         let write = self.writer.write(persisted, Some(unstable.hard_state), unstable.base, entries);
-        assert_eq!(write.seq, seq, "raft and the writer count writes alike");
+        assert_eq!(write.seq, seq, "raft and the log writer must agree on the write sequence number");
         cx.output(Output::Persist(write));
     }
 

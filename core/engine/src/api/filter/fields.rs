@@ -111,12 +111,12 @@ impl Kind {
 impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Text => "a text",
+            Text => "a string",
             Number => "a number",
-            Flag => "true or false",
+            Flag => "a boolean",
             List | All(_) => "a list",
             Map | Records(_) => "a map",
-            Record(_) => "a record",
+            Record(_) => "an object",
         })
     }
 }

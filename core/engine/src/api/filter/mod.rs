@@ -206,7 +206,10 @@ fn parse(fields: &'static [Field], expression: &str) -> Result<Expression, Strin
         conditions += 1;
         patterns += usize::from(condition.operator == Operator::Matches);
         if conditions > MAX_CONDITIONS || patterns > MAX_PATTERNS {
-            return Err(format!("more than {MAX_CONDITIONS} conditions, or {MAX_PATTERNS} with `matches`"));
+            return Err(format!(
+                "the expression has more than {MAX_CONDITIONS} conditions, or more than {MAX_PATTERNS} `matches` \
+                 conditions"
+            ));
         }
         test(fields, condition)
     })
@@ -216,15 +219,15 @@ fn parse(fields: &'static [Field], expression: &str) -> Result<Expression, Strin
 fn test(fields: &'static [Field], condition: Condition) -> Result<Test, String> {
     let Condition { selector, operator, negated, value } = condition;
     let name = selector.join(".");
-    let (kind, key_at) = fields::find(fields, &selector).ok_or_else(|| format!("there is no field {name}"))?;
+    let (kind, key_at) = fields::find(fields, &selector).ok_or_else(|| format!("unknown field {name}"))?;
     if !kind.allows(operator) {
         return Err(format!("operator {operator} does not apply to {name}, which is {kind}"));
     }
-    let misfit = || format!("{name} is {kind}, and {value:?} is not");
+    let misfit = || format!("{name} is {kind} and cannot be compared with {value:?}");
     let operand = match (operator, kind) {
         (Operator::Empty, _) => Operand::None,
         (Operator::Matches, _) => Operand::Pattern(
-            pattern::compile(&value).map_err(|why| format!("{value:?} is no regular expression: {why}"))?,
+            pattern::compile(&value).map_err(|why| format!("{value:?} is not a valid regular expression: {why}"))?,
         ),
         (_, fields::Kind::Number) => Operand::Number(value.parse().map_err(|_| misfit())?),
         (_, fields::Kind::Flag) => Operand::Flag(parse_boolean(&value).ok_or_else(misfit)?),
@@ -384,22 +387,26 @@ mod tests {
     #[test]
     fn what_does_not_fit_is_refused_with_a_reason() {
         for (expression, reason) in [
-            (r#"Nothing == "x""#, "there is no field Nothing"),
-            (r#"ServiceMeta.a.b == "1""#, "there is no field ServiceMeta.a.b"),
-            (r#"ServicePort == "many""#, r#"ServicePort is a number, and "many" is not"#),
+            (r#"Nothing == "x""#, "unknown field Nothing"),
+            (r#"ServiceMeta.a.b == "1""#, "unknown field ServiceMeta.a.b"),
+            (r#"ServicePort == "many""#, r#"ServicePort is a number and cannot be compared with "many""#),
             (
                 "ServiceEnableTagOverride == perhaps",
-                "ServiceEnableTagOverride is true or false, and \"perhaps\" is not",
+                "ServiceEnableTagOverride is a boolean and cannot be compared with \"perhaps\"",
             ),
             (r#"ServiceTags == "x""#, "operator `==` does not apply to ServiceTags, which is a list"),
-            ("ServiceID is empty", "operator `is empty` does not apply to ServiceID, which is a text"),
+            ("ServiceID is empty", "operator `is empty` does not apply to ServiceID, which is a string"),
             (r#"ServicePort matches "1""#, "operator `matches` does not apply to ServicePort, which is a number"),
         ] {
             assert_eq!(chosen(INSTANCE, expression, Value::Absent), Err(reason.to_owned()));
         }
         let many = ["ServicePort == 1"; 65].join(" or ");
-        assert!(chosen(INSTANCE, &many, Value::Absent).unwrap_err().starts_with("more than 64 conditions"));
+        assert!(
+            chosen(INSTANCE, &many, Value::Absent)
+                .unwrap_err()
+                .starts_with("the expression has more than 64 conditions")
+        );
         let pattern = chosen(INSTANCE, r#"ServiceID matches "(""#, Value::Absent).unwrap_err();
-        assert!(pattern.starts_with(r#""(" is no regular expression: "#), "{pattern}");
+        assert!(pattern.starts_with(r#""(" is not a valid regular expression: "#), "{pattern}");
     }
 }

@@ -57,7 +57,11 @@ pub(super) fn parse(text: &str, fit: Fit<'_>) -> Result<Expression, String> {
     parser.skip_whitespace();
     let expression = parser.any()?;
     parser.skip_whitespace();
-    if parser.rest().is_empty() { Ok(expression) } else { Err(parser.expected("`and`, `or` or the end")) }
+    if parser.rest().is_empty() {
+        Ok(expression)
+    } else {
+        Err(parser.expected("`and`, `or` or the end of the expression"))
+    }
 }
 
 struct Parser<'t, 'f> {
@@ -98,7 +102,7 @@ impl<'t> Parser<'t, '_> {
         }
         self.nested += 1;
         if self.nested > MOST_NESTED {
-            return Err(format!("more than {MOST_NESTED} brackets and negations are within each other"));
+            return Err(format!("parentheses and negations are nested more than {MOST_NESTED} levels deep"));
         }
         let expression = if is_negation {
             self.at += "not".len();
@@ -155,7 +159,7 @@ impl<'t> Parser<'t, '_> {
             };
             return match self.side()? {
                 Side::Field(selector) => Ok(Condition { selector, operator: Operator::Contains, negated, value }),
-                Side::Value(_) => Err(self.expected("a field before this")),
+                Side::Value(_) => Err(self.expected("a field name instead of the value that ends")),
             };
         }
         let Side::Field(selector) = left else { return Err(self.expected("`in` or `not in`")) };
@@ -227,10 +231,12 @@ impl<'t> Parser<'t, '_> {
             return Err(self.expected("a string"));
         };
         let rest = &self.rest()[1..];
-        let Some(length) = rest.find(quote) else { return Err(self.expected("the end of the string that begins")) };
+        let Some(length) = rest.find(quote) else {
+            return Err(self.expected("a closing quote for the string that starts"));
+        };
         let string = &rest[..length];
         let string = if quote == '`' { Some(string.to_owned()) } else { unescaped(string) };
-        let string = string.ok_or_else(|| self.expected("a string whose backslashes are doubled"))?;
+        let string = string.ok_or_else(|| self.expected("a string with valid escapes (write a backslash as \\\\)"))?;
         self.at += length + 2;
         Ok(string)
     }
@@ -271,7 +277,7 @@ impl<'t> Parser<'t, '_> {
     }
 
     fn expected(&self, what: &str) -> String {
-        format!("{what} is expected at byte {}", self.at + 1)
+        format!("expected {what} at byte {}", self.at + 1)
     }
 }
 
@@ -332,19 +338,19 @@ mod tests {
     #[test]
     fn mistakes_are_named_with_their_place() {
         for (text, why) in [
-            ("", "a field, a string or a number is expected at byte 1"),
-            ("A ==", "a field, a string or a number is expected at byte 5"),
-            ("A = 1", "`==`, `!=`, `is`, `in`, `contains`, `matches` or `not` is expected at byte 2"),
-            ("A is full", "`empty` is expected at byte 6"),
-            ("A == \"x", "the end of the string that begins is expected at byte 6"),
-            ("1 == A", "`in` or `not in` is expected at byte 2"),
-            ("!A", "a field, a string or a number is expected at byte 1"),
-            ("A == 1x", "a number is expected at byte 6"),
+            ("", "expected a field, a string or a number at byte 1"),
+            ("A ==", "expected a field, a string or a number at byte 5"),
+            ("A = 1", "expected `==`, `!=`, `is`, `in`, `contains`, `matches` or `not` at byte 2"),
+            ("A is full", "expected `empty` at byte 6"),
+            ("A == \"x", "expected a closing quote for the string that starts at byte 6"),
+            ("1 == A", "expected `in` or `not in` at byte 2"),
+            ("!A", "expected a field, a string or a number at byte 1"),
+            ("A == 1x", "expected a number at byte 6"),
         ] {
             assert_eq!(condition(text), Err(why.to_owned()), "{text}");
         }
         let nested = format!("{}A == 1", "(".repeat(10_000));
-        assert!(condition(&nested).unwrap_err().starts_with("more than 64 brackets"));
+        assert!(condition(&nested).unwrap_err().contains("nested more than 64 levels"));
     }
 
     proptest! {

@@ -20,19 +20,19 @@ pub struct Corrupt {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Problem {
     /// The file name is not that of a segment.
-    #[error("this is not the name of a segment of the log")]
+    #[error("the file name is not a valid log segment name")]
     Name,
     /// A segment is missing.
-    #[error("the segment before this one is missing: there is no {0}")]
+    #[error("the preceding segment, {0}, is missing")]
     Missing(FileName),
     /// The header of a segment is invalid.
-    #[error("the header of the segment is damaged")]
+    #[error("the segment header is damaged")]
     SegmentHeader,
     /// This program does not read the version of the format.
-    #[error("the segment has version {0} of the format, which this program does not read")]
+    #[error("the segment has format version {0}, which this version of Lictor cannot read")]
     Version(u32),
     /// The header belongs to another segment.
-    #[error("the file holds segment {0}: was it renamed?")]
+    #[error("the file contains segment {0}, which does not match its name")]
     Renamed(u64),
     /// The header of a frame is invalid.
     #[error("the header of a write is damaged")]
@@ -41,7 +41,7 @@ pub enum Problem {
     #[error("the checksum of write {0} does not match its data")]
     Checksum(WriteSeq),
     /// A write is out of order.
-    #[error("write {expected} should be here, but write {found} is")]
+    #[error("expected write {expected}, but found write {found}")]
     Sequence {
         /// The expected write.
         expected: WriteSeq,
@@ -49,9 +49,7 @@ pub enum Problem {
         found: WriteSeq,
     },
     /// A write that had been durable is lost.
-    #[error(
-        "write {missing} should be here and is gone, although {file}, byte {offset}, says that it had been on disk"
-    )]
+    #[error("write {missing} is missing, although {file}, byte {offset}, records that it was synced to disk")]
     Lost {
         /// The lost write.
         missing: WriteSeq,
@@ -61,7 +59,7 @@ pub enum Problem {
         offset: u64,
     },
     /// The log ends although a later segment exists, which is only created once the log has continued.
-    #[error("write {missing} should be here and is gone, although the later segment {later} exists")]
+    #[error("write {missing} is missing, although the later segment {later} exists")]
     EndsEarly {
         /// The lost write.
         missing: WriteSeq,
@@ -69,7 +67,7 @@ pub enum Problem {
         later: FileName,
     },
     /// A body has a valid checksum but is no record.
-    #[error("write {0} has a good checksum but is not a record that this program understands")]
+    #[error("write {0} has a valid checksum but cannot be decoded")]
     Record(WriteSeq),
     /// The index of an entry does not follow the previous one.
     #[error("an entry with index {found} follows the entry with index {last}")]
@@ -80,7 +78,7 @@ pub enum Problem {
         found: Index,
     },
     /// An entry has a lower term than the previous one, or a higher one than the server has seen.
-    #[error("the entry with index {index} has term {found}, which cannot be together with term {other}")]
+    #[error("the entry with index {index} has term {found}, which is inconsistent with term {other}")]
     EntryTerm {
         /// The index of the entry.
         index: Index,
@@ -90,7 +88,7 @@ pub enum Problem {
         other: Term,
     },
     /// The position of a snapshot goes back.
-    #[error("the log says that it builds on a snapshot at {found}, after it had built on a newer one at {last}")]
+    #[error("the log refers to a snapshot at {found} after it referred to a newer snapshot at {last}")]
     Base {
         /// The newest position so far.
         last: Position,
@@ -98,10 +96,13 @@ pub enum Problem {
         found: Position,
     },
     /// The first write of the oldest segment is incomplete, although it alone has the state of the removed segments.
-    #[error("the first write of the oldest segment is damaged, and it should stand for those that were removed")]
+    #[error(
+        "the first write of the oldest segment is damaged, and it held the only copy of the state of the removed \
+         segments"
+    )]
     FirstWrite,
     /// No complete snapshot reaches the beginning of the log.
-    #[error("the log goes on behind index {up_to}, and no whole snapshot reaches that far")]
+    #[error("the log starts after index {up_to}, but no complete snapshot reaches that index")]
     NeedsSnapshot {
         /// The index that the snapshot must reach.
         up_to: Index,
@@ -113,18 +114,18 @@ pub enum Problem {
 impl Problem {
     fn advice(&self) -> &'static str {
         match self {
-            Self::Version(_) => "Start the version of the program that wrote it, or a newer one.",
+            Self::Version(_) => "Start the version of Lictor that wrote the log, or a newer version.",
             Self::Name | Self::Renamed(_) => {
                 "If files in the data directory were renamed or copied, put them back and start again."
             }
             Self::Missing(_) | Self::EndsEarly { .. } => {
-                "If files were moved out of the data directory, put them back and start again; else, if the \
-                 other servers of the cluster are healthy, move the whole data directory away and let this \
-                 server join again and copy their data; a single server needs a backup."
+                "If files were moved out of the data directory, put them back and start again. Otherwise, if the other \
+                 servers are healthy, move the whole data directory away and let this server rejoin and replicate \
+                 their data. A single server must be restored from a backup."
             }
             _ => {
-                "If the other servers of the cluster are healthy, move the whole data directory away and let \
-                 this server join again and copy their data; a single server needs a backup. Check the disk."
+                "If the other servers are healthy, move the whole data directory away and let this server rejoin and \
+                 replicate their data. A single server must be restored from a backup. Check the disk."
             }
         }
     }

@@ -112,7 +112,7 @@ impl FrameHeader {
     /// # Panics
     /// Panics if the body has 4 GiB or more, which the limit on uncommitted bytes prevents by far.
     pub(super) fn new(seq: WriteSeq, stable: WriteSeq, body: &[u8]) -> Self {
-        let body_bytes = u32::try_from(body.len()).expect("a write is far below 4 GiB");
+        let body_bytes = u32::try_from(body.len()).expect("a write is smaller than 4 GiB");
         Self { body_bytes, seq, stable, body_checksum: crc32c::crc32c(body) }
     }
 
@@ -218,11 +218,11 @@ fn header_at(bytes: &[u8], offset: usize) -> Option<&[u8; HEADER_BYTES]> {
 }
 
 fn u32_at(bytes: &[u8; HEADER_BYTES], at: usize) -> u32 {
-    u32::from_le_bytes(*bytes[at..].first_chunk().expect("within the header"))
+    u32::from_le_bytes(*bytes[at..].first_chunk().expect("the range is within the header"))
 }
 
 fn u64_at(bytes: &[u8; HEADER_BYTES], at: usize) -> u64 {
-    u64::from_le_bytes(*bytes[at..].first_chunk().expect("within the header"))
+    u64::from_le_bytes(*bytes[at..].first_chunk().expect("the range is within the header"))
 }
 
 #[cfg(test)]

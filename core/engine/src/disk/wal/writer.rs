@@ -133,7 +133,11 @@ impl Writer {
         base: Option<Position>,
         entries: &[Entry],
     ) -> Write {
-        assert!(stable <= self.last_seq, "write {stable} cannot be durable: the last one was {}", self.last_seq);
+        assert!(
+            stable <= self.last_seq,
+            "write {stable} was reported as durable, but the last write issued was {}",
+            self.last_seq
+        );
         self.stable = self.stable.max(stable);
         self.last_seq = self.last_seq.next();
         let (first, later) = self.record(hard_state, base, entries);

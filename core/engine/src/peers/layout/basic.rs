@@ -48,7 +48,7 @@ macro_rules! narrower {
     ($($type:ty),+) => {$(
         impl Layout for $type {
             fn write(&self, out: &mut Writer) {
-                u64::try_from(*self).expect("no number is wider").write(out);
+                u64::try_from(*self).expect("the integer fits in 64 bits").write(out);
             }
 
             fn read(input: &mut Reader<'_>) -> Result<Self, Invalid> {

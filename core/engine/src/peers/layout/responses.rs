@@ -31,7 +31,7 @@ impl<T: Layout> Layout for Read<T> {
 /// Only the agent that has an image can read it: it is sent in pieces.
 impl Layout for Image {
     fn write(&self, _: &mut Writer) {
-        unreachable!("an image is never sent as a whole");
+        unreachable!("a snapshot image is only sent in chunks");
     }
 
     fn read(_: &mut Reader<'_>) -> Result<Self, Invalid> {

@@ -178,7 +178,7 @@ pub(super) fn tree_of(rules: &str, syntax: Syntax) -> Result<Tree, BadRules> {
         return Err(BadRules(format!("Failed to parse ACL rules: they exceed the {MAX_RULES_BYTES} byte limit")));
     }
     if syntax.0 > Syntax::POLICY_LAST_WINS.0 {
-        return Err(BadRules(format!("Failed to parse ACL rules: their version {} is unknown", syntax.0)));
+        return Err(BadRules(format!("Failed to parse ACL rules: unknown syntax version {}", syntax.0)));
     }
     // Some editors put a byte-order mark before a text.
     let rules = rules.trim_start_matches('\u{feff}');
@@ -260,7 +260,9 @@ fn set_rule(name: &str, into: &mut Option<Access>, rule: Tree) -> Result<(), Bad
             let access = Access::parse(&text).filter(|access| *access != Access::List);
             *into = Some(access.ok_or_else(|| BadRules(format!("Invalid {name} policy: {text:?}")))?);
         }
-        _ => return Err(BadRules(format!("Failed to parse ACL rules: {name} needs a text, as in {name} = \"read\""))),
+        _ => {
+            return Err(BadRules(format!("Failed to parse ACL rules: {name} needs a string, as in {name} = \"read\"")));
+        }
     }
     Ok(())
 }

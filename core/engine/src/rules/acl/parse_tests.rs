@@ -112,10 +112,10 @@ fn syntax_errors_name_their_position() {
         ("key \"a\" { policy = }", "At 1:"),
         ("key \"a\" { policy = \"read\" }\n key \"b\" { policy \"read\" }", "At 2:"),
         ("}", "At 1:"),
-        ("key \"a\" { policy = \"read }", "At 1:20: the string does not end"),
-        ("\n  /* key", "At 2:3: the comment does not end"),
+        ("key \"a\" { policy = \"read }", "At 1:20: unterminated string"),
+        ("\n  /* key", "At 2:3: unterminated comment"),
         ("a = 1 + f(2)", "At 1:10: illegal character '('"),
-        ("a = <<EOF\nx\n", "At 1:5: the text does not end"),
+        ("a = <<EOF\nx\n", "At 1:5: unterminated heredoc"),
         ("key \"a\" { policy = \"\\q\" }", "At 1:"),
     ] {
         let text = wrong(rules);

@@ -43,14 +43,18 @@ impl Policy {
         let place =
             hcl::positions(rules.trim_start_matches('\u{feff}')).get(number).map(|place| format!("At {place}: "));
         let why = match (&*name.to_ascii_lowercase(), kind) {
-            (_, Some(kind)) => format!("means nothing in a rule for {kind}, which has a policy alone"),
-            ("acl", _) => "is no rule here: only tokens of the type management, or with a policy that has this rule, may manage tokens".to_owned(),
-            (name, _) if syntax.lacks(name) => "meant nothing where these rules were written".to_owned(),
-            ("namespace" | "namespace_prefix" | "partition" | "partition_prefix", _) => {
-                "is no rule here, as there are none: write the rules without it".to_owned()
+            (_, Some(kind)) => format!("is not valid in a rule for {kind}, which only takes a policy"),
+            ("acl", _) => {
+                "is not allowed in a token's own rules: to manage tokens, use a management token or a policy \
+                 with this rule"
+                    .to_owned()
             }
-            _ => "is no rule: there are key, service, node, agent, session, event and query, also with _prefix, and operator, \
-                  keyring and exec"
+            (name, _) if syntax.lacks(name) => "is not supported in the syntax version of these rules".to_owned(),
+            ("namespace" | "namespace_prefix" | "partition" | "partition_prefix", _) => {
+                "is not supported: Lictor has no namespaces or partitions, so remove it".to_owned()
+            }
+            _ => "is not a known rule: expected key, service, node, agent, session, event or query (each also with \
+                _prefix), or operator, keyring or exec"
                 .to_owned(),
         };
         Err(BadRules(format!("Failed to parse ACL rules: {}{name} {why}", place.unwrap_or_default())))
@@ -122,28 +126,31 @@ mod tests {
         for (rules, expected) in [
             (
                 "namespace \"default\" { key_prefix \"secret/\" { policy = \"deny\" } }",
-                "At 1:1: namespace is no rule here",
+                "At 1:1: namespace is not supported",
             ),
             (
                 "key \"a\" \n{ policy = \"read\" }\n  acl = \"write\"",
-                "At 3:3: acl is no rule here: only tokens of the type management",
+                "At 3:3: acl is not allowed in a token's own rules",
             ),
-            ("key \"namespace\" { policy = \"read\" } kye \"\" { policy = \"deny\" }", "At 1:37: kye is no rule: "),
+            (
+                "key \"namespace\" { policy = \"read\" } kye \"\" { policy = \"deny\" }",
+                "At 1:37: kye is not a known rule: ",
+            ),
             (
                 "service \"a\" { policy = \"read\" sentinel = \"x\" }",
-                "At 1:31: sentinel means nothing in a rule for service",
+                "At 1:31: sentinel is not valid in a rule for service",
             ),
             (
                 "key_prefix = [{ a = { policy = \"read\" } }, { b = [{ policy = \"deny\", note = 1 }] }]",
-                "At 1:70: note means nothing",
+                "At 1:70: note is not valid",
             ),
-            ("keyring_prefix = \"deny\"", "At 1:1: keyring_prefix is no rule"),
+            ("keyring_prefix = \"deny\"", "At 1:1: keyring_prefix is not a known rule"),
             (
                 "{\"key\": {\"a\\/b\": {\"policy\": \"read\"}},\n \"partition\": {}}",
-                "At 2:2: partition is no rule here",
+                "At 2:2: partition is not supported",
             ),
             ("\u{feff}acl = \"wrte\"", "At 1:1: acl is"),
-            ("{\"\\ud83d\\ude00\": {}}", "Failed to parse ACL rules: \u{1f600} is no rule"),
+            ("{\"\\ud83d\\ude00\": {}}", "Failed to parse ACL rules: \u{1f600} is not a known rule"),
         ] {
             let BadRules(error) = Policy::check_words(rules).unwrap_err();
             assert!(error.contains(expected), "{rules}: {error}");

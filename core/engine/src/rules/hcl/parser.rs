@@ -94,13 +94,13 @@ impl<'a> Parser<'a> {
             Token::Text(_) if is_object => self.string(at, token),
             // These are values there.
             Token::Word(word @ ("true" | "false" | "null")) if is_object => {
-                Err(self.malformed(at, &format!("{word} needs quotes to be a name")))
+                Err(self.malformed(at, &format!("{word} must be quoted to be used as a name")))
             }
             Token::Word(word) if is_identifier(word) => Ok(word.to_owned()),
             Token::Text(text) if text.is_ascii() && is_identifier(text.trim_matches('"')) => {
                 Ok(text.trim_matches('"').to_owned())
             }
-            token => Err(self.malformed(at, &format!("unexpected {token}: a name is expected"))),
+            token => Err(self.malformed(at, &format!("unexpected {token}: expected a name"))),
         }
     }
 
@@ -122,7 +122,7 @@ impl<'a> Parser<'a> {
                 }
                 Token::Punctuation(_) => return Err(self.malformed(at, &format!("unexpected {token}"))),
                 token if is_object && self.language == Language::Rules => {
-                    return Err(self.malformed(at, &format!("a = is missing before {token}")));
+                    return Err(self.malformed(at, &format!("missing = before {token}")));
                 }
                 token => {
                     inner = self.below(at, inner)?;
@@ -153,7 +153,7 @@ impl<'a> Parser<'a> {
             Token::Word(word) => number(word)
                 .or_else(|| if self.language == Language::Whole { hexadecimal(word) } else { None })
                 .map(Tree::Number)
-                .ok_or_else(|| self.malformed(at, &format!("{word} is no value: a text needs quotes"))),
+                .ok_or_else(|| self.malformed(at, &format!("{word} is not a valid value: strings must be quoted"))),
             Token::Text(_) | Token::Lines(..) => self.string(at, token).map(Tree::Text),
         }
     }
@@ -167,7 +167,7 @@ impl<'a> Parser<'a> {
                 (_, Token::Punctuation(',')) if !is_separated || self.language == Language::Whole => {
                     is_separated = true;
                 }
-                (at, _) if !is_separated => return Err(self.malformed(at, "a comma is missing before it")),
+                (at, _) if !is_separated => return Err(self.malformed(at, "missing comma before this element")),
                 (at, token) => {
                     items.push(self.value_of(at, token, level)?);
                     is_separated = false;
@@ -191,7 +191,7 @@ impl<'a> Parser<'a> {
     }
 
     fn unfinished(&self, missing: &str) -> Malformed {
-        self.malformed(self.last, &format!("the text ends behind it, and a {missing} is missing"))
+        self.malformed(self.last, &format!("unexpected end of input after this position: missing {missing}"))
     }
 
     fn malformed(&self, at: usize, what: &str) -> Malformed {

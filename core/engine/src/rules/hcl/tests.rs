@@ -37,17 +37,20 @@ fn values_of_all_types_are_read() {
 #[test]
 fn expressions_are_refused_at_once() {
     let said = |text: &str| read(text).unwrap_err().to_string();
-    assert_eq!(said("a = b"), "At 1:5: b is no value: a text needs quotes");
-    assert_eq!(said("a = [1 -2]"), "At 1:8: a comma is missing before it");
-    assert_eq!(said("a = [\"b\"[0]]"), "At 1:9: a comma is missing before it");
-    assert!(said(&format!("a = {}1", "-".repeat(1_000))).ends_with("1 is no value: a text needs quotes"));
+    assert_eq!(said("a = b"), "At 1:5: b is not a valid value: strings must be quoted");
+    assert_eq!(said("a = [1 -2]"), "At 1:8: missing comma before this element");
+    assert_eq!(said("a = [\"b\"[0]]"), "At 1:9: missing comma before this element");
+    assert!(said(&format!("a = {}1", "-".repeat(1_000))).ends_with("1 is not a valid value: strings must be quoted"));
 }
 
 #[test]
 fn here_documents_are_texts_of_several_lines() {
     let text = "a = <<EOF\nkey \"x\" { ${y} }\n  two\nEOF\nb = <<-END\n    one\n      two\n    END\nc = 1";
     assert_eq!(value(text), json!({ "a": "key \"x\" { ${y} }\n  two\n", "b": "one\n  two\n", "c": 1 }));
-    assert_eq!(read("a = <<EOF\nx\n").unwrap_err().to_string(), "At 1:5: the text does not end: EOF is missing");
+    assert_eq!(
+        read("a = <<EOF\nx\n").unwrap_err().to_string(),
+        "At 1:5: unterminated heredoc: the closing EOF is missing"
+    );
     assert_eq!(read("a = <b").unwrap_err().to_string(), "At 1:5: illegal character '<'");
 }
 

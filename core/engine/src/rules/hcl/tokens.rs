@@ -30,7 +30,7 @@ impl Token<'_> {
                 let lines = lines.split_inclusive('\n').map(|line| line.strip_prefix(indent).unwrap_or(line));
                 Ok(lines.collect::<String>().replace('\r', ""))
             }
-            other => Err(format!("{other} needs quotes")),
+            other => Err(format!("{other} must be quoted")),
         }
     }
 }
@@ -97,7 +97,7 @@ impl<'a> Tokens<'a> {
             Some((_, '/')) => self.skip_line(),
             Some((from, '*')) => {
                 let length = self.text[from + 1..].find("*/");
-                let end = from + 3 + length.ok_or_else(|| Malformed::at(self.text, at, "the comment does not end"))?;
+                let end = from + 3 + length.ok_or_else(|| Malformed::at(self.text, at, "unterminated comment"))?;
                 while self.chars.next_if(|(at, _)| *at < end).is_some() {}
             }
             _ => return Err(Malformed::at(self.text, at, "illegal character '/'")),
@@ -118,7 +118,7 @@ impl<'a> Tokens<'a> {
                 _ => {}
             }
         }
-        Err(Malformed::at(self.text, at, "the string does not end on its line"))
+        Err(Malformed::at(self.text, at, "unterminated string: the closing quote must be on the same line"))
     }
 
     /// Reads `<<EOF` and the lines up to `EOF`. After `<<-`, they are indented as their end is.
@@ -141,7 +141,7 @@ impl<'a> Tokens<'a> {
             }
             end += line.len();
         }
-        Err(Malformed::at(self.text, at, &format!("the text does not end: {anchor} is missing")))
+        Err(Malformed::at(self.text, at, &format!("unterminated heredoc: the closing {anchor} is missing")))
     }
 
     fn word(&mut self, at: usize) -> &'a str {
@@ -204,10 +204,10 @@ fn unescaped(text: &str, language: Language) -> Result<String, String> {
             },
             _ => None,
         }
-        .ok_or_else(|| format!("\\{} is no escape", kind.unwrap_or_default()))?;
+        .ok_or_else(|| format!("invalid escape sequence \\{}", kind.unwrap_or_default()))?;
         unescaped.extend(replacement);
         rest = &escape[length..];
     }
     unescaped.extend_from_slice(rest.as_bytes());
-    String::from_utf8(unescaped).map_err(|_| "its escapes are no UTF-8".to_owned())
+    String::from_utf8(unescaped).map_err(|_| "the escape sequences in the string are not valid UTF-8".to_owned())
 }

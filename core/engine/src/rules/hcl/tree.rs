@@ -20,7 +20,7 @@ pub struct Level(usize);
 
 /// The error for a text whose tree would be deeper than [`MAX_LEVELS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("nested too deeply, there may be at most {MAX_LEVELS} levels")]
+#[error("nested too deeply: the limit is {MAX_LEVELS} levels")]
 pub struct TooDeep;
 
 impl Level {

@@ -134,40 +134,47 @@ impl JobEvent {
 impl fmt::Display for JobEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Disabled => f.write_str("remote exec: job ignored, as disable_remote_exec is set"),
+            Self::Disabled => f.write_str("remote exec: job ignored because disable_remote_exec is set"),
             Self::InvalidEvent { why } => write!(f, "remote exec: invalid event: {why}"),
             Self::TooMany { place, limit } => {
-                write!(f, "remote exec {place}: refused, as {limit} jobs are running or waiting")
+                write!(f, "remote exec {place}: rejected because {limit} jobs are already running or queued")
             }
-            Self::Known { place } => write!(f, "remote exec {place}: not run again, as it was accepted before"),
-            Self::Unread { place, error } => write!(f, "remote exec {place}: the job cannot be read: {error}"),
-            Self::NoJob { place } => write!(f, "remote exec {place}: there is no such job"),
+            Self::Known { place } => write!(f, "remote exec {place}: skipped because the job was already accepted"),
+            Self::Unread { place, error } => write!(f, "remote exec {place}: cannot read the job: {error}"),
+            Self::NoJob { place } => write!(f, "remote exec {place}: job not found"),
             Self::Malformed { place, why } => write!(f, "remote exec {place}: the job is invalid: {why}"),
-            Self::TooLate { place } => write!(f, "remote exec {place}: not run, as its session has ended"),
+            Self::TooLate { place } => write!(f, "remote exec {place}: skipped because the job's session has ended"),
             Self::Started { place, order } => match order {
-                CommandSpec::Command(line) => write!(f, "remote exec {place}: runs '{line}'"),
-                CommandSpec::Program(words) => write!(f, "remote exec {place}: runs {words:?}"),
-                CommandSpec::Script(bytes) => write!(f, "remote exec {place}: runs a script of {} bytes", bytes.len()),
+                CommandSpec::Command(line) => write!(f, "remote exec {place}: running '{line}'"),
+                CommandSpec::Program(words) => write!(f, "remote exec {place}: running {words:?}"),
+                CommandSpec::Script(bytes) => {
+                    write!(f, "remote exec {place}: running a script of {} bytes", bytes.len())
+                }
             },
             Self::Failed { place, reason } => write!(f, "remote exec {place}: the command could not be run: {reason}"),
             Self::Truncated { place, limit } => {
                 write!(f, "remote exec {place}: output truncated after {limit} bytes")
             }
             Self::Uncollected { place } => {
-                write!(f, "remote exec {place}: the direct stream has ended early, the output goes through the store")
+                write!(
+                    f,
+                    "remote exec {place}: the direct stream ended early; sending the output through the KV store \
+                     instead"
+                )
             }
             Self::Lost { place, why: Loss::SessionEnded } => {
-                write!(f, "remote exec {place}: killed, as its session has ended")
+                write!(f, "remote exec {place}: killed because the job's session has ended")
             }
             Self::Lost { place, why: Loss::ServersUnreachable(error) } => {
-                write!(f, "remote exec {place}: killed, as the servers are unreachable: {error}")
+                write!(f, "remote exec {place}: killed because the servers are unreachable: {error}")
             }
             Self::Lost { place, why: Loss::Denied(error) } => write!(
                 f,
-                "remote exec {place}: given up, as this agent's token (acl_agent_token, or else acl_token) does not allow it to answer: {error}"
+                "remote exec {place}: abandoned because this agent's token (acl_agent_token, or else acl_token) may \
+                 not write the results: {error}"
             ),
             Self::Lost { place, why: Loss::Leaving } => {
-                write!(f, "remote exec {place}: killed, as this agent is leaving")
+                write!(f, "remote exec {place}: killed because this agent is leaving")
             }
             Self::Ended { place, code } => write!(f, "remote exec {place}: finished with exit code {code}"),
         }

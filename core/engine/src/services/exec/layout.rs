@@ -48,7 +48,7 @@ const MAX_EXIT_BYTES: usize = 16;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     /// The value is longer than any that is meant in earnest.
-    #[error("{bytes} bytes exceed the limit")]
+    #[error("a value of {bytes} bytes exceeds the size limit")]
     TooLong {
         /// Size of the value.
         bytes: usize,
@@ -63,7 +63,7 @@ pub enum Malformed {
     #[error("the script is not valid base64")]
     Script,
     /// The job names no command.
-    #[error("there is no command")]
+    #[error("the command is missing")]
     NoCommand,
     /// The exit code is no number, or out of range.
     #[error("not a number")]
@@ -149,7 +149,7 @@ impl JobPath {
     #[must_use]
     pub fn event_payload(&self) -> Bytes {
         let event = ExecEvent { prefix: self.prefix.clone(), session: self.session.to_string() };
-        serde_json::to_vec(&event).expect("two texts are JSON").into()
+        serde_json::to_vec(&event).expect("strings can be encoded as JSON").into()
     }
 
     /// Parses the payload of an event. Returns the path of the job that it announces.
@@ -274,14 +274,14 @@ impl Spec {
     pub fn encode(&self) -> Bytes {
         let wait = i64::try_from(self.wait.as_nanos()).unwrap_or(i64::MAX);
         let inbox = self.inbox.map(|Inbox { id, peer, address }| InboxJson { id, peer: peer.0, address });
-        let inbox = inbox.map(|form| serde_json::to_value(form).expect("three texts are JSON"));
+        let inbox = inbox.map(|form| serde_json::to_value(form).expect("strings can be encoded as JSON"));
         let mut form = SpecJson { wait, inbox, ..SpecJson::default() };
         match &self.order {
             CommandSpec::Command(line) => form.command = Some(line.clone()),
             CommandSpec::Program(words) => form.args = Some(words.clone()),
             CommandSpec::Script(bytes) => form.script = Some(BASE64_STANDARD.encode(bytes)),
         }
-        serde_json::to_vec(&form).expect("texts and a number are JSON").into()
+        serde_json::to_vec(&form).expect("strings and numbers can be encoded as JSON").into()
     }
 
     /// Parses the value of a job's key. A script takes precedence over a program with arguments, and that over a

@@ -272,7 +272,7 @@ fn what_is_missing(check: &CheckDefinition, options: &config::Local) -> Option<&
     }
     let runs = named_kinds(check) > 0;
     Some(match (runs, check.interval.is_zero(), check.docker_container_id.is_empty()) {
-        (true, true, _) => "a check that is run needs an interval",
+        (true, true, _) => "a check that the agent runs needs an interval",
         (_, _, false) => "a check in a container needs args or a script",
         _ => NO_KIND,
     })
@@ -373,7 +373,7 @@ fn check_scripts_allowed(check: &CheckDefinition, options: &config::Local, origi
 
 fn check_size<T: Serialize>(definition: &T) -> Result<(), Error> {
     if wire::size(definition) > DEFINITION_BYTES {
-        return Err(Error::BadDefinition(format!("the definition is over the limit of {DEFINITION_BYTES} bytes")));
+        return Err(Error::BadDefinition(format!("the definition exceeds the limit of {DEFINITION_BYTES} bytes")));
     }
     Ok(())
 }
@@ -452,7 +452,7 @@ mod tests {
             assert_eq!(refused(check), "Bad check status");
         }
         let (no_interval, no_command) =
-            ("a check that is run needs an interval", "a check in a container needs args or a script");
+            ("a check that the agent runs needs an interval", "a check in a container needs args or a script");
         let incomplete = [
             (named("a"), NO_KIND),
             (CheckDefinition { interval: seconds(10), ..named("a") }, NO_KIND),
@@ -478,7 +478,7 @@ mod tests {
             check_definitions(&definitions, &options).map_err(|error| error.to_string())
         };
         let http = CheckDefinition { http: "http://x/".into(), ..CheckDefinition::default() };
-        let why = "Failed to register service 'mail': a check that is run needs an interval";
+        let why = "Failed to register service 'mail': a check that the agent runs needs an interval";
         assert_eq!(refused("mail", http.clone()), Err(why.to_owned()));
         assert_eq!(refused("mail", CheckDefinition { interval: seconds(1), ..http }), Ok(()));
         let unnamed = |id: &str| {

@@ -122,26 +122,27 @@ impl fmt::Display for RegistrationEvent {
             Self::SeveralKinds { check } => {
                 write!(
                     f,
-                    "check '{check}' is defined as more than one kind: the first of TTL, alias, HTTP, TCP, gRPC, script counts"
+                    "check '{check}' defines more than one check type; using the first of TTL, alias, HTTP, TCP, gRPC \
+                     and script"
                 )
             }
             Self::Reaped { service, check } => {
-                write!(f, "service '{service}' is deregistered: check '{check}' was critical for too long")
+                write!(f, "deregistered service '{service}': check '{check}' was critical for too long")
             }
-            Self::Skipped { what, error } => write!(f, "{what} is skipped: {error}"),
+            Self::Skipped { what, error } => write!(f, "skipping {what}: {error}"),
             Self::Unreadable { file, reason } => {
-                write!(f, "state file {file} cannot be read and is left alone: {reason}")
+                write!(f, "ignoring state file {file}, which cannot be read: {reason}")
             }
             Self::Orphan { check } => {
-                write!(f, "check '{check}' is deleted, as its service is not registered any more")
+                write!(f, "deleted check '{check}' because its service is no longer registered")
             }
             Self::Refused { what, error, retry_in } => {
-                write!(f, "the servers refused {what}: {error}; the next try is in {}s", retry_in.as_secs())
+                write!(f, "the servers refused {what}: {error}; retrying in {}s", retry_in.as_secs())
             }
             Self::ServersUnreachable { error } => {
                 write!(f, "anti-entropy failed and will retry: {error}")
             }
-            Self::ServersReachable => f.write_str("anti-entropy succeeds again"),
+            Self::ServersReachable => f.write_str("anti-entropy has recovered"),
         }
     }
 }

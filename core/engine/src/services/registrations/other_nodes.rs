@@ -74,7 +74,7 @@ impl Registrations {
             self.other_nodes.0.iter().filter(|(_, node)| node.due <= now).map(|(key, _)| key.clone()).collect();
         for key in due {
             let number = self.sync.next_number();
-            let node = self.other_nodes.0.get_mut(&key).expect("it is there");
+            let node = self.other_nodes.0.get_mut(&key).expect("the key was taken from this map");
             (node.asked, node.checks, node.due) = (Some(number), None, now + TIMEOUT);
             let read = ReadOptions { consistency: Consistency::Stale, index: node.index, wait: Some(WAIT) };
             let (name, token) = key;

@@ -207,7 +207,7 @@ impl Registry {
         assert_eq!(self.counts.aliases, of_kind(|kind| matches!(kind, StatusSource::Alias(_))));
         assert_eq!(self.counts.monitors, of_kind(|kind| matches!(kind, StatusSource::Run(_))));
         for service in self.of_service.keys().filter(|service| !service.is_empty()) {
-            assert!(self.services.contains_key(service), "checks of {service}, which is not registered");
+            assert!(self.services.contains_key(service), "service {service} has checks but is not registered");
         }
     }
 }

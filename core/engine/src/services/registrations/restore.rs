@@ -26,7 +26,7 @@ impl Registrations {
             match validate_service(definition, &self.options, Origin::File) {
                 Ok(valid) => self.put_service(now, valid, Origin::File),
                 Err(error) => {
-                    self.skip(format!("service '{}' of the configuration files", definition.name), error);
+                    self.skip(format!("service '{}' from the configuration files", definition.name), error);
                 }
             }
         }
@@ -41,7 +41,7 @@ impl Registrations {
             match validate_check(definition, &self.options, Origin::File).and_then(|check| self.require_service(check))
             {
                 Ok(check) => self.put_check(now, check, Origin::File, InitialStatus::KeepResult),
-                Err(error) => self.skip(format!("check '{}' of the configuration files", definition.name), error),
+                Err(error) => self.skip(format!("check '{}' from the configuration files", definition.name), error),
             }
         }
         for check in self.read::<PersistedCheck>(files, CHECKS) {

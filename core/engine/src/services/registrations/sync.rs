@@ -530,7 +530,11 @@ impl Sync {
         assert!(self.comparison.is_none() || self.writes.is_empty());
         assert!(self.writes.len() <= MAX_WRITES);
         let services: Vec<_> = self.writes.values().map(|write| &write.service).filter(|id| !id.is_empty()).collect();
-        assert_eq!(services.iter().collect::<BTreeSet<_>>().len(), services.len(), "two writes of one service");
+        assert_eq!(
+            services.iter().collect::<BTreeSet<_>>().len(),
+            services.len(),
+            "two writes for the same service are in flight"
+        );
     }
 }
 

@@ -93,7 +93,7 @@ const CHECK: Keys = Keys {
     refused_to_clients: &[],
 };
 
-const CHECK_OF_SERVICE: Keys = Keys { object: "check of service", ..CHECK };
+const CHECK_OF_SERVICE: Keys = Keys { object: "service's check", ..CHECK };
 
 /// A warning about a key that has no effect.
 struct Remark {
@@ -135,7 +135,7 @@ pub fn judge_service(value: &Value, service: &ServiceDefinition, origin: Origin)
     if origin == Origin::Client
         && let Some(key) = SERVICE.promise(value)
     {
-        return Err(refused(format!("there is no {key} in this release")));
+        return Err(refused(format!("{key} is not supported in this release")));
     }
     if origin == Origin::Client && matches!(&*service.address, "0.0.0.0" | "::" | "[::]") {
         return Err(refused("Invalid service address".to_owned()));
@@ -148,7 +148,7 @@ pub fn judge_service(value: &Value, service: &ServiceDefinition, origin: Origin)
         let own = CHECK_OF_SERVICE.remarks(value);
         // A definition with nothing to run is not a check. If it has an unknown key, it is probably a check with a typo.
         if !super::names_a_kind(check) && own.iter().any(|remark| remark.is_unknown) {
-            return Err(refused(with_remarks("a check names nothing to run", &own)));
+            return Err(refused(with_remarks("a check does not specify what to run", &own)));
         }
         remarks.extend(own);
     }

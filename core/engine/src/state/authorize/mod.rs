@@ -112,7 +112,7 @@ fn grant(need: Need<'_>, config: &Config, store: &Store, caller: Authority) -> R
 /// Returns the error for a caller without a rule.
 pub(crate) fn lacks(caller: &Authority, rule: String) -> Error {
     let token = caller.holder().map_or_else(
-        || "a token that no server could resolve".to_owned(),
+        || "the token, which no server could resolve,".to_owned(),
         |holder| format!("the token {}", holder.label),
     );
     Error::Lacks { token, rule }

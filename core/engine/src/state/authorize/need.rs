@@ -166,7 +166,7 @@ impl<'a> Need<'a> {
             Self::WriteKey(key) => require(authority.may_write_key(key), || rule("key", key, "write")),
             Self::ListKeys(prefix) => require(authority.may_list_keys(prefix), || rule("key_prefix", prefix, "list")),
             Self::WriteKeysBelow(prefix) => require(authority.may_write_keys_below(prefix), || {
-                rule("key_prefix", prefix, "write") + " without an exception"
+                rule("key_prefix", prefix, "write") + " for every key under the prefix"
             }),
             Self::WriteJob(request) => {
                 let root = JobPath::new(request.prefix(), request.session()).root();

@@ -100,7 +100,7 @@ impl<'a> Names<'a> {
                 continue;
             }
             filled.push_str(before);
-            let end = after.find('}').ok_or("expected closing brace, but found the end of the text")?;
+            let end = after.find('}').ok_or("expected closing brace, but found the end of the string")?;
             filled.push_str(self.part(after[..end].trim())?);
             rest = &after[end + 1..];
         }
@@ -190,7 +190,7 @@ mod tests {
     #[test]
     fn invalid_variables_are_rejected() {
         for (text, why) in [
-            ("${", "expected closing brace, but found the end of the text"),
+            ("${", "expected closing brace, but found the end of the string"),
             ("${}", "unknown variable accessed: "),
             ("${nope}", "unknown variable accessed: nope"),
             ("${len(1)}", "unknown function called: len"),

@@ -67,10 +67,10 @@ pub enum Damaged {
     #[error(transparent)]
     Image(#[from] image::Damaged),
     /// The bytes are an image of a store, but without a server's [`SnapshotMeta`].
-    #[error("the snapshot does not say which part of the log it stands for; use another copy")]
+    #[error("the snapshot does not record its log position; use another copy")]
     Meta,
     /// The store has not applied the part of the log that the snapshot claims to include.
-    #[error("the snapshot claims to stand for the log up to {claimed}, and has it up to {found}; use another copy")]
+    #[error("the snapshot claims to cover the log up to {claimed}, but its state is at {found}; use another copy")]
     Position {
         /// The index that the snapshot claims.
         claimed: Index,
@@ -90,7 +90,7 @@ impl Encoder {
     /// Panics if the store has not applied the log exactly up to `meta`'s position.
     #[must_use]
     pub fn new(meta: &SnapshotMeta, store: Store, piece_bytes: usize) -> Self {
-        assert_eq!(meta.position.index, store.index(), "a snapshot is of one place of the log");
+        assert_eq!(meta.position.index, store.index(), "the snapshot's position must match the store's applied index");
         Self(image::Encoder::new(wire::encode(meta).into(), store, piece_bytes))
     }
 
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "one place of the log")]
+    #[should_panic(expected = "position must match")]
     fn encoder_panics_on_other_position() {
         drop(Encoder::new(&meta(5), Store::default(), 100));
     }

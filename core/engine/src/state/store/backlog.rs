@@ -147,7 +147,7 @@ impl Backlog {
     /// Returns the key of a row with the lock delay that has begun for it, if one has.
     pub(super) fn delayed(&self, row: &Fields<'_>) -> Option<(&Key, Delay)> {
         let end = self.history(row).0?;
-        let key = end.keys.get(row.key).expect("the end of a session has the keys of its unsettled rows");
+        let key = end.keys.get(row.key).expect("an ended session lists the keys of all its pending rows");
         Some((key, Delay::after(end.index, &end.session)?))
     }
 
@@ -214,20 +214,21 @@ impl Backlog {
     pub(super) fn next_keys(&mut self, rows: &Rows, limit: usize) -> Option<(usize, Vec<Key>)> {
         if let Some((prefix, _)) = self.trees.get_min() {
             let prefix = prefix.clone();
-            let tree = self.trees.get_mut(&prefix).and_then(|trees| trees.first_mut()).expect("no list is empty");
+            let tree =
+                self.trees.get_mut(&prefix).and_then(|trees| trees.first_mut()).expect("empty lists are removed");
             let begin = tree.swept.as_deref().map_or(Bound::Included(&*prefix), Bound::Excluded);
             let rest = rows.between(begin, Bound::Unbounded).take_while(|row| row.key.starts_with(&prefix));
             let seen: Vec<_> = rest.take(limit).collect();
-            let last = seen.last().expect("a tree is there until all its rows are settled");
+            let last = seen.last().expect("a pending tree deletion has at least one row left");
             tree.swept = Some(last.owned_key());
             let older = seen.iter().filter(|row| row.modify_index < tree.index);
             return Some((seen.len(), older.map(|row| row.owned_key()).collect()));
         }
         let (session, _) = self.ends.get_min()?;
         let session = *session;
-        let end = self.ends.get_mut(&session).and_then(|ends| ends.first_mut()).expect("no list is empty");
+        let end = self.ends.get_mut(&session).and_then(|ends| ends.first_mut()).expect("empty lists are removed");
         let keys: Vec<Key> = std::iter::from_fn(|| end.keys.remove_min()).take(limit).collect();
-        assert!(!keys.is_empty(), "the end of a session is there until all its rows are settled");
+        assert!(!keys.is_empty(), "a pending session cleanup has at least one key left");
         Some((keys.len(), keys))
     }
 }

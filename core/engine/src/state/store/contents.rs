@@ -73,13 +73,13 @@ impl Contents {
         self.sessions.sort_unstable_by_key(|session| session.id);
         for session in self.sessions {
             if session.create_index > index {
-                return Err("a session was created at an index that cannot be");
+                return Err("a session has an invalid create index");
             }
             store.sessions.load(session)?;
         }
         self.entries.sort_unstable_by(|a, b| a.key.cmp(&b.key));
         if self.entries.windows(2).any(|pair| pair[0].key == pair[1].key) {
-            return Err("a key is there twice");
+            return Err("a key appears twice");
         }
         store.kv = kv::Table::with_totals(index, Index(0));
         self.entries.iter().try_for_each(|entry| store.kv.load(Fields::of(entry), &store.sessions))?;
@@ -187,7 +187,7 @@ mod tests {
     #[test]
     fn what_cannot_be_is_refused() {
         let twice = Contents { index: Index(9), entries: vec![entry("a", 1), entry("a", 2)], ..Contents::default() };
-        assert_eq!(twice.into_store().unwrap_err().to_string(), "a key is there twice");
+        assert_eq!(twice.into_store().unwrap_err().to_string(), "a key appears twice");
         let late = Contents { index: Index(1), entries: vec![entry("a", 2)], ..Contents::default() };
         assert!(late.into_store().is_err());
         let stray = Service { node: "x".into(), id: "a".into(), name: "a".into(), ..Service::default() };

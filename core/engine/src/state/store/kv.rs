@@ -261,7 +261,7 @@ impl Table {
     pub(super) fn load(&mut self, entry: Fields<'_>, sessions: &Sessions) -> Result<(), &'static str> {
         let Fields { create_index, modify_index, session, .. } = entry;
         if create_index == Index(0) || create_index > modify_index || modify_index > self.changed {
-            return Err("an entry was written at an index that cannot be");
+            return Err("a key has an invalid create or modify index");
         }
         if session.is_some_and(|session| !sessions.exists(session)) {
             return Err("a lock is held by a session that does not exist");
@@ -276,10 +276,10 @@ impl Table {
     /// Adds a tombstone from an image, if it is consistent with the rest. All entries must be loaded before.
     pub(super) fn load_tombstone(&mut self, key: Key, index: Index) -> Result<(), &'static str> {
         if self.rows.get(&key).is_some() {
-            return Err("a key is both there and deleted");
+            return Err("a key exists and also has a tombstone");
         }
         if index <= self.tombstones.floor() || index > self.changed {
-            return Err("a key was deleted at an index that cannot be");
+            return Err("a key has an invalid deletion index");
         }
         self.tombstones.insert(key, index);
         Ok(())
@@ -288,7 +288,7 @@ impl Table {
     /// Adds a lock delay from an image, if it is consistent with the rest. All entries must be loaded before.
     pub(super) fn load_delay(&mut self, key: Key, delay: Delay) -> Result<(), &'static str> {
         if self.entry(&key).is_some_and(|entry| entry.session.is_some()) {
-            return Err("a key is both locked and delayed");
+            return Err("a key is locked and also has a lock delay");
         }
         self.locks.delay(key, delay);
         Ok(())
@@ -542,7 +542,7 @@ impl Table {
 
     fn remove(&mut self, index: Index, key: &Key, changes: &mut Vec<StoreChange>) {
         self.settle(key);
-        let holder = self.rows.get(key).expect("only what is there is removed").session;
+        let holder = self.rows.get(key).expect("only existing keys are removed").session;
         self.rows.remove(key);
         self.locks.set_holder(key, holder, None);
         self.tombstones.insert(key.clone(), index);

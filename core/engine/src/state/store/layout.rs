@@ -26,7 +26,7 @@ pub(crate) fn encode(command: &Command) -> (Vec<u8>, Protocol) {
         Written { mut bytes, lacks: Some(needed), .. } => {
             bytes.clear();
             bytes.push(LATER);
-            bytes.push(u8::try_from(needed.0).expect("versions are small numbers"));
+            bytes.push(u8::try_from(needed.0).expect("the version number fits its field"));
             let mut out = Writer::new(bytes, needed);
             command.write(&mut out);
             (out.finish().bytes, needed)

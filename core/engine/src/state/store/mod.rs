@@ -175,7 +175,7 @@ impl Store {
         self.note_applied(index);
         let index = self.visible_index();
         match command.upgraded() {
-            Command::RegisterV1(_) => unreachable!("it was upgraded"),
+            Command::RegisterV1(_) => unreachable!("the command was converted to its current version above"),
             Command::Kv(command) => self.kv.apply(index, command, &self.sessions),
             Command::SetAutopilot { mut settings, cas } => {
                 let shown = self.shown_autopilot();
@@ -294,7 +294,7 @@ impl Store {
     /// # Panics
     /// Panics if `index` was applied before: Raft returns each entry once.
     pub fn note_applied(&mut self, index: Index) {
-        assert!(index > self.applied, "entry {index} comes after entry {} was applied", self.applied);
+        assert!(index > self.applied, "entry {index} is applied out of order, after entry {}", self.applied);
         self.applied = index;
     }
 
@@ -639,7 +639,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "entry 4 comes after entry 4 was applied")]
+    #[should_panic(expected = "entry 4 is applied out of order, after entry 4")]
     fn entry_cannot_be_applied_twice() {
         let mut store = Store::default();
         store.note_applied(Index(4));

@@ -218,17 +218,17 @@ impl Queries {
     /// Adds a query from an image. Queries must come by ID.
     pub(super) fn load(&mut self, query: Query, sessions: &Sessions) -> Result<(), &'static str> {
         if self.by_id.get_max().is_some_and(|(last, _)| *last >= query.id) {
-            return Err("prepared queries do not come in their order");
+            return Err("prepared queries are out of order");
         }
         let (created, modified) = (query.create_index, query.modify_index);
         if created == Index(0) || created > modified || modified > self.changed {
-            return Err("a prepared query was written at an index that cannot be");
+            return Err("a prepared query has an invalid create or modify index");
         }
         let name = Name::of(&query.name);
         let is_duplicate = !name.is_empty() && self.by_name.contains_key(&name)
             || query.is_template() && self.templates.contains_key(&name);
         if is_duplicate {
-            return Err("two prepared queries have one name");
+            return Err("two prepared queries have the same name");
         }
         if !query.session.is_empty() && !SessionId::parse(&query.session).is_some_and(|id| sessions.exists(id)) {
             return Err("a prepared query is tied to a session that does not exist");

@@ -58,7 +58,7 @@ impl Candidate {
     pub fn finish(self) -> Result<Store, String> {
         let (_, image) = self.0.finish().map_err(|damaged| damaged.to_string())?;
         match image.visible_index() {
-            index if index >= MAX_INDEX => Err(format!("its index {index} is too large")),
+            index if index >= MAX_INDEX => Err(format!("the snapshot's index {index} is too large")),
             _ => Ok(image),
         }
     }
@@ -236,7 +236,7 @@ impl Store {
     }
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
+#[expect(clippy::needless_pass_by_value, reason = "map_err passes the error by value")]
 fn malformed(damaged: Damaged) -> Error {
     Error::MalformedImage(damaged.to_string())
 }

@@ -62,7 +62,7 @@ struct Packed(Arc<[u8]>);
 
 impl Packed {
     fn new(fields: &Fields<'_>, value: &[u8]) -> Self {
-        let length = u32::try_from(fields.key.len()).expect("a key is far below 4 GiB").to_le_bytes();
+        let length = u32::try_from(fields.key.len()).expect("a key is smaller than 4 GiB").to_le_bytes();
         let (created, modified) = (fields.create_index.0.to_le_bytes(), fields.modify_index.0.to_le_bytes());
         Self([&length[..], &created, &modified, fields.key, value].concat().into())
     }

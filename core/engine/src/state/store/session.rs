@@ -182,10 +182,10 @@ impl Sessions {
     /// Adds a session from an image. Sessions must come by ID.
     pub(super) fn load(&mut self, session: Session) -> Result<(), &'static str> {
         if self.by_id.get_max().is_some_and(|(last, _)| *last >= session.id) {
-            return Err("sessions do not come in their order");
+            return Err("sessions are out of order");
         }
         if session.create_index == Index(0) {
-            return Err("a session was created at an index that cannot be");
+            return Err("a session has an invalid create index");
         }
         let created = session.create_index;
         self.changed = self.changed.max(created);
@@ -197,7 +197,7 @@ impl Sessions {
     /// Sets the index of the last change of any session from an image. All sessions must be loaded before.
     pub(super) fn load_changed(&mut self, changed: Index) -> Result<(), &'static str> {
         if changed < self.changed {
-            return Err("a session came after the last of them did");
+            return Err("a session has a higher index than the session table");
         }
         self.changed = changed;
         Ok(())
@@ -207,7 +207,7 @@ impl Sessions {
     pub(super) fn load_node_changed(&mut self, name: &Name, changed: Index) -> Result<(), &'static str> {
         let limit = self.changed;
         let node = self.by_node.get_mut(name).filter(|node| (node.changed..=limit).contains(&changed));
-        node.ok_or("sessions of a node changed at an index that cannot be")?.changed = changed;
+        node.ok_or("the sessions of a node have an invalid modify index")?.changed = changed;
         Ok(())
     }
 }

@@ -54,7 +54,7 @@ impl Tombstones {
             return;
         }
         let earlier = self.by_key.insert(key.clone(), index);
-        debug_assert_eq!(earlier, None, "a key was deleted that was not there");
+        debug_assert_eq!(earlier, None, "the deleted key already had a tombstone");
         self.by_index.insert((index, key));
     }
 
@@ -114,7 +114,7 @@ impl Tombstones {
     pub(super) fn sweep(&mut self, limit: usize) -> usize {
         let swept = self.expired.min(limit);
         for _ in 0..swept {
-            let (_, key) = self.by_index.remove_min().expect("as many are there as have expired");
+            let (_, key) = self.by_index.remove_min().expect("every expired tombstone is still in the index");
             self.by_key.remove(&key);
         }
         self.expired -= swept;

@@ -272,7 +272,7 @@ impl<'a> Draft<'a> {
         };
         match self.table.write(self.index, command, self.sessions, &mut self.changes) {
             Ok(()) if deletes => Ok(()),
-            Ok(()) => self.results.add_without_value(&self.table.entry(&key).expect("it was just written")),
+            Ok(()) => self.results.add_without_value(&self.table.entry(&key).expect("the key was just written")),
             Err(refusal) => Err(reason(&key, deletes, refusal)),
         }
     }

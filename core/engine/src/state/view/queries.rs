@@ -102,7 +102,7 @@ pub(crate) fn execute(
             let value = authorize::show_query(&authority?, query)?;
             return Ok(Response::Explained(Read { meta, value }));
         }
-        other => unreachable!("{other:?} executes no prepared query"),
+        other => unreachable!("{other:?} is not a prepared query execution"),
     };
     Ok(Response::Executed(Read { meta, value }))
 }

@@ -181,7 +181,7 @@ fn state_is_newest_snapshot_plus_log() {
     let [first, second, third] = server.snapshots[..] else { panic!("three") };
     let sizes = [third, second].map(|position| (position, server.disk.0[&snapshot::file_name(position)].len() as u64));
     assert_eq!(recovered.kept, sizes);
-    assert_eq!(recovered.warnings, ["raft/notes.txt is none of this server's files and is left alone"]);
+    assert_eq!(recovered.warnings, ["ignoring raft/notes.txt: it is not a file that this server uses"]);
     let removed: Vec<_> = recovered.repairs.iter().skip(recovered.log.repairs.len()).map(FileOp::file).collect();
     assert_eq!(removed, [snapshot::UNFINISHED, snapshot::RECEIVED, &snapshot::file_name(first)]);
     assert_eq!(recovered.repairs[..recovered.log.repairs.len()], recovered.log.repairs);
@@ -228,7 +228,7 @@ fn whole_log_replaces_damaged_snapshots() {
     server.disk.flip_bit(&snapshot::file_name(position));
     let recovered = server.disk.recover().unwrap();
     server.check(&recovered);
-    assert!(recovered.warnings[0].contains("The log alone is used") && recovered.kept.is_empty());
+    assert!(recovered.warnings[0].contains("from the log alone") && recovered.kept.is_empty());
 
     server.disk.0.remove(&snapshot::file_name(position));
     server.check(&server.disk.clone().recover().unwrap());
@@ -254,7 +254,7 @@ fn damaged_installed_snapshot_is_refused() {
     server.disk.0.remove(&snapshot::file_name(installed));
     let refusal = server.disk.refusal();
     let name = snapshot::file_name(installed);
-    assert!(refusal.starts_with(&format!("snapshot {name}, which the log builds on, is missing")), "{refusal}");
+    assert!(refusal.starts_with(&format!("snapshot {name}, which the log depends on, is missing")), "{refusal}");
 }
 
 #[test]
@@ -292,7 +292,7 @@ fn renamed_snapshot_is_ignored() {
     server.disk.0.insert(snapshot::file_name(third), content);
     let recovered = server.disk.recover().unwrap();
     server.check(&recovered);
-    assert!(recovered.warnings[0].contains("under another name"), "{:?}", recovered.warnings);
+    assert!(recovered.warnings[0].contains("does not match its name"), "{:?}", recovered.warnings);
 }
 
 #[test]
@@ -352,7 +352,7 @@ fn peers_file_forces_the_members() {
     let forced = ids.forced.unwrap();
     assert_eq!((forced.servers.len(), forced.voter_count()), (2, 1));
     assert_eq!(forced.address(PeerId::numbered(2)), Some("10.9.0.2:8300".parse().unwrap()));
-    assert!(ids.warnings[0].contains("10.9.0.2:8300 without a vote"), "{:?}", ids.warnings);
+    assert!(ids.warnings[0].contains("10.9.0.2:8300 as non-voter"), "{:?}", ids.warnings);
 }
 
 #[test]
@@ -368,30 +368,30 @@ fn peers_file_is_removed_once_applied() {
     let done = server.disk.recover().unwrap();
     assert_eq!((done.forced.as_ref(), done.configuration()), (None, Some(&cluster(1))));
     server.disk.put(PEERS, r#"["10.1.0.2:8300"]"#);
-    assert!(server.disk.refusal().contains("knows of no server at 10.1.0.2:8300"));
+    assert!(server.disk.refusal().contains("no server is known at 10.1.0.2:8300"));
 }
 
 #[test]
 fn invalid_peers_file_is_refused() {
     let id = "adf4238a-882b-9ddc-4a9d-5b6758e4159e";
     let cases = [
-        ("", "not JSON"),
-        ("{\"a\": 1}", "not a list"),
-        ("[1]", "server 1 of 1: neither an address"),
-        ("[]", "names no server that has a vote"),
+        ("", "invalid JSON"),
+        ("{\"a\": 1}", "expected a list"),
+        ("[1]", "server 1 of 1: expected an address"),
+        ("[]", "the list has no voter"),
         (r#"["10.1.0.1:8300", "10.1.0.1"]"#, "server 2 of 2: \"10.1.0.1\" is not an address with a port"),
         (r#"["10.1.0.1:0"]"#, "is not an address with a port"),
-        (r#"["10.7.0.1:8300"]"#, "knows of no server at 10.7.0.1:8300, but of 10.1.0.1:8300, 10.1.0.2:8300"),
-        (r#"["10.7.0.1:8300"]"#, "use the form with ids"),
-        (r#"["10.1.0.1:8300", "10.1.0.1:8300"]"#, "the address 10.1.0.1:8300 is named twice"),
-        (r#"[{"address": "10.1.0.1:8300"}]"#, "has no \"id\""),
-        (r#"[{"id": 7, "address": "10.1.0.1:8300"}]"#, "\"id\" is not a text"),
-        (r#"[{"id": "n1", "address": "10.1.0.1:8300"}]"#, "\"n1\" is not a server's id"),
-        (r#"[{"id": "ID"}]"#, "has no \"address\""),
+        (r#"["10.7.0.1:8300"]"#, "is known at 10.7.0.1:8300 (known addresses: 10.1.0.1:8300, 10.1.0.2:8300)"),
+        (r#"["10.7.0.1:8300"]"#, "use the format with IDs"),
+        (r#"["10.1.0.1:8300", "10.1.0.1:8300"]"#, "the address 10.1.0.1:8300 is listed twice"),
+        (r#"[{"address": "10.1.0.1:8300"}]"#, "\"id\" is missing"),
+        (r#"[{"id": 7, "address": "10.1.0.1:8300"}]"#, "\"id\" must be a string"),
+        (r#"[{"id": "n1", "address": "10.1.0.1:8300"}]"#, "\"n1\" is not a valid server ID"),
+        (r#"[{"id": "ID"}]"#, "\"address\" is missing"),
         (r#"[{"id": "ID", "address": "here"}]"#, "\"here\" is not an address"),
-        (r#"[{"id": "ID", "address": "10.1.0.1:8300", "non_voter": 1}]"#, "\"non_voter\" is neither"),
-        (r#"[{"id": "ID", "address": "10.1.0.1:8300", "non_voter": true}]"#, "names no server that has a vote"),
-        (r#"[{"id": "ID", "address": "10.1.0.1:8300"}, {"id": "ID", "address": "10.1.0.2:8300"}]"#, "is named twice"),
+        (r#"[{"id": "ID", "address": "10.1.0.1:8300", "non_voter": 1}]"#, "\"non_voter\" must be true or false"),
+        (r#"[{"id": "ID", "address": "10.1.0.1:8300", "non_voter": true}]"#, "the list has no voter"),
+        (r#"[{"id": "ID", "address": "10.1.0.1:8300"}, {"id": "ID", "address": "10.1.0.2:8300"}]"#, "is listed twice"),
     ];
     for (text, expected) in cases {
         let refused = with_peers(&text.replace("ID", id)).expect_err(text).to_string();
@@ -400,7 +400,7 @@ fn invalid_peers_file_is_refused() {
         assert!(refused.contains("Nothing was changed"), "{refused}");
     }
     let long = format!("[{}\"10.1.0.1:8300\"]", " ".repeat(2 << 20));
-    assert!(with_peers(&long).expect_err("too long").to_string().contains("longer than"));
+    assert!(with_peers(&long).expect_err("too long").to_string().contains("exceeds the limit"));
 }
 
 proptest! {

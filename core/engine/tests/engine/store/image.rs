@@ -453,25 +453,25 @@ fn inconsistent_rows_are_refused() {
             other => panic!("{other:?}"),
         }
     };
-    assert_eq!(reason(&|p| p.swap(1, 2)), "keys do not come in their order");
-    assert_eq!(reason(&|p| p.swap(2, 3)), "rows do not come in their order");
-    assert_eq!(reason(&|p| p.swap(0, 1)), "rows do not come in their order");
-    assert_eq!(reason(&|p| p[2] = p[1].clone()), "keys do not come in their order");
-    assert_eq!(reason(&|p| drop(p.drain(0..4))), "it ends too early");
-    assert_eq!(reason(&|p| drop(p.remove(1))), "the totals at its end are of another snapshot");
-    assert_eq!(reason(&|p| p[1].truncate(HEADER_BYTES)), "it is empty");
+    assert_eq!(reason(&|p| p.swap(1, 2)), "keys are out of order");
+    assert_eq!(reason(&|p| p.swap(2, 3)), "rows are out of order");
+    assert_eq!(reason(&|p| p.swap(0, 1)), "rows are out of order");
+    assert_eq!(reason(&|p| p[2] = p[1].clone()), "keys are out of order");
+    assert_eq!(reason(&|p| drop(p.drain(0..4))), "the end marker appears too early");
+    assert_eq!(reason(&|p| drop(p.remove(1))), "the totals in the end marker do not match the snapshot's contents");
+    assert_eq!(reason(&|p| p[1].truncate(HEADER_BYTES)), "the chunk is empty");
     assert_eq!(reason(&|p| p[1].truncate(60)), "a row is malformed");
     // The create index of an entry, then its modify index.
-    assert_eq!(reason(&|p| p[1][HEADER_BYTES + 1] = 0), "an entry was written at an index that cannot be");
-    assert_eq!(reason(&|p| p[1][HEADER_BYTES + 9] = 99), "an entry was written at an index that cannot be");
+    assert_eq!(reason(&|p| p[1][HEADER_BYTES + 1] = 0), "a key has an invalid create or modify index");
+    assert_eq!(reason(&|p| p[1][HEADER_BYTES + 9] = 99), "a key has an invalid create or modify index");
     assert_eq!(reason(&|p| p[1][HEADER_BYTES + 33] = 1), "a lock is held by a session that does not exist");
     // The tombstone's index, then its key.
-    assert_eq!(reason(&|p| p[3][HEADER_BYTES + 1] = 99), "a key was deleted at an index that cannot be");
+    assert_eq!(reason(&|p| p[3][HEADER_BYTES + 1] = 99), "a key has an invalid deletion index");
     let buried_alive = |p: &mut Vec<Vec<u8>>| {
         p[3].truncate(HEADER_BYTES + 9);
         p[3].extend_from_slice(b"\x01\0\0\0a");
     };
-    assert_eq!(reason(&buried_alive), "a key is both there and deleted");
+    assert_eq!(reason(&buried_alive), "a key exists and also has a tombstone");
 }
 
 #[test]
@@ -601,7 +601,7 @@ fn damaged_image_changes_nothing() {
     let mut bad = image.clone();
     bad[2] = image[2].iter().rev().copied().collect();
     let refused = stage(&mut store, id, &bad);
-    assert!(matches!(&refused, Err(Error::MalformedImage(text)) if text.contains("piece 2")), "{refused:?}");
+    assert!(matches!(&refused, Err(Error::MalformedImage(text)) if text.contains("chunk 2")), "{refused:?}");
     assert_eq!(store.restoring(), None);
     assert_eq!(
         step(&mut store, id, Step::Piece { number: 3, bytes: image[3].clone() }),
@@ -610,7 +610,7 @@ fn damaged_image_changes_nothing() {
     // All pieces but the last.
     let short = &image[..image.len() - 1];
     let applied = restore(&mut store, id, short).unwrap();
-    assert!(matches!(&applied.response, Err(Error::MalformedImage(text)) if text.contains("cut short")), "{applied:?}");
+    assert!(matches!(&applied.response, Err(Error::MalformedImage(text)) if text.contains("truncated")), "{applied:?}");
     assert!(applied.touched.is_empty());
     assert_eq!(store.restoring(), None);
     // Trailing bytes.

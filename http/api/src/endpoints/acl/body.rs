@@ -74,7 +74,9 @@ pub(super) fn token(fields: &Fields<'_>) -> Result<TokenSpec, Refusal> {
     }
     let expires = match &*fields.text("ExpirationTime") {
         "" | super::NEVER => None,
-        text => Some(time(text).ok_or_else(|| bad(format!("Token decoding failed: {text:?} is no time of RFC 3339")))?),
+        text => Some(
+            time(text).ok_or_else(|| bad(format!("Token decoding failed: {text:?} is not an RFC 3339 timestamp")))?,
+        ),
     };
     let accessor = id(&fields.text("AccessorID"), "Invalid Token: AccessorID")?;
     let mut spelling = Spelling::default();
@@ -114,11 +116,12 @@ pub(super) fn role(fields: &Fields<'_>) -> Result<Role, Refusal> {
 
 fn grants(fields: &Fields<'_>) -> Result<Grants, Refusal> {
     if !fields.objects("TemplatedPolicies", |_| ()).is_empty() {
-        return Err(bad("there are no templated policies: use a service identity, a node identity or a policy"));
+        return Err(bad("templated policies are not supported: use a service identity, a node identity or a policy"));
     }
     let links = |name| {
-        let link =
-            |link: &Fields<'_>| Ok(Link { id: id(&link.text("ID"), "The ID of a link")?, name: link.text("Name") });
+        let link = |link: &Fields<'_>| {
+            Ok(Link { id: id(&link.text("ID"), "The ID of a linked policy or role")?, name: link.text("Name") })
+        };
         fields.objects(name, link).into_iter().collect::<Result<_, Refusal>>()
     };
     let services = fields.objects("ServiceIdentities", |identity| {

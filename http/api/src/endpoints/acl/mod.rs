@@ -207,7 +207,7 @@ mod tests {
         let body = |kind: &str, rules: &str| json!({ "ID": "a", "Type": kind, "Rules": rules }).to_string();
         for route in ["create", "update"] {
             let (status, text) = set(route, &body("client", "acl = \"write\"")).unwrap_err();
-            assert!(status == 400 && text.contains("At 1:1: acl is no rule here"), "{text}");
+            assert!(status == 400 && text.contains("At 1:1: acl is not allowed"), "{text}");
             assert!(set(route, &body("management", "acl = \"write\"")).is_ok(), "it has all rights");
             assert!(set(route, &body("client", "key {")).is_ok(), "the leader refuses it in Consul's words");
         }

@@ -53,7 +53,7 @@ pub(crate) fn tokens(form: Form<'_>) -> Parsing {
         // No token is created by a login, so `?authmethod` must match nothing. Filtering by the nil role achieves that.
         let none = form.params.text("authmethod").map(|_| Uuid::nil());
         if form.params.text("servicename").is_some() {
-            return Err(bad("tokens can be listed by policy and by role, not by servicename"));
+            return Err(bad("the token list can be filtered by policy or role, but not by servicename"));
         }
         Ok(Query::Tokens { policy: filter(form, "policy")?, role: none.or(filter(form, "role")?) })
     })

@@ -35,21 +35,20 @@ pub fn read(body: &Bytes, params: &Params<'_>, token: Option<String>) -> Result<
     let command = match (job.script.is_empty(), job.args.is_empty()) {
         (false, _) => {
             let script = STANDARD.decode(&job.script);
-            CommandSpec::Script(script.map_err(|_| Refusal::bad_request("Script must be in base64"))?.into())
+            CommandSpec::Script(script.map_err(|_| Refusal::bad_request("Script must be base64-encoded"))?.into())
         }
         (true, false) => CommandSpec::Program(job.args),
         (true, true) => CommandSpec::Command(job.command),
     };
     let canary = match &*job.canary {
         "" => None,
-        text => Some(
-            Canary::parse(text)
-                .ok_or_else(|| Refusal::bad_request("Canary must be a number above 0, or 1% to 100%, as a text"))?,
-        ),
+        text => Some(Canary::parse(text).ok_or_else(|| {
+            Refusal::bad_request("Canary must be a string with a positive number, or with a percentage from 1% to 100%")
+        })?),
     };
     let max_parallel = match job.max_parallel {
         0 => None,
-        number => Some(usize::try_from(number).map_err(|_| Refusal::bad_request("MaxParallel must not be below 0"))?),
+        number => Some(usize::try_from(number).map_err(|_| Refusal::bad_request("MaxParallel must not be negative"))?),
     };
     let [node, service, tag] = job.filters;
     let options = Options {

@@ -38,7 +38,7 @@ pub(crate) fn close(form: Form<'_>) -> Parsing {
 /// Reads the prefix of the job's keys, and its session.
 fn job(form: Form<'_>) -> Result<(String, SessionId), Refusal> {
     let session = SessionId::parse(&text(form.name));
-    let session = session.ok_or_else(|| Refusal::bad_request("the path must name a session"))?;
+    let session = session.ok_or_else(|| Refusal::bad_request("the path must end with a valid session ID"))?;
     Ok((form.params.first("prefix").map_or_else(|| DEFAULT_PREFIX.to_owned(), text), session))
 }
 

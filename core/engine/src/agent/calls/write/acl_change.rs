@@ -26,7 +26,9 @@ pub(super) fn validated(change: &Change, time_of_day: Option<Duration>, limits: 
         Change::UpdateToken(token) => normalize(&mut token.grants, "token", token.local_to.is_some()),
         Change::SetPolicy(policy) => check_name(&policy.name, "Policy", 128)
             .and_then(|()| Policy::parse_as(&policy.rules.text, policy.rules.syntax).map(drop).map_err(|bad| bad.0)),
-        Change::SetRole(role) if !role.grants.roles.is_empty() => Err("Invalid Role: a role has no roles".to_owned()),
+        Change::SetRole(role) if !role.grants.roles.is_empty() => {
+            Err("Invalid Role: a role cannot link to other roles".to_owned())
+        }
         Change::SetRole(role) => {
             check_name(&role.name, "Role", 256).and_then(|()| normalize(&mut role.grants, "role", false))
         }
@@ -43,7 +45,7 @@ fn check_new(token: &TokenSpec, time_of_day: Option<Duration>, limits: &Limits) 
     let lifetime = match (token.expires, token.ttl, time_of_day) {
         (None, None, _) => return Ok(()),
         (Some(_), Some(_), _) => return Err("Token Expiration TTL and Expiration Time cannot both be set".to_owned()),
-        (_, _, None) => return Err("The leader does not know the time of day, so no token can expire".to_owned()),
+        (_, _, None) => return Err("Cannot create an expiring token: the leader has no wall-clock time".to_owned()),
         (None, Some(ttl), _) => ttl,
         (Some(expires), None, Some(time)) => {
             expires.checked_sub(time).ok_or("ExpirationTime cannot be before CreateTime")?

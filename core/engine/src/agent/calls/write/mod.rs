@@ -106,7 +106,7 @@ impl WriteValidator<'_> {
             Request::Coordinate(coordinate::Request::Update(update)) => {
                 Command::UpdateCoordinates(vec![update.clone()])
             }
-            _ => unreachable!("{request:?} is no write"),
+            _ => unreachable!("{request:?} is not a write request"),
         }))
     }
 
@@ -118,7 +118,7 @@ impl WriteValidator<'_> {
             },
             kv::Request::Delete { key, cas } => Kv::Delete { key: key.clone(), cas: *cas },
             kv::Request::DeleteTree { prefix } => Kv::DeleteTree { prefix: prefix.clone() },
-            _ => unreachable!("{request:?} is no write"),
+            _ => unreachable!("{request:?} is not a write request"),
         })))
     }
 

@@ -48,7 +48,7 @@ impl WriteValidator<'_> {
                 Change::Update(query(id, wanted))
             }
             Request::Delete { id } => Change::Delete(parse(id).unwrap_or_default()),
-            other => unreachable!("{other:?} is no write"),
+            other => unreachable!("{other:?} is not a write request"),
         };
         Ok(Command::Prepared(change))
     }

@@ -13,7 +13,7 @@ impl WriteValidator<'_> {
         match request {
             Request::Create(wanted) => Ok(Command::CreateSession(Box::new(self.begin(wanted)?))),
             Request::Destroy { id } => Ok(Command::DestroySession { id: id.parse::<SessionId>()?, expired: false }),
-            other => unreachable!("{other:?} is no write"),
+            other => unreachable!("{other:?} is not a write request"),
         }
     }
 

@@ -68,7 +68,7 @@ impl WriteValidator<'_> {
                     stamp,
                 }
             }
-            other => unreachable!("{other:?} is no write"),
+            other => unreachable!("{other:?} is not a write request"),
         };
         Ok(Command::Acl(change))
     }
@@ -77,8 +77,9 @@ impl WriteValidator<'_> {
         let reset_index = if let acl::Change::Bootstrap { .. } = change { self.store.reset_index() } else { Index(0) };
         if reset_index != self.reset_index && self.reset_index > Index(0) {
             let given = self.reset_index;
-            let rule =
-                format!("the right index in acl-bootstrap-reset: the file has {given} (reset index: {reset_index})");
+            let rule = format!(
+                "the correct index in acl-bootstrap-reset: the file contains {given} (reset index: {reset_index})"
+            );
             return Err(Error::Lacks { token: "ACL bootstrap no longer allowed: the leader".to_owned(), rule });
         }
         if reset_index != self.reset_index {

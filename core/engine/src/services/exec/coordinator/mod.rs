@@ -67,7 +67,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// Time to wait after all expected nodes have ended, for nodes that the list of members did not have yet.
 const SETTLE: Duration = Duration::from_millis(100);
 /// Error of a job whose keys are gone. They are deleted only with its session.
-const SESSION_LOST: &str = "The job's session has ended before the job: what it wrote is gone";
+const SESSION_LOST: &str = "The job's session ended before the job finished, so the job's keys were deleted";
 /// Longest duration of a blocking request. Proxies bear longer ones.
 const LISTING_WAIT: Duration = Duration::from_secs(30);
 
@@ -324,7 +324,7 @@ impl Coordinator {
             (Purpose::OpenInbox, Response::Inbox(inbox)) => self.handle_inbox(now, Some(inbox)),
             (Purpose::Collect, Response::Collected(pieces)) => self.handle_collected(now, pieces),
             (Purpose::RenewSession | Purpose::CloseInbox, _) => {}
-            (purpose, response) => self.fail(now, format!("Unexpected answer to {purpose:?}: {response:?}")),
+            (purpose, response) => self.fail(now, format!("Unexpected response to {purpose:?}: {response:?}")),
         }
     }
 
@@ -403,12 +403,14 @@ impl Coordinator {
         }
         if self.options.is_rolling() {
             let Some(expected) = &expected else {
-                return self.fail(now, "cannot find out which nodes there are, to tell them one after another".into());
+                return self.fail(now, "cannot list the target nodes, which a rolling job requires".into());
             };
             if expected.nodes.is_empty() {
                 // Whoever rolls something out relies on it. Without a rollout, no node is no failure, as in Consul.
                 let hidden = if self.options.service.is_empty() { "it" } else { "its services" };
-                let why = format!("no live node that takes part matches, or the token may not read {hidden}");
+                let why = format!(
+                    "no live node with remote exec enabled matches the filters, or the token may not read {hidden}"
+                );
                 return self.fail(now, why);
             }
             self.rollout = Some(Rollout::new(expected.nodes.iter().cloned(), &self.options));

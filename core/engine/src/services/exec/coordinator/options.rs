@@ -106,7 +106,7 @@ pub enum OptionsError {
         why: String,
     },
     /// A time is longer than [`LONGEST_WAIT`].
-    #[error("{0} must not be above 24h")]
+    #[error("{0} must not exceed 24h")]
     TooLong(&'static str),
     /// `max_parallel` is zero.
     #[error("max-parallel must be at least 1")]

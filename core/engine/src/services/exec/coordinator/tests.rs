@@ -543,7 +543,7 @@ fn failed_lookup_stops_only_rollouts() {
     assert_eq!((ms(world.ended), world.summary().completed), (2250, 1));
     let mut world = World::new("uptime", Options { max_parallel: Some(1), ..Options::default() });
     world.failing = Some(("Members", false));
-    assert!(world.run().failure().starts_with("cannot find out which nodes"));
+    assert!(world.run().failure().starts_with("cannot list the target nodes"));
 }
 
 #[test]
@@ -575,7 +575,7 @@ fn lost_session_fails_the_job() {
     world.keys.clear();
     world.wake();
     let world = world.run();
-    assert!(world.failure().contains("session has ended"), "{}", world.failure());
+    assert!(world.failure().contains("session ended"), "{}", world.failure());
 }
 
 #[test]

@@ -221,9 +221,9 @@ impl Tokens {
     /// Adds the tombstone of a policy or role from an image.
     pub(super) fn load_record_tombstone(&mut self, key: &[u8], index: Index) -> Result<(), &'static str> {
         let record = feed::record_of(key).filter(|record| !matches!(record, RecordKey::Token(_)));
-        let record = record.ok_or("a tombstone names no policy or role")?;
+        let record = record.ok_or("a tombstone does not refer to a policy or role")?;
         if index <= self.tombstones.floor() || index > self.changed {
-            return Err("a policy or role was deleted at an index that cannot be");
+            return Err("a policy or role has an invalid deletion index");
         }
         self.bury(&record, index);
         Ok(())
@@ -237,11 +237,11 @@ impl Tokens {
     /// Adds a token from an image. Tokens must come by ID.
     pub(super) fn load(&mut self, token: Token) -> Result<(), &'static str> {
         if self.rows.get_max().is_some_and(|(last, _)| *last >= token.id) {
-            return Err("tokens do not come in their order");
+            return Err("tokens are out of order");
         }
         let (created, modified) = (token.create_index, token.modify_index);
         if created == Index(0) || created > modified || modified > self.changed {
-            return Err("a token was written at an index that cannot be");
+            return Err("a token has an invalid create or modify index");
         }
         self.add(Arc::new(token));
         Ok(())
@@ -250,7 +250,7 @@ impl Tokens {
     /// Adds the totals that images have from [`Protocol::V9`] on.
     pub(super) fn load_totals(&mut self, reset_index: Index, policies_changed: Index) -> Result<(), &'static str> {
         if reset_index.max(policies_changed) > self.changed {
-            return Err("access control was changed at an index that cannot be");
+            return Err("the ACL state has an invalid modify index");
         }
         (self.reset_index, self.policies_changed) = (reset_index, policies_changed);
         Ok(())
@@ -259,10 +259,10 @@ impl Tokens {
     /// Adds a tombstone from an image. All tokens must be loaded before.
     pub(super) fn load_tombstone(&mut self, id: &str, index: Index) -> Result<(), &'static str> {
         if self.rows.contains_key(id) {
-            return Err("a token is both there and destroyed");
+            return Err("a token exists and also has a tombstone");
         }
         if index <= self.tombstones.floor() || index > self.changed {
-            return Err("a token was destroyed at an index that cannot be");
+            return Err("a token has an invalid deletion index");
         }
         self.tombstones.insert(key_of(id), index);
         Ok(())

@@ -251,13 +251,13 @@ impl<T: Named> Table<T> {
     pub(in crate::state::store) fn load(&mut self, mut record: T, changed: Index) -> Result<(), &'static str> {
         let (&mut id, &mut created, &mut modified) = record.stamps();
         if self.rows.get_max().map_or(id.is_nil(), |(last, _)| *last >= id) {
-            return Err("policies or roles do not come in their order");
+            return Err("policies or roles are out of order");
         }
         if created == Index(0) || created > modified || modified > changed {
-            return Err("a policy or role was written at an index that cannot be");
+            return Err("a policy or role has an invalid create or modify index");
         }
         if self.ids.contains_key(&record.names().1.to_ascii_lowercase()) {
-            return Err("two policies or roles have one name");
+            return Err("two policies or roles have the same name");
         }
         self.insert(Row::of(record));
         Ok(())

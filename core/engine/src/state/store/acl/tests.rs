@@ -233,15 +233,15 @@ fn inconsistent_tokens_are_rejected() {
         ..token(id, "")
     };
     assert_eq!(tokens.load(at("b", 2, 3)), Ok(()));
-    assert_eq!(tokens.load(at("a", 2, 3)), Err("tokens do not come in their order"));
-    assert_eq!(tokens.load(at("b", 2, 3)), Err("tokens do not come in their order"));
+    assert_eq!(tokens.load(at("a", 2, 3)), Err("tokens are out of order"));
+    assert_eq!(tokens.load(at("b", 2, 3)), Err("tokens are out of order"));
     for (created, modified) in [(0, 1), (3, 2), (2, 10)] {
-        assert_eq!(tokens.load(at("c", created, modified)), Err("a token was written at an index that cannot be"));
+        assert_eq!(tokens.load(at("c", created, modified)), Err("a token has an invalid create or modify index"));
     }
-    assert_eq!(tokens.load_tombstone("b", Index(5)), Err("a token is both there and destroyed"));
+    assert_eq!(tokens.load_tombstone("b", Index(5)), Err("a token exists and also has a tombstone"));
     for index in [4, 10] {
         let rejected = tokens.load_tombstone("d", Index(index));
-        assert_eq!(rejected, Err("a token was destroyed at an index that cannot be"));
+        assert_eq!(rejected, Err("a token has an invalid deletion index"));
     }
     assert_eq!(tokens.load_tombstone("d", Index(5)), Ok(()));
 }

@@ -11,9 +11,9 @@ use crate::api::coordinate::NodeCoordinate;
 use crate::id::Index;
 use crate::state::store::table::after;
 
-const WRITTEN: &str = "a part of the catalog was written at an index that cannot be";
-const ORDER: &str = "parts of the catalog do not come in their order";
-const NO_NODE: &str = "something is registered on a node that is not there";
+const WRITTEN: &str = "a catalog entry has an invalid create or modify index";
+const ORDER: &str = "catalog entries are out of order";
+const NO_NODE: &str = "a service or check is registered on a node that does not exist";
 
 impl Catalog {
     /// Returns an empty catalog with the totals of an image, whose rows follow.
@@ -64,8 +64,12 @@ impl Catalog {
         let from: Bound<&Path> = path.map_or(Bound::Unbounded, Bound::Excluded);
         self.defined.range::<_, Path>((from, Bound::Unbounded)).map(|path| {
             let check = self.nodes.get(&path.0).and_then(|row| row.checks.get(&path.1));
-            let check = check.expect("an index leads to a row");
-            (path.clone(), &**check, check.definition.as_deref().expect("the index holds checks with a definition"))
+            let check = check.expect("every index entry refers to a row");
+            (
+                path.clone(),
+                &**check,
+                check.definition.as_deref().expect("the index only contains checks with a definition"),
+            )
         })
     }
 
@@ -77,8 +81,12 @@ impl Catalog {
         let from: Bound<&Path> = path.map_or(Bound::Unbounded, Bound::Excluded);
         self.detailed.range::<_, Path>((from, Bound::Unbounded)).map(|path| {
             let service = self.nodes.get(&path.0).and_then(|row| row.services.get(&path.1));
-            let service = service.expect("an index leads to a row");
-            (path.clone(), &**service, service.details.as_deref().expect("the index holds services with details"))
+            let service = service.expect("every index entry refers to a row");
+            (
+                path.clone(),
+                &**service,
+                service.details.as_deref().expect("the index only contains services with details"),
+            )
         })
     }
 
@@ -133,7 +141,7 @@ impl Catalog {
             return Err(ORDER);
         }
         if !check.service_id.is_empty() && !row.services.contains_key(&Name::of(&check.service_id)) {
-            return Err("a check is of a service that is not there");
+            return Err("a check belongs to a service that does not exist");
         }
         self.insert_check(path, check);
         Ok(())
@@ -148,7 +156,7 @@ impl Catalog {
         if self.defined.get_max().is_some_and(|last| *last >= path) {
             return Err(ORDER);
         }
-        let mut check = self.remove_check(&path).ok_or("a definition is of a check that is not there")?;
+        let mut check = self.remove_check(&path).ok_or("a check definition belongs to a check that does not exist")?;
         Arc::make_mut(&mut check).definition = Some(Box::new(definition));
         self.insert_check(path, Arc::unwrap_or_clone(check));
         Ok(())
@@ -163,7 +171,7 @@ impl Catalog {
         if self.detailed.get_max().is_some_and(|last| *last >= path) {
             return Err(ORDER);
         }
-        let service = self.remove_service(&path).ok_or("details are of a service that is not there")?;
+        let service = self.remove_service(&path).ok_or("service details belong to a service that does not exist")?;
         self.insert_service(path, Service { details: Some(Box::new(details)), ..Arc::unwrap_or_clone(service) });
         Ok(())
     }
@@ -172,10 +180,10 @@ impl Catalog {
     pub(in crate::state::store) fn load_coordinate(&mut self, node: NodeCoordinate) -> Result<(), &'static str> {
         let name = Name::of(&node.node);
         if !self.nodes.contains_key(&name) {
-            return Err("a node that is not there has a place");
+            return Err("a coordinate belongs to a node that does not exist");
         }
         if !node.coordinate.is_valid() || self.coordinates.by_node.get_max().is_some_and(|(last, _)| *last >= name) {
-            return Err("a place is none, or does not come in its order");
+            return Err("a coordinate is invalid or out of order");
         }
         self.coordinates.by_node.insert(name, Arc::new(node));
         Ok(())
@@ -192,10 +200,10 @@ impl Catalog {
             return Err(ORDER);
         }
         if index == Index(0) || (vacant && index <= self.modify_indexes.floor()) {
-            return Err("a subject of the catalog was changed at an index that cannot be");
+            return Err("a catalog topic has an invalid modify index");
         }
         if topic != CatalogTopic::Coordinates && index > self.changed {
-            return Err("a subject of the catalog was changed after all of it");
+            return Err("a catalog topic has a higher modify index than the catalog");
         }
         self.modify_indexes.set(topic, index, vacant);
         Ok(())

@@ -48,7 +48,7 @@ impl ModifyIndexes {
     /// Reaps the tombstones up to and including `up_to`.
     pub(super) fn reap(&mut self, up_to: Index) {
         while self.vacant.get_min().is_some_and(|(index, _)| *index <= up_to) {
-            let (index, topic) = self.vacant.remove_min().expect("a set with a least element is not empty");
+            let (index, topic) = self.vacant.remove_min().expect("a set with a minimum is not empty");
             self.by_subject.remove(&topic);
             self.floor = index;
         }

@@ -100,7 +100,7 @@ impl Catalog {
             self.register_check(index, &name, check, topics)?;
         }
         if !topics.is_empty() {
-            let row = Arc::make_mut(self.nodes.get_mut(&name).expect("it was registered above"));
+            let row = Arc::make_mut(self.nodes.get_mut(&name).expect("the node was registered above"));
             Arc::make_mut(&mut row.node).modify_index = index;
         }
         Ok(())
@@ -123,7 +123,7 @@ impl Catalog {
         if row.node.meta != node.meta {
             add_filtered_topics(row, topics);
         }
-        Arc::make_mut(self.nodes.get_mut(&name).expect("it is there")).node = Arc::new(node);
+        Arc::make_mut(self.nodes.get_mut(&name).expect("the node was looked up above")).node = Arc::new(node);
     }
 
     pub(super) fn register_service(

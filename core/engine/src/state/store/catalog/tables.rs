@@ -31,7 +31,7 @@ impl Row {
 
     /// Returns a service's checks by ID; for an empty ID, the node's own.
     pub(super) fn checks_of<'a>(&'a self, service_id: &'a Name) -> impl Iterator<Item = &'a Arc<Check>> {
-        self.check_ids_of(service_id).map(|id| self.checks.get(id).expect("an index leads to a row"))
+        self.check_ids_of(service_id).map(|id| self.checks.get(id).expect("every index entry refers to a row"))
     }
 }
 
@@ -44,7 +44,7 @@ impl Catalog {
         } else {
             self.detailed.remove(&path);
         }
-        let row = Arc::make_mut(self.nodes.get_mut(&path.0).expect("services are entered on nodes"));
+        let row = Arc::make_mut(self.nodes.get_mut(&path.0).expect("the service's node is registered"));
         let previous = row.services.insert(path.1.clone(), Arc::new(service));
         if let Some(previous) = &previous {
             remove_path(&mut self.instances, Name::of(&previous.name), &path);
@@ -67,7 +67,7 @@ impl Catalog {
     /// Adds a check to an existing node, and returns the one that it replaces.
     pub(super) fn insert_check(&mut self, path: Path, check: Check) -> Option<Arc<Check>> {
         let previous = self.remove_check(&path);
-        let row = Arc::make_mut(self.nodes.get_mut(&path.0).expect("checks are entered on nodes"));
+        let row = Arc::make_mut(self.nodes.get_mut(&path.0).expect("the check's node is registered"));
         row.by_service.insert((Name::of(&check.service_id), path.1.clone()));
         insert_path(&mut self.states, check.status.as_str().into(), path.clone());
         if !check.service_name.is_empty() {

@@ -279,7 +279,7 @@ impl<'a> Field<'a> for [f64; DIMENSIONS] {
 }
 
 fn encode_count(count: usize, out: &mut impl Output) {
-    u32::try_from(count).expect("a row is far below 4 GiB").encode(out);
+    u32::try_from(count).expect("a row is smaller than 4 GiB").encode(out);
 }
 
 impl<'a> Field<'a> for &'a [u8] {

@@ -176,7 +176,7 @@ impl Decoder {
 
     fn rows(&mut self, payload: &[u8]) -> Result<(), Rejected> {
         if payload.is_empty() {
-            return Err("it is empty".into());
+            return Err("the chunk is empty".into());
         }
         let mut rest = payload;
         let before = self.rows;
@@ -223,7 +223,7 @@ impl Decoder {
             Kind::End => false,
         };
         if !in_order {
-            return Err("rows do not come in their order");
+            return Err("rows are out of order");
         }
         if next != last {
             self.key = None;
@@ -238,9 +238,9 @@ impl Decoder {
         match row {
             Row::Meta { meta } => self.meta = Bytes::copy_from_slice(meta),
             Row::State { applied, shift, restored_at, restored } => {
-                let visible = applied.0.checked_add(shift).ok_or("its indexes are too large")?;
+                let visible = applied.0.checked_add(shift).ok_or("the snapshot's indexes are too large")?;
                 if restored_at.0 > visible || restored.is_some() != (restored_at > Index(0)) {
-                    return Err("it was restored at an index that cannot be");
+                    return Err("the index of the last restore is invalid");
                 }
                 let protocol = self.store.protocol;
                 self.store = Store { applied, shift, restored_at, restored, protocol, ..Store::default() };
@@ -248,13 +248,13 @@ impl Decoder {
             Row::Autopilot { settings } => self.autopilot(settings.into_owned())?,
             Row::Kv { changed, floor } => {
                 if floor > changed || changed > visible {
-                    return Err("keys were changed at an index that cannot be");
+                    return Err("the KV store has an invalid modify index");
                 }
                 self.store.kv = kv::Table::with_totals(changed, floor);
             }
             Row::Restoring { id, last_step } => {
                 if last_step == Index(0) || last_step > self.store.applied {
-                    return Err("a restoration began at an index that cannot be");
+                    return Err("an unfinished restore has an invalid index");
                 }
                 self.store.staging = self.keep_staging.then(|| Staging::new(id, last_step));
             }
@@ -271,7 +271,7 @@ impl Decoder {
             Row::Staged { number, bytes } => self.staged(number, bytes)?,
             Row::Catalog { changed, floor } => {
                 if changed == Index(0) || floor > changed || changed > visible {
-                    return Err("the catalog was changed at an index that cannot be");
+                    return Err("the catalog has an invalid modify index");
                 }
                 *catalog = Catalog::with_totals(changed, floor);
             }
@@ -280,25 +280,25 @@ impl Decoder {
             Row::Check { check } => catalog.load_check(check.into_owned())?,
             Row::Coordinate { node } => catalog.load_coordinate(node.into_owned())?,
             Row::ModifyIndex { index, .. } if index > visible => {
-                return Err("a subject was changed at an index that cannot be");
+                return Err("a catalog topic has an invalid modify index");
             }
             Row::ModifyIndex { index, topic } => catalog.load_modify_index(topic.into_owned(), index)?,
             Row::Sessions { changed } | Row::NodeSessions { changed, .. } if changed > visible => {
-                return Err("sessions were changed at an index that cannot be");
+                return Err("the session table has an invalid modify index");
             }
             Row::Sessions { changed } => sessions.load_changed(changed)?,
             Row::NodeSessions { changed, node } => sessions.load_node_changed(&Name::of(node), changed)?,
             Row::LockDelay { delay, key } => self.lock_delay(delay, key)?,
             Row::Queries { changed } => {
                 if changed == Index(0) || changed > visible {
-                    return Err("prepared queries were changed at an index that cannot be");
+                    return Err("the prepared query table has an invalid modify index");
                 }
                 *queries = Queries::with_totals(changed);
             }
             Row::Query { query } => queries.load(query.into_owned(), sessions)?,
             Row::Tokens { changed, floor } => {
                 if changed == Index(0) || floor > changed || changed > visible {
-                    return Err("tokens were changed at an index that cannot be");
+                    return Err("the token table has an invalid modify index");
                 }
                 *tokens = Tokens::with_totals(changed, floor);
             }
@@ -321,7 +321,7 @@ impl Decoder {
                 self.store.tokens.load_record_tombstone(key, index)?;
             }
             Row::Replica { replica } => tokens.replica = Some(replica.into_owned()),
-            Row::End { .. } => unreachable!("the end is no row among others"),
+            Row::End { .. } => unreachable!("the end row is handled separately"),
         }
         Ok(())
     }
@@ -329,7 +329,7 @@ impl Decoder {
     fn autopilot(&mut self, settings: Autopilot) -> Result<(), &'static str> {
         let (created, modified) = (settings.create_index, settings.modify_index);
         if created > modified || modified > self.store.visible_index() {
-            return Err("settings were made at an index that cannot be");
+            return Err("the autopilot settings have an invalid create or modify index");
         }
         self.store.autopilot = settings;
         Ok(())
@@ -337,7 +337,7 @@ impl Decoder {
 
     fn session(&mut self, session: Session) -> Result<(), &'static str> {
         if session.create_index > self.store.visible_index() {
-            return Err("a session was created at an index that cannot be");
+            return Err("a session has an invalid create index");
         }
         self.store.sessions.load(session)
     }
@@ -346,18 +346,18 @@ impl Decoder {
         if !self.keep_staging {
             return Ok(());
         }
-        let staging = self.store.staging.as_mut().ok_or("a piece is staged without a restoration")?;
+        let staging = self.store.staging.as_mut().ok_or("a chunk is staged although no restore is in progress")?;
         if number != staging.pieces() {
-            return Err("staged pieces do not come in their order");
+            return Err("staged chunks are out of order");
         }
-        staging.push(Bytes::copy_from_slice(bytes), self.store.protocol).map_err(|_| "a staged piece is damaged")
+        staging.push(Bytes::copy_from_slice(bytes), self.store.protocol).map_err(|_| "a staged chunk is damaged")
     }
 
     fn lock_delay(&mut self, delay: Delay, key: &[u8]) -> Result<(), &'static str> {
         let key = Key::copy_from_slice(key);
         self.ascend(&key)?;
         if delay.since == Index(0) || delay.since > self.store.visible_index() || delay.length.is_zero() {
-            return Err("a key was delayed at an index that cannot be");
+            return Err("a lock delay has an invalid index or duration");
         }
         self.store.kv.load_delay(key, delay)
     }
@@ -365,7 +365,7 @@ impl Decoder {
     /// Checks that the key of a row follows that of the previous one.
     fn ascend(&mut self, key: &[u8]) -> Result<(), &'static str> {
         if self.key.as_deref().is_some_and(|last| last >= key) {
-            return Err("keys do not come in their order");
+            return Err("keys are out of order");
         }
         self.key = Some(Key::copy_from_slice(key));
         Ok(())
@@ -373,13 +373,13 @@ impl Decoder {
 
     fn end(&mut self, end: &Row<'_>, alone: bool) -> Result<(), &'static str> {
         if !alone || self.kind < Kind::Kv {
-            return Err("it ends too early");
+            return Err("the end marker appears too early");
         }
         if *end != (Row::End { pieces: self.pieces, rows: self.rows, checksums: self.checksums }) {
-            return Err("the totals at its end are of another snapshot");
+            return Err("the totals in the end marker do not match the snapshot's contents");
         }
         if self.store.staging.as_ref().is_some_and(|staging| staging.pieces() == 0) {
-            return Err("a restoration began without a piece");
+            return Err("an unfinished restore has no staged chunks");
         }
         self.complete = true;
         Ok(())

@@ -203,7 +203,7 @@ fn kv_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
             let then = if store.catalog.is_unchanged() { Next::QueryTotals } else { Next::CatalogTotals };
             piece.fill(rows, after, Next::Staged, then)
         }
-        other => unreachable!("{other:?} is not a row beside keys"),
+        other => unreachable!("{other:?} is not a session, KV or staging row"),
     }
 }
 
@@ -241,7 +241,7 @@ fn catalog_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
                 rows.map(|(topic, index)| (topic, Row::ModifyIndex { index: *index, topic: Cow::Borrowed(topic) }));
             piece.fill(rows, after, Next::ModifyIndexes, Next::SessionTotals)
         }
-        other => unreachable!("{other:?} is not a row of the catalog"),
+        other => unreachable!("{other:?} is not a catalog row"),
     }
 }
 
@@ -338,7 +338,7 @@ fn acl_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
             Some(replica) => piece.fill_one(Row::Replica { replica: Cow::Borrowed(replica) }, Next::Replica, Next::End),
             None => Next::End,
         },
-        other => unreachable!("{other:?} is not one of the other rows"),
+        other => unreachable!("{other:?} is not a row kind that this function encodes"),
     }
 }
 

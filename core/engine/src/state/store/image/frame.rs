@@ -32,7 +32,7 @@ impl Header {
     /// Panics if the payload is longer than 4 GiB.
     pub(super) fn seal(protocol: Protocol, number: u32, piece: &mut [u8]) -> u32 {
         let (header, payload) = piece.split_at_mut(HEADER_BYTES);
-        let length = u32::try_from(payload.len()).expect("a piece is far below 4 GiB");
+        let length = u32::try_from(payload.len()).expect("a chunk is smaller than 4 GiB");
         header[0..8].copy_from_slice(&MAGIC);
         header[8..12].copy_from_slice(&protocol.of_files(VERSION).to_le_bytes());
         header[12..16].copy_from_slice(&number.to_le_bytes());
@@ -50,7 +50,8 @@ impl Header {
             return Err(if number == 0 { Damaged::NotAnImage } else { Damaged::Header { piece: number } });
         }
         let Some(header) = bytes.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
-        let field = |at: usize| u32::from_le_bytes(*header[at..].first_chunk().expect("within the header"));
+        let field =
+            |at: usize| u32::from_le_bytes(*header[at..].first_chunk().expect("the range is within the header"));
         let protocol = Protocol::from_files(field(8), VERSION).ok_or(Damaged::Version(field(8)))?;
         let header = Self { protocol, number: field(12), payload_bytes: field(16), checksum: field(20) };
         if header.payload_bytes as usize > MAX_PAYLOAD_BYTES {

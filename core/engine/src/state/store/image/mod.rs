@@ -87,23 +87,21 @@ use crate::protocol::Protocol;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Damaged {
     /// The magic bytes are missing.
-    #[error("this is no snapshot of Lictor: it does not begin as one")]
+    #[error("the data is not a Lictor snapshot: the header is missing")]
     NotAnImage,
     /// This program does not know the version of the format.
-    #[error(
-        "the snapshot is of format version {0}, which this program does not know: use the version of Lictor that wrote it, or a later one"
-    )]
+    #[error("the snapshot has unknown format version {0}: use the version of Lictor that wrote it, or a later one")]
     Version(u32),
     /// The image is of a newer version of the protocol than the one that is in force here.
     #[error(
-        "the snapshot was made with protocol version {0}, which is not in force here before all servers have been upgraded: \
-         `lictor members -versions` shows them"
+        "the snapshot requires protocol version {0}, which becomes active only after all servers have been upgraded: \
+         `lictor members -versions` shows their versions"
     )]
     NotInForce(Protocol),
     /// This program does not know the kind of a row.
     #[error(
-        "piece {piece} of the snapshot has a row of kind {kind}, which this program does not know: use the version of \
-         Lictor that wrote it, or a later one"
+        "chunk {piece} of the snapshot has a row of unknown kind {kind}: use the version of Lictor that wrote it, or a \
+         later one"
     )]
     UnknownRow {
         /// The piece's number, from 0.
@@ -112,28 +110,28 @@ pub enum Damaged {
         kind: u8,
     },
     /// The bytes end before the last piece does.
-    #[error("the snapshot is cut short: piece {piece} is not all there; use another copy")]
+    #[error("the snapshot is truncated: chunk {piece} is incomplete; use another copy")]
     CutShort {
         /// The number of the incomplete piece, from 0.
         piece: u32,
     },
     /// Bytes follow the last piece.
-    #[error("there is something behind the end of the snapshot: it is damaged; use another copy")]
+    #[error("the snapshot is damaged: there is data after its end; use another copy")]
     Trailing,
     /// A header is invalid.
-    #[error("piece {piece} of the snapshot does not begin as a piece does: it is damaged; use another copy")]
+    #[error("the snapshot is damaged: chunk {piece} has an invalid header; use another copy")]
     Header {
         /// The piece's number, from 0.
         piece: u32,
     },
     /// A checksum does not match.
-    #[error("the checksum of piece {piece} of the snapshot does not match: it is damaged; use another copy")]
+    #[error("the snapshot is damaged: the checksum of chunk {piece} does not match; use another copy")]
     Checksum {
         /// The piece's number, from 0.
         piece: u32,
     },
     /// A piece is out of order.
-    #[error("piece {found} of the snapshot stands where piece {expected} should be; use another copy")]
+    #[error("the snapshot is damaged: found chunk {found} instead of chunk {expected}; use another copy")]
     Order {
         /// The expected number, from 0.
         expected: u32,
@@ -141,9 +139,7 @@ pub enum Damaged {
         found: u32,
     },
     /// A piece is longer than any may be.
-    #[error(
-        "piece {piece} of the snapshot claims to be of {bytes} bytes, more than any is: it is damaged; use another copy"
-    )]
+    #[error("the snapshot is damaged: chunk {piece} declares {bytes} bytes, which exceeds the limit; use another copy")]
     TooLong {
         /// The piece's number, from 0.
         piece: u32,
@@ -151,10 +147,10 @@ pub enum Damaged {
         bytes: u32,
     },
     /// There are more pieces than can be counted.
-    #[error("the snapshot has more pieces than any has; use another copy")]
+    #[error("the snapshot has too many chunks; use another copy")]
     TooMany,
     /// A row is malformed, or does not fit the rows before it.
-    #[error("piece {piece} of the snapshot is well summed and yet makes no sense: {reason}; use another copy")]
+    #[error("chunk {piece} of the snapshot has a valid checksum but invalid contents: {reason}; use another copy")]
     Row {
         /// The piece's number, from 0.
         piece: u32,
@@ -262,6 +258,6 @@ mod tests {
         };
         let mut decoder = Decoder::new();
         let fed = pieces.iter().try_for_each(|piece| decoder.feed(piece));
-        assert_eq!(fed, Err(Damaged::Row { piece: 2, reason: "sessions do not come in their order" }));
+        assert_eq!(fed, Err(Damaged::Row { piece: 2, reason: "sessions are out of order" }));
     }
 }

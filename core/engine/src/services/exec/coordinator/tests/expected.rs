@@ -56,7 +56,7 @@ fn failed_lookup_of_services_keeps_the_nodes_that_were_found() {
     assert!(world.has_reported(&expected), "{:?}", world.events);
     assert_eq!((world.summary().silent, world.coordinator.outcome()), (vec!["a".into()], Some(Outcome::Unsuccessful)));
     let world = failing(Options { max_parallel: Some(1), ..by_service("^web") });
-    assert!(world.failure().starts_with("cannot find out which nodes"), "{}", world.failure());
+    assert!(world.failure().starts_with("cannot list the target nodes"), "{}", world.failure());
 }
 
 #[test]
@@ -71,7 +71,8 @@ fn rollout_without_matching_nodes_fails() {
     disabled.take_part = BTreeMap::from([("a", false), ("b", false)]);
     for (world, hidden) in [(named, "it"), (disabled, "it"), (rollout(by_service("^web")), "its services")] {
         let world = world.run();
-        let why = format!("no live node that takes part matches, or the token may not read {hidden}");
+        let why =
+            format!("no live node with remote exec enabled matches the filters, or the token may not read {hidden}");
         assert_eq!((world.failure(), world.coordinator.outcome()), (&*why, Some(Outcome::Failed)));
         assert!(world.fired.is_empty(), "{:?}", world.fired);
     }
