@@ -276,10 +276,11 @@ fn what_belongs_to_others_is_counted_and_changes_nothing_here() {
     );
     assert_eq!((read.entries.len(), read.queries.len()), (1, 1));
     assert_eq!(read.queries[0].service.failover.datacenters, Some(vec!["dc2".to_owned(), "dc3".to_owned()]));
-    let expected = "autopilot min_quorum setting (1), checks imported from cluster peers (1), cluster peering records (1), \
-         failover targets in cluster peers or other namespaces or partitions (1), nodes imported from cluster peers \
-         (1), prepared queries that target cluster peers (1), records in non-default namespaces or partitions (2), \
-         records of type 99 (1), service mesh virtual IPs (1), services imported from cluster peers (1)";
+    let expected = "autopilot min_quorum setting (1), checks imported from cluster peers (1), cluster peering \
+                    records (1), failover targets in cluster peers or other namespaces or partitions (1), nodes \
+                    imported from cluster peers (1), prepared queries that target cluster peers (1), records in \
+                    non-default namespaces or partitions (2), records of type 99 (1), service mesh virtual IPs (1), \
+                    services imported from cluster peers (1)";
     assert_eq!(left_out.to_string(), expected);
 }
 
