@@ -7,7 +7,7 @@ use crate::scenario::ScenarioName;
 use crate::stats::{Counts, Stats};
 
 /// Damage that is rare, or that scenarios without a pool do not have.
-const RARE_DAMAGE: [&str; 5] = ["all servers replaced", "left", "died leaving", "harmless", "unnoticeable"];
+const RARE_DAMAGE: [&str; 5] = ["all servers replaced", "left", "crashed while leaving", "harmless", "undetectable"];
 
 /// Types whose variants the runs must send, log or ask for. Others have a mark, too, such as errors.
 const KINDS_OF_MESSAGES: [&str; 7] =
@@ -15,8 +15,8 @@ const KINDS_OF_MESSAGES: [&str; 7] =
 
 /// What no simulation does, and who does it.
 const NOT_SIMULATED: [(&str, &str); 2] = [
-    ("Command::RegisterV1", "agents before the present format of the log"),
-    ("agent::Request::SetLogLevel", "the driver"),
+    ("Command::RegisterV1", "only agents with an older log format write it"),
+    ("agent::Request::SetLogLevel", "only the runtime sends it"),
 ];
 
 /// Returns the marks of the engine that no run of this process has reached: see [`lictor_core::reach`]. Of the marks of variants, only

@@ -36,10 +36,10 @@ struct PlanArgs {
     /// Seed to run
     #[arg(long, required_unless_present = "plan", conflicts_with = "plan")]
     seed: Option<u64>,
-    /// Plan to run, as printed by `lictor-sim plan`
+    /// Plan file to run, in the JSON format that `lictor-sim plan` prints
     #[arg(long)]
     plan: Option<PathBuf>,
-    /// Scenario: see `lictor-sim scenarios`
+    /// Scenario to use (see `lictor-sim scenarios`)
     #[arg(long, default_value = scenario::DEFAULT)]
     scenario: ScenarioName,
     #[command(flatten)]
@@ -52,22 +52,23 @@ struct PlanArgs {
 pub(crate) struct RunArgs {
     #[command(flatten)]
     source: PlanArgs,
-    /// Print the event log: -v for leaders, members, faults and clients, -vv for messages too, -vvv for all
+    /// Print the event log: -v shows leader and membership changes, faults and client calls; -vv adds messages; -vvv
+    /// shows everything
     #[arg(long, short, action = ArgAction::Count)]
     verbose: u8,
-    /// Print only the events of these hosts, such as n4 or n1,n2.dc2
+    /// Print only events on these hosts, such as n4 or n1,n2.dc2
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     host: Vec<HostName>,
-    /// Print only the events from this time on
+    /// Print only events at or after this simulated time
     #[arg(long, value_name = "SECONDS", value_parser = parse_time)]
     from: Option<time::Instant>,
-    /// Print only the events up to this time
+    /// Print only events up to this simulated time
     #[arg(long, value_name = "SECONDS", value_parser = parse_time)]
     to: Option<time::Instant>,
-    /// Draw the violation, or the whole of a run that passes
+    /// Write a timeline to this SVG file. It shows the violation, or the whole run if the run passes
     #[arg(long, value_name = "FILE.svg")]
     picture: Option<PathBuf>,
-    /// Run the seed again, with and without madsim, and compare the traces
+    /// Repeat the run with and without the madsim runtime, and check that the trace hashes match
     #[arg(long)]
     check_determinism: bool,
 }
@@ -76,13 +77,13 @@ pub(crate) struct RunArgs {
 pub(crate) struct ShrinkArgs {
     #[command(flatten)]
     source: PlanArgs,
-    /// File for the smallest plan [default: NAME.min.json in this directory]
+    /// Write the smallest failing plan to this file [default: ./NAME.min.json]
     #[arg(long, short, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// Number of parallel runs [default: one per processor]
+    /// Number of parallel runs [default: one per CPU]
     #[arg(long)]
     jobs: Option<usize>,
-    /// Time after which the smallest plan so far is saved
+    /// Stop after this many seconds and save the smallest plan found so far
     #[arg(long, value_name = "SECONDS", default_value_t = SHRINK_SECONDS)]
     timeout: u64,
 }
@@ -91,10 +92,10 @@ pub(crate) struct ShrinkArgs {
 pub(crate) struct ExplainArgs {
     #[command(flatten)]
     source: PlanArgs,
-    /// File for the page [default: NAME.html in this directory]
+    /// Write the HTML page to this file [default: ./NAME.html]
     #[arg(long, short, value_name = "FILE.html")]
     output: Option<PathBuf>,
-    /// File for the first view of the page
+    /// Also write the page's initial view of the timeline to this SVG file
     #[arg(long, value_name = "FILE.svg")]
     picture: Option<PathBuf>,
 }
@@ -113,11 +114,11 @@ impl PlanArgs {
     fn case(&self) -> Result<Case, String> {
         match (&self.plan, self.seed) {
             (Some(_), _) if self.access.acl => {
-                Err("--acl applies to a --seed; a --plan has its own settings".to_owned())
+                Err("--acl cannot be used with --plan, because a plan file contains its own ACL settings".to_owned())
             }
             (Some(path), _) => Ok(Case::saved(read_plan(path)?, path)),
             (None, Some(seed)) => Ok(Case::drawn(seed, self.access.apply(self.scenario)?, self.size.get())),
-            (None, None) => Err("give a --seed or a --plan".to_owned()),
+            (None, None) => Err("either --seed or --plan is required".to_owned()),
         }
     }
 }
@@ -181,7 +182,8 @@ impl Case {
     ) -> Result<Option<(Self, Failure)>, String> {
         let bar = ProgressBar::new_spinner().with_message(format!("shrinking {}", self.plan.size()));
         bar.set_style(
-            ProgressStyle::with_template("{elapsed_precise} {wide_msg}").expect("the template is well formed"),
+            ProgressStyle::with_template("{elapsed_precise} {wide_msg}")
+                .expect("the progress bar template should be valid"),
         );
         bar.enable_steady_tick(Duration::from_millis(500));
         let options = shrink::Options { jobs, time_limit: Some(Duration::from_secs(seconds)) };
@@ -191,8 +193,8 @@ impl Case {
         });
         bar.finish_and_clear();
         let Some(Shrunk { plan, failure, runs, is_complete }) = shrunk else { return Ok(None) };
-        say!("{}: fails by {}", self.plan.size(), failure.found_by);
-        say!("{}: still does, after {runs} runs in {:.0} s", plan.size(), begin.elapsed().as_secs_f64());
+        say!("before shrinking: {} (failure found by {})", self.plan.size(), failure.found_by);
+        say!("after shrinking:  {} (same failure; {runs} runs in {:.0} s)", plan.size(), begin.elapsed().as_secs_f64());
         for fault in &plan.faults {
             say!("{:>9.3}  {}", fault.at_ms as f64 / 1e3, fault.fault.to_json());
         }
@@ -201,7 +203,7 @@ impl Case {
         save("saved", path, &(plan_text(&plan) + "\n"))?;
         let smallest = Self::saved(plan, path);
         if !is_complete {
-            say!("time is up; to go on: lictor-sim shrink {}", smallest.options);
+            say!("the time limit was reached; to continue, run: lictor-sim shrink {}", smallest.options);
         }
         Ok(Some((smallest, failure)))
     }
@@ -264,7 +266,7 @@ impl RunArgs {
         }
         let (from, to) = (self.from.unwrap_or(time::Instant::ZERO), self.to.unwrap_or(time::Instant::NEVER));
         if from > to {
-            return Err(format!("there is no time from {from} to {to}"));
+            return Err(format!("--from ({from}) must not be later than --to ({to})"));
         }
         Ok(Some(Filter { level, hosts: self.host.clone(), from, to }))
     }
@@ -298,7 +300,7 @@ fn parse_time(text: &str) -> Result<time::Instant, String> {
     let seconds = text.trim_end_matches('s').parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
     seconds
         .map(|seconds| time::Instant::ZERO + seconds)
-        .ok_or_else(|| format!("`{text}` is no time in seconds, such as 7.25"))
+        .ok_or_else(|| format!("`{text}` is not a valid time: expected a number of seconds, such as 7.25"))
 }
 
 fn read_plan(path: &Path) -> Result<Plan, String> {
@@ -308,7 +310,8 @@ fn read_plan(path: &Path) -> Result<Plan, String> {
         .map_err(|why| why.to_string())
         .and_then(|_| text_file::decode(&bytes))
         .map_err(|why| format!("cannot read {}: {why}", path.display()))?;
-    let plan: Plan = serde_json::from_str(&text).map_err(|why| format!("{} is not a plan: {why}", path.display()))?;
+    let plan: Plan =
+        serde_json::from_str(&text).map_err(|why| format!("{} is not a valid plan: {why}", path.display()))?;
     plan.check().map_err(|why| format!("{}: {why}", path.display()))?;
     Ok(plan)
 }

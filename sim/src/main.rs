@@ -32,10 +32,11 @@ use hunt::Case;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Deterministic simulator of Lictor clusters
+/// Deterministic simulator for Lictor clusters
 ///
-/// Runs whole clusters of Lictor's agents in virtual time, with faults drawn from a seed, and checks what they
-/// guarantee.
+/// Runs whole clusters of Lictor agents in virtual time, injects faults, and checks that Lictor's guarantees hold. A
+/// seed and a scenario generate a plan, which lists the hosts, workloads and faults of one run. The same plan always
+/// produces the same run.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Cli {
@@ -47,18 +48,18 @@ struct Cli {
 enum Command {
     /// Run one seed, or a plan from a file
     Run(hunt::RunArgs),
-    /// Run many seeds, and summarize what they exercised
+    /// Run many seeds in parallel and summarize what they exercised
     Swarm(SwarmArgs),
-    /// Find a small plan that fails in the same way, and save it
+    /// Reduce a failing plan to a smaller plan that fails in the same way, and save it
     Shrink(hunt::ShrinkArgs),
-    /// Tell what led to a failure, and write a page on which the run can be explored
+    /// Print the events that led to a failure, and write an interactive HTML page of the run
     Explain(hunt::ExplainArgs),
-    /// Print the plan of a seed as JSON, to be edited and run with `run --plan`
+    /// Print the plan for a seed as JSON, which you can edit and pass to `run --plan`
     Plan {
-        /// Seed of the plan
+        /// Seed from which to generate the plan
         #[arg(long)]
         seed: u64,
-        /// Scenario: see `lictor-sim scenarios`
+        /// Scenario to use (see `lictor-sim scenarios`)
         #[arg(long, default_value = scenario::DEFAULT)]
         scenario: ScenarioName,
         #[command(flatten)]
@@ -66,34 +67,34 @@ enum Command {
     },
     /// List the scenarios
     Scenarios,
-    /// List the faults of a plan, with their fields and defaults
+    /// List the available faults, with their fields and defaults
     Faults {
-        /// Print the page of the documents
+        /// Print the list as Markdown, as in docs/internals/faults.md
         #[arg(long)]
         markdown: bool,
     },
-    /// Measure the speed of the simulator: five servers and five clients under faults, on one core
+    /// Benchmark the simulator on one core, with five servers and five clients under faults
     Bench {
         /// Number of runs
         #[arg(long, default_value_t = 20)]
         runs: u64,
-        /// Raft multiplier: 5 is an agent's default; 1 is the fastest, with five times as many heartbeats
+        /// Raft timing multiplier. Agents default to 5. The lowest value, 1, sends five times as many heartbeats
         #[arg(long, default_value_t = 5)]
         multiplier: u32,
     },
-    /// Plant known bugs in a copy of the workspace, one at a time, and check that each is found
+    /// Inject known bugs into a copy of the workspace, one at a time, and check that each bug is detected
     Mutants(mutants::Args),
-    /// Repeat a measurement from a paper in virtual time
+    /// Reproduce a measurement from a research paper in virtual time
     #[command(subcommand)]
     Experiment(Experiment),
 }
 
 #[derive(Debug, Args)]
 struct SizeArgs {
-    /// Number of client agents in a cluster [default: drawn from the seed]
+    /// Number of client agents per cluster [default: derived from the seed]
     #[arg(long)]
     agents: Option<usize>,
-    /// Number of services that each agent of a cluster defines in its files
+    /// Number of services that each agent defines in its configuration files
     #[arg(long, default_value_t = 0)]
     services: usize,
 }
@@ -106,7 +107,7 @@ impl SizeArgs {
 
 #[derive(Debug, Args)]
 struct AccessArgs {
-    /// Switch access control on in every plan; the same as `--scenario NAME+acl` [default: drawn from the seed]
+    /// Enable ACLs in every plan, like `--scenario NAME+acl` [default: derived from the seed]
     #[arg(long)]
     acl: bool,
 }
@@ -119,39 +120,39 @@ impl AccessArgs {
 
 #[derive(Debug, Args)]
 struct SwarmArgs {
-    /// Range of seeds; B is excluded
+    /// Range of seeds to run, from A up to but not including B
     #[arg(long, value_name = "A..B", value_parser = parse_seeds)]
     seeds: std::ops::Range<u64>,
-    /// Number of parallel runs [default: one per processor]
+    /// Number of parallel runs [default: one per CPU]
     #[arg(long)]
     jobs: Option<usize>,
-    /// Scenario, or `all` for one after the other: see `lictor-sim scenarios`
+    /// Scenario to use, or `all` to run every scenario in turn (see `lictor-sim scenarios`)
     #[arg(long, default_value = scenario::DEFAULT)]
     scenario: Scenarios,
     #[command(flatten)]
     size: SizeArgs,
     #[command(flatten)]
     access: AccessArgs,
-    /// Run each seed three times, once without madsim, and compare the traces
+    /// Run each seed three times, once without the madsim runtime, and check that the trace hashes match
     #[arg(long)]
     check_determinism: bool,
-    /// Fail unless the runs together exercise everything that the scenario can
+    /// Fail unless the runs together exercise every fault and operation that the scenario is expected to cover
     #[arg(long)]
     all_exercised: bool,
-    /// Fail unless the runs together reach every branch that the engine marks, and send every kind of request, message and command.
-    /// For thousands of seeds of all scenarios
+    /// Fail unless the runs together reach every coverage mark in the engine and use every type of request, message and
+    /// command. Intended for thousands of seeds with `--scenario all`
     #[arg(long)]
     all_reached: bool,
     /// Stop after this many failures
     #[arg(long, default_value_t = 5)]
     most_failures: usize,
-    /// Report the first failure as it is, without shrinking it
+    /// Report the first failure without shrinking its plan
     #[arg(long)]
     no_shrink: bool,
-    /// File for the shrunk plan of the first failure [default: SCENARIO-SEED.min.json in this directory]
+    /// Write the shrunk plan of the first failure to this file [default: ./SCENARIO-SEED.min.json]
     #[arg(long, short, value_name = "FILE", conflicts_with = "no_shrink")]
     output: Option<PathBuf>,
-    /// Draw the first failure
+    /// Write a timeline of the first failure to this SVG file
     #[arg(long, value_name = "FILE.svg")]
     picture: Option<PathBuf>,
 }
@@ -186,14 +187,20 @@ fn execute(command: Command) -> Result<ExitCode, String> {
 }
 
 fn parse_seeds(text: &str) -> Result<std::ops::Range<u64>, String> {
-    let number = |text: &str| text.parse::<u64>().map_err(|_| format!("`{text}` is not a seed"));
-    let (from, to) = text.split_once("..").ok_or("seeds are given as A..B, for example 0..2000")?;
+    let number = |text: &str| {
+        text.parse::<u64>().map_err(|_| format!("`{text}` is not a valid seed: expected a non-negative integer"))
+    };
+    let (from, to) = text.split_once("..").ok_or("expected a range of seeds in the form A..B, for example 0..2000")?;
     let (from, to) = (number(from)?, number(to)?);
-    if from < to { Ok(from..to) } else { Err(format!("there are no seeds from {from} up to {to}")) }
+    if from < to {
+        Ok(from..to)
+    } else {
+        Err(format!("the range {from}..{to} is empty: the end is exclusive and must be greater than the start"))
+    }
 }
 
 fn plan_text(plan: &Plan) -> String {
-    serde_json::to_string_pretty(plan).expect("a plan is plain data")
+    serde_json::to_string_pretty(plan).expect("a plan should serialize to JSON")
 }
 
 /// Returns the default number of parallel runs.
@@ -256,7 +263,7 @@ fn run_swarm(args: &SwarmArgs, scenario: ScenarioName, has_failure: &mut bool) -
     };
     let bar = ProgressBar::new(args.seeds.end - args.seeds.start);
     let style = ProgressStyle::with_template("{elapsed_precise} {bar:40} {pos}/{len} seeds, {eta} left {msg}");
-    bar.set_style(style.expect("the template is well formed"));
+    bar.set_style(style.expect("the progress bar template should be valid"));
     let begin = Instant::now();
     let summary = swarm(&options, |report| {
         bar.inc(1);
@@ -268,9 +275,9 @@ fn run_swarm(args: &SwarmArgs, scenario: ScenarioName, has_failure: &mut bool) -
     let wall = begin.elapsed();
     bar.finish_and_clear();
     let speed = summary.stats.simulated.as_secs_f64() / wall.as_secs_f64();
-    say!("{} runs of seeds {}..{} with {jobs} jobs", summary.stats.runs, args.seeds.start, args.seeds.end);
+    say!("{} runs from seeds {}..{}, {jobs} in parallel", summary.stats.runs, args.seeds.start, args.seeds.end);
     say!("{}", summary.stats);
-    say!("speed       {speed:.0} simulated seconds per second, in {:.1} s", wall.as_secs_f64());
+    say!("speed       {speed:.0} simulated seconds per second ({:.1} s elapsed)", wall.as_secs_f64());
     for (seed, failure) in summary.failures.iter().filter_map(|report| Some((report.seed, report.failure.as_ref()?))) {
         let case = Case::drawn(seed, scenario, args.size.get());
         match std::mem::replace(has_failure, true) {
@@ -287,7 +294,7 @@ fn run_swarm(args: &SwarmArgs, scenario: ScenarioName, has_failure: &mut bool) -
         Ok(false)
     } else {
         let seeds: Vec<String> = summary.failures.iter().map(|report| report.seed.to_string()).collect();
-        say!("{} failed: seeds {}", seeds.len(), seeds.join(", "));
+        say!("{} failed; failing seeds: {}", seeds.len(), seeds.join(", "));
         Ok(false)
     }
 }
@@ -324,7 +331,7 @@ fn bench(runs: u64, multiplier: u32) -> ExitCode {
     let seconds = computing_time() - begin;
     say!("five servers and five clients under faults, raft multiplier {multiplier}, {runs} runs:");
     say!("{:.0} simulated seconds and {:.0} events", simulated / seconds, events as f64 / seconds);
-    say!("for each second of processor time, {seconds:.1} s in all");
+    say!("per second of CPU time ({seconds:.1} s of CPU time in total)");
     ExitCode::SUCCESS
 }
 

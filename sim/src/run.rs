@@ -200,7 +200,7 @@ impl Simulation {
             }
             Kernel::Plain => self.run_here(|_| {}),
         };
-        let handle = thread.spawn(body).expect("the system gives out a thread");
+        let handle = thread.spawn(body).expect("failed to spawn the simulation thread");
         let mut report =
             handle.join().unwrap_or_else(|_| failed(seed, "run/simulator-panic", "the simulator itself panicked"));
         if with_event_log {
@@ -236,7 +236,7 @@ impl Simulation {
     /// Carries out a plan with several datacenters. What a program adds takes place in the first.
     fn run_datacenters(self, mut advance: impl FnMut(Duration)) -> Report {
         let Self { plan, level, workloads, checkers, .. } = self;
-        let wan = plan.wan.clone().expect("there are several datacenters");
+        let wan = plan.wan.clone().expect("the plan should have several datacenters");
         let mut worlds = vec![build_world(&plan, level, workloads, checkers)];
         worlds.extend(wan.others.iter().map(|plan| build_world(plan, level, Vec::new(), Vec::new())));
         let worlds = match worlds.into_iter().collect::<Result<Vec<_>, _>>() {
@@ -335,7 +335,7 @@ fn failure_of(outcome: thread::Result<CheckOutcome>, finder: &'static str, at: I
     let (found_by, violation) = match outcome {
         Ok(Ok(())) => return None,
         Ok(Err(what)) => (finder, Violation::decode(&what, finder)),
-        Err(_) => ("panic", LAST_PANIC.take().unwrap_or_else(|| Violation::new("panic", "without a message"))),
+        Err(_) => ("panic", LAST_PANIC.take().unwrap_or_else(|| Violation::new("panic", "panicked without a message"))),
     };
     Some(Failure::new(at, found_by, violation))
 }
@@ -347,7 +347,7 @@ fn check_progress(world: &World) -> CheckOutcome {
         return Err(violation!(
             "run/event-limit",
             [],
-            "endless: the run has {events} events and is still in its phase {:?}",
+            "the run does not terminate: after {events} events, it is still in phase {:?}",
             world.phase()
         ));
     }
@@ -356,7 +356,7 @@ fn check_progress(world: &World) -> CheckOutcome {
         return Err(violation!(
             "run/time-limit",
             [],
-            "endless: after {} the run is still in its phase {:?}",
+            "the run does not terminate: at {}, it is still in phase {:?}",
             world.now(),
             world.phase()
         ));

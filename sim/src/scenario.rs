@@ -84,7 +84,7 @@ const QUICK: &[u32] = &[1, 1, 1, 2, 3, 5];
 pub const SCENARIOS: [Scenario; 15] = [
     Scenario {
         name: "kv",
-        about: "clients of the key-value store, and all faults of machines that stay members",
+        about: "key-value clients on a fixed set of servers, with host, network and disk faults",
         servers: &[1, 2, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7],
         datacenters: &[1],
         client_agents: ClientAgents::None,
@@ -99,7 +99,8 @@ pub const SCENARIOS: [Scenario; 15] = [
     },
     Scenario {
         name: "members",
-        about: "the same with constant snapshots, while servers join, leave, move, and lose or damage their disks",
+        about: "like `kv`, with frequent snapshots, while servers join, leave, change address, and lose or corrupt \
+                their disks",
         servers: &[2, 3, 4, 4, 5, 5, 6, 7],
         datacenters: &[1],
         client_agents: ClientAgents::None,
@@ -114,8 +115,8 @@ pub const SCENARIOS: [Scenario; 15] = [
     },
     Scenario {
         name: "cluster",
-        about: "servers and client agents that find each other by gossip; agents leave and return; users register services \
-                and fire events",
+        about: "servers and client agents that discover each other by gossip, leave and return, while users register \
+                services and fire events",
         servers: &[1, 2, 3, 3, 3, 5, 5],
         datacenters: &[1],
         client_agents: ClientAgents::Many,
@@ -130,7 +131,7 @@ pub const SCENARIOS: [Scenario; 15] = [
     },
     Scenario {
         name: "outages",
-        about: "the same for ten minutes, with partitions and pauses that last for minutes",
+        about: "like `cluster`, but ten minutes long, with partitions and pauses that last for minutes",
         servers: &[3, 3, 4, 5],
         datacenters: &[1],
         client_agents: ClientAgents::Many,
@@ -145,8 +146,8 @@ pub const SCENARIOS: [Scenario; 15] = [
     },
     Scenario {
         name: "locks",
-        about: "clients that take locks with sessions, pause for longer than their TTL, lose connections and health checks, \
-                and move money in transactions; the client library's locks, semaphores and watches as guests",
+        about: "clients that hold session locks and transfer money in transactions while they pause past their TTL, \
+                lose connections and fail health checks; also runs the client library's locks, semaphores and watches",
         servers: &[1, 2, 3, 3, 3, 3, 4, 5],
         datacenters: &[1],
         client_agents: ClientAgents::None,
@@ -161,7 +162,8 @@ pub const SCENARIOS: [Scenario; 15] = [
     },
     Scenario {
         name: "exec",
-        about: "users who run commands on all agents; commands write, hang or ignore signals; some users vanish",
+        about: "remote execution on all agents, with commands that write output, hang or ignore signals, and users who \
+                disconnect",
         servers: &[1, 2, 3, 3, 3, 5, 5],
         datacenters: &[1],
         client_agents: ClientAgents::Many,
@@ -176,7 +178,7 @@ pub const SCENARIOS: [Scenario; 15] = [
     },
     Scenario {
         name: "acl",
-        about: "tokens, policies and roles that are created, changed and deleted, or expire, while others use them",
+        about: "ACL tokens, policies and roles that are created, updated, deleted or expire while clients use them",
         servers: &[1, 3, 3, 3, 3, 4, 5, 5],
         datacenters: &[1],
         client_agents: ClientAgents::Few,
@@ -191,7 +193,8 @@ pub const SCENARIOS: [Scenario; 15] = [
     },
     Scenario {
         name: "wan",
-        about: "several datacenters, whose clients also go through each other's agents, while the network between them is cut",
+        about: "several datacenters with partitions between them, and clients that also send requests through remote \
+                agents",
         servers: &[1, 2, 3, 3, 3, 5],
         datacenters: &[2, 2, 3, 4],
         client_agents: ClientAgents::Few,
@@ -206,7 +209,8 @@ pub const SCENARIOS: [Scenario; 15] = [
     },
     Scenario {
         name: "dns",
-        about: "resolvers in several datacenters that follow aliases and prepared queries, while one datacenter stands still",
+        about: "DNS resolvers in several datacenters that follow aliases and prepared queries while one datacenter is \
+                paused",
         servers: &[1, 1, 2, 3],
         datacenters: &[3],
         client_agents: ClientAgents::Few,
@@ -221,7 +225,8 @@ pub const SCENARIOS: [Scenario; 15] = [
     },
     Scenario {
         name: "keyring",
-        about: "operators who replace the gossip keys at the same time, by agents that end half-way",
+        about: "operators who rotate the gossip keys concurrently, through agents that crash in the middle of a \
+                command",
         servers: &[1, 3, 3, 3, 5],
         datacenters: &[1],
         client_agents: ClientAgents::Few,
@@ -236,7 +241,7 @@ pub const SCENARIOS: [Scenario; 15] = [
     },
     Scenario {
         name: "upgrade",
-        about: "an operator who upgrades the agents one after the other, and puts some back, while users ask for what is new",
+        about: "a rolling upgrade with some rollbacks, while users send requests that need the new version",
         servers: &[1, 2, 3, 3, 3, 5, 5],
         datacenters: &[1],
         client_agents: ClientAgents::Many,
@@ -251,7 +256,8 @@ pub const SCENARIOS: [Scenario; 15] = [
     },
     Scenario {
         name: "api",
-        about: "users of the whole API, who remember what they were told of their services, sessions, queries and keys",
+        about: "users of the whole API, who check each response about their services, sessions, queries and keys \
+                against earlier responses",
         servers: &[1, 2, 3, 3, 3, 4, 5, 5],
         datacenters: &[1],
         client_agents: ClientAgents::Few,
@@ -266,7 +272,7 @@ pub const SCENARIOS: [Scenario; 15] = [
     },
     Scenario {
         name: "archives",
-        about: "an operator who saves archives of the state, and restores them while it writes",
+        about: "an operator who saves and restores snapshot archives between writes",
         servers: &[1, 2, 3, 3, 3, 4, 5],
         datacenters: &[1],
         client_agents: ClientAgents::Few,
@@ -281,8 +287,8 @@ pub const SCENARIOS: [Scenario; 15] = [
     },
     Scenario {
         name: "operations",
-        about: "steady writes and idle client agents, while the leader restarts, most disks fill up, or a follower returns behind a \
-                slow link",
+        about: "steady writes and idle client agents while the leader restarts, most disks fill up, or a follower \
+                catches up over a slow link",
         servers: &[3, 3, 5],
         datacenters: &[1],
         client_agents: ClientAgents::Few,
@@ -297,7 +303,7 @@ pub const SCENARIOS: [Scenario; 15] = [
     },
     Scenario {
         name: "bench",
-        about: "always five servers and five clients, to measure the simulator",
+        about: "a fixed setup of five servers and five clients, for benchmarking the simulator",
         servers: &[5],
         datacenters: &[1],
         client_agents: ClientAgents::None,
@@ -316,7 +322,10 @@ impl ScenarioName {
     /// Returns the scenario.
     #[must_use]
     pub fn scenario(self) -> &'static Scenario {
-        SCENARIOS.iter().find(|scenario| scenario.name == self.name).expect("names are parsed from this table")
+        SCENARIOS
+            .iter()
+            .find(|scenario| scenario.name == self.name)
+            .expect("a parsed scenario name should be in the scenario table")
     }
 
     /// Returns the same scenario with access control in all of its plans.
@@ -327,7 +336,7 @@ impl ScenarioName {
         if !self.scenario().can_have_access_control() {
             let able = SCENARIOS.iter().filter(|scenario| scenario.can_have_access_control());
             let names: Vec<&str> = able.map(|scenario| scenario.name).collect();
-            return Err(format!("scenario `{self}` has no option of access control: use one of {}", names.join(", ")));
+            return Err(format!("ACLs cannot be turned on for scenario `{self}`: use one of {}", names.join(", ")));
         }
         Ok(Self { forces_access_control: true, ..self })
     }
@@ -354,7 +363,7 @@ impl FromStr for ScenarioName {
         let found = SCENARIOS.iter().find(|scenario| scenario.name == text);
         found.map(|scenario| Self { name: scenario.name, forces_access_control: false }).ok_or_else(|| {
             let names: Vec<&str> = SCENARIOS.iter().map(|scenario| scenario.name).collect();
-            format!("there is no scenario `{text}`: use one of {}", names.join(", "))
+            format!("unknown scenario `{text}`: use one of {}", names.join(", "))
         })
     }
 }
@@ -524,7 +533,7 @@ fn draw_host(rng: &mut Rng) -> HostPlan {
     HostPlan {
         client: false,
         clock_ms: rng.below(100_000),
-        drift_ppm: i32::try_from(rng.below(40_001)).expect("it is below 40001") - 20_000,
+        drift_ppm: i32::try_from(rng.below(40_001)).expect("a number below 40001 should fit in an i32") - 20_000,
         step_us: (step / 4, step),
         sync_us: (sync / 4, sync),
         joins: false,

@@ -29,7 +29,7 @@ const KINDS: [&str; 12] = [
 ];
 
 /// Outcomes of operations.
-const ENDS: [&str; 4] = ["answered", "answered false", "refused", "unknown"];
+const ENDS: [&str; 4] = ["answered", "returned false", "refused", "unknown"];
 
 /// Counts of one run, or of many.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -144,17 +144,17 @@ counts! {
         /// Compacted logs.
         compacted: "logs compacted",
         /// Snapshots that found the disk full.
-        no_room: "without space",
+        no_room: "failed on a full disk",
         /// Snapshots that a leader began to send.
-        begun: "started to send",
+        begun: "transfers started",
         /// Messages with a piece of a snapshot.
-        pieces: "pieces",
+        pieces: "chunks",
         /// Snapshots sent completely.
-        sent: "sent completely",
+        sent: "transfers completed",
         /// Snapshots installed from another server.
         installed: "installed",
         /// Installed snapshots that replaced the whole log.
-        replaced: "replaced a log",
+        replaced: "replaced the whole log",
     }
 }
 
@@ -172,7 +172,7 @@ counts! {
         /// Leadership transfers.
         transfers: "leadership transfers",
         /// Candidacies of transfer targets.
-        transferred: "campaigns of transfer targets",
+        transferred: "campaigns by transfer targets",
     }
 }
 
@@ -180,7 +180,7 @@ counts! {
     /// Sessions and lock delays.
     Sessions {
         /// Sessions created.
-        created: "sessions",
+        created: "created",
         /// Expired sessions.
         expired: "expired",
         /// Sessions invalidated because their check or node failed or was removed.
@@ -196,17 +196,17 @@ counts! {
     /// Lasting damage.
     Damage {
         /// Disks wiped.
-        wiped: "wiped",
+        wiped: "disks wiped",
         /// Disks whose damage prevented a start.
-        refused: "refused",
+        refused: "disks rejected",
         /// Servers that lost the end of their log and joined again.
-        rejoined: "joined again",
+        rejoined: "rejoined",
         /// Damage without an effect.
         harmless: "harmless",
         /// Damage to the last writes that nothing could tell, and that was therefore not done.
-        unnoticed: "unnoticeable",
+        unnoticed: "undetectable",
         /// Disks that lost what they had confirmed.
-        lies: "lost confirmed writes",
+        lies: "disks lost synced writes",
         /// Refused starts on a damaged disk.
         refused_starts: "refused starts",
         /// Hosts that returned at another address.
@@ -214,7 +214,7 @@ counts! {
         /// Agents that left the pool.
         left: "left",
         /// Agents that died while they left, for good.
-        died: "died leaving",
+        died: "crashed while leaving",
         /// Times that all servers were replaced while the client agents were cut off.
         all_replaced: "all servers replaced",
         /// Damage that was skipped because it could have taken a quorum.
@@ -320,8 +320,8 @@ impl fmt::Display for Stats {
         writeln!(f, "gossip      {} packets, {} lost", self.packets, self.packets_lost)?;
         writeln!(
             f,
-            "disk        {} syncs, {} reservations refused, {} times full, {} failed writes, {} file tasks, {} \
-             without space",
+            "disk        {} syncs, {} space reservations refused, {} times full, {} failed writes, {} file tasks, {} \
+             tasks failed on a full disk",
             self.syncs,
             self.reservations_refused,
             self.disks_full,
@@ -332,7 +332,7 @@ impl fmt::Display for Stats {
         writeln!(f, "snapshots   {}", list(&self.snapshots.named()))?;
         writeln!(
             f,
-            "members     {}, {} campaigns of non-voters",
+            "members     {}, {} campaigns by non-voters",
             list(&self.members.named()),
             self.outsiders_campaigns
         )?;
@@ -343,8 +343,8 @@ impl fmt::Display for Stats {
         }
         writeln!(
             f,
-            "clients     {} operations, {} answered from views, {} wakes, {} connections refused, {} histories \
-             undecided",
+            "clients     {} operations, {} answered from read-only views, {} wake-ups, {} connections refused, {} \
+             inconclusive linearizability checks",
             self.operations(),
             self.views_asked,
             self.wakes,
@@ -363,7 +363,7 @@ impl fmt::Display for Stats {
             }
         }
         let (without_leader, write) = (span(self.longest_without_leader), span(self.longest_write));
-        writeln!(f, "waits       at most {without_leader} without a leader, and {write} for a write")?;
+        writeln!(f, "waits       longest without a leader {without_leader}, longest for a write {write}")?;
         write!(f, "time        {:.0} simulated seconds, {} events", self.simulated.as_secs_f64(), self.events)
     }
 }

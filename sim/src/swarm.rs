@@ -67,7 +67,7 @@ pub(crate) fn run_seeds(
                     }
                     let report = run(seed);
                     on_done(&report);
-                    let mut summary = summary.lock().expect("no thread panics while it holds the summary");
+                    let mut summary = summary.lock().expect("the summary lock should not be poisoned");
                     summary.stats += &report.stats;
                     if report.failure.is_some() {
                         summary.failures.push(report);
@@ -77,7 +77,7 @@ pub(crate) fn run_seeds(
             });
         }
     });
-    let mut summary = summary.into_inner().expect("no thread panics while it holds the summary");
+    let mut summary = summary.into_inner().expect("the summary lock should not be poisoned");
     summary.failures.sort_by_key(|report| report.seed);
     summary
 }
@@ -92,7 +92,7 @@ fn one(seed: u64, options: &Options) -> Report {
 #[must_use]
 pub fn with_determinism(plan: &Plan, mut report: Report) -> Report {
     for kernel in [Kernel::default(), Kernel::Plain] {
-        if !compare(&mut report, &run(plan, kernel, false), &format!("under {kernel:?}")) {
+        if !compare(&mut report, &run(plan, kernel, false), &format!("with the {kernel:?} kernel")) {
             break;
         }
     }
@@ -105,7 +105,8 @@ pub(crate) fn compare(report: &mut Report, again: &Report, how: &str) -> bool {
         return true;
     }
     let what = format!(
-        "not deterministic: trace {} after {} events, and again, {how}, {} after {}",
+        "not deterministic: the first run had trace {} after {} events, but the repeat {how} had trace {} after {} \
+         events",
         report.trace,
         report.trace.events(),
         again.trace,

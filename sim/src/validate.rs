@@ -12,48 +12,64 @@ impl Plan {
     pub fn check(&self) -> Result<(), String> {
         let servers = self.servers();
         if servers == 0 || servers > 7 {
-            return Err(format!("a plan has 1 to 7 servers, this one has {servers}"));
+            return Err(format!("a plan must have 1 to 7 servers, but this plan has {servers}"));
         }
         if self.hosts.len() > MAX_HOSTS {
-            return Err(format!("a plan has at most {MAX_HOSTS} hosts, this one has {}", self.hosts.len()));
+            return Err(format!("a plan can have at most {MAX_HOSTS} hosts, but this plan has {}", self.hosts.len()));
         }
         if self.hosts[..servers].iter().any(|host| host.client) {
-            return Err("a client agent is listed before a server: servers come first".to_owned());
+            return Err("a client agent is listed before a server in `hosts`: list all servers first".to_owned());
         }
         if self.pool.is_none() && servers < self.hosts.len() {
-            return Err("there are client agents, which need a pool to find servers in".to_owned());
+            return Err(
+                "the plan has client agents but no `pool`: client agents need a gossip pool to find the servers"
+                    .to_owned(),
+            );
         }
         if self.keys == 0 || self.keys > KEYS.len() {
-            return Err(format!("`keys` must be from 1 to {}, it is {}", KEYS.len(), self.keys));
+            return Err(format!("`keys` must be between 1 and {}, but is {}", KEYS.len(), self.keys));
         }
         if let Some(client) = self.clients.iter().find(|client| client.host >= self.hosts.len()) {
-            return Err(format!("a client begins at host {}, but there are {} hosts", client.host, self.hosts.len()));
+            return Err(format!(
+                "a client starts on host {}, but the plan has only {} hosts (numbered from 0)",
+                client.host,
+                self.hosts.len()
+            ));
         }
         if let Some(client) = self.clients.iter().find(|client| client.mix.total() == 0) {
-            return Err(format!("the mix of a client at host {} has no weight above 0", client.host));
+            return Err(format!(
+                "the `mix` of the client on host {} must have at least one weight above 0",
+                client.host
+            ));
         }
         if self.hosts.iter().all(|host| host.joins) {
-            return Err("every host joins, and there is no cluster to join: let one host bootstrap it".to_owned());
+            return Err(
+                "every host has `joins` set, so there is no cluster to join: let one host bootstrap it".to_owned()
+            );
         }
         if self.hosts.iter().all(|host| host.retires) {
-            return Err("every host retires: keep one".to_owned());
+            return Err("every host has `retires` set: at least one host must stay in the cluster".to_owned());
         }
         if !self.has("operator") && self.hosts.iter().any(|host| host.joins || host.retires) {
-            return Err("a host joins or retires, which needs an operator".to_owned());
+            return Err("a host has `joins` or `retires` set, which requires the `operator` workload".to_owned());
         }
         workload::of(self)?;
         let access = workload::access::AccessPlan::of(self)?;
         if access.is_some() && (self.has("tokens") || self.has("operator")) {
-            return Err("`access` cannot be combined with the workloads `tokens` and `operator`".to_owned());
+            return Err("`access` cannot be combined with the `tokens` or `operator` workload".to_owned());
         }
         for other in self.wan.iter().flat_map(|wan| &wan.others) {
             if workload::access::AccessPlan::of(other)? != access {
-                return Err("the datacenters differ in `access`: give all of them the same settings".to_owned());
+                return Err("the datacenters have different `access` settings: use the same settings for all of them"
+                    .to_owned());
             }
         }
         let fast = |ppm: i32| !(-900_000..=900_000).contains(&ppm);
         if let Some(host) = self.hosts.iter().find(|host| fast(host.drift_ppm)) {
-            return Err(format!("a drift of {} ppm is beyond ±900000", host.drift_ppm));
+            return Err(format!(
+                "a clock drift of {} ppm is out of range: `drift_ppm` must be between -900000 and 900000",
+                host.drift_ppm
+            ));
         }
         let mut available = Vec::new();
         available.extend(self.has("operator").then_some(Needs::Operator));
@@ -120,9 +136,9 @@ mod tests {
         assert!(plan.check().unwrap_err().contains("let one host bootstrap it"));
         let mut plan = Plan::draw(1, "bench");
         plan.faults = vec![ScheduledFault::new(5, members::Move { target: Target::Leader, down_ms: 1 })];
-        assert!(plan.check().unwrap_err().contains("needs an operator"));
+        assert!(plan.check().unwrap_err().contains("requires the `operator` workload"));
         plan.faults.clear();
         plan.workloads.insert("juggling".to_owned(), serde_json::json!({}));
-        assert!(plan.check().unwrap_err().contains("there is no workload `juggling`"));
+        assert!(plan.check().unwrap_err().contains("unknown workload `juggling`"));
     }
 }

@@ -193,7 +193,7 @@ impl std::error::Error for Violation {}
 /// Encodes a violation as the error of a check. [`Violation::decode`] is the inverse.
 impl From<Violation> for String {
     fn from(violation: Violation) -> Self {
-        let fields = serde_json::to_string(&violation).expect("a violation is plain data");
+        let fields = serde_json::to_string(&violation).expect("a violation should serialize to JSON");
         format!("{}{MARKER}{fields}", violation.text)
     }
 }

@@ -58,7 +58,7 @@ impl WanPlan {
             let at = Instant::from_millis(cut.at_ms);
             let until = (at + Duration::from_millis(cut.ms)).min(healed);
             let (from, to) = (datacenter_name(cut.from), datacenter_name(cut.to));
-            let text = format!("nothing from {from} reaches {to}, for {}", span(until.since(at)));
+            let text = format!("messages from {from} to {to} are blocked, for {}", span(until.since(at)));
             Event { at, datacenter: None, hosts: Vec::new(), kind: Kind::Fault { until }, part: Part::None, text }
         };
         let events = self.cuts.iter().map(event).filter(|event| event.at <= now && event.at < healed).collect();
@@ -202,7 +202,12 @@ impl Datacenters {
             Parcel::Unreachable { to, .. } => Received::Unreachable { to, reason: "nobody is there".to_owned() },
             Parcel::Message { .. } => {
                 let (name, _) = newcomer.identity();
-                return Err(named(from, &format!("a server calls {name}, which has taken the name of a datacenter")));
+                return Err(named(
+                    from,
+                    &format!(
+                        "a server sent a request to {name}, which falsely claims the name of an existing datacenter"
+                    ),
+                ));
             }
             Parcel::Call { .. } | Parcel::Hangup { .. } | Parcel::Answer { .. } => return Ok(()),
         };
@@ -281,7 +286,7 @@ impl Datacenters {
                 self.now.since(since) <= TIME_TO_MEET,
                 "wan/converges",
                 [],
-                "liveness: {:?} after all were done, {why}",
+                "liveness: {:?} after every datacenter converged, {why}",
                 self.now.since(since)
             );
             return Ok(());
@@ -298,7 +303,7 @@ impl Datacenters {
             self.taken_name.is_none(),
             "wan/datacenter-ids",
             [],
-            "not all servers know all datacenters by their IDs"
+            "some servers have not yet learned the ID of every datacenter"
         );
         let newcomer = self.newcomer.as_ref().map(Newcomer::identity);
         let mut expected: BTreeMap<Name, SocketAddr> =
@@ -306,7 +311,7 @@ impl Datacenters {
         for world in &self.worlds {
             for (_, host) in world.servers().filter(|(_, host)| host.agent.is_some()) {
                 let wan = host.config.wan.as_ref().ok_or_else(|| {
-                    violation!("wan/pool-agrees", [], "a server is not in the pool of all datacenters")
+                    violation!("wan/pool-agrees", [], "a server is not a member of the WAN gossip pool")
                 })?;
                 expected.insert(Name::from(host.config.wan_name(&host.config.name).as_str()), wan.address);
             }
@@ -322,7 +327,7 @@ impl Datacenters {
                 seen == expected,
                 "wan/pool-agrees",
                 [],
-                "{} sees {seen:?}, and there are {expected:?}",
+                "{} sees the WAN members {seen:?}, expected {expected:?}",
                 pool.name()
             );
         }
@@ -337,13 +342,14 @@ impl Datacenters {
                         called == servers,
                         "wan/routes-agree",
                         [],
-                        "{us} calls {called:?} for {name}, whose servers are {servers:?}"
+                        "{us} routes requests to {called:?} for datacenter {name}, but that datacenter's servers are \
+                         {servers:?}"
                     );
                     require!(
                         agent.datacenter_ids().any(|(known, _)| known == name),
                         "wan/datacenter-ids",
                         [],
-                        "{us} does not know {name} by its ID"
+                        "{us} does not know the ID of datacenter {name}"
                     );
                 }
             }
@@ -361,7 +367,7 @@ impl Datacenters {
                     blocked == 0,
                     "wan/queries-released",
                     [Host(host), Datacenter(number)],
-                    "{} of {} still has {blocked} blocked queries",
+                    "{} in {} still has {blocked} pending blocking queries",
                     name(host),
                     datacenter_name(number)
                 );

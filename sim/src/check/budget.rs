@@ -59,8 +59,8 @@ impl Budget {
                     count <= most,
                     "budget/calm-cluster",
                     [Host(host)],
-                    "in a calm cluster, {} did {count} {what} in {seconds} s with {changes} changes and {calls} \
-                     calls; its budget is {most}",
+                    "{} exceeded its budget in a fault-free period: {count} {what} in {seconds} s with {changes} \
+                     changes and {calls} calls (limit: {most})",
                     name(host)
                 );
             }

@@ -41,7 +41,7 @@ impl Checker for Catalog {
 /// Checks that raft's members are the existing servers, each at its address and with a vote.
 fn members_are_the_servers(world: &World) -> CheckOutcome {
     let Some(members) = world.record.raft.members() else {
-        return Err(violation!("raft/members-known", [], "there are no members"));
+        return Err(violation!("raft/members-known", [], "no raft configuration has been committed"));
     };
     for (_, target) in world.servers() {
         let id = world.plan.peer(target.server);
@@ -49,7 +49,7 @@ fn members_are_the_servers(world: &World) -> CheckOutcome {
             members.is_voter(id) && members.address(id) == Some(target.address()),
             "catalog/servers-vote",
             [],
-            "{id}, at {}, is no voter there among {members}",
+            "server {id} is not a voter at address {} in the raft configuration {members}",
             target.address()
         );
     }
@@ -58,7 +58,7 @@ fn members_are_the_servers(world: &World) -> CheckOutcome {
         members.servers.len() == count,
         "catalog/only-servers-vote",
         [],
-        "there are {count} servers, and the members are {members}"
+        "the cluster has {count} servers, but the raft configuration is {members}"
     );
     Ok(())
 }
@@ -108,7 +108,7 @@ impl Indexes {
     fn goes_on(&mut self, store: &Store, question: &Request) -> CheckOutcome {
         let answer = StoreQuery::of(question).and_then(|question| store.read(question));
         let Some(QueryResult { index, changed, .. }) = answer else {
-            return Err(violation!("catalog/answers", [], "the store does not answer {question:?}"));
+            return Err(violation!("catalog/answers", [], "the store returned no result for {question:?}"));
         };
         let now = Seen { applied: store.index(), index, changed };
         let Some((_, seen)) = self.seen.iter_mut().find(|(known, _)| known == question) else {
@@ -122,7 +122,7 @@ impl Indexes {
             now.index >= seen.index && now.changed >= seen.changed,
             "catalog/monotonic-index",
             [],
-            "an index went back: {seen:?}, then {now:?}, of {question:?}"
+            "the index of the query {question:?} decreased from {seen:?} to {now:?}"
         );
         *seen = now;
         Ok(())
@@ -142,7 +142,7 @@ fn agrees(store: &Store, agents: &[(&Config, &Agent)]) -> CheckOutcome {
             agent.local().is_in_sync(),
             "catalog/in-sync",
             [Subject::name(name)],
-            "{name} does not know that the catalog agrees with it"
+            "the catalog matches the registrations of {name}, but the agent does not consider them in sync"
         );
         passing.extend(passing_of(agent.local()).map(|id| (name.to_owned(), id)));
     }
@@ -153,21 +153,21 @@ fn agrees(store: &Store, agents: &[(&Config, &Agent)]) -> CheckOutcome {
 fn is_known(store: &Store, config: &Config) -> CheckOutcome {
     let name = config.name.as_str();
     let Some(node) = store.node(name) else {
-        return Err(violation!("catalog/node-known", [Subject::name(name)], "the catalog does not know {name}"));
+        return Err(violation!("catalog/node-known", [Subject::name(name)], "node {name} is missing from the catalog"));
     };
     let (address, id) = (config.gossip.address.ip().to_string(), config.id.0.to_string());
     require!(
         node.address == address,
         "catalog/node-address",
         [Subject::name(name)],
-        "the catalog has {name} at {}, and it is at {address}",
+        "the catalog lists node {name} at {}, but its address is {address}",
         node.address
     );
     require!(
         node.id == id,
         "catalog/node-id",
         [Subject::name(name)],
-        "the catalog gives {name} the ID {}, and it has {id}",
+        "the catalog lists node {name} with the ID {}, but its ID is {id}",
         node.id
     );
     let serf = store.checks_of(name).find(|check| check.id == SERF_CHECK_ID);
@@ -176,7 +176,7 @@ fn is_known(store: &Store, config: &Config) -> CheckOutcome {
         status == PASSING,
         "catalog/node-alive",
         [Subject::name(name)],
-        "the catalog says that {name}, which is there, is {status}"
+        "node {name} is running, but its serfHealth check in the catalog is {status}"
     );
     Ok(())
 }
@@ -188,7 +188,7 @@ fn is_server_service_right(store: &Store, config: &Config) -> CheckOutcome {
         is_server == config.server,
         "catalog/server-service",
         [Subject::name(name)],
-        "by the catalog, {name} {} the service {SERVER_SERVICE}",
+        "node {name} wrongly {} the service {SERVER_SERVICE} in the catalog",
         if is_server { "has" } else { "lacks" }
     );
     Ok(())
@@ -204,7 +204,7 @@ fn services_agree(store: &Store, name: &str, local: &Registrations) -> CheckOutc
         mine == theirs,
         "catalog/services-agree",
         [Subject::name(name)],
-        "{name} has the services {mine:?}, by the catalog {theirs:?}"
+        "agent {name} has the services {mine:?}, but the catalog lists {theirs:?}"
     );
     Ok(())
 }
@@ -218,7 +218,7 @@ pub(super) fn checks_agree(store: &Store, name: &str, local: &Registrations) -> 
         mine == theirs,
         "catalog/checks-agree",
         [Subject::name(name)],
-        "{name} has the checks {mine:?}, by the catalog {theirs:?}"
+        "agent {name} has the checks {mine:?}, but the catalog lists {theirs:?}"
     );
     Ok(())
 }
@@ -239,7 +239,7 @@ fn no_other_nodes(store: &Store, agents: &[(&Config, &Agent)]) -> CheckOutcome {
                 status == Some(Status::Failed),
                 "catalog/no-stale-node",
                 [Subject::name(name)],
-                "the catalog has the node {name}, which is down, and which {} sees as {status:?}",
+                "node {name} is down and still in the catalog, but {} sees it as {status:?} instead of failed",
                 config.name
             );
         }
@@ -248,7 +248,7 @@ fn no_other_nodes(store: &Store, agents: &[(&Config, &Agent)]) -> CheckOutcome {
             serf.is_some_and(|check| check.status == CRITICAL),
             "catalog/node-failed",
             [Subject::name(name)],
-            "the catalog does not say that {name} has failed"
+            "node {name} has failed, but its serfHealth check in the catalog is not critical"
         );
     }
     Ok(())
@@ -281,7 +281,11 @@ fn passing_services_match(store: &Store, expected: &BTreeSet<(String, String)>) 
         let Some(Ok(Response::HealthOf(Read { value: instances, .. }))) =
             store.read(&request).map(|answer| answer.reply)
         else {
-            return Err(violation!("catalog/answers", [], "the store does not say which services are healthy"));
+            return Err(violation!(
+                "catalog/answers",
+                [],
+                "the store returned no result for a query for healthy services"
+            ));
         };
         let of_agents = instances.iter().filter(|instance| !is_external(&instance.node.name));
         found.extend(of_agents.map(|instance| (instance.node.name.clone(), instance.service.id.clone())));
@@ -290,7 +294,7 @@ fn passing_services_match(store: &Store, expected: &BTreeSet<(String, String)>) 
         found == *expected,
         "catalog/passing-services",
         [],
-        "a query for healthy services returns {found:?}, and by the agents it is {expected:?}"
+        "a query for healthy services returned {found:?}, but the healthy services on the agents are {expected:?}"
     );
     Ok(())
 }

@@ -64,7 +64,7 @@ impl Checker for CatchUp {
                     *sent <= MOST_SNAPSHOTS,
                     "catch-up/one-snapshot",
                     [Host(host), Snapshot],
-                    "{} is sent snapshot {sent}, and its link is faster than the writers",
+                    "{} needed {sent} snapshots to catch up, although its bandwidth exceeds the write rate",
                     name(host)
                 );
             }
@@ -86,7 +86,8 @@ impl Checker for CatchUp {
             lag <= IN_TRANSIT || world.hosts[host].plan.client || world.now().since(*since) < CAUGHT_UP_WITHIN,
             "catch-up/bounded-lag",
             [Host(host), Snapshot],
-            "{} is {lag} entries behind after {CAUGHT_UP_WITHIN:?}, and its link is faster than the writers",
+            "{} is still {lag} entries behind after {CAUGHT_UP_WITHIN:?}, although its bandwidth exceeds the write \
+             rate",
             name(host)
         );
         Ok(())

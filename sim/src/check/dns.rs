@@ -79,7 +79,7 @@ impl Checker for Dns {
             addresses == expected,
             "dns/healthy-addresses",
             [Host(host)],
-            "{} answers {addresses:?} for {name}, and {expected:?} are healthy",
+            "{} resolved {name} to {addresses:?}, but the healthy addresses are {expected:?}",
             event_log::name(host)
         );
         let ttl = answer.answers.first().map(|record| record.ttl);
@@ -88,7 +88,7 @@ impl Checker for Dns {
             ttl.is_none_or(|ttl| ttl == known),
             "dns/ttl",
             [Host(host)],
-            "answers for {name} count for {ttl:?} s, and not for {known} s"
+            "the DNS answer for {name} has a TTL of {ttl:?} s, expected {known} s"
         );
         // Where an alias in the catalog leads, those know who have registered it.
         if !is_rare || answer.answers.iter().any(|record| record.target().is_some()) {
@@ -106,7 +106,7 @@ impl Checker for Dns {
                 addresses == expected,
                 "dns/alias-addresses",
                 [Host(host)],
-                "{} finds {addresses:?} behind {target}, and not {expected:?}",
+                "{} resolved an alias of {target} to {addresses:?}, expected {expected:?}",
                 event_log::name(host)
             );
         }
@@ -155,15 +155,27 @@ fn ask(
     };
     let token = agent.view().config().acl.master_token.clone();
     let reply = agent.view().answer(now, &Call { token, ..query.call(options) });
-    let reply = reply.ok_or_else(|| violation!("dns/answers", [], "a server cannot answer DNS by itself"))?;
+    let reply = reply
+        .ok_or_else(|| violation!("dns/answers", [], "a server could not answer a DNS query from its local state"))?;
     let age = match &reply {
         Ok(Response::HealthOf(read)) => read.meta.last_contact,
         Ok(Response::NodeServices(read)) => read.meta.last_contact,
-        other => return Err(violation!("dns/response-type", [], "{name} is answered by {other:?}")),
+        other => {
+            return Err(violation!(
+                "dns/response-type",
+                [],
+                "unexpected response to the DNS lookup of {name}: {other:?}"
+            ));
+        }
     };
     match query.answer(options, reply, &mut Rng::seeded(seed)) {
         Lookup::Answer(answer) => {
-            require!(age <= MAX_STALE, "dns/max-stale", [], "DNS answers for {name} with what is {age:?} old");
+            require!(
+                age <= MAX_STALE,
+                "dns/max-stale",
+                [],
+                "the DNS answer for {name} used data that was {age:?} old, which exceeds the staleness limit"
+            );
             Ok(Some(answer))
         }
         Lookup::Ask(again) => {
@@ -172,11 +184,11 @@ fn ask(
                 age > MAX_STALE && read == Some(Consistency::Default),
                 "dns/single-lookup",
                 [],
-                "DNS asks for {name} again: {again:?}"
+                "the DNS lookup of {name} made an unexpected second request: {again:?}"
             );
             Ok(None)
         }
-        other => Err(violation!("dns/answers", [], "DNS has no answer for {name}: {other:?}")),
+        other => Err(violation!("dns/answers", [], "the DNS lookup of {name} produced no answer: {other:?}")),
     }
 }
 
@@ -198,11 +210,18 @@ fn behind_aliases(
         let instance = Healthy { node: Arc::default(), service, checks: Vec::new() };
         let reply = Response::HealthOf(Read { value: vec![instance], meta: ReadMeta::default() });
         let Lookup::Ask(query) = look_up(options, question.clone()) else {
-            return Err(violation!("dns/alias-is-service", [], "{} is no service to DNS", question.name));
+            return Err(violation!(
+                "dns/alias-is-service",
+                [],
+                "the DNS name {} was not recognized as a service name",
+                question.name
+            ));
         };
         match query.answer(options, Ok(reply), &mut Rng::seeded(0)) {
             Lookup::Answer(answer) => Ok(Some(answer)),
-            other => Err(violation!("dns/answers", [], "DNS has no answer for {}: {other:?}", question.name)),
+            other => {
+                Err(violation!("dns/answers", [], "the DNS lookup of {} produced no answer: {other:?}", question.name))
+            }
         }
     };
     let first = question(ALIASES[0]);

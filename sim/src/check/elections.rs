@@ -30,7 +30,7 @@ impl Checker for Elections {
             world.now() < since + world.settling_time(),
             "raft/only-voters-campaign",
             [Server(server), Term(message.term)],
-            "{}, which has no vote, starts an election in term {} in the liveness phase",
+            "the non-voter {} started an election in term {} after all faults had ended",
             name(server),
             message.term
         );

@@ -32,7 +32,7 @@ impl ReceivedEvents {
                 *list < self.lists,
                 "events/delivered-once",
                 [Subject::name(&event.name)],
-                "has received event {} ({}) twice",
+                "received event {} ({}) twice",
                 event.id,
                 event.name
             );
@@ -41,7 +41,8 @@ impl ReceivedEvents {
                 *came == generation,
                 "events/not-replayed",
                 [Subject::name(&event.name)],
-                "receives event {} ({}) in run {generation}, and had already received it in run {came}",
+                "received event {} ({}) again after a restart, in run {generation}; it had already received it in run \
+                 {came}",
                 event.id,
                 event.name
             );

@@ -108,16 +108,16 @@ impl Jobs {
     /// Checks the start of a command.
     pub(crate) fn started(&mut self, run: &Run, model: &Model) -> CheckOutcome {
         let Some(place) = self.paths.get(&run.job) else {
-            return Err(violation!("exec/session-known", [], "{run:?} is started, and its session is unknown"));
+            return Err(violation!("exec/session-known", [], "{run:?} started, but the job's session is unknown"));
         };
         require!(
             model.was_ever(&place.ack(&run.node)),
             "exec/acknowledged-before-start",
             [],
-            "{run:?} is started, and was not acknowledged"
+            "{run:?} started before the agent acknowledged the job"
         );
         let before = self.runs.insert(run.clone(), Fate::Unknown);
-        require!(before.is_none(), "exec/started-once", [], "{run:?} is started for the second time");
+        require!(before.is_none(), "exec/started-once", [], "{run:?} started twice");
         Ok(())
     }
 
@@ -132,7 +132,7 @@ impl Jobs {
         match event {
             CoordinatorEvent::Acknowledged(node) => {
                 let before = self.received.insert(Run { job, node: node.clone() }, Received::default());
-                require!(before.is_none(), "exec/acknowledged-once", [], "{node} has acknowledged it twice");
+                require!(before.is_none(), "exec/acknowledged-once", [], "{node} acknowledged the job twice");
             }
             CoordinatorEvent::Wrote { node, output } => self.wrote(&Run { job, node }, &output)?,
             CoordinatorEvent::Ended { node, code } => self.exited(&Run { job, node }, code)?,
@@ -149,7 +149,7 @@ impl Jobs {
             violation!(
                 "exec/acknowledged-before-output",
                 [],
-                "{} reports output or an end, and has not acknowledged the job",
+                "{} reported output or an exit code before it acknowledged the job",
                 run.node
             )
         })
@@ -168,7 +168,7 @@ impl Jobs {
             written <= received + stored + AHEAD,
             "exec/output-accounted",
             [],
-            "{run:?} has written {written} bytes: {received} are received, {stored} in the store"
+            "{run:?} wrote {written} bytes, but only {received} bytes were received and {stored} are in the store"
         );
         Ok(())
     }
@@ -176,7 +176,13 @@ impl Jobs {
     fn wrote(&mut self, run: &Run, output: &Bytes) -> CheckOutcome {
         let limit = self.limit;
         let received = self.received(run)?;
-        require!(received.code.is_none(), "exec/no-output-after-exit", [], "{} writes after its end", run.node);
+        require!(
+            received.code.is_none(),
+            "exec/no-output-after-exit",
+            [],
+            "{} sent output after its exit code",
+            run.node
+        );
         let known = (received.output.len() as u64).min(limit);
         received.output.extend_from_slice(output);
         let length = received.output.len() as u64;
@@ -186,7 +192,7 @@ impl Jobs {
             own == expected,
             "exec/output-intact",
             [],
-            "what {} writes is not what its command wrote, within {length} bytes",
+            "the output received from {} differs from its command's output within the first {length} bytes",
             run.node
         );
         // Beyond the limit there is only the sentence that says so, which may be split like any other output.
@@ -195,7 +201,7 @@ impl Jobs {
             rest[..notice_length] == CUT[..notice_length],
             "exec/output-limit",
             [],
-            "{} passes on more output than the limit",
+            "{} forwarded more output than the limit allows",
             run.node
         );
         Ok(())
@@ -204,16 +210,28 @@ impl Jobs {
     fn exited(&mut self, run: &Run, code: i32) -> CheckOutcome {
         let (limit, fate) = (self.limit, self.runs.get(run).copied());
         let received = self.received(run)?;
-        require!(received.code.replace(code).is_none(), "exec/exits-once", [], "{} ends twice", run.node);
+        require!(
+            received.code.replace(code).is_none(),
+            "exec/exits-once",
+            [],
+            "{} reported an exit code twice",
+            run.node
+        );
         let length = received.output.len() as u64;
         match fate {
             Some(Fate::Exited(own, bytes)) => {
-                require!(code == own, "exec/exit-code", [], "{} reports exit code {code}, and it was {own}", run.node);
+                require!(
+                    code == own,
+                    "exec/exit-code",
+                    [],
+                    "{} reported exit code {code}, but the command exited with {own}",
+                    run.node
+                );
                 require!(
                     length >= bytes.min(limit),
                     "exec/output-complete",
                     [],
-                    "of {bytes} bytes that {} wrote, {length} were received",
+                    "the command on {} wrote {bytes} bytes, but only {length} were received",
                     run.node
                 );
             }
@@ -222,7 +240,7 @@ impl Jobs {
                     code == KILLED || code == NOT_RUN,
                     "exec/killed-exit-code",
                     [],
-                    "the command on {} was killed, and is reported with {code}",
+                    "the command on {} was killed, but exit code {code} was reported",
                     run.node
                 );
             }
@@ -230,7 +248,7 @@ impl Jobs {
                 return Err(violation!(
                     "exec/exit-is-real",
                     [],
-                    "{} reports an end, and the command has not ended",
+                    "{} reported an exit code, but the command has not exited",
                     run.node
                 ));
             }
@@ -249,18 +267,25 @@ impl Jobs {
             acknowledged == &ended | &unfinished && (&ended & &unfinished).is_empty(),
             "exec/summary-unfinished",
             [],
-            "acknowledged by {acknowledged:?}, ended on {ended:?}, and reported as unfinished on {unfinished:?}"
+            "the job summary is inconsistent: {acknowledged:?} acknowledged the job and {ended:?} finished it, but the \
+             summary lists {unfinished:?} as unfinished"
         );
         require!(
             (summary.completed, summary.acknowledged) == (ended.len(), acknowledged.len()),
             "exec/summary-counts",
             [],
-            "it counts {} and {} of {acknowledged:?}",
+            "the job summary has wrong counts: {} completed and {} acknowledged (the nodes that acknowledged are \
+             {acknowledged:?})",
             summary.completed,
             summary.acknowledged
         );
         let silent = summary.silent.iter().find(|node| acknowledged.contains(node.as_str()));
-        require!(silent.is_none(), "exec/summary-silent", [], "{silent:?} acknowledged it, and is reported as silent");
+        require!(
+            silent.is_none(),
+            "exec/summary-silent",
+            [],
+            "{silent:?} acknowledged the job, but the summary lists that node as not responding"
+        );
         Ok(())
     }
 
@@ -273,7 +298,7 @@ impl Jobs {
                 code == Some(0),
                 "exec/success-is-real",
                 [],
-                "it is reported as a success, and {node} reports {code:?}"
+                "the job was reported as successful, but the exit code from {node} is {code:?}"
             );
         }
         Ok(())
@@ -282,7 +307,7 @@ impl Jobs {
     /// Checks that no key of any job is left.
     pub(crate) fn left_no_keys(&self, model: &Model) -> CheckOutcome {
         let left = model.key_under(DEFAULT_PREFIX.as_bytes());
-        require!(left.is_none(), "exec/keys-removed", [], "the key {left:?} of a job is left");
+        require!(left.is_none(), "exec/keys-removed", [], "the key {left:?} was not deleted after its job ended");
         Ok(())
     }
 }

@@ -80,7 +80,7 @@ impl FastPaths {
                     without < most,
                     "fast-path/succession",
                     [],
-                    "nothing goes wrong, and the cluster had no leader for {without:?}"
+                    "the cluster had no leader for {without:?}, although no fault prevented an election"
                 );
                 self.leaderless = None;
             }
@@ -116,7 +116,8 @@ impl FastPaths {
             world.now().since(since) < most,
             "fast-path/leader-can-write",
             [],
-            "the leader has not been able to write for {most:?}, and leads on, although another server can"
+            "the leader has been unable to write for {most:?} and has not stepped down, although another server can \
+             write"
         );
         Ok(())
     }
@@ -146,7 +147,7 @@ impl Checker for FastPaths {
             steps <= MOST_SINGLE_STEPS,
             "fast-path/append-hints",
             [Server(server)],
-            "{} refuses one position after the other, {steps} so far, down to {prev}: its leader ignores the hints",
+            "{} rejected {steps} consecutive log positions, down to {prev}: the leader is ignoring its rejection hints",
             name(server)
         );
         self.refused.insert(server, (prev, steps));
@@ -168,7 +169,7 @@ impl Checker for FastPaths {
             self.severity > Severity::Mild || !is_lost || has_led.is_none() || world.hosts[call.host].config.server,
             "fast-path/no-error-with-leader",
             [Host(call.host)],
-            "{} answers {error:?} to a call of {:?}, and {} has led all the time",
+            "{} returned {error:?} for a call made at {:?}, although {} was the leader throughout",
             name(call.host),
             call.invoked,
             has_led.map(|(host, _)| name(host).to_string()).unwrap_or_default()
@@ -192,7 +193,7 @@ impl Checker for FastPaths {
             self.severity > Severity::Mild || was_cut || !runs,
             "fast-path/no-false-failure",
             [Host(host)],
-            "{} takes {name} for failed, which never paused for long",
+            "{} marked {name} as failed, although that member was running and had only short pauses",
             event_log::name(host)
         );
         Ok(())

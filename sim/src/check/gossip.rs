@@ -40,7 +40,7 @@ impl Checker for Pool {
             twin.is_none(),
             "gossip/unique-id",
             [Host(host)],
-            "{} takes in {name}, which has the ID of {}",
+            "{} accepted the member {name}, which has the same node ID as {}",
             event_log::name(host),
             twin.map_or("", |twin| twin.name.as_str())
         );
@@ -59,27 +59,31 @@ fn agree<'a>(views: impl Iterator<Item = &'a Gossip>, world: &BTreeMap<String, S
         let me = view.name();
         for (name, address) in world {
             let Some(member) = view.member(name) else {
-                return Err(violation!("gossip/member-known", [Subject::name(name)], "{me} does not know {name}"));
+                return Err(violation!(
+                    "gossip/member-known",
+                    [Subject::name(name)],
+                    "{name} is missing from the member list of {me}"
+                ));
             };
             let status = member.status();
             require!(
                 status == Status::Alive,
                 "gossip/member-alive",
                 [Subject::name(name)],
-                "{me} sees {name} as {status}, and it is running"
+                "{me} sees {name} as {status}, but that member is running"
             );
             require!(
                 member.address == *address,
                 "gossip/member-address",
                 [Subject::name(name)],
-                "{me} has {name} at {}, and it is at {address}",
+                "{me} lists {name} at {}, but that member's address is {address}",
                 member.address
             );
             require!(
                 view.suspicion(name).is_none(),
                 "gossip/suspicion-ends",
                 [Subject::name(name)],
-                "{me} still suspects {name}, which is running, until {}",
+                "{me} still suspects the running member {name} (the suspicion expires at {})",
                 view.suspicion(name).map(lictor_core::gossip::Suspicion::deadline).unwrap_or_default()
             );
         }
@@ -89,7 +93,8 @@ fn agree<'a>(views: impl Iterator<Item = &'a Gossip>, world: &BTreeMap<String, S
             members + intents == 0,
             "gossip/broadcasts-end",
             [],
-            "{me} still broadcasts {members} members and {intents} intents, although nothing has changed for long"
+            "{me} is still broadcasting {members} member updates and {intents} join or leave intents, long after the \
+             last change"
         );
         for member in view.members() {
             let is_there = world.contains_key(member.name.as_str());
@@ -97,7 +102,7 @@ fn agree<'a>(views: impl Iterator<Item = &'a Gossip>, world: &BTreeMap<String, S
                 is_there || !member.status().is_live(),
                 "gossip/gone-detected",
                 [Subject::name(&member.name)],
-                "{me} sees {} as alive, and it is gone",
+                "{me} sees {} as alive, but that member is gone",
                 member.name
             );
             let intent = member.intent().filter(|intent| intent.incarnation >= member.incarnation);
@@ -105,7 +110,7 @@ fn agree<'a>(views: impl Iterator<Item = &'a Gossip>, world: &BTreeMap<String, S
                 member.status() != Status::Failed || intent.is_none_or(|intent| !intent.kind.is_leave()),
                 "gossip/leave-recorded",
                 [Subject::name(&member.name)],
-                "{me} sees {} as failed, and has heard that it leaves",
+                "{me} sees {} as failed instead of left, although it received that member's leave intent",
                 member.name
             );
         }

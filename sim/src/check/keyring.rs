@@ -75,7 +75,7 @@ impl Keyrings {
                     sender.first().is_none_or(|primary| receiver.contains(primary)),
                     "keyring/primary-key-installed",
                     [Host(one)],
-                    "{} encrypts with {}, which {} has not: {}",
+                    "{} encrypts with the key {}, which is not installed on {}; keyrings: {}",
                     name(one),
                     format_key(&sender[0]),
                     name(if one == changed { other } else { changed }),
@@ -99,7 +99,7 @@ impl Keyrings {
             ring.nodes == world.host_count(),
             "keyring/done-on-all",
             [],
-            "{request:?} is done on {} of {} hosts",
+            "{request:?} reported success after reaching only {} of {} hosts",
             ring.nodes,
             world.host_count()
         );
@@ -108,14 +108,14 @@ impl Keyrings {
                 history.active >= begin,
                 "keyring/done-is-real",
                 [Host(*host)],
-                "{request:?} is done, and {} has not done anything meanwhile",
+                "{request:?} reported success, but {} did not run at all during the request",
                 name(*host)
             );
             require!(
                 history.was(begin, |keys| is_done(request, keys)),
                 "keyring/done-everywhere",
                 [Host(*host)],
-                "{request:?} is done, and not on {}",
+                "{request:?} reported success, but was not applied on {}",
                 name(*host)
             );
         }
@@ -134,7 +134,7 @@ impl Keyrings {
                 is_named || before || !after,
                 "keyring/failure-rolled-back",
                 [Host(*host)],
-                "{request:?} has failed, and was not taken back on {}, which is not named",
+                "{request:?} failed, but was not rolled back on {}, and the error does not mention that host",
                 event_log::name(*host)
             );
         }

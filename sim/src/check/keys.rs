@@ -102,7 +102,7 @@ impl Checker for Keys {
                     && read.value.is_empty()
                     && matches!(world.record.history[id].request, Request::List { .. }) =>
             {
-                Outcome::Unknown("may be filtered")
+                Outcome::Unknown("the result may have been filtered by ACLs")
             }
             outcome => outcome,
         };
@@ -132,7 +132,7 @@ impl Checker for Keys {
                 let why = violation!(
                     "kv/refused-has-no-effect",
                     [Host(op.host), Write(id as u64)],
-                    "#{id} {} was refused ({error}), which says that nothing was done, and took place all the same",
+                    "#{id} {} took effect, although it was rejected with an error that guarantees no effect ({error})",
                     describe(&op.request)
                 );
                 world.blame_operation(id, None);

@@ -40,7 +40,7 @@ impl Checker for Leases {
                 until <= now || until == Instant::NEVER,
                 "lease/no-overlap",
                 [Host(host), Host(other), Term(term)],
-                "{} leads term {term}, and the lease of {} for term {} lasts for another {}",
+                "{} became leader in term {term} while {} still holds a lease from term {} for another {}",
                 name(host),
                 name(other),
                 former.raft_status().term,
@@ -68,7 +68,8 @@ impl Checker for Leases {
                 world.record.raft.has_led_since(server_of(*to), begun),
                 "lease/transfer-is-real",
                 [],
-                "leadership was transferred to {to}, which has led no term since {begun}"
+                "a leadership transfer to {to} reported success, but that server has not been the leader since term \
+                 {begun}"
             );
         }
         Ok(())

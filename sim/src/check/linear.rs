@@ -149,17 +149,24 @@ fn indexes(history: &[Op], key: &Bytes) -> Result<BTreeMap<OpId, (Index, Index)>
             let wrong = |what| Err(Witness { what, operations: vec![id] });
             let writer = writer_of(&entry.value).filter(|writer| *writer < history.len());
             let Some(writer) = writer else {
-                return wrong(format!("#{id} read a value of key {key:?} that nobody wrote: {:?}", entry.value));
+                return wrong(format!(
+                    "operation #{id} read a value from key {key:?} that no operation wrote: {:?}",
+                    entry.value
+                ));
             };
             let request = &history[writer].request;
             if !matches!(request, Request::Put { value, key: own, .. } if *value == entry.value && *own == entry.key) {
-                return wrong(format!("#{id} read a value of key {key:?} that #{writer} did not write there"));
+                return wrong(format!(
+                    "operation #{id} read the value #{writer} from key {key:?}, but that value was never written to \
+                     this key"
+                ));
             }
             let indexes = (entry.create_index, entry.modify_index);
             if *observed.entry(writer).or_insert(indexes) != indexes {
                 let other = observed[&writer];
                 return wrong(format!(
-                    "key {key:?} = #{writer} was read with indexes {other:?} and, by #{id}, {indexes:?}"
+                    "key {key:?} = #{writer} was first read with the indexes {other:?}, but operation #{id} read it \
+                     with {indexes:?}"
                 ));
             }
         }
@@ -279,7 +286,8 @@ impl<'a> Search<'a> {
     }
 
     fn end(&mut self, step: usize) -> Result<(), Stuck> {
-        let slot = self.slots.iter().position(|open| *open == Some(step)).expect("what ends has begun");
+        let slot =
+            self.slots.iter().position(|open| *open == Some(step)).expect("an operation that ends should have started");
         let bit = 1_u128 << slot;
         let mut seen: BTreeSet<Configuration> = self.configurations.iter().copied().collect();
         let mut open: Vec<Configuration> = std::mem::take(&mut self.configurations);

@@ -38,9 +38,9 @@ impl Checker for NeedlessFailures {
             if world.hosts.iter().any(|host| host.disk.is_blocked && !host.disk.copies_on_write) {
                 return Ok(());
             }
-            "nothing but full disks is wrong"
+            "the only fault is full disks"
         } else if world.is_calm_since(call.invoked) && is_caught_up(world) {
-            "the cluster is calm"
+            "the cluster is in a fault-free period"
         } else {
             return Ok(());
         };
@@ -48,7 +48,7 @@ impl Checker for NeedlessFailures {
             Some(leader) => Err(violation!(
                 "calls/no-needless-error",
                 [Host(call.host), Host(leader)],
-                "{} answers \"{error}\", although {situation} and {} leads",
+                "{} returned the error \"{error}\", although {situation} and {} is the leader",
                 name(call.host),
                 name(leader)
             )),

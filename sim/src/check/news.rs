@@ -96,8 +96,8 @@ impl News {
                 self.late < MOST_LATE || self.late * 4 <= self.judged,
                 "gossip/spreads-in-time",
                 [Host(host)],
-                "{GOSSIP_ROUNDS} gossip intervals after others had heard of it, {} of {} agents did not know who had joined or was gone, \
-                 {host} the last: it sees {name} as {status:?}",
+                "gossip spreads too slowly: {} of {} agents had not learned of a membership change {GOSSIP_ROUNDS} \
+                 gossip intervals after other agents did; the latest is {host}, which sees {name} as {status:?}",
                 self.late,
                 self.judged,
                 host = event_log::name(host)
@@ -162,7 +162,8 @@ impl Checker for News {
                     violation!(
                         "gossip/catalog-in-time",
                         [Host(host)],
-                        "nothing goes wrong, and the catalog lacks a change of {unchanged:?} ago: {why}"
+                        "a change made {unchanged:?} ago has not reached the catalog, although there are no faults: \
+                         {why}"
                     )
                 })?;
             }
@@ -188,6 +189,11 @@ fn in_catalog(store: &Store, node: &str, agent: &Agent) -> CheckOutcome {
     let known =
         services(store.services_of(node).filter(|service| service.id != SERVER_SERVICE).map(|service| &**service));
     let is = services(agent.local().services());
-    require!(known == is, "gossip/catalog-in-time", [], "{node} has the services {is:?}, by the catalog {known:?}");
+    require!(
+        known == is,
+        "gossip/catalog-in-time",
+        [],
+        "agent {node} has the services {is:?}, but the catalog lists {known:?}"
+    );
     checks_agree(store, node, agent.local())
 }

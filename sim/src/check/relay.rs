@@ -76,7 +76,7 @@ impl Checker for Relay {
                 pool.broadcasts().members.is_about(name),
                 "gossip/member-relayed",
                 [Host(host)],
-                "{} tells nobody that {name} has come or gone",
+                "{} did not gossip that {name} joined, left or failed",
                 event_log::name(host)
             );
         }
@@ -88,7 +88,7 @@ impl Checker for Relay {
                 world.now().since(teller.told_event) <= REPORTED_WITHIN,
                 "gossip/event-relayed",
                 [Host(host)],
-                "{} tells nobody of a user event",
+                "{} did not gossip a user event that it received",
                 event_log::name(host)
             );
         }

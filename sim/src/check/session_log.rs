@@ -61,7 +61,7 @@ fn describe(model: &Model, index: Index, event: &SessionEvent) -> String {
         SessionEvent::Created(id) => {
             let ttl = model.sessions.record(*id).and_then(|created| created.session.ttl.duration());
             format!(
-                "session {id} is created, {}",
+                "session {id} is created {}",
                 ttl.map_or("without a TTL".into(), |ttl| format!("with a TTL of {ttl:?}"))
             )
         }

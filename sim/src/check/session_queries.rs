@@ -73,8 +73,8 @@ impl Checker for SessionQueries {
                 may_block,
                 "session/no-missed-wake-up",
                 [Host(host), Applied(change)],
-                "missed wake-up: a query for sessions with index {index} is blocked on {} despite the \
-                 change of index {change}",
+                "missed wake-up: a blocking query for sessions with index {index} is still blocked on {}, although its \
+                 result changed at index {change}",
                 name(host)
             );
         }
@@ -89,7 +89,12 @@ impl Checker for SessionQueries {
             None => sessions.find(&read.value, low, high).is_some(),
             Some(id) => sessions.could_be(id, &read.value, low, high),
         };
-        require!(is_found, "session/list-is-current", [], "the list of sessions is right at no index from {low} on");
+        require!(
+            is_found,
+            "session/list-is-current",
+            [],
+            "the returned session list does not match the state at index {low} or any later index"
+        );
         let Some((index, wait)) = blocks(call) else { return Ok(()) };
         let took = world.now().since(call.invoked);
         if took < wait * (100 - DRIFT_PERCENT) / 100 {
@@ -98,8 +103,8 @@ impl Checker for SessionQueries {
                 change.is_some() && result > index,
                 "session/no-spurious-wake-up",
                 [],
-                "a query for sessions with index {index} was woken after {took:?} with {result}, and the change was \
-                 {change:?}"
+                "spurious wake-up: a blocking query for sessions with index {index} returned after {took:?} with index \
+                 {result} (relevant change: {change:?})"
             );
             world.stats.wakes += 1;
         }

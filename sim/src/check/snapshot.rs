@@ -24,7 +24,7 @@ pub(crate) fn equals_model(store: &Store, model: &Model) -> CheckOutcome {
         at <= model.applied(),
         "store/only-committed",
         [],
-        "it goes beyond what is committed, {}",
+        "the store is ahead of the commit index {}",
         model.applied()
     );
     let read = || ReadOptions { consistency: Consistency::Stale, index: Index(0), wait: None };
@@ -36,17 +36,21 @@ pub(crate) fn equals_model(store: &Store, model: &Model) -> CheckOutcome {
             false => Request::List { prefix: name, read: read() },
         };
         let Some(answer) = store.read(&request) else {
-            return Err(violation!("store/answers", [], "it does not answer {request:?}"));
+            return Err(violation!("store/answers", [], "the store returned no result for {request:?}"));
         };
         let Ok(Response::KvEntries(Read { value: entries, .. })) = &answer.reply else {
-            return Err(violation!("store/response-type", [], "it answers {request:?} with keys"));
+            return Err(violation!(
+                "store/response-type",
+                [],
+                "the store did not return key-value entries for {request:?}"
+            ));
         };
         let concerns = |key: &[u8]| if is_key { key == about.as_bytes() } else { key.starts_with(about.as_bytes()) };
         require!(
             model.find(concerns, entries, at, at).is_some(),
             "store/keys-match-log",
             [],
-            "under {about:?} it has what the log did not put there: {}",
+            "the entries under {about:?} do not match the committed log: {}",
             named(entries)
         );
         // What is not there may have been among the deletions that the store has forgotten.
@@ -57,7 +61,7 @@ pub(crate) fn equals_model(store: &Store, model: &Model) -> CheckOutcome {
             answer.changed == changed,
             "store/change-index-matches-log",
             [],
-            "what is under {about:?} changed at {}, by the log at {changed}",
+            "the store says that {about:?} last changed at index {}, but the log implies index {changed}",
             answer.changed
         );
     }
@@ -66,7 +70,7 @@ pub(crate) fn equals_model(store: &Store, model: &Model) -> CheckOutcome {
         model.ignores_tokens || store.tokens().map(|token| &**token).eq(model.tokens.all(at)),
         "store/tokens-match-log",
         [],
-        "its tokens are {:?}, by the log {:?}",
+        "the store has the tokens {:?}, but the log implies {:?}",
         store.tokens().collect::<Vec<_>>(),
         model.tokens.all(at).collect::<Vec<_>>()
     );
@@ -74,7 +78,7 @@ pub(crate) fn equals_model(store: &Store, model: &Model) -> CheckOutcome {
         *store.autopilot() == model.autopilot(at),
         "store/autopilot-matches-log",
         [],
-        "its autopilot settings are {:?}, by the log {:?}",
+        "the store has the autopilot settings {:?}, but the log implies {:?}",
         store.autopilot(),
         model.autopilot(at)
     );
@@ -87,7 +91,7 @@ fn named(entries: &[Arc<Entry>]) -> String {
         let Entry { key, value, create_index, modify_index, session, .. } = &**entry;
         let (key, begin) = (key.escape_ascii(), value[..value.len().min(8)].escape_ascii());
         let holder = session.map(|holder| format!(", held by {holder}")).unwrap_or_default();
-        format!("{key} of {create_index} to {modify_index} with {begin}{holder}")
+        format!("{key} created={create_index} modified={modify_index} value={begin}{holder}")
     };
     entries.iter().map(one).collect::<Vec<_>>().join("; ")
 }
@@ -99,7 +103,7 @@ fn sessions_are(store: &Store, model: &Model) -> CheckOutcome {
         store.sessions().map(|session| &**session).eq(model.sessions.alive_at(at)),
         "store/sessions-match-log",
         [],
-        "its sessions are {:?}, by the log {:?}",
+        "the store has the sessions {:?}, but the log implies {:?}",
         store.sessions().collect::<Vec<_>>(),
         model.sessions.alive_at(at).collect::<Vec<_>>()
     );
@@ -108,7 +112,7 @@ fn sessions_are(store: &Store, model: &Model) -> CheckOutcome {
         delays.eq(model.delays_at(at).map(|(key, delay)| (key, delay.since, delay.length))),
         "store/lock-delays-match-log",
         [],
-        "its lock delays are {:?}, by the log {:?}",
+        "the store has the lock delays {:?}, but the log implies {:?}",
         store.lock_delays().collect::<Vec<_>>(),
         model.delays_at(at).collect::<Vec<_>>()
     );

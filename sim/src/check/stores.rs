@@ -79,7 +79,7 @@ impl Checker for Stores {
                 target.agent.as_ref().map(Agent::store) == first,
                 "store/converges",
                 [Host(host), Snapshot],
-                "the store of {} is not that of the others",
+                "the store of {} differs from the stores of the other servers",
                 name(host)
             );
             let token = target.config.acl.master_token.clone();
@@ -95,7 +95,7 @@ impl Checker for Stores {
                 return Err(violation!(
                     "store/stale-read-is-local",
                     [Host(host)],
-                    "{} does not answer a stale read at once",
+                    "{} did not answer a stale read immediately from its local state",
                     name(host)
                 ));
             };
@@ -105,7 +105,7 @@ impl Checker for Stores {
                 model.is_replaced() || model.find(|_| true, entries, applied, applied).is_some(),
                 "store/keys-match-log",
                 [Host(host), Snapshot],
-                "the store of {} is not what the log says: {}",
+                "the store of {} does not match the committed log: {}",
                 name(host),
                 describe_outcome(&Outcome::Answer(response.clone()))
             );
@@ -129,7 +129,7 @@ pub(crate) fn check_store(world: &World, host: usize) -> CheckOutcome {
         violation!(
             "store/matches-log",
             [Server(server), Snapshot],
-            "the store of {} at {}: {why}",
+            "the state of {} at index {} is wrong: {why}",
             name(server),
             agent.store().index()
         )
@@ -147,7 +147,7 @@ fn check_disk(world: &World, host: usize) -> CheckOutcome {
         violation!(
             "store/recoverable",
             [Server(target.server), Disk],
-            "after a power loss now, {} would refuse: {why}",
+            "if {} lost power now, it would refuse to start: {why}",
             name(target.server)
         )
     })?;

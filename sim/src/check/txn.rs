@@ -37,7 +37,7 @@ pub(crate) fn nothing_is_lost(entries: &[&Entry], accounts: usize, sum: u64) -> 
         entries.len() == accounts && found == sum,
         "txn/sum-preserved",
         [],
-        "{} of {accounts} accounts are seen, with {found} of {sum}",
+        "a read returned {} of {accounts} accounts with a total balance of {found}, expected {sum}",
         entries.len()
     );
     Ok(())
@@ -47,13 +47,18 @@ pub(crate) fn nothing_is_lost(entries: &[&Entry], accounts: usize, sum: u64) -> 
 pub(crate) fn answered(model: &Model, writes: &[(Bytes, Bytes)], outcome: &Outcome) -> Result<Option<Index>, String> {
     let mut places = writes.iter().map(|(key, value)| model.index_of(key, value));
     let first = places.next().flatten();
-    require!(places.all(|place| place == first), "txn/atomic", [], "a transaction was taken apart: {writes:?}");
+    require!(
+        places.all(|place| place == first),
+        "txn/atomic",
+        [],
+        "a transaction was not applied atomically: {writes:?}"
+    );
     let Some(index) = first else {
         require!(
             !outcome.faults.is_empty(),
             "txn/acknowledged-is-committed",
             [],
-            "a transaction was acknowledged and is not in the committed log"
+            "a transaction was acknowledged but is not in the committed log"
         );
         return Ok(None);
     };
@@ -61,7 +66,7 @@ pub(crate) fn answered(model: &Model, writes: &[(Bytes, Bytes)], outcome: &Outco
         outcome.faults.is_empty(),
         "txn/failed-has-no-effect",
         [Entry(index)],
-        "a transaction failed and took place at {index}: {:?}",
+        "a transaction reported failure but took effect at index {index}: {:?}",
         outcome.faults
     );
     for result in &outcome.results {
@@ -75,7 +80,7 @@ pub(crate) fn answered(model: &Model, writes: &[(Bytes, Bytes)], outcome: &Outco
             rows.iter().flatten().any(is_right),
             "txn/results-match-log",
             [Entry(index)],
-            "a transaction at index {index} returned {entry:?}, and there was {rows:?}"
+            "a transaction at index {index} returned {entry:?}, but the log implies {rows:?}"
         );
     }
     Ok(Some(index))
@@ -89,7 +94,7 @@ pub(crate) fn left_nothing(model: &Model, writes: &[(Bytes, Bytes)]) -> CheckOut
             !model.has_written(writer),
             "txn/failed-has-no-effect",
             [Subject::key(key)],
-            "a transaction failed, and its write of {key:?} took place all the same"
+            "a transaction reported failure, but its write to {key:?} took effect"
         );
     }
     Ok(())

@@ -88,7 +88,7 @@ impl Checker for Wakes {
                 body == blocked.shown,
                 "watch/no-missed-wake-up",
                 [Host(host), Applied(changed)],
-                "missed wake-up: {:?} is blocked on {host}, where its result has changed at {changed}",
+                "missed wake-up: {:?} is still blocked on {host}, although its result there changed at index {changed}",
                 blocked.request,
                 host = name(host)
             );

@@ -31,14 +31,16 @@ pub(crate) fn answered(op: &Op, at: Instant, response: &Response, model: &Model)
         !early || change.is_some() || is_old,
         "watch/no-spurious-wake-up",
         [],
-        "a query with index {} and {wait:?} to wait was woken after {took:?} and nothing had changed",
+        "spurious wake-up: a blocking query with index {} and a wait time of {wait:?} returned after {took:?}, \
+         although nothing had changed",
         read.index
     );
     require!(
         !early || index > read.index,
         "watch/index-advances",
         [],
-        "a query was woken after {took:?} with index {index}, which is not beyond its own, {}",
+        "a blocking query returned early, after {took:?}, with index {index}, which is not greater than the requested \
+         index {}",
         read.index
     );
     Ok(early)
@@ -55,8 +57,8 @@ pub(crate) fn still_open(op: &Op, applied: Index, model: &Model) -> CheckOutcome
         Some(change) => Err(violation!(
             "watch/no-missed-wake-up",
             [Host(op.host), Applied(change)],
-            "missed wake-up: a stale query with index {} is blocked on {}, which has applied the change of \
-             index {change}",
+            "missed wake-up: a stale blocking query with index {} is blocked on {}, although that host has applied the \
+             change at index {change}",
             read.index,
             name(op.host)
         )),
@@ -83,8 +85,8 @@ pub(crate) fn still_open_without_faults(
             now.since(since.max(committed(change))) <= bound,
             "watch/wakes-without-faults",
             [Host(op.host)],
-            "missed wake-up: a query with index {} is blocked on {} without faults, although index {change} \
-             changed what it reads",
+            "missed wake-up: a blocking query with index {} is blocked on {} in a fault-free period, although its \
+             result changed at index {change}",
             read.index,
             name(op.host)
         );
@@ -94,7 +96,7 @@ pub(crate) fn still_open_without_faults(
         now.since(since) <= limit,
         "watch/read-answered",
         [Host(op.host)],
-        "a read has had no answer from {} for {:?}, most of it without faults",
+        "a read has had no answer from {} for {:?}, although most of that time was fault-free",
         name(op.host),
         now.since(op.invoked)
     );

@@ -34,7 +34,7 @@ impl Cluster {
             Response::KvEntries(read) => {
                 Ok(read.value.first().map(|entry| String::from_utf8_lossy(&entry.value).into_owned()))
             }
-            other => panic!("a read of {key:?} was answered with {other:?}"),
+            other => panic!("unexpected response to a read of {key:?}: {other:?}"),
         }
     }
 
@@ -76,7 +76,7 @@ impl Cluster {
     pub fn call_with(&mut self, host: u64, call: Call) -> CallId {
         assert!(self.is_running(host), "no agent is running on host {host}");
         let ask = self.classify(index(host), call);
-        let id = self.world.ask(index(host), ask).expect("the agent is running");
+        let id = self.world.ask(index(host), ask).expect("the agent should be running");
         self.settle(Ok(()));
         id
     }
@@ -120,7 +120,9 @@ impl Cluster {
     #[track_caller]
     pub fn wait_for_reply(&mut self, call: CallId) -> Reply {
         self.run_until(REPLY_LIMIT, |cluster| cluster.has_reply(call));
-        let Some((_, reply)) = self.take_reply(call) else { panic!("call {call} has no reply after {REPLY_LIMIT:?}") };
+        let Some((_, reply)) = self.take_reply(call) else {
+            panic!("call {call} received no reply within {REPLY_LIMIT:?}")
+        };
         reply
     }
 

@@ -108,7 +108,7 @@ impl Cluster {
         }
         (2..=count.into()).for_each(|host| cluster.join(host, 1));
         cluster.run(BOOTSTRAP_TIME);
-        assert!(cluster.leader().is_some(), "{count} servers have no leader after {BOOTSTRAP_TIME:?}");
+        assert!(cluster.leader().is_some(), "the {count} servers did not elect a leader within {BOOTSTRAP_TIME:?}");
         cluster
     }
 
@@ -119,9 +119,13 @@ impl Cluster {
     /// If the address is not the [`address`] of a host, or the ID is not a [`peer_id`] up to [`MAX_HOSTS`].
     pub fn start(&mut self, config: Config) {
         let host = host_at(config.address).map_or(0, |index| index as u64 + 1);
-        assert_eq!(config.address, address(host), "{} has an address that is not a host's", config.name);
+        assert_eq!(config.address, address(host), "the address of {} does not belong to a simulated host", config.name);
         let is_numbered = (1..=MAX_HOSTS).any(|number| peer_id(number) == config.id);
-        assert!(is_numbered, "{} has the ID {}: use peer_id(1) to peer_id({MAX_HOSTS})", config.name, config.id);
+        assert!(
+            is_numbered,
+            "{} has the unsupported ID {}: use an ID from peer_id(1) to peer_id({MAX_HOSTS})",
+            config.name, config.id
+        );
         self.power_off(host);
         let checkers = checks::checkers(&self.world.plan);
         let outcome = self.world.start_with(index(host), config, checkers);
@@ -191,7 +195,11 @@ impl Cluster {
     pub fn wait_for(&mut self, what: &str, limit: Duration, condition: impl Fn(&mut Self) -> bool) {
         let start = self.now();
         while !condition(self) {
-            assert!(self.now().since(start) < limit, "not within {limit:?}: {what}\n{:#?}", self.notices());
+            assert!(
+                self.now().since(start) < limit,
+                "timed out after {limit:?} waiting for: {what}\n{:#?}",
+                self.notices()
+            );
             self.run(POLL_INTERVAL);
         }
     }

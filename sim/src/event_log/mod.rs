@@ -305,7 +305,7 @@ impl HostState {
         let Some(raft) = &self.raft else {
             return [if self.is_up { "client agent" } else { "down" }.to_owned(), String::new()];
         };
-        let lease = self.lease.map(|left| format!(", lease for {}", text::span(left))).unwrap_or_default();
+        let lease = self.lease.map(|left| format!(", lease {} left", text::span(left))).unwrap_or_default();
         [
             format!("{} in term {}{lease}", raft.role, raft.term),
             format!("log {}, durable {}, commit {}", raft.last, raft.durable, raft.commit),
@@ -337,7 +337,7 @@ impl FromStr for HostName {
     fn from_str(text: &str) -> Result<Self, String> {
         let number = |word: &str, prefix: &str| {
             let number = word.strip_prefix(prefix).and_then(|digits| digits.parse::<usize>().ok()?.checked_sub(1));
-            number.ok_or_else(|| format!("`{text}` is no host: they are called n1, n2 and so on, or n1.dc2"))
+            number.ok_or_else(|| format!("`{text}` is not a valid host name: expected a name such as n1, n2 or n1.dc2"))
         };
         Ok(match text.split_once('.') {
             Some((host, datacenter)) => Self { host: number(host, "n")?, datacenter: Some(number(datacenter, "dc")?) },

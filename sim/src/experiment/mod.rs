@@ -17,7 +17,7 @@ use clap::Subcommand;
 /// Experiments by their names on the command line.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Experiment {
-    /// Measure the time without a leader after a crash, for different election timeouts
+    /// Measure how long a cluster has no leader after a crash, for different election timeouts
     Elections(elections::Args),
     /// Measure how fast gossip spreads events and detects failures, and how often slow members cause false positives
     Gossip(gossip::Args),
@@ -51,7 +51,7 @@ pub fn run_parallel<T: Send>(count: u64, jobs: usize, one: impl Fn(u64) -> T + S
     };
     let mut all: Vec<(u64, T)> = thread::scope(|scope| {
         let workers: Vec<_> = (0..jobs.max(1)).map(|_| scope.spawn(share)).collect();
-        workers.into_iter().flat_map(|worker| worker.join().expect("an experiment's thread does not panic")).collect()
+        workers.into_iter().flat_map(|worker| worker.join().expect("an experiment thread panicked")).collect()
     });
     all.sort_by_key(|(number, _)| *number);
     all.into_iter().map(|(_, result)| result).collect()

@@ -97,7 +97,7 @@ pub fn svg(figure: &Figure) -> Result<String, String> {
         panel.y.check()?;
     }
     let mut text = String::new();
-    draw(figure, &mut text).map_err(|why| format!("the picture cannot be drawn: {why}"))?;
+    draw(figure, &mut text).map_err(|why| format!("cannot draw the figure: {why}"))?;
     Ok(text)
 }
 
@@ -161,10 +161,15 @@ impl Axis {
     fn check(&self) -> Result<(), String> {
         let Self { label, range: Range { start, end }, scale } = self;
         if !(start.is_finite() && end.is_finite() && start < end) {
-            return Err(format!("the axis `{label}` cannot go from {start} to {end}: give it an extent"));
+            return Err(format!(
+                "the axis `{label}` has the invalid range {start} to {end}: both ends must be finite, and the start \
+                 must be less than the end"
+            ));
         }
         if *scale == Scale::Log && *start <= 0.0 {
-            return Err(format!("the axis `{label}` is logarithmic and cannot begin at {start}: begin above 0"));
+            return Err(format!(
+                "the logarithmic axis `{label}` cannot start at {start}: the start must be greater than 0"
+            ));
         }
         Ok(())
     }

@@ -247,7 +247,7 @@ function draw() {
     paint(picture, "path", { class: "moment", d: `M${xOf(scene.moment)} ${top - 8}V${bottom}` });
   }
   drawNumbers(lines);
-  const crowded = tooMany > 0 ? [`${tooMany} messages are not drawn: zoom in, or search for some.`] : [];
+  const crowded = tooMany > 0 ? [`${tooMany} messages are not drawn. Zoom in or use the search box to see them.`] : [];
   byId("notes").textContent = [...crowded, ...scene.notes].join(" ");
   listEvents(items);
 }

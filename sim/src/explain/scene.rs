@@ -40,27 +40,28 @@ pub(super) enum Group {
 const BUDGETS: [(Group, &str, usize); 5] = [
     (Group::Cluster, "Roles and faults", 500_000),
     (Group::Clients, "Calls", 900_000),
-    (Group::Elections, "Messages of elections", 150_000),
+    (Group::Elections, "Election messages", 150_000),
     (Group::Messages, "Other messages", 900_000),
     (Group::Details, "Logs and disks", 350_000),
 ];
 
 /// Classes of shapes, with their meanings.
 pub(super) const LEGEND: [(&str, &str); 9] = [
-    ("leader t2", "leads (a colour per term)"),
-    ("follower t2", "follows"),
-    ("candidate t2", "asks for votes"),
+    ("leader t2", "leader (one colour per term)"),
+    ("follower t2", "follower"),
+    ("candidate t2", "candidate"),
     ("down", "down"),
     ("fault", "fault"),
     ("read", "read"),
-    ("done", "write, done"),
+    ("done", "successful write"),
     ("refused", "refused"),
     ("unknown", "no answer, or outcome unknown"),
 ];
 
 /// What the legend does not say.
-pub(super) const HINT: &str = "Faults stand above a host, and the calls to it below. Lines between hosts are messages, blue those of \
-                               elections: a dot where they arrive, a cross if lost. 46@2 is entry 46 of term 2, #7 the value of write 7.";
+pub(super) const HINT: &str = "Faults are drawn above a host's line, and calls to the host below it. Lines between \
+                               hosts are messages (blue for elections) and end in a dot if delivered or a cross if \
+                               lost. 46@2 means log entry 46 from term 2. #7 means the value written by operation 7.";
 
 #[derive(Debug, Serialize)]
 pub(super) struct Scene {
@@ -157,14 +158,14 @@ impl Scene {
                 (fitting.len() < places.len(), fitting.keys().next(), fitting.keys().last())
             {
                 let (from, to) = (seconds(events[*first].at), seconds(events[*last].at));
-                notes.push(format!("{title} are included from {from} to {to} s."));
+                notes.push(format!("{title} are included from {from} s to {to} s only, to limit the page size."));
             }
             for (place, item) in fitting {
                 items.entry(place).or_insert(item);
             }
         }
         let unseen = recording.hosts.len() - stage.lane_of.len();
-        notes.extend((unseen > 0).then(|| format!("{unseen} hosts have no line.")));
+        notes.extend((unseen > 0).then(|| format!("{unseen} hosts are not shown.")));
         let states = match story.moment {
             Some(_) if story.ends_at_moment => "at the violation",
             _ => "at the end of the run",
@@ -190,7 +191,7 @@ impl Scene {
 impl Item {
     /// Returns its size in a page.
     fn bytes(&self) -> usize {
-        let json = serde_json::to_string(self).expect("an item is plain data");
+        let json = serde_json::to_string(self).expect("an item should serialize to JSON");
         json.len() + json.matches('<').count() * 5 + 1
     }
 }
@@ -349,7 +350,7 @@ impl<'a> Stage<'a> {
     }
 
     fn band(&mut self, (place, shape): (usize, usize)) -> &mut Shape {
-        &mut self.bars.get_mut(&place).expect("it was laid out")[shape]
+        &mut self.bars.get_mut(&place).expect("the bar should already be laid out")[shape]
     }
 
     /// Returns the group of an event, or `None` if another event tells it.
@@ -370,7 +371,7 @@ impl<'a> Stage<'a> {
         let event = &self.events[place];
         let mut text = event.sentence(WIDTH * 2);
         if self.unanswered.contains(&place) {
-            text += " -> no answer so far";
+            text += " -> no answer yet";
         }
         Item {
             at: micros(event.at),

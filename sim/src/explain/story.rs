@@ -199,7 +199,7 @@ impl Story {
         let Some(failure) = failure else {
             let end = recording.events.last().map_or(Instant::ZERO, |event| event.at);
             return Self {
-                headline: format!("passed, after {} s", seconds(end)),
+                headline: format!("passed after {} s", seconds(end)),
                 details: Vec::new(),
                 moment: None,
                 ends_at_moment: true,
@@ -275,7 +275,7 @@ impl Story {
             let _ = write!(text, "\n{:>9}  {:<8} {}{mark}", seconds(event.at), event.kind.tag(), event.sentence(WIDTH));
         }
         if self.moment.is_some() && self.ends_at_moment && !recording.hosts.is_empty() {
-            text += "\nservers then:";
+            text += "\nserver states at the violation:";
             for host in recording.hosts.iter().filter(|host| host.is_server) {
                 let [role, log] = host.describe();
                 let _ = write!(text, "\n{}", format!("{:>9}  {role:<38} {log}", host.name()).trim_end());

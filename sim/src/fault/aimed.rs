@@ -42,17 +42,17 @@ pub enum Blow {
 }
 
 fault! {
-    /// An agent is hit when it does something, or shortly after.
+    /// A fault is injected exactly when an agent performs a given action, or shortly afterwards.
     Aimed("aimed", "aimed strike", Nothing) {
-        /// What it does.
+        /// Action that triggers the fault.
         moment: Moment = Moment::Leads,
-        /// What happens then.
+        /// Fault to inject.
         blow: Blow = Blow::Crash,
-        /// Whether the leader is hit, whoever does it.
+        /// Whether the fault hits the leader instead of the agent that performed the action.
         hits_leader: bool = false,
-        /// Time until the blow falls, in microseconds.
+        /// Delay between the action and the fault, in microseconds.
         after_us: u64 = 0,
-        /// How long the blow lasts.
+        /// Duration of the injected fault.
         ms: u64 = 1_000,
     }
 }

@@ -11,72 +11,85 @@ const CHOICES: [(&str, &[(&str, &str)]); 8] = [
     (
         "Target",
         &[
-            (r#"{"host":0}"#, "the host with this number: 0 is n1"),
-            (r#""leader""#, "the leader when the fault begins, or any host if there is none"),
-            (r#""follower""#, "any host that does not lead"),
+            (r#"{"host":0}"#, "the host with this index, counted from 0 (host 0 is n1)"),
+            (r#""leader""#, "the leader when the fault starts, or any host if there is no leader"),
+            (r#""follower""#, "any host that is not the leader"),
         ],
     ),
     (
         "Cut",
         &[
-            (r#"{"halves":[0,1]}"#, "these hosts on one side, the others on the other side"),
-            (r#"{"one_way":[0,1]}"#, "nothing from these hosts reaches the others"),
-            (r#"{"alone":"leader"}"#, "a target is cut off from all others"),
-            (r#"{"mute":"leader"}"#, "nothing from a target reaches the others"),
-            (r#"{"deaf":"leader"}"#, "nothing reaches a target"),
-            (r#"{"bridge":0}"#, "two halves, and this host reaches both"),
-            (r#""ring""#, "each host reaches only its two neighbours"),
-            (r#""clients""#, "the leader is cut off from the client agents"),
+            (r#"{"halves":[0,1]}"#, "the listed hosts are separated from all other hosts, in both directions"),
+            (r#"{"one_way":[0,1]}"#, "messages from the listed hosts to the other hosts are blocked"),
+            (r#"{"alone":"leader"}"#, "the target is isolated from all other hosts"),
+            (r#"{"mute":"leader"}"#, "all messages from the target are blocked"),
+            (r#"{"deaf":"leader"}"#, "all messages to the target are blocked"),
+            (r#"{"bridge":0}"#, "the network is split into two halves, and only this host can reach both"),
+            (r#""ring""#, "each host can reach only its two neighbours"),
+            (r#""clients""#, "the leader is isolated from the client agents, unless it is the only server"),
         ],
     ),
-    ("FileKind", &[(r#""log""#, "a segment of the log"), (r#""snapshot""#, "a snapshot")]),
+    ("FileKind", &[(r#""log""#, "a log segment"), (r#""snapshot""#, "a snapshot file")]),
     (
         "LogPart",
         &[
             (r#""half""#, "the last half"),
             (r#""tenth""#, "the last tenth"),
-            (r#""two_segments""#, "the last segment, and a part of the one before"),
+            (r#""two_segments""#, "the last segment and part of the previous segment"),
         ],
     ),
     (
         "Return",
         &[
-            (r#""same""#, "with all its data"),
-            (r#""wiped""#, "with an empty disk"),
-            (r#""never""#, "never"),
-            (r#""dies""#, "never: it dies while it leaves, and is removed by force"),
+            (r#""same""#, "the agent returns with all its data"),
+            (r#""wiped""#, "the agent returns with an empty disk"),
+            (r#""never""#, "the agent never returns"),
+            (r#""dies""#, "the agent crashes while leaving, is removed with force-leave, and never returns"),
         ],
     ),
-    ("Likeness", &[(r#""id""#, "the node ID"), (r#""name""#, "the name, in capitals")]),
+    (
+        "Likeness",
+        &[
+            (r#""id""#, "the impostor has the member's node ID under a different name"),
+            (r#""name""#, "the impostor has the member's name in uppercase, with a different node ID"),
+        ],
+    ),
     (
         "Moment",
         &[
-            (r#""campaigns""#, "it asks for votes"),
-            (r#""leads""#, "it has become the leader"),
-            (r#""writes""#, "it hands a write of its log to its disk"),
-            (r#""confirms""#, "it has told a client that something is done"),
-            (r#""writes_file""#, "it writes another file, such as a snapshot or a keyring"),
-            (r#""sends_snapshot""#, "it begins to send a snapshot"),
-            (r#""installed_snapshot""#, "it has installed a snapshot"),
+            (r#""campaigns""#, "an agent requests votes"),
+            (r#""leads""#, "an agent has become the leader"),
+            (r#""writes""#, "an agent submits a log write to its disk"),
+            (r#""confirms""#, "an agent has acknowledged a write to a client"),
+            (r#""writes_file""#, "an agent writes a file other than the log, such as a snapshot or a keyring"),
+            (r#""sends_snapshot""#, "an agent starts sending a snapshot"),
+            (r#""installed_snapshot""#, "an agent has installed a snapshot"),
         ],
     ),
     (
         "Blow",
         &[
-            (r#""crash""#, "the process dies"),
-            (r#""power_cut""#, "the machine loses power"),
+            (r#""crash""#, "the agent process crashes"),
+            (r#""power_cut""#, "the host loses power"),
             (r#""pause""#, "the host is paused"),
-            (r#""isolation""#, "the host is cut off from all others"),
+            (r#""isolation""#, "the host is isolated from all other hosts"),
         ],
     ),
 ];
 
-const INTRODUCTION: &str = r#"A plan lists its faults under `troubles`, each with the millisecond at which it begins:
+const INTRODUCTION: &str = r#"A plan is the JSON description of one simulated run. It lists its faults under
+`troubles`. Each entry gives the start time in milliseconds, the type of the fault, and its fields:
 
     { "at_ms": 3231, "fault": { "power_cut": { "target": { "host": 1 }, "down_ms": 400 } } }
 
-A field that is left out has its default. Each fault carries its own end, and none but a drift or a jump of a
-clock lasts beyond the plan's `trouble_ms`.
+An omitted field takes its default value. Fields named `ms` or ending in `_ms` are in milliseconds.
+
+Each fault specifies its own duration, so a plan needs no separate entry to end it. All faults end no
+later than the plan's `trouble_ms`, except that clock drift and clock jumps are permanent.
+
+Some faults require a workload that helps the cluster recover. The `operator` workload adds and removes
+servers through the API. The `registrar` workload registers services on agents that discover each other
+by gossip.
 "#;
 
 /// Returns the list for a terminal.
@@ -92,7 +105,7 @@ pub fn text() -> String {
         }
     }
     for (name, choices) in CHOICES {
-        let _ = writeln!(text, "\n{name} is one of");
+        let _ = writeln!(text, "\n{name} is one of:");
         for (value, meaning) in choices {
             let _ = writeln!(text, "    {value:<26} {meaning}");
         }
@@ -104,8 +117,9 @@ pub fn text() -> String {
 #[must_use]
 pub fn markdown() -> String {
     let mut page = format!(
-        "# Faults of the simulator\n\n`lictor-sim faults --markdown` prints this page from the definitions in \
-         [sim/src/fault](../../sim/src/fault).\n\n{INTRODUCTION}\n| fault | what happens | fields and defaults |\n|---|---|---|\n"
+        "# Simulator faults\n\nThis page is generated by `lictor-sim faults --markdown` from the definitions in \
+         [sim/src/fault](../../sim/src/fault).\n\n{INTRODUCTION}\n| fault | effect | fields and defaults \
+         |\n|---|---|---|\n"
     );
     for kind in KINDS {
         let field = |field: &Field| {
@@ -130,7 +144,7 @@ fn has_choices(field: &Field) -> bool {
 }
 
 fn about(kind: &Kind) -> String {
-    let needs = if kind.needs == Needs::Nothing { String::new() } else { format!(" Needs {}.", kind.needs) };
+    let needs = if kind.needs == Needs::Nothing { String::new() } else { format!(" Requires {}.", kind.needs) };
     sentences(kind.about) + &needs
 }
 
@@ -162,7 +176,7 @@ mod tests {
     #[test]
     fn misspelt_field_is_refused_and_a_remark_is_not() {
         let why = read("crash", &json!({ "down_sm": 5 })).unwrap_err();
-        assert_eq!(why, "crash: there is no field `down_sm`; there are target, down_ms");
+        assert_eq!(why, "crash: unknown field `down_sm`: expected one of target, down_ms");
         assert!(read("crash", &json!({ "target": "leader", "down_ms": 5, "why": "a remark" })).is_ok());
     }
 

@@ -17,13 +17,13 @@ use crate::kernel::{World, log_fault};
 const LONGEST_MILD_MS: u64 = 8_000;
 
 fault! {
-    /// A disk takes many times longer for each sync.
+    /// Every sync on a host's disk takes longer.
     SlowDisk("slow_disk", "slow disk", Nothing) {
-        /// The host.
+        /// Affected host.
         target: Target = Target::Leader,
-        /// Factor of the slowdown.
+        /// Slowdown factor.
         factor: u32 = 100,
-        /// Duration.
+        /// Duration of the fault.
         ms: u64 = 1_000,
     }
 }
@@ -43,7 +43,7 @@ impl Fault for SlowDisk {
         world.hosts[host].disk_factor = self.factor;
         world.schedule(
             Duration::from_millis(self.ms),
-            format!("the disk of {} is quick again", name(host)),
+            format!("the disk of {} returns to normal speed", name(host)),
             move |world| {
                 world.hosts[host].disk_factor = 1;
                 Ok(())
@@ -54,13 +54,13 @@ impl Fault for SlowDisk {
 }
 
 fault! {
-    /// A disk takes many times longer for file tasks, which are beside the log.
+    /// File tasks on a host take longer. A file task is any disk write outside the raft log, such as saving a snapshot.
     SlowFileTasks("slow_jobs", "slow file tasks", Nothing) {
-        /// The host.
+        /// Affected host.
         target: Target = Target::Leader,
-        /// Factor of the slowdown.
+        /// Slowdown factor.
         factor: u32 = 100,
-        /// Duration.
+        /// Duration of the fault.
         ms: u64 = 1_000,
     }
 }
@@ -76,11 +76,11 @@ impl Fault for SlowFileTasks {
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let host = world.resolve(self.target);
-        log_fault!(world, [host], self.ms, "file tasks of {} are {} times slower", world.title(host), self.factor);
+        log_fault!(world, [host], self.ms, "file tasks on {} are {} times slower", world.title(host), self.factor);
         world.hosts[host].job_factor = self.factor;
         world.schedule(
             Duration::from_millis(self.ms),
-            format!("file tasks of {} are quick again", name(host)),
+            format!("file tasks on {} return to normal speed", name(host)),
             move |world| {
                 world.hosts[host].job_factor = 1;
                 Ok(())
@@ -91,13 +91,13 @@ impl Fault for SlowFileTasks {
 }
 
 fault! {
-    /// A disk is full.
+    /// A host's disk is full.
     FullDisk("full_disk", "full disk", Nothing) {
-        /// The host.
+        /// Affected host.
         target: Target = Target::Leader,
-        /// Bytes that still fit.
+        /// Remaining free space, in bytes.
         spare: u64 = 0,
-        /// Duration.
+        /// Duration of the fault.
         ms: u64 = 1_000,
     }
 }
@@ -122,11 +122,11 @@ impl Fault for FullDisk {
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let host = world.resolve(self.target);
-        log_fault!(world, [host], self.ms, "the disk of {} has room for {} bytes", world.title(host), self.spare);
+        log_fault!(world, [host], self.ms, "the disk of {} has only {} bytes free", world.title(host), self.spare);
         world.hosts[host].disk.limit(Some(self.spare));
         world.schedule(
             Duration::from_millis(self.ms),
-            format!("the disk of {} has space again", name(host)),
+            format!("the disk of {} has free space again", name(host)),
             move |world| {
                 world.hosts[host].disk.limit(None);
                 Ok(())
@@ -137,9 +137,9 @@ impl Fault for FullDisk {
 }
 
 fault! {
-    /// The next sync of a disk fails. The process stops, and unsynced changes are lost in part.
+    /// The next sync on a host's disk fails. The agent process exits, and some unsynced changes are lost.
     FailedSync("failed_sync", "failed sync", Nothing) {
-        /// The host.
+        /// Affected host.
         target: Target = Target::Leader,
     }
 }
@@ -155,21 +155,21 @@ impl Fault for FailedSync {
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let host = world.resolve(self.target);
-        log_fault!(world, [host], 0, "the next sync of {} will fail", world.title(host));
+        log_fault!(world, [host], 0, "the next disk sync on {} will fail", world.title(host));
         world.hosts[host].disk.fail_next_sync();
         Ok(())
     }
 }
 
 fault! {
-    /// A disk confirms syncs that it does not do, and then loses power. An operator gives the machine an empty disk.
-    /// Skipped if it could take a quorum's disks.
+    /// A disk acknowledges syncs without performing them, and then the host loses power. An operator replaces the disk
+    /// with an empty one. Skipped if the cluster could lose its quorum.
     LyingSyncs("lying_syncs", "lying syncs", Members) {
-        /// The host.
+        /// Affected host.
         target: Target = Target::Leader,
         /// Time until the power loss.
         ms: u64 = 1_000,
-        /// Time until the operator has replaced the disk.
+        /// Time until the operator replaces the disk.
         wipe_ms: u64 = 1_000,
     }
 }
@@ -190,22 +190,30 @@ impl Fault for LyingSyncs {
             return Ok(());
         }
         world.hosts[host].disk.lie();
-        log_fault!(world, [host], self.ms, "the disk of {} confirms syncs that it does not do", world.title(host));
-        world.schedule(Duration::from_millis(self.ms), format!("the disk of {} has lied", name(host)), move |world| {
-            world.expose_lies(host, replace)
-        });
+        log_fault!(
+            world,
+            [host],
+            self.ms,
+            "the disk of {} acknowledges syncs without performing them",
+            world.title(host)
+        );
+        world.schedule(
+            Duration::from_millis(self.ms),
+            format!("the disk of {} is about to lose the writes that it did not sync", name(host)),
+            move |world| world.expose_lies(host, replace),
+        );
         Ok(())
     }
 }
 
 fault! {
-    /// A machine gets an empty disk, and returns as another server. Skipped if it could take a quorum's disks.
+    /// A host gets an empty disk and returns as a new server. Skipped if the cluster could lose its quorum.
     Wipe("wipe", "wipe", Members) {
-        /// The host.
+        /// Affected host.
         target: Target = Target::Leader,
-        /// Downtime.
+        /// Time until the agent restarts.
         down_ms: u64 = 1_000,
-        /// Whether it also returns at another address.
+        /// Whether the host also gets a new address.
         moves: bool = false,
     }
 }
@@ -249,16 +257,16 @@ impl FileKind {
 }
 
 fault! {
-    /// A machine loses power, and a bit flips in one of its files. What depends on the bit must be noticed. Skipped if it
-    /// could take a quorum's disks.
+    /// A host loses power, and one bit flips in one of its files. The server must detect the corruption if it needs the
+    /// affected data. Skipped if the cluster could lose its quorum.
     BitRot("rot", "bit rot", Members) {
-        /// The host.
+        /// Affected host.
         target: Target = Target::Leader,
-        /// Kind of the damaged file.
+        /// Type of file to corrupt.
         file: FileKind = FileKind::Log,
         /// Time until the operator replaces the disk.
         wipe_ms: u64 = 1_000,
-        /// Whether the machine then also gets another address.
+        /// Whether the host also gets a new address.
         moves: bool = false,
     }
 }
@@ -280,16 +288,16 @@ impl Fault for BitRot {
 }
 
 fault! {
-    /// A machine loses power, and one of its files is cut, emptied or gone. What is missing must be noticed. Skipped if it
-    /// could take a quorum's disks.
+    /// A host loses power, and one of its files is truncated, emptied or deleted. The server must detect the missing
+    /// data. Skipped if the cluster could lose its quorum.
     LostFiles("lost_files", "lost files", Members) {
-        /// The host.
+        /// Affected host.
         target: Target = Target::Leader,
-        /// Kind of the lost file.
+        /// Type of file to damage.
         file: FileKind = FileKind::Log,
-        /// Time until the operator replaces the disk, if the server does not join again by itself.
+        /// Time until the operator replaces the disk, unless the server rejoins automatically.
         wipe_ms: u64 = 1_000,
-        /// Whether the machine then also gets another address.
+        /// Whether the host also gets a new address.
         moves: bool = false,
     }
 }
@@ -311,14 +319,15 @@ impl Fault for LostFiles {
 }
 
 fault! {
-    /// A machine loses power, and the end of its log reads as zeros, while no file is shorter than it was. What had been durable for a
-    /// moment must be missed. Skipped if it could take a quorum's disks.
+    /// A host loses power, and the tail of its log is overwritten with zeros. File sizes do not change. The server must
+    /// detect the loss, unless the lost writes became durable only just before the fault. Skipped if the cluster could
+    /// lose its quorum.
     ZeroedLog("zeroed_log", "zeroed log", Members) {
-        /// The host.
+        /// Affected host.
         target: Target = Target::Leader,
-        /// What is lost.
+        /// Part of the log that is lost.
         end: LogPart = LogPart::Tenth,
-        /// Time until the operator replaces the disk, if the server does not join again by itself.
+        /// Time until the operator replaces the disk, unless the server rejoins automatically.
         wipe_ms: u64 = 1_000,
     }
 }
@@ -339,13 +348,13 @@ impl Fault for ZeroedLog {
 }
 
 fault! {
-    /// All machines lose power, and all logs their ends, so that no server has a vote any more. The operator has the one go on whose log
-    /// reaches furthest, by `raft/peers.json`. It has all that was committed, as nothing else could be demanded. Skipped unless all agree
-    /// on who is a member.
+    /// All hosts lose power and the tails of their logs, so no server can vote. The operator uses `raft/peers.json` to
+    /// recover the cluster from the server with the most up-to-date log. That server keeps all committed entries,
+    /// because otherwise no recovery could preserve them. Skipped unless all servers agree on the raft configuration.
     LostEnds("lost_ends", "lost ends", Recovery) {
-        /// What the other logs lose.
+        /// Part of the log that the other servers lose.
         end: LogPart = LogPart::Tenth,
-        /// Time until the last one is back.
+        /// Time until the last host restarts.
         down_ms: u64 = 1_000,
     }
 }

@@ -30,14 +30,15 @@ pub enum Likeness {
 }
 
 fault! {
-    /// An agent that runs on a copy of a member's data, or has its name in capitals, tells all others that it is there, and
-    /// is gone at once. Skipped if the cluster could not do without the member.
+    /// An impostor announces itself to all agents and disappears immediately. It has either the node ID of an existing
+    /// member, as if it ran on a copy of that member's data, or the member's name in uppercase. Skipped if the cluster
+    /// could not tolerate losing that member.
     Impostor("impostor", "impostor", Pool) {
-        /// The member.
+        /// Member to impersonate.
         target: Target = Target::Leader,
-        /// What they have in common.
+        /// Attribute that the impostor copies.
         likeness: Likeness = Likeness::Name,
-        /// By how much the impostor's incarnation exceeds the member's.
+        /// Amount by which the impostor's incarnation number exceeds the member's.
         newer_by: u64 = 1,
     }
 }

@@ -12,11 +12,12 @@ use crate::kernel::{World, log_fault};
 const LONGEST_MILD_MS: u64 = 3_000;
 
 fault! {
-    /// A process dies, and is restarted later. Its machine goes on.
+    /// The agent process crashes and restarts later. The host keeps running, so data written to the page cache
+    /// survives.
     Crash("crash", "crash", Nothing) {
-        /// The host.
+        /// Affected host.
         target: Target = Target::Leader,
-        /// Downtime.
+        /// Time until the agent restarts.
         down_ms: u64 = 1_000,
     }
 }
@@ -36,11 +37,11 @@ impl Fault for Crash {
 }
 
 fault! {
-    /// A machine loses power, and some of its unsynced data.
+    /// A host loses power, and some of its unsynced data is lost.
     PowerCut("power_cut", "power cut", Nothing) {
-        /// The host.
+        /// Affected host.
         target: Target = Target::Leader,
-        /// Downtime.
+        /// Time until the agent restarts.
         down_ms: u64 = 1_000,
     }
 }
@@ -68,9 +69,9 @@ fn take_down(world: &mut World, target: Target, down_ms: u64, power: bool) -> Ch
 }
 
 fault! {
-    /// All machines lose power at the same time, and return one after the other.
+    /// All hosts lose power at the same time, and restart one by one.
     PowerLoss("power_loss", "power loss", Nothing) {
-        /// Time until the last one is back.
+        /// Time until the last host restarts.
         down_ms: u64 = 1_000,
     }
 }
@@ -90,11 +91,11 @@ impl Fault for PowerLoss {
 }
 
 fault! {
-    /// A host is paused: nothing runs, messages wait, and its clock goes on.
+    /// A host is paused: no code runs and incoming messages queue up, but its clock keeps advancing.
     Pause("pause", "pause", Nothing) {
-        /// The host.
+        /// Affected host.
         target: Target = Target::Leader,
-        /// Duration.
+        /// Duration of the fault.
         ms: u64 = 1_000,
     }
 }
@@ -126,11 +127,12 @@ impl Fault for Pause {
 }
 
 fault! {
-    /// An agent's thread is stalled, while other threads answer reads from its last view.
+    /// The thread that runs an agent's state machine stalls, while other threads keep serving reads from the state that
+    /// it last published.
     Stall("stall", "stall", Nothing) {
-        /// The host.
+        /// Affected host.
         target: Target = Target::Leader,
-        /// Duration.
+        /// Duration of the fault.
         ms: u64 = 1_000,
     }
 }
@@ -152,11 +154,11 @@ impl Fault for Stall {
 }
 
 fault! {
-    /// A clock runs at another rate from now on.
+    /// A host's clock runs faster or slower for the rest of the run.
     Drift("drift", "clock drift", Nothing) {
-        /// The host.
+        /// Affected host.
         target: Target = Target::Leader,
-        /// Gain, in parts per million.
+        /// Drift in parts per million. A negative value slows the clock.
         ppm: i32 = 20_000,
     }
 }
@@ -178,11 +180,11 @@ impl Fault for Drift {
 }
 
 fault! {
-    /// The clock on a machine's wall is put forward or back. Its agent notices at its next start.
+    /// A host's wall clock jumps forward or backward. The agent sees the new time when it next starts.
     ClockJump("clock_jump", "clock jump", Nothing) {
-        /// The host.
+        /// Affected host.
         target: Target = Target::Leader,
-        /// Seconds by which the clock is put forward, or back if negative.
+        /// Size of the jump in seconds. A negative value sets the clock back.
         by_s: i64 = 3_600,
     }
 }

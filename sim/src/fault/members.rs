@@ -11,11 +11,12 @@ use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_fault};
 
 fault! {
-    /// A machine goes down and returns at another address. Skipped if it could move a quorum.
+    /// A host goes down and returns at a different address. Skipped if too few servers would remain at their known
+    /// addresses to form a quorum.
     Move("move", "move", Members) {
-        /// The host.
+        /// Affected host.
         target: Target = Target::Leader,
-        /// Downtime.
+        /// Time until the agent restarts.
         down_ms: u64 = 1_000,
     }
 }
@@ -36,11 +37,11 @@ impl Fault for Move {
 }
 
 fault! {
-    /// A host is decommissioned as a server for a while. It goes on running.
+    /// The operator temporarily removes a server from the raft configuration. The agent keeps running.
     Decommission("dismissal", "decommission", Operator) {
-        /// The host.
+        /// Affected host.
         target: Target = Target::Leader,
-        /// Duration.
+        /// Duration of the fault.
         ms: u64 = 1_000,
     }
 }
@@ -56,21 +57,25 @@ impl Fault for Decommission {
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let host = world.resolve(self.target);
-        log_fault!(world, [host], self.ms, "{} is not wanted as a server", world.title(host));
+        log_fault!(world, [host], self.ms, "{} is decommissioned as a server", world.title(host));
         world.hosts[host].decommissioned += 1;
-        world.schedule(Duration::from_millis(self.ms), format!("{} is wanted again", name(host)), move |world| {
-            world.hosts[host].decommissioned -= 1;
-            Ok(())
-        });
+        world.schedule(
+            Duration::from_millis(self.ms),
+            format!("{} is recommissioned as a server", name(host)),
+            move |world| {
+                world.hosts[host].decommissioned -= 1;
+                Ok(())
+            },
+        );
         Ok(())
     }
 }
 
 fault! {
-    /// All machines get other addresses at once. The operator tells the servers by `raft/peers.json`, as nobody finds anybody.
-    /// Skipped unless all agree on who is a member.
+    /// All hosts get new addresses at once. The servers can no longer find each other, so the operator lists the new
+    /// addresses in `raft/peers.json`. Skipped unless all servers agree on the raft configuration.
     Renumber("renumber", "renumbering", Recovery) {
-        /// Time until the last one is back.
+        /// Time until the last host restarts.
         down_ms: u64 = 1_000,
     }
 }
@@ -90,13 +95,14 @@ impl Fault for Renumber {
 }
 
 fault! {
-    /// An agent leaves the pool, and stops. Servers leave only while a quorum is left, and always return.
+    /// An agent leaves the gossip pool gracefully and stops. A server leaves only if a quorum remains, and always
+    /// returns.
     Leave("leave", "leave", Pool) {
-        /// The host.
+        /// Affected host.
         target: Target = Target::Leader,
-        /// Downtime.
+        /// Time until the agent restarts.
         down_ms: u64 = 1_000,
-        /// How it returns.
+        /// Whether and how the agent returns.
         then: Return = Return::Same,
     }
 }

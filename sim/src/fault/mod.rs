@@ -255,10 +255,12 @@ impl ScheduledFault {
     pub(crate) fn check(&self, hosts: usize, available: &[Needs]) -> Result<(), String> {
         let (at_ms, name) = (self.at_ms, self.fault.name());
         if !self.needs().are_met(available) {
-            return Err(format!("the fault at {at_ms} ms, {name}, needs {}", self.needs()));
+            return Err(format!("the fault at {at_ms} ms ({name}) requires {}", self.needs()));
         }
         match self.fault.hosts().into_iter().find(|host| *host >= hosts) {
-            Some(host) => Err(format!("the fault at {at_ms} ms names host {host}, but there are {hosts} hosts")),
+            Some(host) => Err(format!(
+                "the fault at {at_ms} ms targets host {host}, but the plan has only {hosts} hosts (numbered from 0)"
+            )),
             None => Ok(()),
         }
     }
@@ -272,7 +274,7 @@ impl Kind {
         if !keys.iter().all(|key| given.contains_key(*key))
             && let Some(unknown) = given.keys().find(|key| !keys.contains(&key.as_str()))
         {
-            return Err(format!("there is no field `{unknown}`; there are {}", keys.join(", ")));
+            return Err(format!("unknown field `{unknown}`: expected one of {}", keys.join(", ")));
         }
         for field in self.fields {
             given.entry(field.key).or_insert_with(field.default);
@@ -308,11 +310,11 @@ impl fmt::Display for Needs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Nothing => "nothing",
-            Self::Members => "an operator or registration clients",
-            Self::Operator | Self::Recovery => "an operator",
-            Self::Pool => "registration clients",
-            Self::Encryption => "a pool that is encrypted",
-            Self::Datacenters => "other datacenters",
+            Self::Members => "the `operator` or `registrar` workload",
+            Self::Operator | Self::Recovery => "the `operator` workload",
+            Self::Pool => "the `registrar` workload",
+            Self::Encryption => "an encrypted gossip pool",
+            Self::Datacenters => "several datacenters",
         })
     }
 }
@@ -322,11 +324,11 @@ fn from_json<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<dyn Fault
     let object = serde_json::Map::deserialize(deserializer)?;
     let mut entries = object.into_iter();
     let (Some((key, settings)), None) = (entries.next(), entries.next()) else {
-        return Err(D::Error::custom("a fault is an object with one entry, such as {\"crash\": …}"));
+        return Err(D::Error::custom("a fault must be an object with exactly one key, such as {\"crash\": …}"));
     };
     let Some(kind) = KINDS.iter().find(|kind| kind.key == key) else {
         let keys: Vec<&str> = KINDS.iter().map(|kind| kind.key).collect();
-        return Err(D::Error::custom(format!("there is no fault `{key}`; there are {}", keys.join(", "))));
+        return Err(D::Error::custom(format!("unknown fault `{key}`: expected one of {}", keys.join(", "))));
     };
     let fault = kind.complete(settings).and_then(|settings| (kind.read)(settings).map_err(|why| why.to_string()));
     fault.map_err(|why| D::Error::custom(format!("{key}: {why}")))

@@ -109,20 +109,22 @@ impl Cut {
         let who = if let [host] = hit { world.title(*host) } else { list(hit) };
         let those = |is_in: &dyn Fn(usize) -> bool| list(&(0..hosts).filter(|host| is_in(*host)).collect::<Vec<_>>());
         match self {
-            Self::Halves(_) => format!("the network is split: {who} | {}", those(&|host| !hit.contains(&host))),
-            Self::OneWay(_) | Self::Mute(_) => format!("nothing from {who} reaches the others"),
+            Self::Halves(_) => {
+                format!("the network is partitioned into {who} | {}", those(&|host| !hit.contains(&host)))
+            }
+            Self::OneWay(_) | Self::Mute(_) => format!("messages from {who} to the other hosts are blocked"),
             Self::Alone(_) => format!("{who} is cut off from all others"),
-            Self::Deaf(_) => format!("nothing reaches {who}"),
+            Self::Deaf(_) => format!("messages to {who} are blocked"),
             Self::Bridge(bridge) => {
                 let side = |low| those(&|host| host != *bridge && is_low(host, *bridge, hosts) == low);
                 format!(
-                    "the network is split: {} | {}, and only {} reaches both",
+                    "the network is partitioned into {} | {}, and only {} can reach both sides",
                     side(true),
                     side(false),
                     name(*bridge)
                 )
             }
-            Self::Ring => "each host reaches only its two neighbours".to_owned(),
+            Self::Ring => "each host can reach only its two neighbours".to_owned(),
             Self::Clients => format!("{who} is cut off from all client agents"),
         }
     }
@@ -134,11 +136,11 @@ const fn is_low(host: usize, bridge: usize, hosts: usize) -> bool {
 }
 
 fault! {
-    /// The network is partitioned.
+    /// The network is partitioned, and messages across the partition are lost.
     Partition("partition", "partition", Nothing) {
-        /// The partition.
+        /// Shape of the partition.
         cut: Cut = Cut::Alone(Target::Leader),
-        /// Duration.
+        /// Duration of the fault.
         ms: u64 = 1_000,
     }
 }
@@ -168,7 +170,7 @@ impl Fault for Partition {
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let links = self.cut.begin(world, self.ms, "");
         world.net.block(&links);
-        world.schedule(Duration::from_millis(self.ms), "the partition is over", move |world| {
+        world.schedule(Duration::from_millis(self.ms), "the partition heals", move |world| {
             world.net.unblock(&links);
             Ok(())
         });
@@ -177,12 +179,12 @@ impl Fault for Partition {
 }
 
 fault! {
-    /// The network is partitioned, and loses nothing: what was sent meanwhile arrives in the end, as connections deliver it. So others
-    /// hear of a time that is over.
+    /// The network is partitioned, but messages are buffered instead of lost, as on a TCP connection. They arrive when
+    /// the partition heals, so hosts receive outdated messages.
     Backlog("backlog", "backlog", Nothing) {
-        /// The partition.
+        /// Shape of the partition.
         cut: Cut = Cut::Alone(Target::Leader),
-        /// Duration.
+        /// Duration of the fault.
         ms: u64 = 1_000,
     }
 }
@@ -201,24 +203,24 @@ impl Fault for Backlog {
     }
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        let links = self.cut.begin(world, self.ms, " (messages wait)");
+        let links = self.cut.begin(world, self.ms, " (messages are delayed, not lost)");
         world.net.hold(&links, world.now() + Duration::from_millis(self.ms));
         Ok(())
     }
 }
 
 fault! {
-    /// The network loses, duplicates and delays messages.
+    /// The network drops, duplicates and delays messages.
     Lossy("weather", "lossy network", Nothing) {
-        /// Lost messages per million.
+        /// Dropped messages per million.
         loss_ppm: u32 = 100_000,
         /// Duplicated messages per million.
         duplicate_ppm: u32 = 0,
         /// Delayed messages per million.
         held_ppm: u32 = 0,
-        /// Longest delay.
+        /// Maximum delay.
         held_ms: u64 = 100,
-        /// Duration.
+        /// Duration of the fault.
         ms: u64 = 1_000,
     }
 }
@@ -244,7 +246,7 @@ impl Fault for Lossy {
             world,
             [],
             ms,
-            "the network loses {} of all messages, duplicates {}, and delays {} by up to {held_ms} ms",
+            "the network drops {} of messages, duplicates {}, and delays {} by up to {held_ms} ms",
             percent(loss_ppm),
             percent(duplicate_ppm),
             percent(held_ppm)
@@ -260,13 +262,13 @@ impl Fault for Lossy {
 }
 
 fault! {
-    /// Everything that one host sends takes longer.
+    /// All messages from one host are delayed.
     SlowLink("slow_link", "slow link", Nothing) {
-        /// The host.
+        /// Affected host.
         target: Target = Target::Leader,
         /// Additional latency.
         extra_ms: u64 = 100,
-        /// Duration.
+        /// Duration of the fault.
         ms: u64 = 1_000,
     }
 }
@@ -282,11 +284,11 @@ impl Fault for SlowLink {
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let host = world.resolve(self.target);
-        log_fault!(world, [host], self.ms, "all that {} sends takes {} ms longer", world.title(host), self.extra_ms);
+        log_fault!(world, [host], self.ms, "messages from {} are delayed by {} ms", world.title(host), self.extra_ms);
         world.net.slow_down(host, Duration::from_millis(self.extra_ms));
         world.schedule(
             Duration::from_millis(self.ms),
-            format!("the links of {} are quick again", name(host)),
+            format!("messages from {} are no longer delayed", name(host)),
             move |world| {
                 world.net.slow_down(host, Duration::ZERO);
                 Ok(())
@@ -297,17 +299,17 @@ impl Fault for SlowLink {
 }
 
 fault! {
-    /// Large messages from one host get lost or take longer.
+    /// Large messages from one host are dropped or delayed.
     NarrowLink("narrow_link", "narrow link", Nothing) {
-        /// The host.
+        /// Affected host.
         target: Target = Target::Leader,
-        /// Size in bytes above which a message is large.
+        /// Size in bytes above which a message counts as large.
         above: usize = 1_000,
-        /// Lost large messages per million.
+        /// Dropped large messages per million.
         loss_ppm: u32 = 100_000,
-        /// Additional latency for each of their bytes.
+        /// Additional latency per byte of a large message, in microseconds.
         byte_us: u64 = 0,
-        /// Duration.
+        /// Duration of the fault.
         ms: u64 = 1_000,
     }
 }
@@ -333,7 +335,7 @@ impl Fault for NarrowLink {
             world,
             [from],
             self.ms,
-            "{} loses {} of its messages above {} bytes, and each byte takes {} µs",
+            "{} loses {} of its outgoing messages larger than {} bytes, and the rest are delayed by {} µs per byte",
             world.title(from),
             percent(self.loss_ppm),
             self.above,
@@ -344,7 +346,7 @@ impl Fault for NarrowLink {
         world.net.narrow(narrow.clone());
         world.schedule(
             Duration::from_millis(self.ms),
-            format!("the links of {} are wide again", name(from)),
+            format!("large messages from {} are delivered normally again", name(from)),
             move |world| {
                 world.net.widen(&narrow);
                 Ok(())
@@ -355,11 +357,11 @@ impl Fault for NarrowLink {
 }
 
 fault! {
-    /// Everything that is sent arrives a second time, later, in the same order.
+    /// Every message is delivered a second time after a delay, in the original order.
     Duplication("echo", "duplication", Nothing) {
         /// Delay of the second copy.
         after_ms: u64 = 100,
-        /// Duration.
+        /// Duration of the fault.
         ms: u64 = 1_000,
     }
 }
@@ -376,9 +378,9 @@ impl Fault for Duplication {
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
         let after = Duration::from_millis(self.after_ms);
-        log_fault!(world, [], self.ms, "every message arrives again after {} ms", self.after_ms);
+        log_fault!(world, [], self.ms, "every message is delivered a second time {} ms later", self.after_ms);
         world.net.start_duplication(after);
-        world.schedule(Duration::from_millis(self.ms), "nothing arrives twice any more", move |world| {
+        world.schedule(Duration::from_millis(self.ms), "messages are no longer duplicated", move |world| {
             world.net.end_duplication(after);
             Ok(())
         });

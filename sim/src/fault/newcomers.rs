@@ -8,10 +8,10 @@ use crate::kernel::abroad::datacenter_name;
 use crate::kernel::{World, log_fault};
 
 fault! {
-    /// A server starts under the name of a datacenter that all others know, leads a cluster of its own, and joins the pool of all
-    /// datacenters' servers. It stays, and nobody may call it.
+    /// A new server forms a separate cluster under the name of an existing datacenter, and joins the WAN gossip pool.
+    /// It stays for the rest of the run, and no other server may send requests to it.
     TakenName("taken_name", "taken name", Datacenters) {
-        /// Number of the datacenter whose name it takes.
+        /// Index of the datacenter whose name the new server uses, counted from 0.
         datacenter: usize = 0,
     }
 }
@@ -26,7 +26,13 @@ impl Fault for TakenName {
     of_kind!();
 
     fn begin(&self, world: &mut World) -> CheckOutcome {
-        log_fault!(world, [], 0, "a newcomer is going to take the name {}", datacenter_name(self.datacenter));
+        log_fault!(
+            world,
+            [],
+            0,
+            "a new cluster is about to claim the existing datacenter name {}",
+            datacenter_name(self.datacenter)
+        );
         if let Some(abroad) = world.abroad_mut() {
             abroad.taken_name = Some(self.datacenter);
         }

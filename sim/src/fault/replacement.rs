@@ -13,11 +13,12 @@ use crate::kernel::{Ask, Phase, World, log_fault};
 const INTERVAL: Duration = Duration::from_secs(1);
 
 fault! {
-    /// The client agents are cut off from the servers. An operator replaces these one after the other, each by an empty machine at a new
-    /// address, whenever the others can do without it, and prunes the failed clients. So neither side knows anybody of the other one in the
-    /// end, and only the names in the clients' configuration lead to the servers.
+    /// The client agents are cut off from the servers. Meanwhile, an operator prunes the failed client agents and
+    /// replaces the servers one at a time, whenever the cluster can spare one. Each replacement is an empty host at a
+    /// new address. In the end, neither side knows any member of the other side, so the client agents can find the
+    /// servers only through the host names in their configuration.
     Replacement("replacement", "replacement of all servers", Pool) {
-        /// Time after which the partition ends, even if some servers are still the same.
+        /// Time after which the partition heals, even if some servers have not been replaced.
         ms: u64 = 60_000,
     }
 }
@@ -36,7 +37,7 @@ impl Fault for Replacement {
             world,
             [],
             0,
-            "the client agents are cut off from the servers, until an operator has replaced all of these"
+            "the client agents are cut off from the servers until an operator has replaced every server"
         );
         world.net.block(&links(world));
         replace_from(world, 0, world.now() + Duration::from_millis(self.ms))
@@ -66,7 +67,9 @@ fn replace_from(world: &mut World, mut host: usize, until: Instant) -> CheckOutc
         world.replace_machine(host, INTERVAL, true)?;
         host += 1;
     }
-    world.schedule(INTERVAL, "the operator looks at the servers", move |world| replace_from(world, host, until));
+    world.schedule(INTERVAL, "the operator checks whether the next server can be replaced", move |world| {
+        replace_from(world, host, until)
+    });
     Ok(())
 }
 

@@ -17,11 +17,11 @@ const GAP_MS: u64 = 15_000;
 fault! {
     /// The disks of a majority of the servers are full.
     FullDisks("full_disks", "majority of full disks", Nothing) {
-        /// Whether even reserved space takes no writes, as on a copy-on-write file system.
+        /// Whether writes to preallocated space also fail, as on a copy-on-write file system.
         copy_on_write: bool = false,
-        /// Whether the leader restarts when half of the time is over.
+        /// Whether the leader restarts halfway through the fault.
         restart: bool = false,
-        /// Duration.
+        /// Duration of the fault.
         ms: u64 = 30_000,
     }
 }
@@ -52,7 +52,7 @@ impl Fault for FullDisks {
                 if world.phase() == crate::kernel::Phase::Faults { crash.begin(world) } else { Ok(()) }
             });
         }
-        world.schedule(Duration::from_millis(self.ms), "the disks have space again", move |world| {
+        world.schedule(Duration::from_millis(self.ms), "the disks have free space again", move |world| {
             full.into_iter().for_each(|host| world.hosts[host].disk.limit(None));
             Ok(())
         });
@@ -61,15 +61,15 @@ impl Fault for FullDisks {
 }
 
 fault! {
-    /// A process ends, and returns behind a link with limited bandwidth.
+    /// The agent process stops, and restarts behind a link with limited bandwidth.
     Bandwidth("bandwidth", "limited bandwidth", Nothing) {
-        /// The host.
+        /// Affected host.
         target: Target = Target::Follower,
-        /// Bytes per second that reach the host from other agents, apart from gossip.
+        /// Inbound bandwidth from other agents in bytes per second, excluding gossip.
         bytes_per_s: u64 = 24_000,
-        /// Downtime. With 0 the process keeps running.
+        /// Time until the agent restarts. If 0, the agent keeps running.
         down_ms: u64 = 0,
-        /// Duration of the limit, downtime included.
+        /// Duration of the bandwidth limit, including the downtime.
         ms: u64 = 30_000,
     }
 }
@@ -90,11 +90,18 @@ impl Fault for Bandwidth {
             Target::Follower => (world.resolve(Target::Leader) + 1) % world.plan.servers(),
             target => world.resolve(target),
         };
-        log_fault!(world, [host], self.ms, "{} receives {} bytes per second", world.title(host), self.bytes_per_s);
+        log_fault!(
+            world,
+            [host],
+            self.ms,
+            "inbound bandwidth of {} is limited to {} bytes per second",
+            world.title(host),
+            self.bytes_per_s
+        );
         world.net.throttle(host, Some(self.bytes_per_s));
         world.schedule(
             Duration::from_millis(self.ms),
-            format!("the link to {} is fast again", name(host)),
+            format!("inbound bandwidth of {} is no longer limited", name(host)),
             move |world| {
                 world.net.throttle(host, None);
                 Ok(())

@@ -23,10 +23,11 @@ use crate::kernel::{World, log_fault};
 const NOWHERE: ([u8; 4], u16) = ([192, 0, 2, 1], 8301);
 
 fault! {
-    /// A stranger tells a host that all others have left. Besides, the host hears from another member, as if that had lost
-    /// its mind: that it should leave, that there is a term near the highest number, and entries that are no commands.
+    /// An outsider without the gossip key tells a host that all other members have left. The host also receives invalid
+    /// messages from a real member: a request to leave, raft terms close to the maximum value, and a log entry that is
+    /// not a valid command.
     Stranger("stranger", "stranger", Encryption) {
-        /// The host.
+        /// Affected host.
         target: Target = Target::Leader,
     }
 }
@@ -46,7 +47,13 @@ impl Fault for Stranger {
             return Ok(());
         }
         let others: Vec<usize> = (0..world.host_count()).filter(|host| *host != to).collect();
-        log_fault!(world, [to], 0, "a stranger and a member tell {} nonsense", world.title(to));
+        log_fault!(
+            world,
+            [to],
+            0,
+            "{} receives forged gossip from an outsider and invalid messages from a member",
+            world.title(to)
+        );
         for host in &others {
             let name = Name::from(&*world.hosts[*host].config.name);
             let left = Gossip::Left { name, incarnation: Incarnation(1 << 62) };

@@ -124,7 +124,7 @@ impl Runtime for Executor {
         due.into_values().for_each(Waker::wake);
         let mut polls = 0;
         while let Some(id) = self.pick() {
-            let entry = self.tasks.get_mut(&id).expect("ready tasks exist");
+            let entry = self.tasks.get_mut(&id).expect("a ready task should be in the task table");
             polls += 1;
             if polls > MAX_POLLS {
                 return Err(entry.guest);

@@ -142,7 +142,7 @@ impl fmt::Display for GuestFault {
             Action::Kill => write!(f, "kill {target} for {ms} ms"),
             Action::Restart => write!(f, "restart {target}"),
             Action::CutOff => write!(f, "cut off {target} for {ms} ms"),
-            Action::DropReply => write!(f, "drop the reply to a write of {target}"),
+            Action::DropReply => write!(f, "drop the reply to a write by {target}"),
         }
     }
 }

@@ -77,7 +77,7 @@ impl Gateway {
             Some(token) => Ask::of(question.call.clone()).with_token(Some(token.clone())),
             None => Ask::of(question.call.clone()),
         };
-        let call = world.ask(host, ask.by(guest)).expect("the agent is running");
+        let call = world.ask(host, ask.by(guest)).expect("the agent should be running");
         observer.handle_call(guest, call, &question.call.request);
         if let Some(session) = renewed_session(&question.call.request) {
             world.record.promises.renewal_begins(session, call.0);
@@ -109,7 +109,7 @@ impl Gateway {
         call: &OpenCall,
         answer: Answer,
     ) -> Result<Delivery, String> {
-        let open = self.open.remove(&id).expect("each call ends once");
+        let open = self.open.remove(&id).expect("a call should complete only once");
         if let Some(session) = renewed_session(&call.call.request) {
             let now = world.now();
             world.record.promises.renewal_ends(session, id.0, now);

@@ -131,7 +131,7 @@ impl Future for PendingResponse {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<HttpResult> {
         let mut state = self.mailbox.lock();
-        let slot = state.slots.get_mut(&self.id).expect("a future is not polled after completion");
+        let slot = state.slots.get_mut(&self.id).expect("the future was polled after completion");
         let Some(result) = slot.result.take() else {
             slot.waker = Some(context.waker().clone());
             return Poll::Pending;

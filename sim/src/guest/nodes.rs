@@ -106,7 +106,8 @@ impl Nodes {
                 let address = agent_address(host);
                 let node = handle.create_node().name(format!("n{}", host + 1)).ip(address.ip()).build();
                 let listener = node.spawn(madsim::net::TcpListener::bind(address)).await;
-                let listener = listener.expect("binding does not panic").expect("each agent has its own address");
+                let listener =
+                    listener.expect("the bind task should not panic").expect("each agent should have a unique address");
                 node.spawn(wire::serve(listener, host, programs.len(), mailbox.clone()));
                 nodes.push(node.id());
             }
@@ -125,7 +126,7 @@ fn apply(node: NodeId, change: Change) {
     match change {
         Change::Start(task) => {
             handle.restart(node);
-            handle.get_node(node).expect("nodes are never removed").spawn(task);
+            handle.get_node(node).expect("the madsim node should exist").spawn(task);
         }
         Change::Kill => handle.kill(node),
         Change::Paused(true) => handle.pause(node),

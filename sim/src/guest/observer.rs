@@ -192,7 +192,7 @@ impl Observer {
             let name = &self.names[guest];
             let loses = |how: &str| (Topic::Loss, format!("{name} loses the lock {shown}: its session {id} {how}"));
             let (topic, text) = match end {
-                None => (Topic::Lock, format!("the lock {shown} of {name} is released")),
+                None => (Topic::Lock, format!("the lock {shown} held by {name} is released")),
                 Some(End::Expired) => loses("expired"),
                 Some(End::Destroyed) => loses("was destroyed"),
                 Some(End::Invalidated) => loses("was invalidated by a failed node or check"),

@@ -179,7 +179,7 @@ impl Supervisor {
     }
 
     fn gateway(&mut self) -> &mut Gateway {
-        &mut self.started.as_mut().expect("the run has begun").gateway
+        &mut self.started.as_mut().expect("the run should have started").gateway
     }
 
     fn runtime(&mut self) -> Option<&mut Box<dyn Runtime>> {
@@ -210,7 +210,10 @@ impl Supervisor {
         let progress = match catch_unwind(AssertUnwindSafe(|| runtime.run(now, next_event))) {
             Ok(Ok(progress)) => progress,
             Ok(Err(guest)) => {
-                let text = format!("{} keeps running without waiting for anything", self.guests[guest].program.name);
+                let text = format!(
+                    "{} is in a busy loop: it keeps running without waiting for I/O or a timer",
+                    self.guests[guest].program.name
+                );
                 return Err(self.explain(Violation::new("guest/spins", text), Some(guest), None));
             }
             Err(panic) => {
@@ -261,7 +264,7 @@ impl Supervisor {
         match message {
             Message::Request { id, guest, host, request } => {
                 self.counts.requests += 1;
-                let gateway = &mut self.started.as_mut().expect("the run has begun").gateway;
+                let gateway = &mut self.started.as_mut().expect("the run should have started").gateway;
                 if let Some(delivery) = gateway.send(world, &mut self.observer, (id, guest, host), *request) {
                     self.schedule(world, world.now() + LATENCY, Step::Deliver(delivery));
                 }
@@ -305,7 +308,12 @@ impl Supervisor {
         {
             self.counts.dropped += 1;
             let name = &self.guests[guest].program.name;
-            log_fault!(world, [], 0, "{name} loses the reply to {request}, which was applied");
+            log_fault!(
+                world,
+                [],
+                0,
+                "{name} does not receive the reply to {request}, although the request was applied"
+            );
             result = Err(io::ErrorKind::ConnectionReset.into());
         }
         self.control(world, |_| {});
@@ -331,7 +339,7 @@ impl Supervisor {
                 self.schedule(world, until, Step::Recover(guest));
             }
             Action::CutOff => {
-                log_fault!(world, [], ms, "{name} is cut off");
+                log_fault!(world, [], ms, "{name} is cut off from the network");
                 self.counts.cuts += 1;
                 member.cut_until = member.cut_until.max(Some(until));
                 self.control(world, |runtime| runtime.set_cut_off(guest, true));
@@ -381,7 +389,7 @@ impl Supervisor {
             self.control(world, |runtime| runtime.set_paused(guest, false));
         }
         if self.guests[guest].cut_until.take_if(is_over).is_some() {
-            self.tell(world, guest, Topic::Process, "is connected again");
+            self.tell(world, guest, Topic::Process, "is reconnected");
             self.control(world, |runtime| runtime.set_cut_off(guest, false));
         }
         // A step that is still blocked returns to the list.
@@ -389,7 +397,7 @@ impl Supervisor {
             self.schedule(world, world.now(), step);
         }
         if self.guests[guest].starts_at.take_if(is_over).is_some() {
-            self.tell(world, guest, Topic::Process, "starts again");
+            self.tell(world, guest, Topic::Process, "restarts");
             self.start(world, guest);
         }
     }

@@ -81,7 +81,8 @@ pub(crate) struct Abroad {
 
 /// Returns where other datacenters reach a host after this many moves.
 pub(crate) fn outer_ip(datacenter: usize, host: usize, moves: u8) -> IpAddr {
-    let [datacenter, host] = [datacenter + 16, host + 1].map(|n| u8::try_from(n).expect("there are few"));
+    let [datacenter, host] =
+        [datacenter + 16, host + 1].map(|n| u8::try_from(n).expect("datacenter and host numbers should fit in a u8"));
     IpAddr::from([172, datacenter, moves, host])
 }
 
@@ -227,7 +228,7 @@ impl World {
             }
             Parcel::Call { id, call } => self.on_guest(datacenter, id, call),
             Parcel::Hangup { id } => {
-                let abroad = self.abroad.as_mut().expect("there are other datacenters");
+                let abroad = self.abroad.as_mut().expect("the plan should have other datacenters");
                 let is_its = |guest: &(usize, CallId, usize)| (guest.0, guest.1) == (datacenter, id);
                 let known = abroad.guests.iter().find(|(_, guest)| is_its(guest)).map(|(own, guest)| (*own, guest.2));
                 if let Some((own, host)) = known {
@@ -268,7 +269,7 @@ impl World {
     /// A client of another datacenter calls an agent here.
     fn on_guest(&mut self, datacenter: usize, id: CallId, call: Call) {
         let hosts = self.hosts.len() as u64;
-        let abroad = self.abroad.as_mut().expect("there are other datacenters");
+        let abroad = self.abroad.as_mut().expect("the plan should have other datacenters");
         let host = abroad.rng.below(hosts) as usize;
         if self.hosts[host].agent.is_none() {
             let answer = Answer::Disconnected;
@@ -280,7 +281,7 @@ impl World {
         log_event!(
             self,
             Kind::Detail,
-            "a client of {} asks {host}: call {own}",
+            "a client from {} sends call {own} to {host}",
             datacenter_name(datacenter),
             host = name(host)
         );

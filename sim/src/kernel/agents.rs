@@ -119,7 +119,7 @@ impl World {
         }
         let target = &mut self.hosts[host];
         let local = target.clock.local(self.now);
-        let agent = target.agent.as_mut().expect("only agents that are alive run");
+        let agent = target.agent.as_mut().expect("a host that takes a step should have a running agent");
         if inputs.is_empty() {
             let (at, count) = target.idle_steps;
             target.idle_steps = (self.now, if at == self.now { count + 1 } else { 1 });
@@ -127,7 +127,7 @@ impl World {
                 count < MOST_IDLE_STEPS,
                 "agent/no-busy-loop",
                 [Host(host)],
-                "{} asks to be woken at once, again and again",
+                "{} is in a busy loop: it keeps requesting an immediate timeout",
                 name(host)
             );
             agent.handle_input(local, Input::Timeout);
@@ -240,7 +240,7 @@ impl World {
 
     fn send(&mut self, from: usize, to: SocketAddr, envelope: &Envelope) -> CheckOutcome {
         let server = self.hosts[from].server;
-        assert_eq!(envelope.from, self.hosts[from].config.id, "an agent sends its own ID");
+        assert_eq!(envelope.from, self.hosts[from].config.id, "an agent should send messages under its own ID");
         let there = host_at(to).filter(|host| self.hosts.get(*host).is_some_and(|host| host.address() == to));
         let checked = self.record.raft.sent(server, envelope);
         checked
@@ -266,8 +266,8 @@ impl World {
                 needed <= has_known,
                 "agent/snapshot-protocol",
                 [Host(from), Host(to), Snapshot],
-                "{} sends {} a snapshot that needs protocol version {needed}, and no build of it has known more than \
-                 {has_known}",
+                "{} sent {} a snapshot that requires protocol version {needed}, but the receiver has never supported a \
+                 version above {has_known}",
                 name(from),
                 name(to)
             );
@@ -356,7 +356,7 @@ impl World {
                 return Err(violation!(
                     "agent/snapshot-accepted",
                     [Host(host), Snapshot],
-                    "{} refuses the snapshot of {from}: {reason}",
+                    "{} rejected the snapshot from {from}: {reason}",
                     name(host)
                 ));
             }
@@ -374,7 +374,7 @@ impl World {
                 return Err(violation!(
                     "agent/keeps-running",
                     [Host(host)],
-                    "{} ends: {ending:?}",
+                    "{} exited unexpectedly: {ending:?}",
                     event_log::name(host)
                 ));
             }
@@ -383,7 +383,7 @@ impl World {
                 return Err(violation!(
                     "agent/rules-readable",
                     [Host(host)],
-                    "{} cannot read the rules of the token {token:?}: {reason}",
+                    "{} cannot parse the rules of the token {token:?}: {reason}",
                     event_log::name(host)
                 ));
             }
@@ -396,7 +396,7 @@ impl World {
                 return Err(violation!(
                     "agent/same-build-accepted",
                     [Host(host)],
-                    "{} calls {other} too old, and all have the same build",
+                    "{} reported {other} as too old, although all agents run the same build",
                     event_log::name(host)
                 ));
             }

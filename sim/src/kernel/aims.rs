@@ -36,12 +36,12 @@ impl Moment {
     /// Says what the agent does.
     const fn describe(self) -> &'static str {
         match self {
-            Self::Campaigns => "asks for votes",
+            Self::Campaigns => "requests votes",
             Self::Leads => "has become the leader",
-            Self::Writes => "hands a write to its disk",
-            Self::Confirms => "has confirmed a write",
+            Self::Writes => "submits a log write to its disk",
+            Self::Confirms => "has acknowledged a write",
             Self::WritesFile => "writes a file",
-            Self::SendsSnapshot => "begins to send a snapshot",
+            Self::SendsSnapshot => "starts sending a snapshot",
             Self::InstalledSnapshot => "has installed a snapshot",
         }
     }
@@ -81,11 +81,11 @@ impl World {
     pub(super) fn strike_at(&mut self, host: usize, moment: Moment) {
         while let Some(place) = self.aims.iter().position(|aimed| aimed.moment == moment) {
             let aimed = self.aims.swap_remove(place);
-            *self.stats.faults.entry("blow that fell").or_default() += 1;
+            *self.stats.faults.entry("aimed strike triggered").or_default() += 1;
             let blow = (aimed.blow_on)(host);
             self.schedule(
                 aimed.after,
-                format!("a strike falls, as {} {}", name(host), moment.describe()),
+                format!("an aimed fault is triggered because {} {}", name(host), moment.describe()),
                 move |world| blow.begin(world),
             );
         }

@@ -242,7 +242,9 @@ impl World {
         self.trace.word(Protocol::needed_by(&call.request).0.into());
         let generation = self.hosts[host].generation;
         let op = is_operation.then(|| {
-            let Request::Kv(request) = &call.request else { panic!("only requests about keys are operations") };
+            let Request::Kv(request) = &call.request else {
+                panic!("only key-value requests can be recorded as operations")
+            };
             let (request, invoked) = (request.clone(), self.now);
             self.log_operation(id);
             self.record.history.push(Op { client, host, generation, request, invoked, fed: None, floor, end: None });
@@ -285,8 +287,8 @@ impl World {
             // Every plan has the clients of the key-value store, and has them first.
             Caller::Workload(0) => format!("client {client}"),
             Caller::Workload(number) => format!("{} client {client}", self.names[*number]),
-            Caller::Probe => "the probe".to_owned(),
-            Caller::Nobody => "somebody".to_owned(),
+            Caller::Probe => "the liveness probe".to_owned(),
+            Caller::Nobody => "the simulator".to_owned(),
         };
         let through = abroad.map(|there| format!(", through {}", datacenter_name(there))).unwrap_or_default();
         let token = match &call.token {
@@ -317,7 +319,7 @@ impl World {
         };
         let index = index.map(|index| format!(" at index {index}")).unwrap_or_default();
         let took = match self.now.since(open.invoked) {
-            Duration::ZERO if ending == Ending::Read => "at once, without asking another host".to_owned(),
+            Duration::ZERO if ending == Ending::Read => "immediately, without asking another host".to_owned(),
             took => format!("after {}", text::span(took)),
         };
         let (call, told) = (self.describe_call(open), history::describe_outcome(&outcome));
@@ -334,7 +336,7 @@ impl World {
             return;
         }
         let local = self.hosts[host].clock.local(self.now);
-        let view = self.hosts[host].view.as_ref().expect("a host that is up has published a view");
+        let view = self.hosts[host].view.as_ref().expect("a running host should have published a view");
         let call = open.served.as_deref().unwrap_or(&open.call);
         if let Some(reply) = view.answer(local, call) {
             self.stats.views_asked += 1;
@@ -457,7 +459,7 @@ fn with_call(why: &str, id: CallId, open: &OpenCall, answer: &Answer) -> String 
     let OpenCall { client, host, invoked, call, floor, .. } = open;
     let token = call.token.as_ref().map(|token| format!(" with the token {token}")).unwrap_or_default();
     let text = format!(
-        "{why}\n    call {id} of client {client} at {}{token}, since {invoked}, after index {floor}: {} -> {}",
+        "{why}\n    call {id} by client {client} at {}{token}, started at {invoked}, after index {floor}: {} -> {}",
         name(*host),
         describe(&call.request),
         describe_answer(answer)

@@ -59,7 +59,7 @@ fn divide(dividend: u128, divisor: u128) -> u128 {
 }
 
 fn rate(drift_ppm: i32) -> u128 {
-    u128::try_from(1_000_000 + i64::from(drift_ppm)).expect("a clock never runs backwards")
+    u128::try_from(1_000_000 + i64::from(drift_ppm)).expect("the clock rate should not be negative")
 }
 
 #[cfg(test)]

@@ -123,7 +123,7 @@ impl World {
             self,
             [host],
             0,
-            "{host} gets an empty disk, and is the server {server} at {}",
+            "{host} gets an empty disk and becomes the new server {server} at {}",
             self.hosts[host].address(),
             host = name(host),
             server = name(server)
@@ -135,7 +135,7 @@ impl World {
     pub(super) fn new_server(&mut self, host: usize) -> usize {
         let server = self.record.raft.join();
         self.host_of.push(host);
-        debug_assert_eq!(self.host_of.len(), server + 1, "each server is on one host");
+        debug_assert_eq!(self.host_of.len(), server + 1, "each server should be assigned to exactly one host");
         self.note(Mark::Replace, (host * 1024 + server) as u64);
         server
     }
@@ -182,7 +182,7 @@ impl World {
             })?;
             match verdict {
                 Verdict::Refused(why) => {
-                    log_fault!(self, [host], 0, "{} has {place}, which prevents a start: {why}", name(host));
+                    log_fault!(self, [host], 0, "{} has {place}, which prevents it from starting: {why}", name(host));
                     return self.refuse(host, &why, replace, moves);
                 }
                 Verdict::Harmless => {
@@ -194,7 +194,7 @@ impl World {
                         violation!(
                             "disk/recoverable",
                             [Server(server), Disk],
-                            "{} refuses in the end: {why}",
+                            "{} refuses to start after the disk fault: {why}",
                             name(server)
                         )
                     })?;
@@ -229,13 +229,14 @@ impl World {
         target.disk.lose_power(&mut target.disk_rng);
         let after = recover(&mut target.disk).ok().map(|after| State::of(&after));
         let show =
-            |state: Option<State>| state.map_or_else(|| "nothing readable".to_owned(), |state| state.to_string());
+            |state: Option<State>| state.map_or_else(|| "no readable state".to_owned(), |state| state.to_string());
         if let (Some(before), Some(after)) = (before, after) {
             require!(
                 after.end <= before.end && after.term <= before.term,
                 "disk/lie-adds-nothing",
                 [Server(target.server), Disk],
-                "a disk that lied leaves {} with {after}, more than the {before} that it had",
+                "after its disk skipped syncs and lost power, {} has {after}, which is ahead of its earlier state: \
+                 {before}",
                 name(target.server)
             );
         }
@@ -243,7 +244,7 @@ impl World {
             self,
             [host],
             0,
-            "{} loses power, and its disk what it had confirmed: it has {}, and had {}",
+            "{} loses power, and its disk loses acknowledged writes: it now has {}; before, it had {}",
             name(host),
             show(after),
             show(before)
@@ -264,14 +265,20 @@ impl World {
             self.stats.damage.rejoined += 1;
             let server = self.new_server(host);
             self.hosts[host].begin_anew(server);
-            log_event!(self, Kind::Members, "{host} joins again as {server}", host = name(host), server = name(server));
+            log_event!(
+                self,
+                Kind::Members,
+                "{host} rejoins as the new server {server}",
+                host = name(host),
+                server = name(server)
+            );
             self.start_after(replace / 2, host);
             return Ok(());
         }
         self.stats.damage.refused += 1;
         self.hosts[host].refuses = true;
         self.start_after(replace / 2, host);
-        self.schedule(replace, format!("{} gets another disk", name(host)), move |world| {
+        self.schedule(replace, format!("{} gets a replacement disk", name(host)), move |world| {
             world.replace_damaged(host, moves)
         });
         Ok(())
@@ -308,7 +315,7 @@ impl World {
             server.address = self.hosts[self.host_of[server_of(*id)]].address();
             list.push(json!({ "id": id.0, "address": server.address, "non_voter": !server.voter }));
         }
-        log_fault!(self, [], 0, "all machines get other addresses, and peers.json says {members}");
+        log_fault!(self, [], 0, "all hosts get new addresses, and peers.json lists {members}");
         let file = FileOp::Write { file: recovery::PEERS.to_owned(), offset: 0, bytes: json!(list).to_string().into() };
         for id in members.servers.keys() {
             self.hosts[self.host_of[server_of(*id)]].place_file(&file);
@@ -345,7 +352,7 @@ impl World {
         if then == Return::Dies && self.hosts[host].plan.client {
             let (left, generation) = (self.net.round_trip() * 4, self.hosts[host].generation);
             let dies_after = Duration::from_micros(self.fault_rng.below(left.as_micros() as u64 + 1));
-            self.schedule(dies_after, format!("{} dies", name(host)), move |world| {
+            self.schedule(dies_after, format!("{} crashes while leaving", name(host)), move |world| {
                 world.die_leaving(host, generation, down)
             });
         }
@@ -360,7 +367,7 @@ impl World {
         self.stats.damage.died += 1;
         self.hosts[host].left_for_good = true;
         let node = self.hosts[host].config.name.clone();
-        self.schedule(down, format!("{node} is removed by force"), move |world| {
+        self.schedule(down, format!("{node} is removed with force-leave"), move |world| {
             let other = (host + 1) % world.host_count();
             world.tell(other, Request::ForceLeave { node, prune: false });
             Ok(())
@@ -372,7 +379,7 @@ impl World {
     pub(super) fn stop_after_leaving(&mut self, host: usize) -> CheckOutcome {
         let (down, then) = self.hosts[host].leaving.unwrap_or((Duration::ZERO, Return::Same));
         self.stats.damage.left += 1;
-        log_event!(self, Kind::Members, "{} has left: {then:?}", name(host));
+        log_event!(self, Kind::Members, "{} has left the cluster (return: {then:?})", name(host));
         self.stop_host(host, false)?;
         match then {
             Return::Never | Return::Dies if self.hosts[host].plan.client => {
@@ -445,9 +452,12 @@ impl World {
 
     /// Replaces the disk of a damaged machine soon.
     pub(super) fn replace_soon(&mut self, host: usize) {
-        debug_assert!(self.phase != Phase::Faults, "the fault itself has scheduled it");
+        debug_assert!(
+            self.phase != Phase::Faults,
+            "during the fault phase, the fault itself should schedule the disk replacement"
+        );
         let wait = Duration::from_millis(self.fault_rng.below(100));
-        self.schedule(wait, format!("{} gets another disk", name(host)), move |world| {
+        self.schedule(wait, format!("{} gets a replacement disk", name(host)), move |world| {
             world.replace_damaged(host, false)
         });
     }
@@ -484,13 +494,13 @@ fn judge(host: &mut Host, intact: &Disk, before: &Recovered, file: &str, offset:
                 is_needed,
                 "disk/unused-damage-ignored",
                 [],
-                "which concerns nothing that it needs, and it refuses to start: {why}"
+                "and the server refuses to start, although it does not need the damaged data: {why}"
             );
             require!(
                 !has_spare,
                 "disk/snapshot-fallback",
                 [],
-                "and it refuses to start, though another snapshot is sound: {why}"
+                "and the server refuses to start, although it has another intact snapshot: {why}"
             );
             Ok(Verdict::Refused(why))
         }
@@ -500,13 +510,14 @@ fn judge(host: &mut Host, intact: &Disk, before: &Recovered, file: &str, offset:
                 is_log && without == Some(after),
                 "disk/state-preserved",
                 [],
-                "and it starts with another state than before: {after}, not {before}"
+                "and the server starts with a different state: {after} instead of {before}"
             );
             require!(
                 !host.is_known_durable(&mut damaged, file, offset, mark),
                 "disk/loss-detected",
                 [],
-                "and it starts without what it had acknowledged, although it could know: {after}, not {before}"
+                "and the server starts without data that it had acknowledged, although the loss was detectable: \
+                 {after} instead of {before}"
             );
             Ok(Verdict::LostUnnoticed)
         }
@@ -532,7 +543,7 @@ impl State {
 impl fmt::Display for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { end, term, vote } = self;
-        write!(f, "a log up to {end}, term {term} and the vote {vote:?}")
+        write!(f, "a log ending at {end} (term {term}, vote {vote:?})")
     }
 }
 

@@ -114,7 +114,7 @@ impl World {
 
     /// Makes the record and the checkers those of a group.
     pub(crate) fn focus_on_group(&mut self, group: usize) {
-        let directed = self.directed.as_mut().expect("only a directed world has groups");
+        let directed = self.directed.as_mut().expect("groups exist only in directed tests");
         for number in [self.group, group] {
             let parked = &mut directed.groups[number];
             mem::swap(&mut self.record, &mut parked.record);
@@ -130,11 +130,11 @@ impl World {
     }
 
     pub(crate) fn directed(&self) -> &Directed {
-        self.directed.as_ref().expect("the world is directed")
+        self.directed.as_ref().expect("this method is available only in directed tests")
     }
 
     pub(crate) fn directed_mut(&mut self) -> &mut Directed {
-        self.directed.as_mut().expect("the world is directed")
+        self.directed.as_mut().expect("this method is available only in directed tests")
     }
 
     /// Returns whether an agent has run on a host since its disk was last erased.
@@ -228,7 +228,7 @@ impl World {
                     is_open || directed.abandoned.remove(&id),
                     "calls/one-reply",
                     [Host(host)],
-                    "{} answers call {id}, which is not open: {reply:?}",
+                    "{} replied to call {id}, which is not pending: {reply:?}",
                     name(host)
                 );
                 return Ok(Some(output));
@@ -243,7 +243,7 @@ impl World {
                     host_at(to) == Some(expected) || directed.copied.contains(&envelope.to),
                     "messages/address",
                     [Host(host)],
-                    "{} sends a message for {} to {to}, but that peer is at {}",
+                    "{} sent a message for {} to {to}, but that peer is at {}",
                     name(host),
                     envelope.to,
                     address(expected, 0)
@@ -304,7 +304,7 @@ impl World {
 
     /// Advances the clock to a time before which nothing is scheduled.
     pub(crate) fn advance_to(&mut self, at: Instant) {
-        debug_assert!(self.next().is_none_or(|next| next >= at), "no event is skipped");
+        debug_assert!(self.next().is_none_or(|next| next >= at), "advancing the clock should not skip an event");
         self.now = self.now.max(at);
     }
 

@@ -88,7 +88,7 @@ impl Disk {
 
     /// Starts a group of all queued writes. Returns its size in bytes, or `None` if the queue is empty.
     pub(crate) fn begin(&mut self) -> Option<usize> {
-        debug_assert!(self.active.is_empty(), "the disk thread does one group at a time");
+        debug_assert!(self.active.is_empty(), "the disk thread should process one group of writes at a time");
         let count = if self.syncs_each_write { self.queue.len().min(1) } else { self.queue.len() };
         self.active.extend(self.queue.drain(..count));
         let bytes = |op: &FileOp| if let FileOp::Write { bytes, .. } = op { bytes.len() } else { 0 };
@@ -267,7 +267,7 @@ impl Disk {
 
     fn rename(&mut self, from: &FileName, to: &FileName) {
         let moved = self.files.remove(from).filter(|file| !file.is_removed());
-        let mut moved = moved.unwrap_or_else(|| panic!("{from} is to be renamed and does not exist"));
+        let mut moved = moved.unwrap_or_else(|| panic!("cannot rename {from}: the file does not exist"));
         // A rename first makes the file's content durable.
         if !self.lies {
             moved.sync();

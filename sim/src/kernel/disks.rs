@@ -24,7 +24,7 @@ impl World {
         log_event!(
             self,
             Kind::Disk,
-            "{} begins disk write {}, with its log up to {}",
+            "{} starts disk write {} (last log entry {})",
             name(host),
             write.seq,
             self.agent(host).map(|agent| agent.raft().log().last()).unwrap_or_default()
@@ -68,12 +68,7 @@ impl World {
                 self.stats.syncs += 1;
                 self.hosts[host].work.syncs += 1;
                 self.record.raft.wrote(self.hosts[host].server, seq);
-                log_event!(
-                    self,
-                    Kind::Disk,
-                    "the disk of {} has finished disk write {seq}, and no later one",
-                    name(host)
-                );
+                log_event!(self, Kind::Disk, "the disk of {} has completed all writes up to write {seq}", name(host));
                 let now = self.now;
                 self.hosts[host].log_marks.persisted(now, seq);
                 self.feed(host, Input::Persisted(seq));
@@ -188,8 +183,8 @@ fn is_piece(job: &Job) -> bool {
 /// Describes file operations in one line.
 fn describe(ops: &[FileOp]) -> String {
     let one = |op: &FileOp| match op {
-        FileOp::Write { file, offset, bytes } => format!("write {} bytes at {offset} of {file}", bytes.len()),
-        FileOp::Truncate { file, size } => format!("truncate {file} to {size}"),
+        FileOp::Write { file, offset, bytes } => format!("write {} bytes at offset {offset} of {file}", bytes.len()),
+        FileOp::Truncate { file, size } => format!("truncate {file} to {size} bytes"),
         FileOp::Remove { file } => format!("remove {file}"),
         FileOp::Rename { file, to } => format!("rename {file} to {to}"),
     };

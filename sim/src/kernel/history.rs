@@ -65,7 +65,7 @@ impl Op {
 /// Returns how long a request may block, or `None` for writes and for reads that do not block.
 pub(crate) fn blocks(request: &Request) -> Option<Duration> {
     let read = read_options(request)?;
-    (read.index > Index(0)).then(|| read.wait.expect("our clients say how long they wait"))
+    (read.index > Index(0)).then(|| read.wait.expect("simulated clients should set a wait time on blocking queries"))
 }
 
 /// Returns whether a request reads or writes this key.

@@ -145,12 +145,12 @@ fn peer_in(datacenter: usize, server: usize) -> PeerId {
 
 /// Returns the number of the server with this ID in its datacenter.
 pub(crate) fn server_of(peer: PeerId) -> usize {
-    usize::try_from(peer.0.as_u128() & 0xffff_ffff).expect("servers are few") - 1
+    usize::try_from(peer.0.as_u128() & 0xffff_ffff).expect("the server number should fit in a usize") - 1
 }
 
 /// Returns the address of a host after this many moves.
 pub(crate) fn address(host: usize, moves: u8) -> SocketAddr {
-    let [high, low] = u16::try_from(host + 1).expect("hosts are few").to_be_bytes();
+    let [high, low] = u16::try_from(host + 1).expect("the host number should fit in a u16").to_be_bytes();
     SocketAddr::from(([10, moves, high, low], 8300))
 }
 
@@ -495,7 +495,7 @@ fn gossip(plan: &Plan, number: usize) -> config::Gossip {
     if pool.encrypted {
         let seed = plan.datacenter.as_ref().map_or(plan.seed, |datacenter| datacenter.key);
         let key = [seed.to_le_bytes(); 2].concat();
-        gossip.encryption.key = Some(Key::new(&key).expect("it has the size of a key"));
+        gossip.encryption.key = Some(Key::new(&key).expect("16 bytes should be a valid key length"));
     }
     if pool.expects && !plan.hosts[number].client {
         gossip.bootstrap_expect = plan.servers() as u32;

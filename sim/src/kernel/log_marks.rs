@@ -56,20 +56,20 @@ impl LogMarks {
                 continue;
             }
             let mark: LogMark = state_file::open(bytes)
-                .map_err(|why| violation!("disk/mark-readable", [], "the mark of a log is unreadable: {why}"))?;
+                .map_err(|why| violation!("disk/mark-readable", [], "the log mark is unreadable: {why}"))?;
             let seq = mark.extent.seq;
             require!(
                 seq <= self.durable,
                 "disk/mark-is-durable",
                 [],
-                "the mark of a log names write {seq}, and only {} is durable",
+                "the log mark records write {seq}, but only writes up to {} are durable",
                 self.durable
             );
             require!(
                 self.on_disk != Some(mark),
                 "disk/mark-written-once",
                 [],
-                "the mark of a log is written again although it has not changed"
+                "the log mark was rewritten although it had not changed"
             );
             self.pending.push_back((job.id, mark));
         }
@@ -107,8 +107,8 @@ impl World {
             Some(seq) => Err(violation!(
                 "disk/mark-renewed",
                 [Server(target.server), Disk],
-                "{} has known for more than {LATEST:?} that its write {seq} is durable, and has not renewed the mark of its log: \
-                 the write could be lost without a trace",
+                "{} has known for more than {LATEST:?} that write {seq} is durable, but has not updated the log mark, \
+                 so a loss of that write would go undetected",
                 name(target.server)
             )),
             None => Ok(()),

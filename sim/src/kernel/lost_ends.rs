@@ -27,7 +27,7 @@ impl World {
             self.stats.damage.skipped += 1;
             return Ok(());
         };
-        log_fault!(self, [], 0, "all logs lose their ends");
+        log_fault!(self, [], 0, "every server loses the tail of its log");
         self.lose_all_power(down)?;
         let hosts: Vec<usize> = members.servers.keys().map(|id| self.host_of[server_of(*id)]).collect();
         let (longest, last) = self.longest_log(&hosts)?;
@@ -46,7 +46,8 @@ impl World {
                 last.is_up_to_date_with(left),
                 "disk/longest-log-survives",
                 [Host(host), Disk],
-                "{} has a log up to {left} left, and the one that reached furthest ended at {last}",
+                "the damaged log of {} ends at {left}, which is ahead of the log chosen for recovery (last entry \
+                 {last})",
                 name(host)
             );
             self.hosts[host].discard_persisted();
@@ -69,14 +70,15 @@ impl World {
     fn longest_log(&mut self, hosts: &[usize]) -> Result<(usize, Position), String> {
         let mut longest = None;
         for host in hosts {
-            let recovered = recover(&mut self.hosts[*host].disk)
-                .map_err(|why| violation!("disk/recoverable", [Host(*host), Disk], "{} refuses: {why}", name(*host)))?;
+            let recovered = recover(&mut self.hosts[*host].disk).map_err(|why| {
+                violation!("disk/recoverable", [Host(*host), Disk], "{} refuses to start: {why}", name(*host))
+            })?;
             let last = recovered.log.last();
             if longest.is_none_or(|(_, other): (usize, Position)| !other.is_up_to_date_with(last)) {
                 longest = Some((*host, last));
             }
         }
-        longest.ok_or_else(|| violation!("raft/members-known", [], "a cluster has members"))
+        longest.ok_or_else(|| violation!("raft/members-known", [], "the raft configuration has no servers"))
     }
 
     /// Has the mark of a log say that there was one write more, unless the log has already lost its end. Returns where the log ends.
@@ -87,7 +89,9 @@ impl World {
         }
         disk.delete(&mark_file());
         let log = recover(disk)
-            .map_err(|why| violation!("disk/recoverable", [Host(host), Disk], "{} refuses: {why}", name(host)))?
+            .map_err(|why| {
+                violation!("disk/recoverable", [Host(host), Disk], "{} refuses to start: {why}", name(host))
+            })?
             .log;
         let mut extent = log.end.extent();
         extent.seq = extent.seq.next();
@@ -98,7 +102,7 @@ impl World {
             other => Err(violation!(
                 "disk/lost-end-detected",
                 [Host(host), Disk],
-                "{} lacks the last write of its log, and makes of that: {other:?}",
+                "{} lost the last write of its log, but recovery did not report the loss correctly: {other:?}",
                 name(host)
             )),
         }
@@ -111,21 +115,26 @@ impl World {
         let list = json!([{ "id": id.0, "address": address }]).to_string().into();
         target.place_file(&FileOp::Write { file: recovery::PEERS.to_owned(), offset: 0, bytes: list });
         let persisted = target.read_persisted().map_err(|why| {
-            violation!("disk/lost-end-accepted", [Server(server), Disk], "{} does not go on: {why}", name(server))
+            violation!(
+                "disk/lost-end-accepted",
+                [Server(server), Disk],
+                "{} refuses to start from peers.json: {why}",
+                name(server)
+            )
         })?;
         let end = persisted.entries.last().map_or(persisted.base, lictor_core::raft::Entry::position);
         require!(
             end == last,
             "disk/lost-end-position",
             [Server(server), Disk],
-            "{} is to go on with a log up to {last}, and has one up to {end}",
+            "{} should have recovered its log up to {last}, but the log ends at {end}",
             name(server)
         );
         let members = Configuration { servers: [(id, Server { address, voter: true })].into() };
         log_event!(
             self,
             Kind::Members,
-            "{host} goes on alone as {server} with a log up to {last}",
+            "{host} continues as the only server, {server} (last log entry {last})",
             host = name(host),
             server = name(server)
         );

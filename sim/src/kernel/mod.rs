@@ -325,8 +325,8 @@ impl World {
     pub(crate) fn step(&mut self) -> CheckOutcome {
         let Some(Reverse((at, _, place))) = self.heap.pop() else { return Ok(()) };
         self.free.push(place);
-        let event = self.events[place].take().expect("what is scheduled has an event");
-        debug_assert!(at >= self.now, "time goes forward");
+        let event = self.events[place].take().expect("a scheduled slot should contain an event");
+        debug_assert!(at >= self.now, "simulated time should never go backwards");
         self.now = at;
         self.carry_out_event(event)?;
         self.deliver_answers()
@@ -384,7 +384,7 @@ impl World {
 
     /// Sets a timer of the workload that runs, for a time.
     pub fn set_timer_at(&mut self, at: Instant, timer: u64) {
-        let workload = self.running.expect("only workloads set timers");
+        let workload = self.running.expect("only workloads can set timers");
         self.at(at, Event::Timer { workload, timer });
     }
 
@@ -394,7 +394,7 @@ impl World {
         number: usize,
         run: impl FnOnce(&mut dyn Workload, &mut Self) -> CheckOutcome,
     ) -> CheckOutcome {
-        let mut workload = self.workloads[number].take().expect("a workload is not called while it runs");
+        let mut workload = self.workloads[number].take().expect("a workload should not be called re-entrantly");
         let before = self.running.replace(number);
         let outcome = run(&mut *workload, self);
         self.note_finder(&outcome, || workload.name());

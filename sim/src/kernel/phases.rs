@@ -131,7 +131,7 @@ impl World {
             self.hosts[host].agent.is_some(),
             "liveness/servers-run",
             [Host(host)],
-            "{} is down in the liveness phase",
+            "{} is still down after all faults have ended",
             name(host)
         );
         let put =
@@ -173,7 +173,7 @@ impl World {
                     self.now.since(since) <= self.settling_time() + meet + add,
                     "liveness/accepts-writes",
                     [],
-                    "liveness: {:?} after all faults ended, not every server accepts a write (leader: {})",
+                    "liveness: {:?} after all faults ended, some servers still do not accept writes (leader: {})",
                     self.now.since(since) + Duration::from_millis(self.plan.liveness_ms),
                     self.leader().map_or_else(|| "none".to_owned(), |leader| name(leader).to_string())
                 );

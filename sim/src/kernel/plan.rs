@@ -310,7 +310,13 @@ impl Plan {
     /// Describes the plan in one line.
     #[must_use]
     pub fn summary(&self) -> String {
-        format!("seed {} of {}: {}, raft multiplier {}", self.seed, self.scenario, self.size(), self.raft_multiplier)
+        format!(
+            "seed {}, scenario {}: {}, raft multiplier {}",
+            self.seed,
+            self.scenario,
+            self.size(),
+            self.raft_multiplier
+        )
     }
 
     /// Says how much there is of all that can be [shrunk](crate::shrink), in all datacenters together.

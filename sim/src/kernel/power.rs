@@ -37,7 +37,7 @@ impl World {
                 return Err(violation!(
                     "disk/damage-detected",
                     [Server(server), Disk],
-                    "{} starts on a disk that is damaged",
+                    "{} started without detecting that its disk is damaged",
                     name(server)
                 ));
             }
@@ -58,11 +58,11 @@ impl World {
             *is_scarred || warnings.iter().all(is_expected),
             "disk/no-false-warning",
             [Server(server), Disk],
-            "{} warns of a disk that nobody has damaged: {}",
+            "{} warned about damage on an intact disk: {}",
             name(server),
             warnings.join("; ")
         );
-        let agent = self.hosts[host].agent.as_ref().expect("it has just started");
+        let agent = self.hosts[host].agent.as_ref().expect("the agent should be running after a successful start");
         self.record.observe(now, server, agent, true)?;
         self.each_checker(|checker, world| checker.handle_start(world, host))?;
         // The first step has no input.
@@ -120,7 +120,7 @@ impl World {
 
     /// Schedules the start of a host.
     pub fn start_after(&mut self, wait: Duration, host: usize) {
-        self.schedule(wait, format!("{} starts again", name(host)), move |world| world.start_host(host));
+        self.schedule(wait, format!("{} restarts", name(host)), move |world| world.start_host(host));
     }
 
     pub(super) fn on_fault(&mut self, number: usize) -> CheckOutcome {
@@ -133,7 +133,7 @@ impl World {
         self.disturb_by_fault(Some(fault.name()));
         // Those of the simulator tell what they do once they know whom they hit.
         if fault.logs_itself() {
-            log_event!(self, Kind::Detail, "the plan's fault {}", fault.to_json());
+            log_event!(self, Kind::Detail, "injecting the planned fault {}", fault.to_json());
         } else {
             log_fault!(self, fault.hosts(), 0, "{fault:?}");
         }
@@ -142,7 +142,7 @@ impl World {
 
     /// Takes power from all machines at the same time. They return one after the other.
     pub fn lose_all_power(&mut self, down: Duration) -> CheckOutcome {
-        log_fault!(self, [], 0, "all machines lose power, and return within {}", span(down));
+        log_fault!(self, [], 0, "all hosts lose power and restart within {}", span(down));
         (0..self.hosts.len()).try_for_each(|host| self.check_log_mark(host))?;
         // All machines lose power before the checks, because data in memory does not count.
         for target in &mut self.hosts {
@@ -182,7 +182,7 @@ impl World {
         log_fault!(self, [host], pause.as_millis() as u64, "{} is paused", self.title(host));
         let until = self.now + pause;
         self.hosts[host].paused_until = self.hosts[host].paused_until.max(until);
-        self.schedule(pause, format!("{} goes on", name(host)), move |world| {
+        self.schedule(pause, format!("{} resumes", name(host)), move |world| {
             world.resume(host);
             Ok(())
         });
@@ -194,7 +194,7 @@ impl World {
             self,
             [host],
             pause.as_millis() as u64,
-            "the agent's thread of {} stalls, while other threads answer reads",
+            "the agent thread on {} stalls while other threads keep serving reads",
             self.title(host)
         );
         let until = self.now + pause;
@@ -211,7 +211,14 @@ impl World {
     /// Changes the rate of a host's clock.
     pub(crate) fn set_drift(&mut self, host: usize, ppm: i32) {
         let speed = 1e6 + f64::from(ppm);
-        log_fault!(self, [host], FOR_GOOD, "the clock of {} runs at {}", self.title(host), percent(speed));
+        log_fault!(
+            self,
+            [host],
+            FOR_GOOD,
+            "the clock of {} runs at {} of normal speed",
+            self.title(host),
+            percent(speed)
+        );
         let now = self.now;
         self.hosts[host].clock.set_drift(now, ppm);
         // The next timeout comes at another time now.

@@ -71,7 +71,7 @@ impl Record {
         };
         for index in fresh {
             self.committed_at.push(now);
-            let entry = raft.log().get(Index(index)).expect("the watcher saw it a moment ago");
+            let entry = raft.log().get(Index(index)).expect("a newly committed entry should still be in the log");
             self.model.apply(entry)?;
             if let (Some(commands), Payload::Command(bytes)) = (&mut self.commands, &entry.payload) {
                 commands.push((entry.index, bytes.clone()));

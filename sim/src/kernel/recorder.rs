@@ -147,11 +147,11 @@ impl World {
         let server = self.hosts[host].server;
         let server = if server == host { String::new() } else { format!(" as {}", name(server)) };
         let Some(status) = status else { return log_event!(self, Kind::Up, "{} starts{server}", name(host)) };
-        let vote = status.vote.map_or_else(|| "no vote".to_owned(), |vote| format!("its vote for {vote}"));
+        let vote = status.vote.map_or_else(|| "no vote cast".to_owned(), |vote| format!("voted for {vote}"));
         let Status { term, last, .. } = status;
         // Its first role is news, too.
         recorder.statuses.insert(host, Status { role: "", ..status });
-        log_event!(self, Kind::Up, "{} starts{server} in term {term}, with {vote} and a log up to {last}", name(host));
+        log_event!(self, Kind::Up, "{} starts{server} in term {term} ({vote}, last log entry {last})", name(host));
         self.log_step(host);
     }
 
@@ -165,12 +165,12 @@ impl World {
         let (me, term) = (name(host), now.term);
         if (before.role, before.term, before.leader) != (now.role, term, now.leader) {
             let (role, text) = match (now.role, now.leader) {
-                ("leader", _) => (Role::Leader, format!("leads term {term}, with a log up to {}", now.last)),
+                ("leader", _) => (Role::Leader, format!("becomes leader in term {term} (last log entry {})", now.last)),
                 ("candidate", _) => {
-                    (Role::Candidate, format!("asks for votes in term {term}, with a log up to {}", now.last))
+                    (Role::Candidate, format!("requests votes in term {term} (last log entry {})", now.last))
                 }
                 (_, Some(leader)) => (Role::Follower, format!("follows {leader} in term {term}")),
-                (_, None) => (Role::Follower, format!("knows no leader in term {term}")),
+                (_, None) => (Role::Follower, format!("has no leader in term {term}")),
             };
             log_event!(self, Kind::Role { role, term }, "{me} {text}");
         }
@@ -179,7 +179,7 @@ impl World {
             log_event!(
                 self,
                 Kind::Vote { term },
-                "{me} votes for {vote} in term {term}; its own log ends at {}",
+                "{me} votes for {vote} in term {term} (voter's last log entry {})",
                 now.last
             );
         }
@@ -187,7 +187,7 @@ impl World {
     }
 
     fn log_entries(&mut self, host: usize, before: &Status, now: &Status) {
-        let log = self.agent(host).expect("it has a status").raft().log();
+        let log = self.agent(host).expect("a host with a raft status should have a running agent").raft().log();
         let is_kept = before.last.index <= log.base().index
             || log.get(before.last.index).is_some_and(|entry| entry.term == before.last.term);
         let mut log = |change, after: Index, last: Index, text: &dyn Fn(String) -> String| {
@@ -199,14 +199,14 @@ impl World {
             }
         };
         if is_kept {
-            let text = |entries| format!("appends {entries}: its log ends at {}", now.last);
+            let text = |entries| format!("appends {entries} (last log entry {})", now.last);
             log(LogChange::Appended, before.last.index, now.last.index, &text);
         } else {
             // Any entry that was not committed may be gone.
-            let text = |_| format!("truncates its log: it ended at {}, and ends at {}", before.last, now.last);
+            let text = |_| format!("truncates its log: the last entry was {} and is now {}", before.last, now.last);
             log(LogChange::Truncated, before.commit.min(Index(before.last.index.0 - 1)), before.last.index, &text);
         }
-        log(LogChange::Durable, before.durable, now.durable, &|entries| format!("regards {entries} as durable"));
+        log(LogChange::Durable, before.durable, now.durable, &|entries| format!("marks {entries} as durable"));
         log(LogChange::Committed, before.commit, now.commit, &|entries| format!("commits {entries}"));
     }
 
@@ -217,7 +217,7 @@ impl World {
         if std::mem::replace(&mut recorder.members, index) != index
             && let Some(members) = self.record.raft.members()
         {
-            log_event!(self, Kind::Members, "{} commits entry {index}: {members}", name(host));
+            log_event!(self, Kind::Members, "{} commits the configuration in entry {index}: {members}", name(host));
         }
     }
 
@@ -233,21 +233,21 @@ impl World {
         match notice {
             Notice::Raft(raft::Event::SteppedDown { term, reason }) => {
                 let reason = match reason {
-                    StepDown::HigherTerm => "it has heard of a later term",
-                    StepDown::LostQuorum => "no quorum answers",
-                    StepDown::Removed => "it is no voter any more",
-                    StepDown::LogRefused => "the followers have no space for its log",
+                    StepDown::HigherTerm => "it saw a higher term",
+                    StepDown::LostQuorum => "it lost contact with a quorum",
+                    StepDown::Removed => "it is no longer a voter",
+                    StepDown::LogRefused => "the followers have no disk space for new entries",
                 };
-                log_event!(self, Kind::StepDown, "{me} steps down from term {term}: {reason}");
+                log_event!(self, Kind::StepDown, "{me} steps down as leader of term {term}: {reason}");
             }
             Notice::Pool(event @ (PoolEvent::Failed { name, .. } | PoolEvent::Left { name, .. })) => {
-                log_event!(self, kind_of(name, true), "{me} says: {event}");
+                log_event!(self, kind_of(name, true), "{me} logs: {event}");
             }
             Notice::Pool(event @ PoolEvent::Joined { name, .. }) => {
-                log_event!(self, kind_of(name, false), "{me} says: {event}");
+                log_event!(self, kind_of(name, false), "{me} logs: {event}");
             }
-            Notice::Pool(event) => log_event!(self, Kind::Detail, "{me} says: {event}"),
-            Notice::Servers(event) => log_event!(self, Kind::Detail, "{me} says: {event}"),
+            Notice::Pool(event) => log_event!(self, Kind::Detail, "{me} logs: {event}"),
+            Notice::Servers(event) => log_event!(self, Kind::Detail, "{me} logs: {event}"),
             Notice::Snapshot(SnapshotEvent::Taken { position, .. }) => {
                 log_event!(self, Kind::Snapshot, "{me} has taken a snapshot up to {position}");
             }
@@ -255,7 +255,11 @@ impl World {
                 log_event!(self, Kind::Snapshot, "{me} sends {to} a snapshot up to {position}");
             }
             Notice::Snapshot(SnapshotEvent::Installed { from, position, .. }) => {
-                log_event!(self, Kind::Snapshot, "{me} has installed a snapshot of {from} up to {position}");
+                log_event!(
+                    self,
+                    Kind::Snapshot,
+                    "{me} has installed a snapshot from {from} that covers entries up to {position}"
+                );
             }
             other => log_event!(self, Kind::Detail, "{me} {other:?}"),
         }

@@ -13,7 +13,7 @@ impl Shared {
     pub(crate) fn lock<T: Default + Send + 'static>(&self) -> MutexGuard<'_, T> {
         let (value, rest) = self.0.get_or_init(|| (Box::new(Mutex::new(T::default())), Self::default()));
         match value.downcast_ref::<Mutex<T>>() {
-            Some(value) => value.lock().expect("a run ends with its first panic"),
+            Some(value) => value.lock().expect("the lock should not be poisoned, because a panic ends the run"),
             None => rest.lock(),
         }
     }

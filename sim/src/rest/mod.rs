@@ -43,7 +43,11 @@ impl Exchange {
         options.acl_datacenter.clone_from(&config.acl.datacenter);
         match Api::new(options).translate(draft.finish(), Peer::local()) {
             Translation::Ask(question) => Ok(Self { line, is_raw, question }),
-            other => Err(violation!("http/valid-request-accepted", [], "`{line}` does not reach the agent: {other:?}")),
+            other => Err(violation!(
+                "http/valid-request-accepted",
+                [],
+                "the valid request `{line}` was not passed to the agent: {other:?}"
+            )),
         }
     }
 
@@ -71,7 +75,7 @@ impl Exchange {
             intended == parsed,
             "http/options-kept",
             [],
-            "`{}` is parsed as {parsed:?}, not {intended:?}",
+            "`{}` was parsed as {parsed:?}, expected {intended:?}",
             self.line
         );
         Ok(())

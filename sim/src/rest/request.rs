@@ -100,7 +100,9 @@ impl Draft {
     pub(super) fn finish(self) -> http::Request<Bytes> {
         let builder = http::Request::builder().method(self.method).uri(self.url());
         let builder = self.headers.iter().fold(builder, |builder, (name, value)| builder.header(*name, value));
-        builder.body(self.body).expect("the URL is escaped, and header values are ASCII")
+        builder
+            .body(self.body)
+            .expect("the request should be valid, because the URL is escaped and header values are ASCII")
     }
 }
 

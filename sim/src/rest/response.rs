@@ -39,7 +39,12 @@ pub(super) fn check(request: &Request, is_raw: bool, reply: &Reply, found: &Http
     let mut response = match reply {
         Ok(response) => response,
         Err(error) => {
-            require!(is_status_of(error, status), "http/status", [], "the error \"{error}\" has status {status}");
+            require!(
+                is_status_of(error, status),
+                "http/status",
+                [],
+                "the error \"{error}\" was returned with the wrong status {status}"
+            );
             return check_body(&Body::Bytes(error.to_string().into()), found);
         }
     };
@@ -66,7 +71,7 @@ pub(super) fn check(request: &Request, is_raw: bool, reply: &Reply, found: &Http
         Response::Done(_) if matches!(request, Request::Prepared(_)) => (200, Body::Bytes(Bytes::new())),
         other => (200, Body::Json(json_of(other)?)),
     };
-    require!(status == expected, "http/status", [], "the status is {status}, not {expected}");
+    require!(status == expected, "http/status", [], "the status is {status}, expected {expected}");
     check_body(&body, found)
 }
 
@@ -82,14 +87,20 @@ const fn is_status_of(error: &Error, status: u16) -> bool {
 
 fn check_header(response: &HttpResponse, name: &str, expected: Option<&str>) -> CheckOutcome {
     let found = header(response, name);
-    require!(found == expected, "http/header", [], "the header {name} is {found:?}, not {expected:?}");
+    require!(found == expected, "http/header", [], "the header {name} is {found:?}, expected {expected:?}");
     Ok(())
 }
 
 fn check_body(expected: &Body, response: &HttpResponse) -> CheckOutcome {
     match expected {
         Body::Bytes(bytes) => {
-            require!(response.body() == bytes, "http/body", [], "the body is {:?}, not {bytes:?}", response.body());
+            require!(
+                response.body() == bytes,
+                "http/body",
+                [],
+                "the body is {:?}, expected {bytes:?}",
+                response.body()
+            );
         }
         Body::Json(expected) => {
             let found = body_of(response)?;
@@ -145,7 +156,9 @@ fn json_of(response: &Response) -> Result<Value, String> {
             tokens.collect()
         }
         Response::Fired(event) => json!({ "ID": event.id.to_string(), "Name": event.name }),
-        other => return Err(violation!("http/response-type", [], "the agent has replied with {other:?}")),
+        other => {
+            return Err(violation!("http/response-type", [], "the agent returned an unexpected response: {other:?}"));
+        }
     })
 }
 

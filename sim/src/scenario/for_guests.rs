@@ -39,7 +39,7 @@ impl Shape {
         };
         let mut plan = Plan {
             seed,
-            scenario: "locks".parse().expect("the scenario exists"),
+            scenario: "locks".parse().expect("the `locks` scenario should exist"),
             raft_multiplier: RAFT_MULTIPLIER,
             hosts: (0..agents).map(|host| HostPlan { client: host >= self.servers, ..draw_host(rng) }).collect(),
             network: draw_network(rng),

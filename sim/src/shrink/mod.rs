@@ -205,7 +205,7 @@ impl Search<'_> {
 }
 
 fn key(plan: &Plan) -> String {
-    serde_json::to_string(plan).expect("a plan is plain data")
+    serde_json::to_string(plan).expect("a plan should serialize to JSON")
 }
 
 /// Ends a run whose outcome is of no interest any more.
@@ -218,7 +218,10 @@ struct Stop {
 
 impl Checker for Stop {
     fn handle_step(&mut self, world: &mut World, _: usize) -> CheckOutcome {
-        ensure!(world.now() <= self.horizon && self.number < self.needed.load(Ordering::Relaxed), "not needed");
+        ensure!(
+            world.now() <= self.horizon && self.number < self.needed.load(Ordering::Relaxed),
+            "the run was cancelled because shrinking no longer needs its result"
+        );
         Ok(())
     }
 }

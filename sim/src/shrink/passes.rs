@@ -24,7 +24,7 @@ pub(super) struct Pass {
 
 /// All passes. Those that make the runs of the others quicker come first.
 pub(super) const PASSES: [Pass; 9] = [
-    Pass { name: "the end", removes_parts: true, propose: end_sooner },
+    Pass { name: "the run length", removes_parts: true, propose: end_sooner },
     Pass { name: "faults", removes_parts: true, propose: fewer_faults },
     Pass { name: "clients", removes_parts: true, propose: fewer_clients },
     Pass { name: "workloads", removes_parts: true, propose: fewer_workloads },
@@ -58,7 +58,11 @@ impl Pass {
         };
         let mut plans = propose(plan);
         for (number, other) in plan.wan.iter().flat_map(|wan| wan.others.iter().enumerate()) {
-            let put_back = |other| with(plan, |plan| plan.wan.as_mut().expect("it has others").others[number] = other);
+            let put_back = |other| {
+                with(plan, |plan| {
+                    plan.wan.as_mut().expect("the plan should have other datacenters").others[number] = other
+                })
+            };
             plans.extend(propose(other).into_iter().map(put_back));
         }
         plans
@@ -110,8 +114,9 @@ fn end_sooner(plan: &Plan, failed_ms: u64) -> Vec<Plan> {
 
 fn fewer_faults(plan: &Plan, _: u64) -> Vec<Plan> {
     let faults = chunks(0..plan.faults.len()).map(|chunk| with(plan, |plan| drop(plan.faults.drain(chunk))));
-    let cuts = chunks(0..plan.wan.as_ref().map_or(0, |wan| wan.cuts.len()))
-        .map(|chunk| with(plan, |plan| drop(plan.wan.as_mut().expect("it has cuts").cuts.drain(chunk))));
+    let cuts = chunks(0..plan.wan.as_ref().map_or(0, |wan| wan.cuts.len())).map(|chunk| {
+        with(plan, |plan| drop(plan.wan.as_mut().expect("the plan should have WAN partitions").cuts.drain(chunk)))
+    });
     let of_guests = chunks(0..GuestFault::of(plan).map_or(0, |faults| faults.len()))
         .map(|chunk| with_guest_faults(plan, |faults| drop(faults.drain(chunk))));
     faults.chain(cuts).chain(of_guests).collect()
@@ -136,7 +141,10 @@ fn fewer_workloads(plan: &Plan, _: u64) -> Vec<Plan> {
     }
     for (key, settings) in &plan.workloads {
         let mut set = |field: &str, value: Value| {
-            plans.push(with(plan, |plan| plan.workloads.get_mut(key).expect("it is a copy")[field] = value));
+            plans.push(with(plan, |plan| {
+                plan.workloads.get_mut(key).expect("the copy should have the same structure as the original plan")
+                    [field] = value
+            }));
         };
         if let Some(clients) = settings["clients"].as_array() {
             for chunk in chunks(0..clients.len()).skip(1) {

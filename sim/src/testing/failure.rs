@@ -24,7 +24,8 @@ impl TestFailure {
     /// Returns the plan as JSON, for [`Test::replay`](super::Test::replay).
     #[must_use]
     pub fn plan_json(&self) -> String {
-        serde_json::to_string_pretty(&self.plan).unwrap_or_else(|error| unreachable!("a plan is plain data: {error}"))
+        serde_json::to_string_pretty(&self.plan)
+            .unwrap_or_else(|error| unreachable!("a plan should serialize to JSON: {error}"))
     }
 }
 

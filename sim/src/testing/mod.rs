@@ -79,7 +79,7 @@ impl Test {
     /// # Panics
     /// Panics unless `servers` is from 1 to 7.
     pub fn servers(servers: usize) -> Self {
-        assert!((1..=7).contains(&servers), "a test has 1 to 7 servers, not {servers}");
+        assert!((1..=7).contains(&servers), "a test must have 1 to 7 servers, not {servers}");
         Self {
             servers,
             client_agents: 0,
@@ -104,7 +104,7 @@ impl Test {
     /// # Panics
     /// Panics if `client_agents` is above 64.
     pub fn client_agents(self, client_agents: usize) -> Self {
-        assert!(client_agents <= MAX_CLIENT_AGENTS, "a test has at most {MAX_CLIENT_AGENTS} client agents");
+        assert!(client_agents <= MAX_CLIENT_AGENTS, "a test can have at most {MAX_CLIENT_AGENTS} client agents");
         Self { client_agents, ..self }
     }
 
@@ -270,14 +270,14 @@ impl Test {
         let run = || self.simulation(plan.clone(), setup).run();
         let mut report = run();
         if self.checks_determinism {
-            swarm::compare(&mut report, &run(), "in a second run");
+            swarm::compare(&mut report, &run(), "of the same plan");
         }
         report
     }
 
     /// Tells the story of `plan`. `original` is the failed run that the plan was derived from.
     fn explain(&self, plan: &Plan, original: Report, setup: &impl Fn(&mut Sim)) -> Box<TestFailure> {
-        let (seed, first) = (original.seed, original.failure.expect("the run has failed"));
+        let (seed, first) = (original.seed, original.failure.expect("the original run should have failed"));
         let explanation = Explanation::of(self.simulation(plan.clone(), setup));
         let (violation, story) = match explanation.report().failure.as_ref().filter(|_| first.found_by != swarm::FINDER)
         {
@@ -301,12 +301,16 @@ impl Test {
     }
 }
 
-const NOT_DETERMINISTIC: &str = "The run does not repeat. A guest depends on something outside the simulation, such as the \
-                                 real clock, unseeded random numbers, the order of a HashMap, or state shared between runs.";
+const NOT_DETERMINISTIC: &str = "The run is not reproducible. A guest depends on something outside the simulation, \
+                                 such as the real clock, unseeded random numbers, the iteration order of a HashMap, or \
+                                 state shared between runs.";
 
 #[track_caller]
 fn checked(duration: Duration) -> Duration {
-    assert!((Duration::from_secs(1)..=MAX_PHASE).contains(&duration), "{duration:?} is not from 1 s to {MAX_PHASE:?}");
+    assert!(
+        (Duration::from_secs(1)..=MAX_PHASE).contains(&duration),
+        "the duration {duration:?} must be between 1 s and {MAX_PHASE:?}"
+    );
     duration
 }
 

@@ -50,7 +50,7 @@ impl Sim {
     where
         F: Future<Output: Exit> + Send + 'static,
     {
-        assert!(copies <= MAX_GUESTS - self.programs.len(), "a test has at most {MAX_GUESTS} guests");
+        assert!(copies <= MAX_GUESTS - self.programs.len(), "a test can have at most {MAX_GUESTS} guests");
         let main = Arc::new(main);
         for copy in 0..copies {
             let (name, main) = (format!("{name}-{}", copy + 1), Arc::clone(&main));

@@ -51,7 +51,7 @@ counts! {
         /// Changes that an agent listed afterwards.
         changes: "changes read back",
         /// Copies of the state that came in one answer.
-        saved: "states saved",
+        saved: "snapshots saved",
         /// Agents that were told to step down, and restarted.
         restarts: "graceful restarts",
     }
@@ -145,11 +145,11 @@ impl Administrator {
             (Response::Snapshot(read), _) => {
                 let mut decoder = Decoder::new();
                 let fed = read.value.pieces().try_for_each(|piece| decoder.feed(&piece));
-                let saved = fed
-                    .and_then(|()| decoder.finish())
-                    .map_err(|why| violation!("admin/snapshot-readable", [], "a saved state: {why}"))?;
+                let saved = fed.and_then(|()| decoder.finish()).map_err(|why| {
+                    violation!("admin/snapshot-readable", [], "a saved snapshot is unreadable: {why}")
+                })?;
                 equals_model(&saved.store, &world.record.model)
-                    .map_err(|why| violation!("admin/snapshot-readable", [], "a saved state: {why}"))?;
+                    .map_err(|why| violation!("admin/snapshot-readable", [], "a saved snapshot is wrong: {why}"))?;
                 self.counts.saved += 1;
                 read.value.index >= call.low()
             }
@@ -159,7 +159,7 @@ impl Administrator {
             is_right,
             "admin/reads-own-writes",
             [Host(call.host)],
-            "{} answers {:?} with {response:?}, after {:?}",
+            "{} answered {:?} with {response:?}, which does not reflect the completed changes {:?}",
             name(call.host),
             call.call.request,
             self.done

@@ -63,7 +63,7 @@ counts! {
         /// Keys and nodes written.
         written: "writes",
         /// Looks at everything.
-        looks: "looks",
+        looks: "full reads",
         /// Archives saved.
         saved: "archives saved",
         /// Archives restored.
@@ -71,7 +71,7 @@ counts! {
         /// Restorations that were interrupted, and begun anew.
         interrupted: "interrupted",
         /// Steps that were sent again, as nobody knew what had become of them.
-        repeated: "steps repeated",
+        repeated: "steps retried",
     }
 }
 
@@ -277,7 +277,7 @@ impl Archives {
                 return Err(violation!(
                     "archive/restorable",
                     [],
-                    "an archive that was saved a moment ago cannot be restored: {error}"
+                    "a freshly saved archive cannot be restored: {error}"
                 ));
             }
             // Each step may be sent again, whatever became of it.
@@ -296,7 +296,7 @@ impl Archives {
             found.without(&self.doubtful) == self.state.without(&self.doubtful),
             "archive/state-matches",
             [],
-            "the operator finds {found:?}, and there should be {:?}, of which {:?} are doubtful",
+            "the operator read {found:?}, expected {:?} (ignoring {:?}, whose writes have an unknown outcome)",
             self.state,
             self.doubtful
         );
@@ -304,7 +304,7 @@ impl Archives {
             index >= self.seen[kind],
             "archive/monotonic-index",
             [],
-            "an index went back from {} to {index}",
+            "an index decreased from {} to {index}",
             self.seen[kind]
         );
         self.seen[kind] = index;
@@ -383,7 +383,7 @@ impl Workload for Archives {
                 !matches!(answer, Answer::Reply(Ok(_))),
                 "archive/step-in-order",
                 [],
-                "a step is accepted of a restore that was never begun, or was overtaken"
+                "a restore step was accepted, although its restore was never started or was superseded"
             );
         }
         if self.call.take_if(|call| *call == id).is_none() {
@@ -421,7 +421,7 @@ impl Workload for Archives {
                 possible.any(|state| state.without(&self.doubtful) == found),
                 "archive/converges",
                 [Host(host)],
-                "{} has {found:?}, and there should be {:?}",
+                "{} has {found:?}, expected {:?}",
                 name(host),
                 self.state
             );

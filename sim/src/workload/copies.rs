@@ -44,11 +44,11 @@ counts! {
     /// Copies of the state.
     Saved {
         /// Copies that were begun.
-        begun: "begun",
+        begun: "started",
         /// Pieces that were requested again.
-        repeated: "pieces requested again",
+        repeated: "chunks requested again",
         /// Copies whose last piece has arrived.
-        complete: "complete",
+        complete: "completed",
     }
 }
 
@@ -93,12 +93,17 @@ impl Copies {
 
     /// Takes a piece. The last one completes the copy, which is then judged.
     fn take(&mut self, world: &mut World, mut copy: Copy, piece: &Piece) -> CheckOutcome {
-        let name = format!("copy {} of the state at {}", copy.id, piece.index);
+        let name = format!("snapshot download {} (index {})", copy.id, piece.index);
         let low = copy.low.unwrap_or_default();
-        require!(piece.index >= low, "copy/is-current", [], "{name} is older than {low}, which was known before");
+        require!(
+            piece.index >= low,
+            "copy/is-current",
+            [],
+            "{name} is older than index {low}, which clients had already seen"
+        );
         copy.decoder
             .feed(&piece.bytes)
-            .map_err(|why| violation!("copy/chunk-valid", [], "piece {} of {name}: {why}", copy.number))?;
+            .map_err(|why| violation!("copy/chunk-valid", [], "chunk {} of {name} is invalid: {why}", copy.number))?;
         if !piece.is_last {
             copy.number += 1;
             self.request(world, copy);
@@ -109,7 +114,7 @@ impl Copies {
             saved.meta.position.index == piece.index,
             "copy/index-matches",
             [],
-            "{name} is of {}",
+            "{name} contains the state at a different index, {}",
             saved.meta.position.index
         );
         snapshot::equals_model(&saved.store, &world.record.model)

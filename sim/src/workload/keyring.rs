@@ -84,7 +84,7 @@ counts! {
         /// Commands with an unknown outcome.
         unknown: "unknown",
         /// Agents that ended during a command.
-        crashed: "agents ended half-way",
+        crashed: "agents crashed during a command",
     }
 }
 
@@ -116,12 +116,15 @@ impl Operators {
     /// Returns the key with this number; 0 is the first one.
     fn key(&self, number: u8) -> String {
         let first = self.first.as_ref().filter(|_| number == 0);
-        format_key(&first.cloned().unwrap_or_else(|| Key::new(&[number; 16]).expect("it has the size of a key")))
+        format_key(
+            &first.cloned().unwrap_or_else(|| Key::new(&[number; 16]).expect("16 bytes should be a valid key length")),
+        )
     }
 
     /// Draws a command that makes sense now and then.
     fn draw_request(&mut self) -> Request {
-        let number = u8::try_from(self.rng.below(u64::from(self.plan.keys) + 1)).expect("there are few keys");
+        let number =
+            u8::try_from(self.rng.below(u64::from(self.plan.keys) + 1)).expect("the key number should fit in a u8");
         let key = self.key(number);
         match self.rng.below(20) {
             0 => Request::List,
@@ -165,10 +168,14 @@ impl Operators {
             // A step takes a few times the latency of the network, which may be anything from microseconds to tens of milliseconds.
             let after = Duration::from_micros(1 << self.rng.between(8, 18));
             let down_ms = self.rng.between(100, 3_000);
-            world.schedule(after, format!("the agent of {} ends during a command", name(host)), move |world| {
-                let is_over = world.phase() != Phase::Faults || world.agent(host).is_none();
-                if is_over { Ok(()) } else { Crash { target: Target::Host(host), down_ms }.begin(world) }
-            });
+            world.schedule(
+                after,
+                format!("the agent on {} crashes during a keyring command", name(host)),
+                move |world| {
+                    let is_over = world.phase() != Phase::Faults || world.agent(host).is_none();
+                    if is_over { Ok(()) } else { Crash { target: Target::Host(host), down_ms }.begin(world) }
+                },
+            );
         } else if world.phase() == Phase::Faults && is_rough && self.rng.one_in(8) {
             let other = self.rng.below(world.host_count() as u64) as usize;
             let pause = Duration::from_millis(self.rng.between(2_000, 8_000));
@@ -184,7 +191,7 @@ fn all_keys(world: &World) -> Vec<Vec<Key>> {
 /// Pauses a host as soon as the first keyring changes: it has agreed to the change by then, and does not confirm it.
 fn pause_at_change(world: &mut World, (host, pause): (usize, Duration), before: Vec<Vec<Key>>, looks: u32) {
     let after = world.net.round_trip() / 4;
-    world.schedule(after, format!("{} pauses if a key has changed", name(host)), move |world| {
+    world.schedule(after, format!("{} will be paused if a keyring has changed", name(host)), move |world| {
         match world.phase() {
             Phase::Faults if all_keys(world) != before => world.pause_host(host, pause),
             Phase::Faults if looks > 0 => pause_at_change(world, (host, pause), before, looks - 1),
@@ -221,7 +228,7 @@ impl Workload for Operators {
             self.first.is_some(),
             "run/valid-plan",
             [],
-            "operators replace gossip keys, and there are none: `encrypted` must be set"
+            "the `keyring` workload requires gossip encryption: set `encrypted` in the plan's `pool`"
         );
         (0..self.plan.operators).for_each(|operator| self.pause(world, operator));
         Ok(())
@@ -272,7 +279,7 @@ impl Workload for Operators {
             Some(request) => Err(violation!(
                 "keyring/rotation-completes",
                 [],
-                "the keys are not replaced yet: the next step is {request:?}"
+                "the key rotation has not finished: the next step is {request:?}"
             )),
             None => Ok(()),
         }

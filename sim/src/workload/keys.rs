@@ -213,7 +213,7 @@ impl Client {
         let (is_key, about, read) = match &mut request {
             Request::Get { key, read } => (true, key.clone(), read),
             Request::List { prefix, read } => (false, prefix.clone(), read),
-            _ => unreachable!("a watch reads"),
+            _ => unreachable!("a watch is always a get or a list request"),
         };
         let seen = self.watched.get(&(is_key, about));
         // The first time, it does not block.

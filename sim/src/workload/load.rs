@@ -25,7 +25,9 @@ pub(super) const KIND: Kind = Kind {
     build: |_, settings| {
         let plan: LoadPlan = read(settings)?;
         if plan.keys == 0 || plan.every_ms == 0 || plan.value_bytes > 64 << 10 {
-            return Err("`keys` and `every_ms` must be above 0, and `value_bytes` at most 65536".to_owned());
+            return Err(
+                "`keys` and `every_ms` must be greater than 0, and `value_bytes` must be at most 65536".to_owned()
+            );
         }
         Ok(Box::new(Load { plan, rng: Rng::seeded(0), written: 0, failing_since: None, counts: Loaded::default() }))
     },
@@ -68,11 +70,11 @@ counts! {
         /// Those of them that went through an idle client agent.
         by_idle_agents: "through idle client agents",
         /// Writes that a leader refused, as it could not commit.
-        refused: "refused for full disks",
+        refused: "refused because of full disks",
         /// Writes that failed in the log of such a leader.
-        stuck: "failed in the log",
+        stuck: "failed after being appended",
         /// Reads that succeeded while writes failed.
-        read_meanwhile: "reads while writes fail",
+        read_meanwhile: "reads served while writes failed",
     }
 }
 
@@ -155,7 +157,7 @@ impl Workload for Load {
                 !has_full_disks,
                 "disk-full/calls-end",
                 [],
-                "a call hangs for {TIMEOUT:?} while most disks are full"
+                "a call hung for {TIMEOUT:?} instead of failing while most disks were full"
             ),
             Answer::Reply(Ok(Response::Done(_))) => {
                 self.failing_since = None;
@@ -175,7 +177,7 @@ impl Workload for Load {
                     !(has_full_disks && is_known && world.is_steady_since(call.invoked) && health.healthy),
                     "disk-full/reported-unhealthy",
                     [],
-                    "all servers are called healthy, and writes have failed for {NOTICED_WITHIN:?}"
+                    "all servers are reported as healthy, although writes have been failing for {NOTICED_WITHIN:?}"
                 );
             }
             Answer::Reply(_) | Answer::Disconnected => {}

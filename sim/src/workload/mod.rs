@@ -78,7 +78,7 @@ pub(crate) fn of(plan: &Plan) -> Result<Vec<Box<dyn Workload>>, String> {
     for (key, settings) in plan.workloads.iter().filter(|(key, settings)| *key != access::KEY && !settings.is_null()) {
         let Some(kind) = KINDS.iter().find(|kind| kind.key == key) else {
             let keys: Vec<&str> = KINDS.iter().map(|kind| kind.key).chain([access::KEY]).collect();
-            return Err(format!("there is no workload `{key}`; there are {}", keys.join(", ")));
+            return Err(format!("unknown workload `{key}`: expected one of {}", keys.join(", ")));
         };
         workloads.push((kind.build)(plan, settings.clone()).map_err(|why| format!("`{key}`: {why}"))?);
     }
@@ -93,5 +93,5 @@ fn read<T: serde::de::DeserializeOwned>(settings: Value) -> Result<T, String> {
 
 /// Returns a workload's settings as they stand in a plan.
 fn json(settings: &impl serde::Serialize) -> Value {
-    serde_json::to_value(settings).expect("settings are plain data")
+    serde_json::to_value(settings).expect("workload settings should serialize to JSON")
 }

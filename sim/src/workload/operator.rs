@@ -234,7 +234,7 @@ impl Workload for Operator {
             !open.is_invalid || reply.is_err(),
             "operator/request-valid",
             [],
-            "the operator sent the invalid request {:?}, and received {reply:?}",
+            "the operator's invalid request {:?} was accepted: {reply:?}",
             open.request
         );
         Ok(())
@@ -260,17 +260,22 @@ impl Workload for Operator {
     /// Checks that the members are those that the operator wants, each with a vote.
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
         let Some(members) = world.record.raft.members() else {
-            return Err(violation!("raft/members-known", [], "there are no members"));
+            return Err(violation!("raft/members-known", [], "no raft configuration has been committed"));
         };
         for (host, target) in world.hosts.iter().enumerate() {
             let id = peer(target.server);
             if world.is_wanted(host) {
-                require!(members.is_voter(id), "operator/servers-vote", [], "{id} has no vote among {members}");
+                require!(
+                    members.is_voter(id),
+                    "operator/servers-vote",
+                    [],
+                    "server {id} is not a voter in the raft configuration {members}"
+                );
                 require!(
                     members.address(id) == Some(target.address()),
                     "operator/server-address",
                     [],
-                    "{id} is at {}, and the members say {:?}",
+                    "server {id} is at {}, but the raft configuration lists it at {:?}",
                     target.address(),
                     members.address(id)
                 );
@@ -281,7 +286,11 @@ impl Workload for Operator {
             !world.is_current(**id) || !world.is_wanted(host)
         });
         match unexpected {
-            Some(id) => Err(violation!("operator/retired-removed", [], "{id} is still one of {members}")),
+            Some(id) => Err(violation!(
+                "operator/retired-removed",
+                [],
+                "the retired server {id} is still in the raft configuration {members}"
+            )),
             None => Ok(()),
         }
     }

@@ -341,7 +341,12 @@ impl RegistrationClients {
         };
         let Some(Retagged { host, id, done }) = &self.retagged else {
             self.retag(world);
-            require!(self.retagged.is_none(), "registration/tags-changed", [], "no service's tags were changed yet");
+            require!(
+                self.retagged.is_none(),
+                "registration/tags-changed",
+                [],
+                "the workload has not yet changed a service's tags in the catalog"
+            );
             return Ok(());
         };
         let Some(local) = world.agent(*host).map(lictor_core::agent::Agent::local) else { return Ok(()) };
@@ -352,7 +357,7 @@ impl RegistrationClients {
             compared && known.is_some_and(|tags| tags == [OUTSIDE]),
             "registration/tag-override-kept",
             [Host(*host)],
-            "{} does not have the tag of its service {id} that it was given in the catalog",
+            "{} has not adopted the tag that was set in the catalog for its service {id}",
             world.hosts[*host].config.name
         );
         Ok(())
@@ -410,7 +415,7 @@ impl RegistrationClients {
                 self.late * 4 <= all,
                 "registration/events-in-time",
                 [],
-                "nothing goes wrong, and {} of {all} events came late",
+                "{} of {all} events arrived late, although there are no faults",
                 self.late
             );
         }
@@ -429,7 +434,7 @@ impl RegistrationClients {
                 self.maintained[host].contains(&is_maintained),
                 "registration/maintenance-persists",
                 [Host(host)],
-                "{} was told otherwise of its maintenance: {is_maintained}",
+                "the maintenance mode of {} is {is_maintained}, which contradicts the last acknowledged request",
                 name(host)
             );
         }
@@ -456,7 +461,7 @@ impl RegistrationClients {
                 count == LAST_EVENTS,
                 "registration/events-reach-all",
                 [Host(host)],
-                "{} has received {count} of the last {LAST_EVENTS} events",
+                "{} has received {count} of the last {LAST_EVENTS} events, expected each exactly once",
                 name(host)
             );
         }
@@ -477,7 +482,7 @@ fn is_as_confirmed(local: &Registrations, known: &BTreeMap<String, BTreeSet<Opti
             may_be.contains(&is),
             "registration/confirmed-port",
             [Subject::name(id)],
-            "has the port {is:?} for its service {id}; by what it has confirmed, one of {may_be:?}"
+            "has the port {is:?} for its service {id}, but its acknowledged registrations allow only {may_be:?}"
         );
     }
     let unexpected = there.keys().find(|id| !known.contains_key(**id) && !id.starts_with(FROM_FILE));

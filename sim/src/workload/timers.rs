@@ -34,6 +34,6 @@ impl<T> Timers<T> {
 
     /// Returns the step of a timer that has run out.
     pub(super) fn take(&mut self, timer: u64) -> T {
-        self.steps.remove(&timer).expect("each timer runs out once")
+        self.steps.remove(&timer).expect("a timer should fire only once")
     }
 }

@@ -72,13 +72,13 @@ counts! {
         /// Agents that were started with the new build.
         upgraded: "upgraded",
         /// Agents that were put back to the earlier one.
-        put_back: "put back",
+        put_back: "rolled back",
         /// Servers that were not added, as their build was too old.
         too_old: "too old to be added",
         /// Requests that were refused until all servers are upgraded.
-        not_yet: "refused so far",
+        not_yet: "new requests refused before the upgrade",
         /// Requests that only the new build has, and that succeeded.
-        done: "done with the new version",
+        done: "new requests succeeded",
     }
 }
 
@@ -118,7 +118,7 @@ impl Upgrade {
         *count += 1;
         let (low, high) = self.plan.down_ms;
         let down = Duration::from_millis(self.rng.between(low, high));
-        let what = format!("{} gets a build that knows protocol version {knows}", name(host));
+        let what = format!("{} switches to a build that supports protocol version {knows}", name(host));
         world.schedule(Duration::ZERO, what, move |world| {
             let target = &world.hosts[host];
             if target.agent.is_none() || target.leaving.is_some() {
@@ -157,7 +157,7 @@ impl Upgrade {
                 target.server != *server || target.has_known > Protocol::V7 || !members.is_member(target.config.id),
                 "upgrade/outdated-not-added",
                 [Server(*server)],
-                "{} was added, and does not know the version in force",
+                "{} was added to the cluster, although it does not support the active protocol version",
                 name(*server)
             );
         }
@@ -243,7 +243,7 @@ impl Workload for Upgrade {
                     found.is_none_or(|found| *found == node_meta),
                     "upgrade/query-preserved",
                     [],
-                    "query {read:?} was created with {node_meta:?}, and has {found:?}"
+                    "query {read:?} was created with the node metadata {node_meta:?}, but now has {found:?}"
                 );
             }
             Answer::Reply(Err(Error::NotYet { .. })) => self.steps.not_yet += 1,
@@ -299,7 +299,7 @@ impl Workload for Upgrade {
             in_force >= known_to_all,
             "upgrade/protocol-advances",
             [],
-            "all servers know protocol version {known_to_all}, and {in_force} is still in force"
+            "all servers support protocol version {known_to_all}, but the active protocol version is still {in_force}"
         );
         Ok(())
     }

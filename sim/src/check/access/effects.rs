@@ -52,7 +52,7 @@ pub(super) fn of_change(before: &Store, after: &Store) -> Vec<Need> {
         needs.push(Need::write("a token, policy or role changed", "acl", ""));
     }
     if before.restoring() != after.restoring() {
-        needs.push(Need::write("a restore advanced", "acl", ""));
+        needs.push(Need::write("a snapshot restore made progress", "acl", ""));
     }
     if old.autopilot != new.autopilot {
         needs.push(Need::write("the autopilot settings changed", "operator", ""));
@@ -126,7 +126,7 @@ impl Change<'_> {
             let lost_support = nodes.contains(&row.node.to_lowercase())
                 || row.checks.iter().any(|id| checks.contains(&path(&row.node, id)));
             if is.is_some() || !lost_support {
-                self.needs.push(Need::write(format!("session {} began or ended", row.id), "session", &row.node));
+                self.needs.push(Need::write(format!("session {} was created or ended", row.id), "session", &row.node));
             }
             ended.extend(is.is_none().then(|| row.id.to_string()));
         }
@@ -197,7 +197,7 @@ pub(super) fn local_rows(local: &Registrations) -> Vec<LocalRow> {
 pub(super) fn of_local_change(node: &str, before: &[LocalRow], after: &[LocalRow]) -> Vec<Need> {
     let changed = differences(before, after, |row| (row.kind, &row.id));
     let need = |row: &LocalRow| {
-        let what = format!("{} {:?} of the agent {node} changed", row.kind, row.id);
+        let what = format!("{} {:?} on agent {node} changed", row.kind, row.id);
         if row.service.is_empty() {
             Need::write(what, "node", node)
         } else {

@@ -129,8 +129,9 @@ impl AccessControl {
     /// Applies the entries that were committed since the last call, and judges those with a mark.
     fn follow_log(&mut self, world: &mut World) -> CheckOutcome {
         for (index, bytes) in world.record.take_commands() {
-            let command = Command::decode(&bytes, Protocol::NEWEST)
-                .map_err(|why| violation!("access/decodable-entry", [Entry(index)], "entry {index}: {why}"))?;
+            let command = Command::decode(&bytes, Protocol::NEWEST).map_err(|why| {
+                violation!("access/decodable-entry", [Entry(index)], "cannot decode log entry {index}: {why}")
+            })?;
             let mut store = self.states[self.states.len() - 1].store.clone();
             store.apply(index, command.clone());
             let is_restored = matches!(command, Command::Restore { step: Step::Finish { .. }, .. });
@@ -168,7 +169,7 @@ impl AccessControl {
                 has(&after.store) || !has(&before.store),
                 "access/serf-health-kept",
                 [Subject::name(node)],
-                "{node} loses its {SERF_CHECK_ID} by `{command}`"
+                "the command `{command}` removed the {SERF_CHECK_ID} check from node {node}"
             );
         }
         Ok(())
@@ -177,13 +178,13 @@ impl AccessControl {
     /// Judges the entry of an attempt, which has led to the state at `position`.
     fn judge_entry(&self, world: &World, attempt: &Attempt, position: usize, command: &Command) -> CheckOutcome {
         let index = self.states[position].store.index();
-        let blame = |why: &str| format!("entry {index} `{command}` of {}: {why}", holder(&attempt.token));
+        let blame = |why: &str| format!("log entry {index} (`{command}`), submitted {}: {why}", holder(&attempt.token));
         require!(
             !attempt.was_refused,
             "access/refused-not-logged",
             [Entry(index), Subject::token(&attempt.token)],
             "{}",
-            blame("the request was refused, and is in the log")
+            blame("the request was denied, but it was written to the log")
         );
         let source = if world.is_primary() { Source::Leader } else { Source::Remembered };
         let mut rights = self.candidates(world, &attempt.token, source, attempt.invoked);
@@ -193,7 +194,7 @@ impl AccessControl {
             "access/read-only-not-logged",
             [Entry(index), Subject::token(&attempt.token)],
             "{}",
-            blame("the token may write nothing, and its request is in the log")
+            blame("the token has no write permissions, but the request was written to the log")
         );
         let needs = effects::of_change(&self.states[position - 1].store, &self.states[position].store);
         any_allows(&rights, &needs).map_err(|why| {
@@ -274,7 +275,7 @@ impl AccessControl {
                 violation!(
                     "access/authorized",
                     [Host(host), Subject::token(&attempt.token)],
-                    "{why}\n    by {}: {:?}",
+                    "{why}\n    request sent {}: {:?}",
                     holder(&attempt.token),
                     call.call.request
                 )
@@ -355,7 +356,7 @@ impl Checker for AccessControl {
                 !attempt.was_refused,
                 "access/refused-not-logged",
                 [Entry(index), Subject::token(&attempt.token)],
-                "the request was refused, and is entry {index} of the log"
+                "the request was denied, but it was written to the log as entry {index}"
             );
         }
         self.judge_deletion(world, id, &attempt)?;
@@ -379,8 +380,8 @@ fn any_allows(candidates: &[Rights], needs: &[Need]) -> CheckOutcome {
     let unmet: Option<Vec<&Need>> = candidates.iter().map(|rights| rights.first_unmet(needs)).collect();
     match unmet.as_deref() {
         None => Ok(()),
-        Some([]) => Err(violation!("access/valid-token", [], "the token is revoked, expired or unknown, and {first}")),
-        Some([.., last]) => Err(violation!("access/authorized", [], "{last}; the token does not have it")),
+        Some([]) => Err(violation!("access/valid-token", [], "the token is revoked, expired or unknown, but {first}")),
+        Some([.., last]) => Err(violation!("access/authorized", [], "{last}, but the token lacks that permission")),
     }
 }
 
@@ -389,7 +390,7 @@ fn check_error_text(text: &str, request: &Request, candidates: &[Rights]) -> Che
     if !text.contains(TENANT) || format!("{request:?}").to_lowercase().contains(TENANT) {
         return Ok(());
     }
-    let (what, node) = (format!("an error names an object ({text})"), format!("{EXTERNAL}{TENANT}"));
+    let (what, node) = (format!("an error message revealed an object's name ({text})"), format!("{EXTERNAL}{TENANT}"));
     let need = match text.contains(&node) {
         true => Need::read(what, "node", &node).or("session", &node),
         false => Need::read(what, "service", TENANT).or("query", TENANT),
@@ -469,7 +470,7 @@ fn deletion_of(request: &Request) -> Option<Command> {
 }
 
 fn holder(token: &str) -> String {
-    if token.is_empty() { "a call without a token".to_owned() } else { format!("the token {token}") }
+    if token.is_empty() { "without a token".to_owned() } else { format!("with the token {token}") }
 }
 
 fn earlier(time: Instant, by: Duration) -> Instant {

@@ -122,7 +122,7 @@ impl Shown {
     }
 
     fn read(&mut self, resource: &'static str, name: &str) {
-        self.needs.push(Need::read(format!("the reply shows {resource} {name:?}"), resource, name));
+        self.needs.push(Need::read(format!("the reply revealed {resource} {name:?}"), resource, name));
     }
 
     fn row(&mut self, resource: &'static str, name: &str, modified: Index) {
@@ -131,7 +131,7 @@ impl Shown {
     }
 
     fn secret(&mut self) {
-        self.needs.push(Need::write("the reply shows a secret", "acl", ""));
+        self.needs.push(Need::write("the reply revealed a secret", "acl", ""));
     }
 
     fn entry(&mut self, entry: &Entry) {
@@ -146,7 +146,7 @@ impl Shown {
         if !is_folder {
             return self.read("key", &name);
         }
-        let need = Need::read(format!("the reply shows the folder {name:?}"), "key", &name);
+        let need = Need::read(format!("the reply revealed the key prefix {name:?}"), "key", &name);
         let inside = context.keys.iter().filter(|key| key.starts_with(&*name));
         self.needs.push(inside.fold(need, |need, key| need.or("key", key)));
     }

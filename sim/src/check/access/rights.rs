@@ -125,7 +125,7 @@ impl fmt::Display for Need {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let objects: Vec<String> = self.any_of.iter().map(|(resource, name)| format!("{resource} {name:?}")).collect();
         let level = if self.level == Level::Write { "write" } else { "read" };
-        write!(f, "{}, which needs {level} access to {}", self.what, objects.join(" or "))
+        write!(f, "{}, which requires {level} access to {}", self.what, objects.join(" or "))
     }
 }
 

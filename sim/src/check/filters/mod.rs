@@ -112,7 +112,11 @@ impl Ledger {
     pub(crate) fn acknowledge(&mut self, world: &World, serial: usize) -> CheckOutcome {
         self.follow_log(world);
         let Some(index) = self.history.index_of(serial) else {
-            return Err(violation!("filter/acknowledged-is-committed", [], "registration {serial} is not in the log"));
+            return Err(violation!(
+                "filter/acknowledged-is-committed",
+                [],
+                "registration {serial} was acknowledged but is not in the committed log"
+            ));
         };
         self.acknowledged = self.acknowledged.max(index);
         Ok(())
@@ -143,22 +147,31 @@ impl Ledger {
         let Read { query, options, max_stale, is_cached } = &open.read;
         let result = |at| self.history.result(query, at);
         let blame = |rule, why: String| {
-            let violation = Violation::new(rule, format!("{} answers `{}` {why}", name(call.host), open.line));
+            let violation = Violation::new(rule, format!("{} answered `{}` {why}", name(call.host), open.line));
             Err(self.with_writes(world, violation.about([Subject::Host(call.host)]), options.index.min(shown.index)))
         };
         if shown.serials != result(shown.index) {
             let why =
-                format!("with writes {:?} at index {}, not {:?}", shown.serials, shown.index, result(shown.index));
+                format!("with writes {:?} at index {}, expected {:?}", shown.serials, shown.index, result(shown.index));
             return blame("filter/exact-result", why);
         }
         let is_linearizable = !is_cached && options.consistency != Consistency::Stale && max_stale.is_none();
         let mut since_floor = std::iter::once(open.floor).chain(self.history.writes_after(open.floor));
         if (is_linearizable || shown.is_from_leader) && !since_floor.any(|at| result(at) == shown.serials) {
-            let why = format!("with writes {:?}, although index {} was acknowledged before", shown.serials, open.floor);
+            let why = format!(
+                "with the outdated writes {:?}, although index {} was acknowledged before the read began",
+                shown.serials, open.floor
+            );
             return blame("filter/read-is-current", why);
         }
         if max_stale.is_some_and(|bound| shown.last_contact > bound) {
-            return blame("filter/max-stale", format!("from a server without a leader for {:?}", shown.last_contact));
+            return blame(
+                "filter/max-stale",
+                format!(
+                    "from a server that had not heard from the leader for {:?}, which exceeds `max_stale`",
+                    shown.last_contact
+                ),
+            );
         }
         if *is_cached || !query.has_filter() || open.blocked.as_ref().is_none_or(|it| it.was_current != Some(true)) {
             return Ok(false);
@@ -168,7 +181,10 @@ impl Ledger {
         let known = result(options.index);
         let is_unchanged = self.history.writes_after(options.index).all(|at| result(at) == known);
         if is_early && is_unchanged {
-            return blame("filter/no-hidden-wake-up", format!("after {took:?}, although its result has not changed"));
+            return blame(
+                "filter/no-hidden-wake-up",
+                format!("early, after {took:?}, although the filtered result had not changed"),
+            );
         }
         Ok(is_unchanged && shown.index > options.index)
     }
@@ -191,7 +207,7 @@ pub(crate) struct Filters(Arc<Mutex<Ledger>>);
 
 impl Filters {
     pub(crate) fn lock(&self) -> MutexGuard<'_, Ledger> {
-        self.0.lock().expect("a run ends with its first panic")
+        self.0.lock().expect("the lock should not be poisoned, because a panic ends the run")
     }
 }
 
@@ -242,7 +258,8 @@ impl Checker for Filters {
                 (read.is_cached || target.config.acl.is_on()) && overdue < WAKE_WITHIN,
                 "filter/no-missed-wake-up",
                 [Host(host), Call(*id), Applied(applied)],
-                "missed wake-up: `{line}` is blocked on {}, where its result at index {applied} is {:?}, not {:?}",
+                "missed wake-up: `{line}` is still blocked on {}, although its result at index {applied} is {:?} and \
+                 no longer {:?}",
                 name(host),
                 history.result(&read.query, applied),
                 history.result(&read.query, index)

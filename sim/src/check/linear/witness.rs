@@ -26,7 +26,8 @@ pub(super) fn explain(history: &[Op], key: &Bytes, observed: &Observed, steps: &
     let mut operations: Vec<&Step> = steps.iter().filter(|step| part.contains(&step.op)).collect();
     operations.sort_by_key(|step| (step.op == stuck, step.end, step.op));
     let mut what = format!(
-        "linearizability: no order explains these {} operations on key {:?}, whatever the others did",
+        "linearizability: these {} operations on key {:?} have no valid sequential order, regardless of the other \
+         operations",
         operations.len(),
         String::from_utf8_lossy(key)
     );

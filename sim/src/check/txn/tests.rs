@@ -71,13 +71,13 @@ fn transaction_response_is_checked_against_the_log() {
     let failed = Outcome { faults: vec![failed], ..Outcome::default() };
     let of_a = [(key("a"), balance_of(1, 10))];
     assert_eq!(answered(&model, &of_a, &done), Ok(Some(Index(1))));
-    assert!(answered(&model, &of_a, &failed).unwrap_err().contains("failed and took place"));
+    assert!(answered(&model, &of_a, &failed).unwrap_err().contains("reported failure but took effect"));
     assert!(left_nothing(&model, &of_a).is_err());
     let of_none = [(key("a"), balance_of(7, 10))];
     assert_eq!((answered(&model, &of_none, &failed), left_nothing(&model, &of_none)), (Ok(None), Ok(())));
     assert!(answered(&model, &of_none, &done).unwrap_err().contains("not in the committed log"));
     let of_both = [(key("a"), balance_of(1, 10)), (key("b"), balance_of(2, 10))];
-    assert!(answered(&model, &of_both, &done).unwrap_err().contains("taken apart"));
+    assert!(answered(&model, &of_both, &done).unwrap_err().contains("not applied atomically"));
 }
 
 #[test]

@@ -48,7 +48,9 @@ fn wake_up_without_change_is_detected() {
 #[test]
 fn wake_up_without_newer_index_is_detected() {
     let op = query("a", 1, Consistency::Default);
-    assert!(answered(&op, seconds(2), &answer(1), &model()).unwrap_err().contains("not beyond its own"));
+    assert!(
+        answered(&op, seconds(2), &answer(1), &model()).unwrap_err().contains("not greater than the requested index")
+    );
 }
 
 #[test]
@@ -56,7 +58,7 @@ fn missed_wake_up_of_stale_query_is_detected() {
     let model = model();
     let op = query("a", 1, Consistency::Stale);
     still_open(&op, Index(2), &model).unwrap();
-    assert!(still_open(&op, Index(3), &model).unwrap_err().contains("change of index 3"));
+    assert!(still_open(&op, Index(3), &model).unwrap_err().contains("change at index 3"));
     still_open(&query("b", 2, Consistency::Stale), Index(3), &model).unwrap();
 }
 

@@ -19,32 +19,32 @@ pub use trial::Outcome;
 /// Options of the experiment.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// Number of elections for each choice of timeouts
+    /// Number of elections for each timeout range
     #[arg(long, default_value_t = 1_000)]
     pub elections: u64,
-    /// Seed of all random numbers
+    /// Seed for the random number generator
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Number of threads, which does not affect the results [default: one per processor]
+    /// Number of threads, which does not affect the results [default: one per CPU]
     #[arg(long)]
     pub jobs: Option<usize>,
     /// Write the figure to this SVG file
     #[arg(long, value_name = "FILE")]
     pub svg: Option<PathBuf>,
-    /// Let servers ask for votes without a pre-vote, as in the paper
+    /// Disable pre-vote, as in the Raft paper
     #[arg(long)]
     pub without_pre_vote: bool,
-    /// Give all servers equal logs, so that each of them can win. In the paper, their lengths differ
+    /// Give all servers identical logs, so that any server can win. In the Raft paper, the log lengths differ
     #[arg(long)]
     pub equal_logs: bool,
-    /// Range of the latency of a link, in microseconds
+    /// Range of link latencies, in microseconds
     #[arg(long, value_name = "A..B", default_value = "500..1500", value_parser = parse_range)]
     pub latency_us: (u64, u64),
-    /// Range of the duration of a disk write, in microseconds
+    /// Range of disk write latencies, in microseconds
     #[arg(long, value_name = "A..B", default_value = "3000..8000", value_parser = parse_range)]
     pub disk_us: (u64, u64),
-    /// Longest delay until a server notices a timeout, in microseconds. Without this noise, servers with equal timeouts
-    /// stay in lockstep
+    /// Maximum random delay before a server notices a timeout, in microseconds. Without this jitter, servers with equal
+    /// timeouts stay in lockstep
     #[arg(long, value_name = "MAX", default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(..=LONGEST_US))]
     pub late_us: u64,
 }
@@ -109,7 +109,7 @@ const LONGEST_US: u64 = 10_000_000;
 /// If there is nothing to do, or the figure cannot be written. An error is a sentence.
 pub fn conduct(args: &Args) -> Result<String, String> {
     if args.elections == 0 {
-        return Err("no elections were asked for: give --elections a number above 0".to_owned());
+        return Err("--elections must be greater than 0".to_owned());
     }
     let environment = TrialConfig {
         latency_us: args.latency_us,
@@ -163,12 +163,12 @@ impl Election {
 
 fn parse_range(text: &str) -> Result<(u64, u64), String> {
     let number = |text: &str| text.parse::<u64>().map_err(|_| format!("`{text}` is not a number of microseconds"));
-    let (low, high) = text.split_once("..").ok_or("a range is given as A..B, for example 500..1500")?;
+    let (low, high) = text.split_once("..").ok_or("expected a range in the form A..B, for example 500..1500")?;
     let (low, high) = (number(low)?, number(high)?);
     match (low <= high, high <= LONGEST_US) {
         (true, true) => Ok((low, high)),
-        (false, _) => Err(format!("there is nothing from {low} up to {high}")),
-        (_, false) => Err(format!("{high} microseconds are more than the 10 seconds that are allowed")),
+        (false, _) => Err(format!("the range {low}..{high} is empty: the start must not be greater than the end")),
+        (_, false) => Err(format!("{high} microseconds exceeds the maximum of 10 seconds")),
     }
 }
 

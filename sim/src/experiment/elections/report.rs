@@ -11,23 +11,29 @@ use crate::experiment::table::markdown;
 /// Returns both tables, one for each graph of the paper, in Markdown.
 pub(super) fn tables(args: &Args, widths: &[Point], scales: &[Point]) -> String {
     let mut text = format!(
-        "{} elections a row in a cluster of five whose leader crashed, {}, {}, seed {}\n",
+        "{} elections per table row, in a five-server cluster after a leader crash, {}, {}, seed {}\n",
         args.elections,
-        if args.equal_logs { "with equal logs" } else { "with logs of different lengths" },
+        if args.equal_logs { "with identical logs" } else { "with logs of different lengths" },
         if args.without_pre_vote { "without pre-votes" } else { "with pre-votes" },
         args.seed
     );
     let ballot = scales.last().and_then(|widest| widest.ballot.percentile(50));
-    let ballot = ballot.map_or_else(|| "nobody won".to_owned(), |time| format!("{} ms in the median", millis(time)));
-    writeln!(text, "from a winner's step into its term to its majority, both disks included: {ballot}").ok();
-    for (title, points) in [("the width of the timeout", widths), ("the length of the timeout", scales)] {
+    let ballot =
+        ballot.map_or_else(|| "no election was won".to_owned(), |time| format!("{} ms (median)", millis(time)));
+    writeln!(
+        text,
+        "time from the start of the winner's term until it has a quorum of votes, including the candidate's and the \
+         voter's disk writes: {ballot}"
+    )
+    .ok();
+    for (title, points) in [("the width of the timeout range", widths), ("the length of the timeout", scales)] {
         writeln!(text, "\ntime without a leader (ms), by {title}:\n\n{}", table(points).trim_end()).ok();
     }
     text
 }
 
 const HEADS: [&str; 9] =
-    ["timeout", "median", "mean", "p90", "p99", "max", "more than one term", "more than one attempt", "given up"];
+    ["timeout", "median", "mean", "p90", "p99", "max", "more than one term", "more than one attempt", "timed out"];
 
 fn table(points: &[Point]) -> String {
     let mut rows = vec![HEADS.map(str::to_owned)];
@@ -70,7 +76,7 @@ pub(super) fn figure(widths: &[Point], scales: &[Point], pre_vote: bool) -> Figu
     Figure {
         title: format!("Time without a leader after a crash, {title}"),
         panels: vec![
-            panel("Timeouts of different widths", widths, 50.0..100_000.0, Scale::Log),
+            panel("Timeout ranges of different widths", widths, 50.0..100_000.0, Scale::Log),
             panel("Timeouts of different lengths", scales, 0.0..600.0, Scale::Linear),
         ],
     }
@@ -81,7 +87,7 @@ fn panel(title: &str, points: &[Point], range: std::ops::Range<f64>, scale: Scal
     Panel {
         title: title.to_owned(),
         x: Axis { label: "time without a leader (ms)".to_owned(), range, scale },
-        y: Axis { label: "elections that had ended (%)".to_owned(), range: 0.0..100.0, scale: Scale::Linear },
+        y: Axis { label: "completed elections (%)".to_owned(), range: 0.0..100.0, scale: Scale::Linear },
         lines: points.iter().map(line).collect(),
         legend: Legend::LowerRight,
     }

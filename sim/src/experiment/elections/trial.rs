@@ -174,7 +174,7 @@ impl<'a> Trial<'a> {
     }
 
     fn server(&mut self, server: usize) -> &mut Server {
-        self.servers.get_mut(&server).expect("only survivors are scheduled")
+        self.servers.get_mut(&server).expect("events should be scheduled only for surviving servers")
     }
 
     fn schedule(&mut self, at: Instant, event: Event) {

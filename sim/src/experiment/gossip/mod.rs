@@ -23,20 +23,20 @@ pub use spread::Point;
 /// Options of the experiment.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// Seed of all random numbers
+    /// Seed for the random number generator
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Number of threads, which does not affect the results [default: one per processor]
+    /// Number of threads, which does not affect the results [default: one per CPU]
     #[arg(long)]
     pub jobs: Option<usize>,
     /// Write the figures to this directory as SVG files
     #[arg(long, value_name = "DIR")]
     pub svg: Option<PathBuf>,
-    /// Number of members in the largest pool. Sizes are doubled from 8 up to it; 0 skips this part. Memory grows with
-    /// the square of the size, to about 9 GB at 4,096
+    /// Number of members in the largest gossip pool. The pool size starts at 8 and doubles up to this number; 0 skips
+    /// these measurements. Memory use grows quadratically, to about 9 GB at 4,096 members
     #[arg(long, default_value_t = 4_096)]
     pub largest: usize,
-    /// Number of repetitions of each test with slow members. 0 skips this part
+    /// Number of repetitions of each test with slow members; 0 skips these tests
     #[arg(long, default_value_t = 1)]
     pub repetitions: u64,
 }

@@ -113,7 +113,8 @@ impl Network {
         for number in 0..size {
             let rng = Rng::seeded(stream(seed, Stream::Host(number)).u64());
             let me = Identity { name: name(number), address: address(number), tags: Tags::new() };
-            let mut gossip = Gossip::new(options.clone(), me, rng, network.now).expect("a short name");
+            let mut gossip = Gossip::new(options.clone(), me, rng, network.now)
+                .expect("the member name should be within the length limit");
             if size > 1 {
                 // This simulates a join. A member that was alone does not pass on the state that it receives first.
                 let introducer = usize::from(number == 0);
@@ -167,7 +168,12 @@ impl Network {
     pub(super) fn fire(&mut self, member: usize) {
         let event =
             UserEvent { id: self.latencies.uuid(), name: "deploy".to_owned(), payload: Bytes::from_static(&[0; 64]) };
-        self.with(member, |gossip, now| gossip.fire(now, event).map(drop).expect("it is small, and nobody leaves"));
+        self.with(member, |gossip, now| {
+            gossip
+                .fire(now, event)
+                .map(drop)
+                .expect("firing should succeed, because the event is small and no member is leaving")
+        });
     }
 
     /// Kills a member without notice.
@@ -254,7 +260,7 @@ fn name(number: usize) -> String {
 }
 
 fn address(number: usize) -> SocketAddr {
-    let [_, a, b, c] = u32::try_from(number).expect("a small pool").to_be_bytes();
+    let [_, a, b, c] = u32::try_from(number).expect("the member number should fit in a u32").to_be_bytes();
     SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, a, b, c)), 8301)
 }
 
@@ -290,7 +296,10 @@ fn introduction(size: usize, introducer: usize, options: &Options) -> Bytes {
         events: Vec::new(),
     };
     let mut packer = packet::Packer::new(options.pool_tag(), packet::MAX_STREAM_BYTES);
-    assert!(packer.push(&packet::encode(&Message::PushPull(Box::new(state)))), "a full state fits into a stream");
+    assert!(
+        packer.push(&packet::encode(&Message::PushPull(Box::new(state)))),
+        "the full state should fit in one stream message"
+    );
     packer.finish()
 }
 

@@ -38,7 +38,7 @@ pub(super) fn size_tables(args: &Args, points: &[Point]) -> String {
         "all, p90",
         "p99",
         "longest",
-        "by exchange",
+        "needed push/pull",
     ])];
     rows.extend(points.iter().map(|point| {
         vec![
@@ -56,13 +56,13 @@ pub(super) fn size_tables(args: &Args, points: &[Point]) -> String {
     }));
     writeln!(
         text,
-        "\nfrom the firing of an event until members have it (ms, medians):\n\n{}",
+        "\ntime from firing an event until members receive it (ms, medians):\n\n{}",
         markdown(&rows).trim_end()
     )
     .ok();
     let mut rows = vec![head(&[
         "members",
-        "deaths",
+        "failures",
         "suspected",
         "mean",
         "declared",
@@ -88,7 +88,7 @@ pub(super) fn size_tables(args: &Args, points: &[Point]) -> String {
     }));
     writeln!(
         text,
-        "\nfrom a death until members know of it (s, medians where not said otherwise):\n\n{}",
+        "\ntime from a member's failure until other members detect it (s, medians unless noted):\n\n{}",
         markdown(&rows)
     )
     .ok();
@@ -122,18 +122,18 @@ pub(super) fn size_figure(points: &[Point]) -> Figure {
     };
     let of = |sample: &Sample, percent: usize, unit: f64| Some(sample.percentile(percent)?.as_secs_f64() * unit);
     let spread = vec![
-        line("50 % have it", &|point| of(&point.half, 50, 1e3)),
-        line("99 % have it", &|point| of(&point.most, 50, 1e3)),
-        line("all have it", &|point| of(&point.all, 50, 1e3)),
-        line("all have it, 90th percentile", &|point| of(&point.all, 90, 1e3)),
-        line("theory of all", &|point| Some(spreading(point.size))),
+        line("received by 50 %", &|point| of(&point.half, 50, 1e3)),
+        line("received by 99 %", &|point| of(&point.most, 50, 1e3)),
+        line("received by all", &|point| of(&point.all, 50, 1e3)),
+        line("received by all, 90th percentile", &|point| of(&point.all, 90, 1e3)),
+        line("received by all, theoretical", &|point| Some(spreading(point.size))),
     ];
     let deaths = vec![
         line("suspected by any member", &|point| of(&point.suspected, 50, 1.0)),
         line("declared dead by any member", &|point| of(&point.first, 50, 1.0)),
         line("known to all", &|point| of(&point.known, 50, 1.0)),
         line("known to all, 99th percentile", &|point| of(&point.known, 99, 1.0)),
-        line("theory of the declaration", &|point| Some(detection(point.size))),
+        line("declared dead, theoretical", &|point| Some(detection(point.size))),
     ];
     let panel = |title: &str, unit: &str, lines: Vec<Line>| {
         let most = lines.iter().flat_map(|line| &line.points).fold(1.0_f64, |most, (_, y)| most.max(*y));
@@ -149,8 +149,8 @@ pub(super) fn size_figure(points: &[Point]) -> Figure {
     Figure {
         title: "Gossip in pools of different sizes".to_owned(),
         panels: vec![
-            panel("From the firing of an event (medians)", "ms", spread),
-            panel("From a death (medians)", "s", deaths),
+            panel("Time since an event was fired (medians)", "ms", spread),
+            panel("Time since a member failed (medians)", "s", deaths),
         ],
     }
 }
@@ -163,12 +163,12 @@ fn ratio(base: u64, count: u64) -> String {
 pub(super) fn lifeguard_tables(args: &Args, rows: &[Row]) -> String {
     let each = args.repetitions * (SILENT_MS.len() * WORKING_MS.len()) as u64;
     let mut text = format!(
-        "{MEMBERS} members, {each} tests of 120 s for each number of slow members and setting, seed {}: silent for \
-         {SILENT_MS:?} ms, working for {WORKING_MS:?} ms\n",
+        "{MEMBERS} members, {each} tests of 120 s per setting and number of slow members, seed {}; slow members \
+         alternately stall for {SILENT_MS:?} ms and run for {WORKING_MS:?} ms\n",
         args.seed
     );
     let base = &rows[0].total;
-    let mut cells = vec![head(&["setting", "FP", "by", "FP−", "by", "packets", "bytes"])];
+    let mut cells = vec![head(&["setting", "FP", "reduction", "FP−", "reduction", "packets", "bytes"])];
     cells.extend(rows.iter().map(|row| {
         let share = |count: u64, base: u64| format!("{:.0} %", 100.0 * count as f64 / base.max(1) as f64);
         vec![
@@ -181,7 +181,12 @@ pub(super) fn lifeguard_tables(args: &Args, rows: &[Row]) -> String {
             share(row.total.bytes, base.bytes),
         ]
     }));
-    writeln!(text, "\nhealthy members declared dead, in all tests:\n\n{}", markdown(&cells).trim_end()).ok();
+    writeln!(
+        text,
+        "\nhealthy members wrongly declared dead, summed over all tests:\n\n{}",
+        markdown(&cells).trim_end()
+    )
+    .ok();
     for (title, count) in [
         ("by any member (FP)", (|total| total.false_positives) as fn(&super::Total) -> u64),
         ("by healthy members (FP−)", |total| total.by_healthy),
@@ -195,13 +200,13 @@ pub(super) fn lifeguard_tables(args: &Args, rows: &[Row]) -> String {
     }
     let mut cells = vec![head(&[
         "setting",
-        "quiet: first",
+        "no slow members: first",
         "p99",
-        "to SWIM's",
+        "vs. SWIM",
         "all",
         "p99",
-        "to SWIM's",
-        "slow: first",
+        "vs. SWIM",
+        "slow members: first",
         "p99",
         "all",
         "missed",
@@ -228,8 +233,8 @@ pub(super) fn lifeguard_tables(args: &Args, rows: &[Row]) -> String {
     }));
     writeln!(
         text,
-        "\nfrom the death of a healthy member until a healthy one declares it, and until all healthy ones know (s, \
-         medians):\n\n{}",
+        "\ntime from the failure of a healthy member until the first healthy member declares it dead, and until all \
+         healthy members know (s, medians):\n\n{}",
         markdown(&cells)
     )
     .ok();
@@ -249,7 +254,7 @@ pub(super) fn lifeguard_figure(rows: &[Row]) -> Figure {
         let most = lines.iter().flat_map(|line| &line.points).fold(10.0_f64, |most, (_, y)| most.max(*y));
         Panel {
             title: title.to_owned(),
-            x: Axis { label: "slow members at the same time".to_owned(), range: 0.9..36.0, scale: Scale::Log },
+            x: Axis { label: "concurrent slow members".to_owned(), range: 0.9..36.0, scale: Scale::Log },
             y: Axis { label: "healthy members declared dead".to_owned(), range: 0.9..most * 2.0, scale: Scale::Log },
             lines,
             legend: Legend::LowerRight,

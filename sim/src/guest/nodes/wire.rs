@@ -43,7 +43,7 @@ pub(super) async fn serve(listener: TcpListener, host: usize, guests: usize, mai
 
 /// Sends a request on a new connection. Dropping the future closes the connection.
 async fn exchange(agent: SocketAddr, mut request: Request<Bytes>) -> HttpResult {
-    let host = agent.to_string().parse().expect("an address is a valid header value");
+    let host = agent.to_string().parse().expect("an address should be a valid header value");
     request.headers_mut().entry(http::header::HOST).or_insert(host);
     let stream = TokioIo::new(Stream::connect(agent).await?);
     let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.map_err(io::Error::other)?;

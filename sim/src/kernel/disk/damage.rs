@@ -42,7 +42,7 @@ pub(crate) struct ZeroedEnd {
 
 impl Damage for ZeroedEnd {
     fn name(&self) -> &'static str {
-        "zeros"
+        "zeroed data"
     }
 
     fn inflict(&self, disk: &mut Disk, rng: &mut Rng) -> Option<(FileName, u64)> {
@@ -86,7 +86,7 @@ impl Damage for BitFlip {
 
 impl Damage for LostFile {
     fn name(&self) -> &'static str {
-        "a loss"
+        "missing data"
     }
 
     fn inflict(&self, disk: &mut Disk, rng: &mut Rng) -> Option<(FileName, u64)> {

@@ -56,14 +56,14 @@ impl Content {
             }
             Change::Truncate { size } => {
                 self.length = self.length.min(*size);
-                self.bytes.truncate(usize::try_from(*size).expect("simulated files are small"));
+                self.bytes.truncate(usize::try_from(*size).expect("a simulated file size should fit in a usize"));
             }
             Change::Extend { size } => self.length = self.length.max(*size),
         }
     }
 
     fn write(&mut self, offset: u64, bytes: &[u8]) {
-        let start = usize::try_from(offset).expect("simulated files are small");
+        let start = usize::try_from(offset).expect("a simulated file offset should fit in a usize");
         let end = start + bytes.len();
         if self.bytes.len() < end {
             self.bytes.resize(end, 0);
@@ -117,7 +117,7 @@ impl File {
         let mut content = self.durable.clone();
         self.pending.iter().for_each(|change| content.apply(change));
         // Unlike `resize`, allocating zeros is also fast in a debug build.
-        let mut padded = vec![0; usize::try_from(content.length).expect("simulated files are small")];
+        let mut padded = vec![0; usize::try_from(content.length).expect("a simulated file size should fit in a usize")];
         let written = content.bytes.len().min(padded.len());
         padded[..written].copy_from_slice(&content.bytes[..written]);
         let bytes = Bytes::from(padded);
@@ -141,7 +141,9 @@ impl File {
 
     /// Turns durable bytes from a sector on into zeros. Returns the first that was none before.
     pub(super) fn zero_from(&mut self, sector: u64) -> Option<u64> {
-        let from = usize::try_from(sector * SECTOR).expect("simulated files are small").min(self.durable.bytes.len());
+        let from = usize::try_from(sector * SECTOR)
+            .expect("a simulated file offset should fit in a usize")
+            .min(self.durable.bytes.len());
         let first = self.durable.bytes[from..].iter().position(|byte| *byte != 0)?;
         self.durable.bytes.truncate(from);
         self.cached = None;
@@ -156,7 +158,7 @@ impl File {
             return None;
         }
         let at = rng.below(range);
-        let end = usize::try_from(at + 1).expect("simulated files are small");
+        let end = usize::try_from(at + 1).expect("a simulated file offset should fit in a usize");
         if self.durable.bytes.len() < end {
             self.durable.bytes.resize(end, 0);
         }
@@ -216,7 +218,9 @@ impl File {
         }
         // The length may have been written before or after the data that made the file grow.
         self.durable.length = if torn { longest.1.min(length.max(self.durable.bytes.len() as u64)) } else { length };
-        self.durable.bytes.truncate(usize::try_from(self.durable.length).expect("simulated files are small"));
+        self.durable
+            .bytes
+            .truncate(usize::try_from(self.durable.length).expect("a simulated file size should fit in a usize"));
         self.length = self.durable.length;
         true
     }

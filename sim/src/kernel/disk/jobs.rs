@@ -17,7 +17,7 @@ impl Disk {
 
     /// Starts the next file task. Returns its size in bytes, or `None` if the queue is empty.
     pub(crate) fn begin_job(&mut self) -> Option<usize> {
-        debug_assert!(!self.is_at_job, "one job is done at a time");
+        debug_assert!(!self.is_at_job, "only one file task should run at a time");
         let job = self.jobs.front()?;
         self.is_at_job = true;
         Some(job.ops.iter().map(|op| if let FileOp::Write { bytes, .. } = op { bytes.len() } else { 0 }).sum())

@@ -67,13 +67,14 @@ impl Locks {
             holder == session,
             "lock/unique-fencing-token",
             [Subject::session(holder), Subject::session(session), Subject::key(name)],
-            "sessions {holder} and {session} both held {text:?} with the token {token:?}"
+            "sessions {holder} and {session} both held {text:?} with the fencing token {token:?}"
         );
         require!(
             token >= floor,
             "lock/fencing-token-grows",
             [Subject::session(session), Subject::key(name)],
-            "session {session} holds {text:?} with {token:?}, and began to ask when {floor:?} was known"
+            "session {session} holds {text:?} with the fencing token {token:?}, but the later token {floor:?} was \
+             known before it requested the lock"
         );
         key.known = key.known.max(token);
         Ok(())
@@ -96,7 +97,8 @@ pub(crate) fn delay_is_over(name: &Bytes, at: Instant, ended: Instant, delay: Du
         passed >= delay * (100 - DRIFT_PERCENT) / 100,
         "lock/lock-delay",
         [Subject::key(name)],
-        "{:?} is free {passed:?} after its holder's session has ended with a lock delay of {delay:?}",
+        "the lock {:?} became available {passed:?} after its holder's session ended, although the lock delay is \
+         {delay:?}",
         String::from_utf8_lossy(name)
     );
     Ok(())
@@ -123,7 +125,7 @@ mod tests {
         let floor = locks.known(&key);
         assert_eq!(locks.gained(&key, second, session(2), floor), Ok(()));
         let late = locks.gained(&key, token(2, 9), session(3), floor);
-        assert!(late.unwrap_err().contains("began to ask when"), "a later request gets a higher token");
+        assert!(late.unwrap_err().contains("was known before it requested"), "a later request gets a higher token");
         assert_eq!(locks.gained(&key, token(4, 1), session(3), locks.known(&key)), Ok(()), "a new key");
     }
 

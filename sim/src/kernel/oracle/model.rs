@@ -131,7 +131,7 @@ impl Model {
 
     /// Applies the next committed entry.
     pub(crate) fn apply(&mut self, entry: &raft::Entry) -> CheckOutcome {
-        assert_eq!(entry.index, self.applied.next(), "the model takes the committed log in order");
+        assert_eq!(entry.index, self.applied.next(), "the model should apply committed entries in order");
         self.applied = entry.index;
         if entry.term > self.term_start.0 {
             self.term_start = (entry.term, entry.index);
@@ -139,19 +139,24 @@ impl Model {
         let Payload::Command(bytes) = &entry.payload else { return Ok(()) };
         let command = Command::decode(bytes, Protocol::NEWEST);
         let command = command.map_err(|why| {
-            violation!("log/decodable-entry", [Entry(entry.index)], "committed entry {}: {why}", entry.index)
+            violation!(
+                "log/decodable-entry",
+                [Entry(entry.index)],
+                "cannot decode committed entry {}: {why}",
+                entry.index
+            )
         })?;
         let needed = Command::version_of(bytes);
         require!(
             needed <= self.in_force || matches!(command, Command::Upgrade { .. }),
             "log/protocol-in-force",
             [Entry(entry.index)],
-            "entry {} needs protocol version {needed}, and {} is in force: {command}",
+            "entry {} requires protocol version {needed}, but the active protocol version is {}: {command}",
             entry.index,
             self.in_force
         );
         match command.upgraded() {
-            Command::RegisterV1(_) => unreachable!("it was upgraded"),
+            Command::RegisterV1(_) => unreachable!("`upgraded` converts RegisterV1 to the current command"),
             Command::Upgrade { to } if to > self.in_force => (self.in_force, self.in_force_since) = (to, self.applied),
             Command::Upgrade { .. } => {}
             Command::Kv(command) => {
@@ -237,7 +242,7 @@ impl Model {
             return Err(violation!(
                 "log/write-applied-once",
                 [Write(writer as u64), Entry(first), Duplicate(again)],
-                "the write #{writer} took place twice: as entry {first}, and again as entry {again}"
+                "write #{writer} was applied twice: as entry {first} and as entry {again}"
             ));
         }
         let holder = self.row(key).and_then(|(_, before)| before.holder);

@@ -189,7 +189,7 @@ impl Promises {
             return Err(violation!(
                 "session/renewed-exists",
                 [Subject::session(id)],
-                "session {id} was renewed and never created"
+                "session {id} was renewed but never created"
             ));
         };
         promise.until = promise.until.max(asked + promise.ttl.map_or(Duration::ZERO, shortest_lifetime));
@@ -198,7 +198,8 @@ impl Promises {
                 asked <= ended,
                 "session/no-renewal-after-end",
                 [Subject::session(id)],
-                "session {id} was renewed by a client that asked at {asked}, and it had ended ({why:?}) at {ended}"
+                "a renewal of session {id} sent at {asked} succeeded, although the session had ended ({why:?}) at \
+                 {ended}"
             );
             return promise.check(id);
         }
@@ -240,7 +241,7 @@ impl Promises {
                 now <= latest,
                 "session/expires",
                 [Subject::session(id)],
-                "session {id} with a TTL of {ttl:?}, which was not renewed after {renewed}, still exists"
+                "session {id} still exists, although its TTL is {ttl:?} and it was last renewed at {renewed}"
             );
         }
         Ok(())
@@ -259,7 +260,8 @@ impl Promise {
             ended >= self.until,
             "session/no-early-expiry",
             [Subject::session(id)],
-            "session {id} expired at {ended}, and by its renewals and the leader's own time it had to live until {}",
+            "session {id} expired too early, at {ended}: given its renewals and the leader's time in office, it had to \
+             live until {}",
             self.until
         );
         Ok(())

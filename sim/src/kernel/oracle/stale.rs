@@ -40,7 +40,7 @@ impl Reads {
     pub(crate) fn answered(&mut self, op: &Op, response: &Response, model: &Model) -> Result<(), String> {
         let Some(read) = read_options(&op.request) else { return self.wrote(op, response, model) };
         let Some(entries) = entries_of(response) else {
-            return Err(violation!("kv/response-type", [], "a read was answered by {response:?}"));
+            return Err(violation!("kv/response-type", [], "unexpected response to a read: {response:?}"));
         };
         let stale = read.consistency == Consistency::Stale;
         let low = if stale { self.reached_by(op) } else { op.floor };
@@ -58,7 +58,8 @@ impl Reads {
             return Err(violation!(
                 "kv/read-index",
                 [],
-                "a read says index {index_of_read}, its newest entry is of {newest:?}"
+                "a read returned index {index_of_read}, which is older than its newest entry ({newest:?}) or ahead of \
+                 the committed log"
             ));
         }
         if !stale {
@@ -77,7 +78,7 @@ impl Reads {
     fn wrote(&mut self, op: &Op, response: &Response, model: &Model) -> Result<(), String> {
         use lictor_core::api::kv::Request;
         let Response::Done(done) = response else {
-            return Err(violation!("kv/response-type", [], "a write was answered by {response:?}"));
+            return Err(violation!("kv/response-type", [], "unexpected response to a write: {response:?}"));
         };
         let Request::Put { key, value, .. } = &op.request else { return Ok(()) };
         let index = match model.has_repeated_values {
@@ -93,12 +94,12 @@ impl Reads {
             (true, None) => Err(violation!(
                 "kv/acknowledged-is-committed",
                 [],
-                "a put was acknowledged and is not in the committed log"
+                "a put was acknowledged but is not in the committed log"
             )),
             (false, Some(index)) => Err(violation!(
                 "kv/failed-put-has-no-effect",
                 [Entry(index)],
-                "a put was answered with false and took place at {index}"
+                "a put returned false but took effect at index {index}"
             )),
         }
     }
@@ -110,18 +111,20 @@ fn explain(stale: bool, op: &Op, low: Index, found: Option<Index>) -> String {
         Some(index) if stale => violation!(
             "kv/monotonic-stale-read",
             [Host(op.host)],
-            "{} went back in time: a stale read shows index {index}, an earlier one showed {low}",
+            "{} went back in time: a stale read returned the state at index {index} after an earlier read returned \
+             index {low}",
             name(op.host)
         ),
         Some(index) => violation!(
             "kv/read-is-current",
             [Host(op.host)],
-            "a {mode} read shows the state of index {index}; when it began, clients had already seen index {low}"
+            "a {mode} read returned the state at index {index}, but clients had already seen index {low} when the read \
+             began"
         ),
         None => violation!(
             "kv/read-is-consistent",
             [Host(op.host)],
-            "a {mode} read shows what was never in the store at any one index"
+            "a {mode} read returned a state that never existed at any single index"
         ),
     }
 }

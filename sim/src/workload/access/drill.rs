@@ -52,7 +52,7 @@ counts! {
         /// Calls that a valid token got through.
         granted: "granted",
         /// Calls that had to be refused, and were.
-        refused: "refused in time",
+        refused: "denied in time",
     }
 }
 
@@ -208,17 +208,17 @@ impl Drill {
         script.extend([Isolate(true), Sleep(expiry)]);
         match (self.plan.down_policy, self.plan.replicates) {
             (DownPolicy::ExtendCache, true) => script.extend([
-                Refuse(probes(&forgotten, &paths), "the replica knows that the token was deleted"),
-                Grant(probes(&unused, &paths), "the replica has the token, and the primary datacenter is down"),
+                Refuse(probes(&forgotten, &paths), "the token's deletion has been replicated"),
+                Grant(probes(&unused, &paths), "the token has been replicated and the primary datacenter is down"),
             ]),
             (DownPolicy::ExtendCache, false) => script.extend([
-                Refuse(probes(&unused, &paths), "the primary datacenter is down, and no agent has met the token"),
-                Grant(probes(&cached, &paths), "the token was cached, and the down policy is `extend-cache`"),
+                Refuse(probes(&unused, &paths), "the primary datacenter is down and no agent has cached the token"),
+                Grant(probes(&cached, &paths), "the token is cached and the down policy is `extend-cache`"),
             ]),
             (DownPolicy::Deny, _) => {
                 script.push_back(Refuse(
                     probes(&forgotten, &paths),
-                    "the token was deleted, and the down policy is `deny`",
+                    "the token was deleted and the down policy is `deny`",
                 ));
             }
             (DownPolicy::Allow, _) => script.push_back(Grant(probes(&unused, &paths), "the down policy is `allow`")),
@@ -290,12 +290,12 @@ impl Workload for Drill {
                 !matches!(step, Step::AwaitEnd) || world.now().since(self.since) <= SLACK,
                 "access/revocation-ends-queries",
                 [],
-                "the token was deleted more than `token_ttl` ago, and {} of its calls still wait",
+                "the token was deleted more than `token_ttl` ago, but {} of its blocking queries are still pending",
                 self.blocked.len()
             );
             let what = || match step {
-                Step::Grant(_, why) => format!("{why}, and {}", self.last_refusal),
-                other => format!("the drill is still at {other:?}"),
+                Step::Grant(_, why) => format!("{why}, but {}", self.last_refusal),
+                other => format!("the token revocation test is stuck at step {other:?}"),
             };
             require!(
                 world.now().since(self.since) <= STEP_LIMIT,
@@ -318,7 +318,8 @@ impl Workload for Drill {
                 !is_granted,
                 "access/revoked-query-denied",
                 [],
-                "the token was deleted while the call waited, and {host} answers {request:?} with {answer:?}"
+                "the token was deleted while a blocking query was pending, but {host} answered {request:?} with \
+                 {answer:?}"
             );
             self.counts.refused += 1;
         }
@@ -326,11 +327,11 @@ impl Workload for Drill {
         match self.script.as_mut().and_then(VecDeque::front_mut) {
             Some(Step::Grant(..)) if is_granted => self.counts.granted += 1,
             Some(Step::Grant(probes, _)) => {
-                self.last_refusal = format!("{host} answers {request:?} with {answer:?}");
+                self.last_refusal = format!("{host} answered {request:?} with {answer:?}");
                 probes.push(probe);
             }
             Some(Step::Refuse(_, why)) => {
-                require!(!is_granted, "access/revoked-token-denied", [], "{why}, and {host} grants {request:?}");
+                require!(!is_granted, "access/revoked-token-denied", [], "{why}, but {host} allowed {request:?}");
                 self.counts.refused += 1;
             }
             _ => {}
@@ -342,7 +343,12 @@ impl Workload for Drill {
         if self.script.is_none() {
             world.record.shared.lock::<Board>().converged.insert(world.datacenter_number());
             let is_calm = world.plan.datacenter.is_none() || world.record.shared.lock::<Board>().is_calm;
-            require!(is_calm, "access/datacenters-meet", [], "the datacenters have not all converged and met");
+            require!(
+                is_calm,
+                "access/datacenters-meet",
+                [],
+                "some datacenters have not yet converged or discovered each other"
+            );
             (self.script, self.since) = (Some(self.write_script(world)), world.now());
             world.set_timer(Duration::ZERO, 0);
         }
@@ -350,7 +356,7 @@ impl Workload for Drill {
             self.script.as_ref().is_some_and(VecDeque::is_empty),
             "access/drill-completes",
             [],
-            "the drill is not over"
+            "the token revocation test has not finished"
         );
         Ok(())
     }

@@ -72,7 +72,7 @@ impl Child {
 impl Executors {
     /// Carries out an agent's request for a command.
     pub(super) fn carry_out_action(&mut self, world: &mut World, host: usize, action: &Action) -> CheckOutcome {
-        log_event!(world, event_log::Kind::Detail, "{} requests of its commands: {action:?}", name(host));
+        log_event!(world, event_log::Kind::Detail, "{} requests a child process action: {action:?}", name(host));
         match action {
             Action::Start { id, order, credit } => return self.start_child(world, host, *id, order, *credit as u64),
             Action::Read { id, bytes } => self.with_child(world, host, *id, |child| child.credit += *bytes as u64),
@@ -96,11 +96,16 @@ impl Executors {
             !self.plan.disabled.contains(&host),
             "exec/stays-disabled",
             [Host(host)],
-            "{} runs a command, and remote execution is disabled there",
+            "{} ran a command, although remote execution is disabled on that agent",
             name(host)
         );
         let job = job_of(order).ok_or_else(|| {
-            violation!("exec/belongs-to-job", [Host(host)], "{} runs {order:?}, which belongs to no job", name(host))
+            violation!(
+                "exec/belongs-to-job",
+                [Host(host)],
+                "{} ran {order:?}, which does not belong to any job",
+                name(host)
+            )
         })?;
         let (node, generation) = (world.hosts[host].config.name.clone(), world.hosts[host].generation);
         let run = Run { job, node };

@@ -95,15 +95,15 @@ counts! {
         /// Bytes of output that reached users directly, …
         collected: "bytes received directly",
         /// … and through the store.
-        read: "through the store",
+        read: "bytes received through the store",
         /// Commands whose output fell back from the direct path to the store.
-        turned_back: "fallen back to the store",
+        turned_back: "fallbacks to the store",
         /// Jobs that finished.
         finished: "jobs finished",
         /// Jobs that failed.
         failed: "jobs failed",
         /// Users who vanished.
-        vanished: "users vanished",
+        vanished: "users disconnected",
     }
 }
 
@@ -198,7 +198,7 @@ impl Workload for Executors {
                 self.with_job(world, job, |machine| machine.interrupt(now))
             }
             Step::Vanish(job) => {
-                log_event!(world, event_log::Kind::Client, "user of job {job} vanishes");
+                log_event!(world, event_log::Kind::Client, "the user of job {job} disconnects without cleaning up");
                 if self.open.remove(&job).is_some() {
                     self.counts.vanished += 1;
                 }
@@ -241,7 +241,7 @@ impl Workload for Executors {
                     is_true(world, host, place, why),
                     "exec/gives-up-with-reason",
                     [Host(host)],
-                    "{} gives up {place:?}, and {why:?} is not true",
+                    "{} abandoned the job {place:?} for a reason that does not apply: {why:?}",
                     name(host)
                 );
             }
@@ -266,12 +266,12 @@ impl Workload for Executors {
 
     /// Checks that nothing is left of jobs: no key, no session, and no running command.
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
-        require!(self.open.is_empty(), "exec/jobs-end", [], "the jobs {:?} go on", self.open.keys());
+        require!(self.open.is_empty(), "exec/jobs-end", [], "the jobs {:?} have not finished", self.open.keys());
         if let Some((host, run)) = self.running(world).next() {
             return Err(violation!(
                 "exec/commands-end",
                 [Host(host)],
-                "on {}, the command of job {} runs on",
+                "{} is still running the command of job {}",
                 name(host),
                 run.job
             ));
@@ -283,7 +283,7 @@ impl Workload for Executors {
                 session.is_none(),
                 "exec/sessions-end",
                 [Host(host)],
-                "{} still has the session {session:?} of a job",
+                "{} still has the session {session:?} of a finished job",
                 name(host)
             );
         }
@@ -340,9 +340,9 @@ impl Executors {
             return Ok(());
         }
         let job = self.jobs.create();
-        log_event!(world, event_log::Kind::Client, "user begins job {job} at {}: {options:?}", name(host));
+        log_event!(world, event_log::Kind::Client, "a user starts job {job} on {}: {options:?}", name(host));
         let machine = Coordinator::new(command_of(job), options)
-            .map_err(|why| violation!("exec/job-accepted", [], "job {job} is refused: {why}"))?;
+            .map_err(|why| violation!("exec/job-accepted", [], "job {job} was rejected: {why}"))?;
         let is_slow = self.rng.one_in(4);
         let executor = Executor { host, machine, armed: Instant::NEVER, is_slow, undelivered: VecDeque::new() };
         self.open.insert(job, executor);
@@ -465,7 +465,7 @@ impl Executors {
                     summary.unfinished.is_empty() || !world.plan.is_flawless(),
                     "exec/no-needless-give-up",
                     [],
-                    "nothing goes wrong, and job {job} gives up {:?}, where its command has not ended",
+                    "job {job} gave up on {:?} before the command finished there, although there are no faults",
                     summary.unfinished
                 );
             }
@@ -490,7 +490,7 @@ impl Checker for Collected {
             held <= self.most,
             "exec/bounded-buffer",
             [Host(host)],
-            "{} holds {held} bytes of a job's output",
+            "{} is buffering {held} bytes of a job's output, which exceeds the limit",
             name(host)
         );
         Ok(())

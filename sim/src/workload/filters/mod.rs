@@ -72,15 +72,15 @@ counts! {
         /// Reads at client agents.
         at_clients: "at client agents",
         /// Results with at least one row.
-        non_empty: "not empty",
+        non_empty: "non-empty",
         /// Blocking queries that returned another result than their client had.
         woken: "woken",
         /// Blocking queries that ignored a change which their filter hides.
-        hidden: "hidden changes ignored",
+        hidden: "filtered-out changes ignored",
         /// Reads that were answered from a cache.
         hits: "cache hits",
         /// Reads that went to the leader because of `?max_stale`.
-        refetched: "too stale",
+        refetched: "sent to the leader by max_stale",
     }
 }
 
@@ -275,7 +275,12 @@ impl Workload for Readers {
         self.first_check.get_or_insert(world.now());
         let Some(&(host, number)) = self.outdated.first() else { return Ok(()) };
         let query = &self.queries[number];
-        Err(violation!("filter/cache-converges", [Host(host)], "the cache of {} is outdated for {query:?}", name(host)))
+        Err(violation!(
+            "filter/cache-converges",
+            [Host(host)],
+            "the cache on {} has an outdated result for {query:?}",
+            name(host)
+        ))
     }
 
     fn time_to_converge(&self, world: &World) -> Duration {

@@ -187,6 +187,7 @@ pub(super) fn decode(route: Route, response: &http::Response<bytes::Bytes>) -> R
                 && header(response, "x-cache").is_none(),
         })
     };
-    shown()
-        .ok_or_else(|| violation!("filter/exact-result", [], "the result contains records of other workloads: {body}"))
+    shown().ok_or_else(|| {
+        violation!("filter/exact-result", [], "the result contains records that belong to other workloads: {body}")
+    })
 }

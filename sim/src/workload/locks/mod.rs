@@ -60,7 +60,7 @@ counts! {
         /// Successful renewals.
         renewed: "renewed",
         /// Sessions that clients gave up because they were not renewed in time.
-        given_up: "given up by clients",
+        given_up: "sessions abandoned",
         /// Locks acquired.
         taken: "locks acquired",
         /// Acquired locks that were still held when the client read the key.
@@ -267,7 +267,10 @@ impl LockClient {
             },
             lock_delay: Duration::from_millis(lock_delay_ms),
             behavior: if ephemeral { "delete" } else { "release" }.to_owned(),
-            ttl: Ttl { text, nanos: i64::try_from(ttl_s * 1_000_000_000).expect("plans are checked") },
+            ttl: Ttl {
+                text,
+                nanos: i64::try_from(ttl_s * 1_000_000_000).expect("plan validation should have limited the TTL"),
+            },
             check_lists: None,
         }
     }
@@ -355,7 +358,7 @@ impl LockClients {
         let client = &mut self.all[n];
         let is_paused_before_work = std::mem::take(&mut client.is_paused_before_work);
         if client.session.as_ref().is_some_and(|mine| !mine.lasts(now)) && !is_paused_before_work {
-            log_event!(world, event_log::Kind::Client, "lock client {n} gives its session up");
+            log_event!(world, event_log::Kind::Client, "lock client {n} abandons its session");
             self.counts.given_up += 1;
             self.all[n].forget_session();
         }
@@ -603,7 +606,11 @@ impl LockClients {
                 if has_taken || !was_holding {
                     let left = client.rng.between(1, 12);
                     client.stage = Stage::Holding { key: key.clone(), token, left };
-                    log_event!(world, event_log::Kind::Client, "lock client {n} holds {key:?} with {token:?}");
+                    log_event!(
+                        world,
+                        event_log::Kind::Client,
+                        "lock client {n} holds {key:?} with the fencing token {token:?}"
+                    );
                     self.check_acquired(world, n, &key, token, holder, floor)?;
                 }
             }

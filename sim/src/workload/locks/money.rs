@@ -119,7 +119,7 @@ impl LockClients {
             None => Err(violation!(
                 "txn/read-is-current",
                 [],
-                "the accounts were read as they were at no index from {low} on"
+                "the account balances that were read do not match the state at index {low} or any later index"
             )),
         }
     }

@@ -67,15 +67,16 @@ pub enum Tie {
 impl LockClientsPlan {
     pub(super) fn check(&self, hosts: usize) -> Result<(), String> {
         if self.locks == 0 || self.locks > LOCKS.len() {
-            return Err(format!("`locks` must be from 1 to {}, it is {}", LOCKS.len(), self.locks));
+            return Err(format!("`locks` must be between 1 and {}, but is {}", LOCKS.len(), self.locks));
         }
         if !(2..=16).contains(&self.accounts) {
-            return Err(format!("there are from 2 to 16 accounts, not {}", self.accounts));
+            return Err(format!("`accounts` must be between 2 and 16, but is {}", self.accounts));
         }
         match self.clients.iter().find(|client| client.host >= hosts || client.ttl_s > 86_400) {
-            Some(LockClientPlan { host, ttl_s, .. }) => {
-                Err(format!("a lock client begins at host {host} of {hosts}, with a TTL of {ttl_s} s"))
-            }
+            Some(LockClientPlan { host, ttl_s, .. }) => Err(format!(
+                "a lock client has `host` {host} and `ttl_s` {ttl_s}: `host` must be less than {hosts}, and `ttl_s` \
+                 must be at most 86400"
+            )),
             None => Ok(()),
         }
     }

@@ -39,7 +39,12 @@ impl LockClients {
             }
             (Kind::Create { name }, Err(error)) if is_final(error) => {
                 let record = sessions.alive().find(|session| session.name == *name);
-                require!(record.is_none(), "lock/refused-session-absent", [], "a session was refused, and is there");
+                require!(
+                    record.is_none(),
+                    "lock/refused-session-absent",
+                    [],
+                    "a request to create a session was rejected, but the session exists"
+                );
             }
             (Kind::Renew { id }, Ok(Response::Renewed(session))) => {
                 let known = sessions.record(*id).map(|record| &record.session);
@@ -47,7 +52,7 @@ impl LockClients {
                     known == Some(&**session),
                     "lock/renewal-matches-log",
                     [],
-                    "a renewed session is {known:?} by the log"
+                    "a renewal returned a session that does not match the log, which has {known:?}"
                 );
                 world.record.promises.renewed(*id, call.invoked)?;
                 self.counts.renewed += 1;
@@ -87,7 +92,7 @@ impl LockClients {
                     !model.sessions.is_alive(*session),
                     "lock/live-session-valid",
                     [Subject::session(session)],
-                    "session {session} is called invalid, and is alive"
+                    "session {session} was reported as invalid, but it is alive"
                 );
             }
             // A transaction may fail for other reasons.
@@ -104,7 +109,7 @@ impl LockClients {
                     call.invoked < liveness || call.invoked < over || !is_free || !model.sessions.is_alive(*session),
                     "lock/free-lock-granted",
                     [],
-                    "a lock was refused although it was free, and its delay was over at {over}"
+                    "a lock was refused although it was free and its lock delay had ended at {over}"
                 );
             }
             (Kind::Release { key, session, .. }, Outcome::Answer(Response::Done(false))) => {
@@ -113,7 +118,7 @@ impl LockClients {
                     held.is_none_or(|(holder, _)| holder != *session),
                     "lock/holder-can-release",
                     [],
-                    "a lock was not released for the session that holds it"
+                    "a session could not release a lock that it holds"
                 );
             }
             _ => {}
@@ -128,7 +133,8 @@ impl LockClients {
             held != Some((session, token)),
             "lock/holder-not-fenced",
             [Subject::session(session), Subject::key(key)],
-            "session {session} is fenced off from {key:?} with {token:?}, by which it holds the lock"
+            "session {session} was fenced off from {key:?}, although it holds the lock with the fencing token \
+             {token:?}"
         );
         Ok(())
     }
@@ -153,7 +159,7 @@ impl LockClients {
                 ended.is_some_and(|(_, why)| why != End::Expired),
                 "lock/mutual-exclusion",
                 [Subject::session(mine), Subject::session(session), Subject::key(key)],
-                "lock clients {other} (session {mine}) and {n} (session {session}) both rely on {key:?}"
+                "lock clients {other} (session {mine}) and {n} (session {session}) both believe that they hold {key:?}"
             );
         }
         Ok(())
@@ -169,9 +175,14 @@ impl LockClients {
     /// Checks that all sessions with a TTL have ended, and all lock delays are over.
     pub(super) fn locks_are_over(&self, world: &World) -> CheckOutcome {
         let left = world.record.promises.left();
-        require!(left == 0, "lock/sessions-expire", [], "{left} sessions are left without renewals");
+        require!(
+            left == 0,
+            "lock/sessions-expire",
+            [],
+            "{left} sessions have not expired, although they are no longer renewed"
+        );
         let delayed = world.record.model.delays_at(world.record.model.applied()).next();
-        require!(delayed.is_none(), "lock/delays-end", [], "there still is a lock delay: {delayed:?}");
+        require!(delayed.is_none(), "lock/delays-end", [], "a lock delay has not ended: {delayed:?}");
         Ok(())
     }
 }

@@ -139,13 +139,18 @@ impl Judge {
         let (model, key) = (&world.record.model, self.key(guest));
         self.last_progress.insert(key, world.now());
         if last_held(model, key, session).is_none() {
-            return Err(self.finding(guest, "acquired", &format!("got a guard, but its session never held {key:?}")));
+            return Err(self.finding(
+                guest,
+                "acquired",
+                &format!("received a lock guard, but its session never held {key:?}"),
+            ));
         }
         if let Some(token) = token {
             self.counts.locks += 1;
             if !model.row_at(&key.into(), token).is_some_and(|(index, row)| index == token && holds(key, row, session))
             {
-                let text = format!("got the fencing token {token}, which is not an index at which it wrote the lock");
+                let text =
+                    format!("received the fencing token {token}, but its session did not write the lock at that index");
                 return Err(self.finding(guest, "fencing-token", &text));
             }
             return Ok(());
@@ -154,7 +159,11 @@ impl Judge {
         let listed = model.row(&key.into()).map(|(_, row)| holders(row)).unwrap_or_default();
         let (live, slots) = (listed.into_iter().filter(|id| model.sessions.is_alive(*id)).count(), self.settings.slots);
         if live as u64 > slots {
-            return Err(self.finding(guest, "semaphore-limit", &format!("is one of {live} holders of {slots} slots")));
+            return Err(self.finding(
+                guest,
+                "semaphore-limit",
+                &format!("is one of {live} holders of a semaphore with only {slots} slots"),
+            ));
         }
         Ok(())
     }
@@ -175,12 +184,15 @@ impl Judge {
             let ended = world.record.committed_at(index);
             let deadline = if why == End::Expired { ended } else { ended + TTL };
             if !is_lost && now > deadline {
-                return fail("is-lost", format!("relies on {key:?}, although its session ended at {ended} ({why:?})"));
+                return fail(
+                    "is-lost",
+                    format!("believes that it holds {key:?}, although its session ended at {ended} ({why:?})"),
+                );
             }
             if now > deadline.max(running_since) + SLACK {
                 return fail(
                     "loss-noticed",
-                    format!("was not told of its loss; its session ended at {ended} ({why:?})"),
+                    format!("was not notified that it lost its lock, although its session ended at {ended} ({why:?})"),
                 );
             }
             return Ok(());
@@ -191,7 +203,7 @@ impl Judge {
         };
         let deleted = world.record.committed_at(lost);
         if calm_since(world).is_some_and(|calm| now > calm.max(deleted) + NOTICE) {
-            return fail("eviction-noticed", format!("was not told that {key:?} was deleted at {deleted}"));
+            return fail("eviction-noticed", format!("was not notified that {key:?} was deleted at {deleted}"));
         }
         Ok(())
     }
@@ -204,7 +216,7 @@ impl Judge {
         let last = last_held(model, key, session).unwrap_or_default();
         match model.changed(|other| other == key.as_bytes(), last, model.applied()) {
             Some(lost) if key != LOCK || model.row_at(&key.into(), lost).is_some() => {
-                let text = format!("has a guard and a live session, but entry {lost} took {key:?} away");
+                let text = format!("has a lock guard and a live session, but lost {key:?} in log entry {lost}");
                 Err(self.finding(guest, "exclusion", &text))
             }
             lost => Ok(lost),
@@ -220,13 +232,15 @@ impl Judge {
             return Err(self.finding(
                 guest,
                 "watch-value",
-                &format!("was told {entry:?}, but the log has {committed:?}"),
+                &format!("received {entry:?} from its watch, but the log has {committed:?}"),
             ));
         }
         match self.watches.entry(guest).or_default().seen.replace(index) {
-            Some(before) if index <= before => {
-                Err(self.finding(guest, "watch-order", &format!("was told of index {index} after index {before}")))
-            }
+            Some(before) if index <= before => Err(self.finding(
+                guest,
+                "watch-order",
+                &format!("received index {index} from its watch after index {before}"),
+            )),
             _ => Ok(()),
         }
     }
@@ -239,7 +253,8 @@ impl Judge {
             let Some(missed) = model.changed(|key| key == WATCHED.as_bytes(), seen, model.applied()) else { continue };
             let at = world.record.committed_at(missed);
             if world.now() > at.max(calm).max(watch.resumes_at) + NOTICE {
-                let text = format!("was not told of the change of {WATCHED:?} at index {missed}, committed at {at}");
+                let text =
+                    format!("was not notified of the change to {WATCHED:?} at index {missed}, committed at {at}");
                 return Err(self.finding(*guest, "watch-latest", &text));
             }
         }

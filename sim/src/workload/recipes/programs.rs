@@ -117,13 +117,13 @@ impl Context {
     /// Works until the period is over or the guard reports a loss.
     async fn hold(&self, guest: &Guest, guard: &Guard) {
         let client = guest.client();
-        let session = SessionId(guard.session().parse().expect("the ID of a session is a UUID"));
+        let session = SessionId(guard.session().parse().expect("a session ID should be a UUID"));
         let token = guard.sequencer().map(|sequencer| sequencer.index);
         self.report(Report::Acquired { session, token: token.map(Index) });
         let (end, mut lost) = (client.now() + self.period, pin!(guard.lost()));
         while client.now() < end {
             if client.timeout(STEP, &mut lost).await.is_some() {
-                guest.log("the guard reports the loss");
+                guest.log("the guard reports that the lock is lost");
                 return self.report(Report::Lost { session });
             }
             self.report(Report::Holding { session, is_lost: guard.is_lost() });

@@ -93,14 +93,14 @@ impl Settings {
             return Err("`slots` must be at least 1".to_owned());
         }
         if self.lock_delay_ms > MAX_LOCK_DELAY_MS {
-            return Err(format!("`lock_delay_ms` must be at most {MAX_LOCK_DELAY_MS}, it is {}", self.lock_delay_ms));
+            return Err(format!("`lock_delay_ms` must be at most {MAX_LOCK_DELAY_MS}, but is {}", self.lock_delay_ms));
         }
         for GuestPlan { name, host, period_ms, .. } in &self.clients {
             if *host >= hosts {
-                return Err(format!("{name} uses host {host}, but there are {hosts} hosts"));
+                return Err(format!("{name} uses host {host}, but the plan has only {hosts} hosts (numbered from 0)"));
             }
             if !(1..=MAX_PERIOD_MS).contains(period_ms) {
-                return Err(format!("`period_ms` of {name} must be from 1 to {MAX_PERIOD_MS}, it is {period_ms}"));
+                return Err(format!("`period_ms` of {name} must be between 1 and {MAX_PERIOD_MS}, but is {period_ms}"));
             }
         }
         Ok(())

@@ -83,9 +83,9 @@ counts! {
         /// Questions.
         asked: "questions",
         /// Answers with all addresses.
-        whole: "whole answers",
+        whole: "complete answers",
         /// Those that led over several other names.
-        chains: "chains",
+        chains: "alias chains",
         /// Those of a prepared query that passed over a datacenter which stood still.
         failovers: "failovers past a paused datacenter",
         /// Questions without an answer in time, or with a failure.
@@ -125,7 +125,7 @@ pub struct Resolvers {
 
 impl Resolvers {
     fn new(plan: ResolversPlan, of: &Plan) -> Result<Self, String> {
-        let datacenter = of.datacenter.as_ref().ok_or("resolvers need other datacenters")?;
+        let datacenter = of.datacenter.as_ref().ok_or("the `resolvers` workload requires several datacenters")?;
         let zone = Zone { here: datacenter.number, datacenters: datacenter.datacenters };
         Ok(Self {
             plan,
@@ -157,14 +157,14 @@ impl Resolvers {
                 return Ok(());
             }
         };
-        let question = resolution.questions.pop_front().expect("an answer has a question");
+        let question = resolution.questions.pop_front().expect("every DNS answer should have a pending question");
         let name = &question.name;
         let is_aliased = answer.answers.iter().any(|record| matches!(record.data, Data::Cname(_)));
         require!(
             !is_aliased || answer.answers.len() == 1,
             "dns/alias-stands-alone",
             [],
-            "{name} is an alias, and more: {:?}",
+            "the answer for {name} contains a CNAME together with other records: {:?}",
             answer.answers
         );
         resolution.answered += 1;
@@ -172,7 +172,7 @@ impl Resolvers {
             resolution.answered <= MOST_QUESTIONS,
             "dns/bounded-lookups",
             [],
-            "{name} is asked for again and again"
+            "resolving {name} exceeded the limit on the number of lookups"
         );
         let mut following = match resolution.following.take() {
             None => Following::new(&question, answer),
@@ -201,7 +201,7 @@ impl Resolvers {
             found.is_empty() || home.is_some(),
             "dns/remote-addresses",
             [Host(*host)],
-            "{} finds {found:?} behind {name}",
+            "{} resolved {name} to the unexpected addresses {found:?}",
             event_log::name(*host)
         );
         let is_whole = code == Code::Found && found == home.map(addresses_in).unwrap_or_default();
@@ -224,7 +224,7 @@ impl Resolvers {
             is_whole || *homes == [paused] && (code != Code::NoSuchName || may_hide),
             "dns/survives-paused-datacenter",
             [Host(*host)],
-            "only {} is ever paused, and after {:?} {host} has {code:?} and {found:?} for {name}",
+            "only {} is ever paused, but after {:?}, {host} returned {code:?} with the addresses {found:?} for {name}",
             datacenter_name(paused),
             world.now().since(*begun),
             host = event_log::name(*host)
@@ -298,9 +298,9 @@ impl Workload for Resolvers {
     }
 
     fn check_convergence(&mut self, _: &mut World) -> CheckOutcome {
-        self.unresolved
-            .first()
-            .map_or(Ok(()), |Name { name, .. }| Err(violation!("dns/resolves", [], "{name} has no whole answer")))
+        self.unresolved.first().map_or(Ok(()), |Name { name, .. }| {
+            Err(violation!("dns/resolves", [], "{name} has not yet resolved to all of its addresses"))
+        })
     }
 
     /// The faults of other datacenters may last longer, and their servers have to be found again.

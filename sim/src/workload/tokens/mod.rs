@@ -48,7 +48,7 @@ pub(super) const KIND: Kind = Kind {
     build: |_, settings| {
         let settings: TokensPlan = read(settings)?;
         match settings.tokens {
-            0 => Err("clients that use tokens need at least one: `tokens` is 0".to_owned()),
+            0 => Err("`tokens` must be at least 1".to_owned()),
             _ => Ok(Box::new(TokenClients::new(settings))),
         }
     },
@@ -97,15 +97,15 @@ counts! {
         /// Tokens created or changed.
         set: "set",
         /// Tokens whose rules are as deep or as long as they may be.
-        extreme: "at a limit",
+        extreme: "with rules at a size limit",
         /// Refused tokens, whose rules are deeper or longer.
-        excessive: "beyond a limit",
+        excessive: "with rules over a size limit",
         /// Tokens cloned.
         cloned: "cloned",
         /// Tokens destroyed.
         destroyed: "destroyed",
         /// Changes of policies, roles, and tokens with them.
-        linked: "changes with policies",
+        linked: "policy and role changes",
         /// Calls with tokens that have expired.
         expired: "expired",
         /// Permitted operations.
@@ -403,12 +403,12 @@ impl Workload for TokenClients {
                 model.tokens.token(id, model.applied()).is_some(),
                 "token/exists",
                 [Subject::token(id)],
-                "there is no token {id}"
+                "the built-in token {id} is missing"
             );
         }
         self.clocks.observe(world);
         let expired = model.tokens.all(model.applied()).find(|token| self.clocks.has_expired(token, world.now()));
-        require!(expired.is_none(), "token/expired-removed", [], "a token has expired and is still there: {expired:?}");
+        require!(expired.is_none(), "token/expired-removed", [], "an expired token has not been deleted: {expired:?}");
         Ok(())
     }
 

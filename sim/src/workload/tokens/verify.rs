@@ -99,7 +99,7 @@ impl TokenClients {
                     denied,
                     "token/allowed-not-denied",
                     [],
-                    "what was denied is allowed by every version of the token that may have counted"
+                    "the request was denied, although every version of the token that could have applied allows it"
                 );
             }
             Error::UnknownToken => {
@@ -114,7 +114,7 @@ impl TokenClients {
                     unknown || expired,
                     "token/existing-found",
                     [],
-                    "a token was reported as missing that existed all the time"
+                    "a token was reported as not found, although it existed throughout the request"
                 );
             }
             Error::NoTokenToClone => {
@@ -122,7 +122,12 @@ impl TokenClients {
                     let tokens = &world.record.model.tokens;
                     let was_gone = |at| tokens.token(id, at).is_none();
                     let gone = was_gone(open.floor) || tokens.changes(Some(id), open.floor, applied).any(was_gone);
-                    require!(gone, "token/clone-source-found", [], "there was a token to copy all the time");
+                    require!(
+                        gone,
+                        "token/clone-source-found",
+                        [],
+                        "the token to clone was reported as not found, although it existed throughout the request"
+                    );
                 }
             }
             Error::BadRules(_) | Error::TokenTooLarge { .. } => {
@@ -133,7 +138,7 @@ impl TokenClients {
                         matches!(extent, Extent::Beyond | Extent::Unfinished),
                         "token/valid-rules-accepted",
                         [],
-                        "right rules are refused: {error}"
+                        "valid rules were rejected: {error}"
                     );
                 }
             }
@@ -153,7 +158,7 @@ impl TokenClients {
                     return Err(violation!(
                         "kv/acknowledged-is-committed",
                         [],
-                        "a put was acknowledged and is not in the log"
+                        "a put was acknowledged but is not in the committed log"
                     ));
                 };
                 self.check_token_write(world, open, index)
@@ -166,7 +171,7 @@ impl TokenClients {
                     self.was_permitted(world, open, applied.next()),
                     "token/authorized",
                     [],
-                    "it was done, and no version of the token allows it"
+                    "the request succeeded, although no version of the token allows it"
                 );
                 Ok(())
             }
@@ -179,7 +184,7 @@ impl TokenClients {
             }
             (Request::Txn(request), Response::Txn(outcome)) => self.check_token_txn(world, open, request, outcome),
             (Request::Acl(request), response) => self.check_token_change(world, open, request, response),
-            _ => Err(violation!("token/response-type", [], "this is no answer to that")),
+            _ => Err(violation!("token/response-type", [], "the response type does not match the request")),
         }
     }
 
@@ -189,13 +194,14 @@ impl TokenClients {
             index > open.floor,
             "token/write-after-call",
             [Entry(index)],
-            "it took place at {index}, before it was asked for"
+            "the write took effect at index {index}, before it was requested"
         );
         require!(
             self.was_permitted(world, open, index),
             "token/write-authorized",
             [Entry(index)],
-            "it took place at {index}, and no version of the token that may have counted allows it"
+            "the write took effect at index {index}, although no version of the token that could have applied allows \
+             it"
         );
         self.counts.allowed += 1;
         world.record.reads.learn(index);
@@ -242,7 +248,7 @@ impl TokenClients {
             return Err(violation!(
                 "token/read-filtered",
                 [],
-                "the result is right for no version of the token from index {} on",
+                "the result does not match any version of the token at index {} or later",
                 low(open)
             ));
         };
@@ -270,7 +276,11 @@ impl TokenClients {
             let indexes: BTreeSet<Option<Index>> =
                 written.map(|op| world.record.model.index_of(&op.key, &op.value)).filter(Option::is_some).collect();
             let Some(index) = indexes.first().copied().flatten().filter(|_| indexes.len() == 1) else {
-                return Err(violation!("token/txn-atomic", [], "a transaction took place at {indexes:?}"));
+                return Err(violation!(
+                    "token/txn-atomic",
+                    [],
+                    "the writes of a transaction did not take effect at exactly one index: {indexes:?}"
+                ));
             };
             let shown = outcome.results.iter().filter_map(OpResult::entry).map(|entry| &entry.key);
             for key in shown {
@@ -280,7 +290,7 @@ impl TokenClients {
                     seen,
                     "token/txn-filtered",
                     [Subject::key(key)],
-                    "it shows {key:?}, which no version of the token lets be seen"
+                    "the transaction revealed {key:?}, which no version of the token may read"
                 );
             }
             return self.check_token_write(world, open, index);
@@ -291,14 +301,14 @@ impl TokenClients {
             outcome.faults.iter().all(|fault| fault.what == denial),
             "token/txn-denial-reason",
             [],
-            "a transaction failed for another reason"
+            "a transaction failed for a reason other than a permission denial"
         );
         let denied = self.ever(world, open, applied, |at| !permits(&self.rights(world, open, at), &open.call.request));
         require!(
             denied,
             "token/allowed-not-denied",
             [],
-            "a transaction was denied that every version of the token allows"
+            "a transaction was denied, although every version of the token allows it"
         );
         self.refused.push(open.call.request.clone());
         Ok(())
@@ -314,13 +324,18 @@ impl TokenClients {
         let tokens = &world.record.model.tokens;
         let index = match (request, response) {
             (Acl::Set(wanted), Response::TokenSet { id, .. }) => {
-                require!(wanted.id.is_empty() || wanted.id == *id, "token/id-kept", [], "a token got another ID");
+                require!(
+                    wanted.id.is_empty() || wanted.id == *id,
+                    "token/id-kept",
+                    [],
+                    "a token was stored under a different ID than the request specified"
+                );
                 let extent = Extent::of(&wanted.rules);
                 require!(
                     matches!(extent, Extent::Within | Extent::Limit),
                     "token/invalid-rules-rejected",
                     [],
-                    "wrong rules are accepted: they go {extent:?}"
+                    "invalid rules were accepted (classified as {extent:?})"
                 );
                 self.counts.set += 1;
                 self.counts.extreme += u64::from(extent == Extent::Limit);
@@ -338,7 +353,7 @@ impl TokenClients {
                 return Err(violation!(
                     "token/bootstrap-once",
                     [],
-                    "a cluster with a management token was bootstrapped"
+                    "ACL bootstrap succeeded, although the cluster already has a management token"
                 ));
             }
             (Acl::Change(_), Response::AclRecords(read)) => {
@@ -348,14 +363,14 @@ impl TokenClients {
             (Acl::Info { .. } | Acl::List { .. }, Response::Tokens(read)) => {
                 return self.check_token_list(world, open, request, &read.value);
             }
-            _ => return Err(violation!("token/response-type", [], "this is no answer to that")),
+            _ => return Err(violation!("token/response-type", [], "the response type does not match the request")),
         };
         match index {
             Some(index) => self.check_token_write(world, open, index),
             None => Err(violation!(
                 "token/acknowledged-is-committed",
                 [],
-                "a change of a token was acknowledged and is not in the log"
+                "a token change was acknowledged but is not in the committed log"
             )),
         }
     }
@@ -386,7 +401,7 @@ impl TokenClients {
                 return Err(violation!(
                     "token/list-is-current",
                     [],
-                    "the list of tokens is right at no index from {low} on"
+                    "the returned token list does not match the state at index {low} or any later index"
                 ));
             }
         }
@@ -405,12 +420,7 @@ impl TokenClients {
                     .any(|op| op.verb == Verb::Set && world.record.model.index_of(&op.key, &op.value).is_some()),
                 _ => false,
             };
-            require!(
-                !is_there,
-                "token/refused-has-no-effect",
-                [],
-                "{request:?} was refused, and took place all the same"
-            );
+            require!(!is_there, "token/refused-has-no-effect", [], "{request:?} was rejected but took effect");
         }
         Ok(())
     }

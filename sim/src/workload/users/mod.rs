@@ -60,7 +60,7 @@ counts! {
     /// Requests of the users.
     Requests {
         /// Requests.
-        asked: "asked",
+        asked: "requests",
         /// Requests that were answered.
         told: "answered",
         /// Requests with which nothing was done.
@@ -129,7 +129,8 @@ impl Users {
                 meta.index > read.index,
                 "api/no-spurious-wake-up",
                 [Host(call.host)],
-                "{request:?} was answered after {took:?} with the index {}",
+                "spurious wake-up: {request:?} returned after {took:?} with index {}, which is not greater than the \
+                 requested index",
                 meta.index
             );
             self.requests.woken += 1;
@@ -223,13 +224,7 @@ impl Workload for Users {
                 }
             }
         }
-        require!(
-            self.open.is_empty(),
-            "api/calls-end",
-            [],
-            "{} requests of users were never answered",
-            self.open.len()
-        );
+        require!(self.open.is_empty(), "api/calls-end", [], "{} user requests were never answered", self.open.len());
         Ok(())
     }
 

@@ -100,7 +100,7 @@ pub(super) fn all(names: &Names, known: &Belongings) -> Vec<Request> {
         all.push(health::Request::Checks { service: name, filter: filter(), read: read() }.into());
     }
     for address in &names.addresses {
-        let address = address.parse().expect("it is an address");
+        let address = address.parse().expect("the generated address should be valid");
         all.push(catalog::Request::At { address, read: read() }.into());
     }
     for prefix in &names.prefixes {

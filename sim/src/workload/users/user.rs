@@ -149,7 +149,7 @@ impl User {
 
     /// Judges the reply to the open request by all that the user was told before. Returns the request.
     pub(super) fn hear(&mut self, reply: &Reply) -> Result<Request, String> {
-        let request = self.open.take().expect("the user waits for a reply");
+        let request = self.open.take().expect("the user should have a pending request");
         self.judge(self.asked, &request, reply)?;
         Ok(request)
     }
@@ -180,8 +180,8 @@ impl User {
             !found.is_empty(),
             "api/matches-model",
             [],
-            "{} asked {request:?} and was told {told:?} with the indexes {indexes:?}. By what it was told before, that is \
-             {expected:?}, where the last numbers are those of its requests",
+            "user {} sent {request:?} and received {told:?} with the indexes {indexes:?}. Earlier responses imply \
+             {expected:?}, where the trailing numbers are the user's request numbers",
             self.names.node
         );
         if is_stale(request) {
@@ -246,7 +246,7 @@ impl User {
             is_right,
             "api/converges",
             [],
-            "{} is not told what it has: {request:?} is answered {told:?}",
+            "the final read by user {} does not match its data: {request:?} returned {told:?}",
             self.names.node
         );
         Ok(())

@@ -39,7 +39,7 @@ impl Watcher {
             new.voter_count() > 0,
             "raft/has-voters",
             [Server(number), Entry(entry.index)],
-            "{} takes entry {}, by which nobody has a vote",
+            "{} appended entry {}, a configuration without voters",
             name(number),
             entry.index
         );
@@ -48,7 +48,7 @@ impl Watcher {
                 entry.index == Index(1),
                 "raft/members-known",
                 [Server(number), Entry(entry.index)],
-                "{} takes entry {}, which names members, and knows of none before",
+                "{} appended the configuration change in entry {} without having an earlier configuration",
                 name(number),
                 entry.index
             );
@@ -59,7 +59,7 @@ impl Watcher {
             apart <= 1 || self.forced.as_ref() == Some(new),
             "raft/single-member-change",
             [Server(number), Entry(entry.index)],
-            "entry {} in the log of {number} changes {apart} votes at once: {old} becomes {new}",
+            "entry {} in the log of {number} changes {apart} voters at once, from {old} to {new}",
             entry.index,
             number = name(number)
         );
@@ -69,7 +69,7 @@ impl Watcher {
                 before.is_none_or(|before| before.voter == member.voter) || self.forced.as_ref() == Some(new),
                 "raft/address-change-keeps-vote",
                 [Entry(entry.index)],
-                "entry {} gives {id} another address, and changes whether it has a vote: {old} becomes {new}",
+                "entry {} changes both the address and the voter status of {id}, from {old} to {new}",
                 entry.index
             );
         }
@@ -80,8 +80,8 @@ impl Watcher {
                 *before <= status.commit,
                 "raft/one-change-at-a-time",
                 [Server(number), Term(status.term), Entry(entry.index)],
-                "{} leads term {} and changes members by entry {} before the change of entry {before} is \
-                 committed",
+                "{}, the leader in term {}, changed the configuration in entry {} before the previous change (entry \
+                 {before}) was committed",
                 name(number),
                 status.term,
                 entry.index
@@ -91,8 +91,8 @@ impl Watcher {
                 committed.is_some_and(|mark| mark.term == status.term),
                 "raft/change-after-own-commit",
                 [Server(number), Term(status.term), Entry(entry.index)],
-                "{} leads term {} and changes members by entry {} before anything of its term is \
-                 committed",
+                "{}, the leader in term {}, changed the configuration in entry {} before committing an entry from its \
+                 own term",
                 name(number),
                 status.term,
                 entry.index
@@ -114,10 +114,10 @@ impl Watcher {
             at == expected_at && expected.is_none_or(|expected| expected == members),
             "raft/members-in-force",
             [Server(number), Entry(at), Snapshot],
-            "{} acts on the members of entry {at}, {members}, while its log and its snapshot say those of \
-             entry {expected_at}, {}",
+            "{} uses the configuration from entry {at} ({members}), but the latest configuration in its log and \
+             snapshot is from entry {expected_at} ({})",
             name(number),
-            expected.map_or_else(|| "no members".to_owned(), ToString::to_string)
+            expected.map_or_else(|| "none".to_owned(), ToString::to_string)
         );
         Ok(())
     }
@@ -135,7 +135,7 @@ impl Watcher {
             lacking < majority(members.voter_count()),
             "raft/committed-stays-durable",
             [Entry(Index(at as u64 + 1)), Disk],
-            "durability: committed entry {} of term {} is lacking on the disks of {lacking} of {}",
+            "durability: committed entry {} from term {} is missing from the disks of {lacking} of the voters in {}",
             at + 1,
             last.term,
             members
@@ -156,7 +156,7 @@ impl Watcher {
             return Err(violation!(
                 "raft/members-known",
                 [Server(number), Entry(Index(at as u64 + 1))],
-                "{} committed entry {} and knows of no members",
+                "{} committed entry {} without having a raft configuration",
                 name(number),
                 at + 1
             ));
@@ -166,7 +166,8 @@ impl Watcher {
             enough(members) || came_just_now && latest.next().is_some_and(|(_, before)| enough(before)),
             "raft/durable-before-commit",
             [Server(number), Entry(Index(at as u64 + 1)), Disk],
-            "durability: {} committed entry {} of term {}, which is on the disks of {} of {members}",
+            "durability: {} committed entry {} from term {}, although it is on the disks of only {} of the voters in \
+             {members}",
             name(number),
             at + 1,
             last.term,

@@ -125,12 +125,12 @@ impl Watcher {
         log: &(impl ReadLog + ?Sized),
     ) -> Result<std::ops::Range<u64>, String> {
         let server = &mut self.servers[number];
-        assert!(!server.lost, "a server whose disk is lost does not come back");
+        assert!(!server.lost, "a server that lost its disk should never restart under the same ID");
         require!(
             status.term >= server.promised,
             "raft/promise-kept",
             [Server(number), Term(server.promised)],
-            "{} forgot a promise: it had voted or confirmed in term {}, and comes back in term {}",
+            "{} forgot its term: it had voted or acknowledged entries in term {}, but restarted in term {}",
             name(number),
             server.promised,
             status.term
@@ -176,11 +176,11 @@ impl Watcher {
             server.is_bound_by(persisted),
             "raft/promise-durable",
             [Server(number), Term(server.promised), Disk],
-            "{} lost a promise in a crash: it had confirmed term {} and {}, its disk knows term {} and {}",
+            "{} lost its term or vote in a crash: it had acknowledged term {} and {}, but its disk has term {} and {}",
             name(number),
             server.promised,
             server.voted.map_or_else(
-                || "no vote".to_owned(),
+                || "had not voted".to_owned(),
                 |(term, vote)| format!("voted for {} in term {term}", name(vote))
             ),
             persisted.term,
@@ -212,8 +212,8 @@ impl Watcher {
             there && server.is_bound_by(persisted),
             "raft/survives-power-loss",
             [Server(number), Disk, Snapshot],
-            "{} counts on its log up to {durable} and its promises up to term {}; a power loss would \
-             leave it with a snapshot up to {}, {} entries and term {}",
+            "{} treats its log up to index {durable} and its term {} as durable, but a power loss would leave it with \
+             a snapshot up to {}, {} entries and term {}",
             name(number),
             server.promised,
             persisted.base,
@@ -236,7 +236,7 @@ impl Watcher {
             status.term >= before.term,
             "raft/monotonic-term",
             [Server(number)],
-            "the term of {} went back from {} to {}",
+            "the term of {} decreased from {} to {}",
             name(number),
             before.term,
             status.term
@@ -245,7 +245,7 @@ impl Watcher {
             status.commit >= before.commit,
             "raft/monotonic-commit",
             [Server(number)],
-            "the commit index of {} went back from {} to {}",
+            "the commit index of {} decreased from {} to {}",
             name(number),
             before.commit,
             status.commit
@@ -275,7 +275,7 @@ impl Watcher {
             commit <= status.last.index && status.applied <= commit,
             "raft/applied-within-commit",
             [Server(number)],
-            "{} has applied {} and committed {commit} of a log that ends at {}",
+            "{} has inconsistent indexes: applied {}, commit {commit}, last log index {}",
             name(number),
             status.applied,
             status.last.index
@@ -289,7 +289,7 @@ impl Watcher {
                 by == status.term,
                 "raft/commit-own-term",
                 [Server(number), Term(status.term), Entry(commit)],
-                "{}, leader of term {}, committed up to entry {commit} of term {by} by counting",
+                "{}, the leader in term {}, committed entry {commit} from the earlier term {by} by counting replicas",
                 name(number),
                 status.term
             );
@@ -308,8 +308,8 @@ impl Watcher {
             "{} has a snapshot up to {base}, {}",
             name(number),
             match agreed {
-                Some(mark) => format!("while the entry that was committed there is of term {}", mark.term),
-                None => format!("while no more than {} entries are committed", self.committed.len()),
+                Some(mark) => format!("but the committed entry at that index is from term {}", mark.term),
+                None => format!("but only {} entries are committed", self.committed.len()),
             }
         );
         Ok(())
@@ -324,7 +324,7 @@ impl Watcher {
             base.index > server.base,
             "raft/monotonic-base",
             [Server(number), Snapshot],
-            "the log of {} began behind {} and now begins behind {base}",
+            "the log base (last compacted entry) of {} changed from {} to {base} without advancing",
             name(number),
             server.base
         );
@@ -338,14 +338,14 @@ impl Watcher {
             !led_before,
             "raft/leader-keeps-log",
             [Server(number), Snapshot],
-            "{} leads and puts a snapshot up to {base} in the place of its log",
+            "{} replaced its log with a snapshot up to {base} while it was the leader",
             name(number)
         );
         require!(
             server.commit < base.index,
             "raft/snapshot-is-newer",
             [Server(number), Snapshot],
-            "{}, which has committed {} entries, puts a snapshot up to {base} in their place",
+            "{} had committed {} entries, but replaced them with a snapshot that is not newer (up to {base})",
             name(number),
             server.commit
         );
@@ -375,7 +375,7 @@ impl Watcher {
                 !led_before,
                 "raft/leader-append-only",
                 [Server(number)],
-                "{} leads and truncated its own log from {} to {agreed}",
+                "{} truncated its own log from {} to {agreed} entries while it was the leader",
                 name(number),
                 server.log.len()
             );
@@ -387,7 +387,7 @@ impl Watcher {
                 return Err(violation!(
                     "raft/contiguous-log",
                     [Server(number), Entry(Index(at as u64 + 1))],
-                    "the log of {} has no entry {} and ends at {length}",
+                    "the log of {} is missing entry {}, although it ends at index {length}",
                     name(number),
                     at + 1
                 ));
@@ -398,7 +398,7 @@ impl Watcher {
                 before <= mark.term,
                 "raft/monotonic-log-terms",
                 [Server(number), Entry(Index(at as u64 + 1))],
-                "the terms in the log of {} go back from {before} to {} at {}",
+                "the terms in the log of {} decrease from {before} to {} at index {}",
                 name(number),
                 mark.term,
                 at + 1
@@ -413,7 +413,8 @@ impl Watcher {
                     *other == mark && *other_before == before,
                     "raft/log-matching",
                     [Server(number), Entry(Index(at as u64 + 1))],
-                    "log matching: entry {} of term {} is not the same on {number} as it was elsewhere",
+                    "log matching: entry {} from term {} on {number} differs from an entry seen earlier with the same \
+                     index and term",
                     at + 1,
                     mark.term,
                     number = name(number)
@@ -443,7 +444,7 @@ impl Watcher {
                 return Err(violation!(
                     "raft/one-leader-per-term",
                     [Server(other), Server(number), Term(term)],
-                    "{} and {} both lead term {term}",
+                    "{} and {} both became leader in term {term}",
                     name(other),
                     name(number)
                 ));
@@ -452,7 +453,7 @@ impl Watcher {
                 return Err(violation!(
                     "raft/term-led-once",
                     [Server(number), Term(term)],
-                    "{} became leader of term {term} a second time",
+                    "{} became leader in term {term} twice",
                     name(number)
                 ));
             }
@@ -462,7 +463,7 @@ impl Watcher {
             return Err(violation!(
                 "raft/members-known",
                 [Server(number), Term(term)],
-                "{} leads term {term} and knows of no members",
+                "{} became leader in term {term} without having a raft configuration",
                 name(number)
             ));
         };
@@ -475,7 +476,7 @@ impl Watcher {
             votes >= needed || members.voter_count() == 1 && members::voters(members).all(|voter| voter == number),
             "raft/elected-by-majority",
             [Server(number), Term(term)],
-            "{} leads term {term} with {votes} votes where {needed} of {members} are a majority",
+            "{} became leader in term {term} with {votes} votes but needed {needed} in the configuration {members}",
             name(number)
         );
         let log = &self.servers[number].log;
@@ -486,7 +487,7 @@ impl Watcher {
                 log.get(count - 1) == Some(last),
                 "raft/leader-completeness",
                 [Server(number), Term(term), Entry(Index(count as u64))],
-                "leader completeness: {} leads term {term} without committed entry {count} of term {}",
+                "leader completeness: {} became leader in term {term} without the committed entry {count} from term {}",
                 name(number),
                 last.term
             );
@@ -509,7 +510,8 @@ impl Watcher {
                 mark == elsewhere,
                 "raft/state-machine-safety",
                 [Server(number), Entry(Index(at as u64))],
-                "state machine safety: {} committed entry {at} of term {}, elsewhere it is of term {}",
+                "state machine safety: {} committed entry {at} from term {}, but the entry already committed at that \
+                 index is from term {}",
                 name(number),
                 mark.term,
                 elsewhere.term
@@ -556,7 +558,7 @@ impl Watcher {
                     matched <= server.durable || message.term < server.term,
                     "raft/durable-before-ack",
                     [Server(number), Entry(matched), Disk],
-                    "{} confirms entries up to {matched}, its disk has them up to {}",
+                    "{} acknowledged entries up to index {matched}, but they are durable only up to index {}",
                     name(number),
                     server.durable
                 );
@@ -586,22 +588,35 @@ impl Watcher {
     /// Checks at the end that the logs of all members are equal.
     pub(crate) fn all_agree(&self) -> CheckOutcome {
         let Some(members) = self.members() else {
-            return Err(violation!("raft/members-known", [], "there are no members"));
+            return Err(violation!("raft/members-known", [], "no raft configuration has been committed"));
         };
         // An impostor may have been taken for a server. It must not stay.
         let stranger = members.servers.keys().find(|id| server_of(**id) >= self.servers.len());
-        require!(stranger.is_none(), "raft/members-are-servers", [], "{stranger:?} is a member, and no server");
+        require!(
+            stranger.is_none(),
+            "raft/members-are-servers",
+            [],
+            "{stranger:?} is in the raft configuration but is not a server of this cluster"
+        );
         let mut all = members.servers.keys().map(|id| server_of(*id));
-        let Some(first) = all.next() else { return Err(violation!("raft/members-known", [], "there are no members")) };
+        let Some(first) = all.next() else {
+            return Err(violation!("raft/members-known", [], "the raft configuration has no servers"));
+        };
         let (one, whole) = (&self.servers[first], self.servers[first].log.len());
         for number in std::iter::once(first).chain(all) {
             let server = &self.servers[number];
-            require!(server.alive, "raft/members-run", [Server(number)], "{} is down", name(number));
+            require!(
+                server.alive,
+                "raft/members-run",
+                [Server(number)],
+                "{} is in the raft configuration but is down",
+                name(number)
+            );
             require!(
                 server.log == one.log && server.commit == one.commit,
                 "raft/logs-converge",
                 [Server(first), Server(number)],
-                "the logs of {} and {} differ: {whole} and {} entries, committed up to {} and {}",
+                "the logs of {} and {} differ: they have {whole} and {} entries, with commit indexes {} and {}",
                 name(first),
                 name(number),
                 server.log.len(),

@@ -144,7 +144,7 @@ fn forgotten_vote_is_detected() {
         watcher.stopped(0, &kept(term, vote, &log(&[])))
     };
     for (term, vote) in [(2, None), (3, None), (3, Some(2))] {
-        detects(stopped_with(term, vote), "lost a promise");
+        detects(stopped_with(term, vote), "lost its term or vote");
     }
     stopped_with(3, Some(1)).unwrap();
 }
@@ -153,9 +153,9 @@ fn forgotten_vote_is_detected() {
 fn second_leader_and_leader_without_votes_are_detected() {
     let mut watcher = led();
     let log = log(&[2, 2]);
-    detects(watcher.stepped(1, &status("leader", 2, 0, &log), &of(&log)), "both lead term 2");
+    detects(watcher.stepped(1, &status("leader", 2, 0, &log), &of(&log)), "both became leader in term 2");
     let mut watcher = three();
-    detects(watcher.stepped(0, &status("leader", 2, 0, &log), &of(&log)), "0 votes where 2");
+    detects(watcher.stepped(0, &status("leader", 2, 0, &log), &of(&log)), "0 votes but needed 2");
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn vote_of_non_voter_is_detected() {
     watcher.voted(0, 0, Term(2)).unwrap();
     watcher.voted(3, 0, Term(2)).unwrap();
     let log = log(&[]);
-    detects(watcher.stepped(0, &status("leader", 2, 0, &log), &of(&log)), "1 votes where 2");
+    detects(watcher.stepped(0, &status("leader", 2, 0, &log), &of(&log)), "1 votes but needed 2");
 }
 
 #[test]
@@ -239,7 +239,7 @@ fn commit_without_durable_majority_is_detected() {
     }
     persist(&mut watcher, 0, 2);
     persist(&mut watcher, 3, 2);
-    detects(watcher.stepped(0, &status("leader", 2, 2, &log), &of(&log)), "on the disks of 1 of");
+    detects(watcher.stepped(0, &status("leader", 2, 2, &log), &of(&log)), "on the disks of only 1 of");
 }
 
 #[test]
@@ -265,7 +265,7 @@ fn confirmation_before_sync_is_detected() {
     watcher.stepped(1, &status("follower", 2, 0, &log), &of(&log)).unwrap();
     watcher.writing(1, WriteSeq(2));
     let confirmed = envelope(1, peer(0), 2, MessageKind::Appended { matched: Index(3) });
-    detects(watcher.sent(1, &confirmed), "its disk has them up to 1");
+    detects(watcher.sent(1, &confirmed), "durable only up to index 1");
     watcher.wrote(1, WriteSeq(2));
     watcher.sent(1, &confirmed).unwrap();
 }
@@ -274,8 +274,8 @@ fn confirmation_before_sync_is_detected() {
 fn decreasing_term_or_commit_is_detected() {
     let mut watcher = led();
     let log = log(&[2, 2]);
-    detects(watcher.stepped(0, &status("leader", 2, 2, &log), &of(&log)), "commit index of n1 went back");
-    detects(watcher.stepped(0, &status("follower", 0, 3, &log), &of(&log)), "term of n1 went back");
+    detects(watcher.stepped(0, &status("leader", 2, 2, &log), &of(&log)), "commit index of n1 decreased");
+    detects(watcher.stepped(0, &status("follower", 0, 3, &log), &of(&log)), "term of n1 decreased");
 }
 
 #[test]
@@ -304,12 +304,12 @@ fn compacted_log_is_followed() {
 #[test]
 fn snapshot_of_uncommitted_history_is_detected() {
     let too_far = Of(at(4, 2), &[], None);
-    detects(led().stepped(2, &Status { last: at(4, 2), ..status("follower", 2, 4, &[]) }, &too_far), "no more than 3");
+    detects(led().stepped(2, &Status { last: at(4, 2), ..status("follower", 2, 4, &[]) }, &too_far), "but only 3");
     let other = Of(at(3, 1), &[], None);
-    detects(led().stepped(2, &Status { last: at(3, 1), ..status("follower", 2, 3, &[]) }, &other), "is of term 2");
+    detects(led().stepped(2, &Status { last: at(3, 1), ..status("follower", 2, 3, &[]) }, &other), "is from term 2");
     detects(
         led().stopped(2, &Persisted { term: Term(2), vote: None, base: at(3, 1), entries: Vec::new() }),
-        "is of term 2",
+        "is from term 2",
     );
 }
 
@@ -319,7 +319,7 @@ fn older_snapshot_over_newer_state_is_detected() {
     let log = log(&[2, 2]);
     watcher.stepped(1, &status("follower", 2, 3, &log), &Of(at(3, 2), &[], None)).unwrap();
     let back = Of(at(2, 2), &log[2..], None);
-    detects(watcher.stepped(1, &status("follower", 2, 3, &log), &back), "began behind 3 and now begins behind 2");
+    detects(watcher.stepped(1, &status("follower", 2, 3, &log), &back), "changed from 3 to 2");
 }
 
 #[test]
@@ -327,7 +327,7 @@ fn lost_configuration_of_snapshot_is_detected() {
     let mut watcher = led();
     let at_end = Status { last: at(3, 2), ..status("follower", 2, 3, &[]) };
     let forgets = Of(at(3, 2), &[], Some((Index(0), members([]))));
-    detects(watcher.stepped(2, &at_end, &forgets), "acts on the members of entry 0");
+    detects(watcher.stepped(2, &at_end, &forgets), "uses the configuration from entry 0");
 }
 
 /// Appends an entry that changes the members to the log of the leader in [`led`], with this commit index.
@@ -341,9 +341,9 @@ fn changes(watcher: &mut Watcher, by: Entry, commit: u64) -> Result<std::ops::Ra
 fn membership_changes_one_vote_at_a_time() {
     changes(&mut led(), naming(4, 2, 0..4), 3).unwrap();
     changes(&mut led(), naming(4, 2, 0..2), 3).unwrap();
-    detects(changes(&mut led(), naming(4, 2, 0..5), 3), "changes 2 votes at once");
-    detects(changes(&mut led(), naming(4, 2, [0, 1, 3]), 3), "changes 2 votes at once");
-    detects(changes(&mut led(), naming(4, 2, []), 3), "nobody has a vote");
+    detects(changes(&mut led(), naming(4, 2, 0..5), 3), "changes 2 voters at once");
+    detects(changes(&mut led(), naming(4, 2, [0, 1, 3]), 3), "changes 2 voters at once");
+    detects(changes(&mut led(), naming(4, 2, []), 3), "without voters");
 }
 
 #[test]
@@ -360,7 +360,7 @@ fn overlapping_membership_changes_are_detected() {
     log.push(naming(4, 2, 0..4));
     watcher.stepped(0, &status("leader", 2, 3, &log), &of(&log)).unwrap();
     log.push(naming(5, 2, 0..5));
-    detects(watcher.stepped(0, &status("leader", 2, 3, &log), &of(&log)), "before the change of entry 4 is committed");
+    detects(watcher.stepped(0, &status("leader", 2, 3, &log), &of(&log)), "(entry 4) was committed");
 }
 
 #[test]
@@ -371,5 +371,8 @@ fn membership_change_before_commit_in_term_is_detected() {
     watcher.voted(1, 1, Term(3)).unwrap();
     watcher.stepped(1, &status("leader", 3, 3, &log), &of(&log)).unwrap();
     log.push(naming(4, 3, 0..4));
-    detects(watcher.stepped(1, &status("leader", 3, 3, &log), &of(&log)), "before anything of its term is committed");
+    detects(
+        watcher.stepped(1, &status("leader", 3, 3, &log), &of(&log)),
+        "before committing an entry from its own term",
+    );
 }

@@ -67,7 +67,7 @@ fn read_of_mixed_indexes_is_detected() {
     let torn = found(3, vec![entry(0, 0, 1, 1)]);
     reads.answered(&op, &torn, &model).unwrap();
     let never = found(4, vec![entry(0, 0, 1, 1), entry(1, 1, 2, 3)]);
-    assert!(reads.answered(&op, &never, &model).unwrap_err().contains("never in the store"));
+    assert!(reads.answered(&op, &never, &model).unwrap_err().contains("never existed"));
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn outdated_default_read_is_detected() {
     let old = found(1, vec![entry(0, 0, 1, 1)]);
     reads.answered(&list(Consistency::Default, 1), &old, &model).unwrap();
     let why = reads.answered(&list(Consistency::Default, 2), &old, &model).unwrap_err();
-    assert!(why.contains("shows the state of index 1"), "{why}");
+    assert!(why.contains("returned the state at index 1"), "{why}");
     reads.answered(&list(Consistency::Stale, 4), &old, &model).unwrap();
 }
 
@@ -99,12 +99,12 @@ fn put_response_is_checked_against_the_log() {
     reads.answered(&put(2), &Response::Done(true), &model).unwrap();
     assert_eq!(reads.highest(), Index(3));
     assert!(reads.answered(&put(9), &Response::Done(true), &model).unwrap_err().contains("not in the committed log"));
-    assert!(reads.answered(&put(2), &Response::Done(false), &model).unwrap_err().contains("took place at 3"));
+    assert!(reads.answered(&put(2), &Response::Done(false), &model).unwrap_err().contains("took effect at index 3"));
 }
 
 #[test]
 fn repeated_write_is_detected() {
     let mut model = model();
     let again = kv::Command::Put { key: KEYS[0].clone(), value: value_of(2, 8), flags: 0, mode: kv::Mode::Set };
-    assert!(model.push(again).unwrap_err().contains("took place twice"));
+    assert!(model.push(again).unwrap_err().contains("applied twice"));
 }

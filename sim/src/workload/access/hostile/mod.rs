@@ -47,7 +47,7 @@ counts! {
         /// Calls that access control refused.
         refused: "refused",
         /// Answers about a hidden object that were compared with those about an absent one.
-        compared: "hidden compared with absent",
+        compared: "comparisons of hidden and absent objects",
     }
 }
 

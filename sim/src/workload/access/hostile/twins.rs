@@ -70,7 +70,8 @@ pub(super) fn compare(request: &Request, first: Reply, second: Reply) -> Result<
         first == second,
         "access/hidden-equals-absent",
         [],
-        "a hidden and an absent object get different answers: {first} and {second}\n    to {request:?}"
+        "the response for an object hidden by ACLs differs from the response for a nonexistent object: {first} and \
+         {second}\n    request: {request:?}"
     );
     Ok(true)
 }

@@ -36,7 +36,7 @@ impl Belongings {
             Request::At { address, .. } => {
                 Response::Instances(read(self.instances(|service| service.address == address.to_string())))
             }
-            other => unreachable!("users do not ask for {other:?}"),
+            other => unreachable!("the `users` workload never sends {other:?}"),
         })
     }
 
@@ -53,7 +53,7 @@ impl Belongings {
                 found.retain(|instance| !passing || instance.checks.iter().all(|check| check.status == PASSING));
                 Response::HealthOf(read(found))
             }
-            other => unreachable!("users do not ask for {other:?}"),
+            other => unreachable!("the `users` workload never sends {other:?}"),
         }
     }
 

@@ -131,7 +131,7 @@ impl Belongings {
                 self.delete_record(record);
                 return Some(Vec::new());
             }
-            other => unreachable!("users do not ask for {other:?}"),
+            other => unreachable!("the `users` workload never sends {other:?}"),
         }
         self.record(record).map(|record| vec![OpResult::Catalog(record)])
     }

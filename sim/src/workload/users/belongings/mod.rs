@@ -52,7 +52,7 @@ impl Belongings {
             Request::Prepared(request) => self.prepared(number, request, fresh),
             Request::Kv(request) => self.kv(number, request),
             Request::Txn(request) => Ok(self.txn(number, &request.ops)),
-            other => unreachable!("users do not ask for {other:?}"),
+            other => unreachable!("the `users` workload never sends {other:?}"),
         }
     }
 

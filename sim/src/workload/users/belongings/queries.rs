@@ -26,7 +26,8 @@ impl Belongings {
                     node: wanted.node.clone().unwrap_or_default(),
                     checks: wanted.checks.clone().unwrap_or_default(),
                     lock_delay: wanted.lock_delay,
-                    behavior: Behavior::named(&wanted.behavior).expect("users name one that there is"),
+                    behavior: Behavior::named(&wanted.behavior)
+                        .expect("the workload should use only valid session behaviors"),
                     ttl: wanted.ttl.clone(),
                     create_index: number,
                     check_lists: None,
@@ -44,7 +45,7 @@ impl Belongings {
             Request::Renew { id } => Response::Renewed(found(id).ok_or_else(|| Error::NoSuchSession(id.clone()))?),
             Request::Info { id, .. } => Response::Sessions(read(found(id).into_iter().collect())),
             Request::Node { .. } => Response::Sessions(read(self.sessions.values().cloned().collect())),
-            other @ Request::List { .. } => unreachable!("users do not ask for {other:?}"),
+            other @ Request::List { .. } => unreachable!("the `users` workload never sends {other:?}"),
         })
     }
 
@@ -68,7 +69,7 @@ impl Belongings {
             }
             Prepared::Get { id, .. } => Response::Queries(read(vec![found(id).ok_or(Error::NoSuchQuery)?])),
             Prepared::Execute { name, .. } => Response::Executed(read(self.execute(name)?)),
-            other => unreachable!("users do not ask for {other:?}"),
+            other => unreachable!("the `users` workload never sends {other:?}"),
         })
     }
 
