@@ -1,22 +1,44 @@
-//! Deterministic simulator of Lictor's agents.
+//! A deterministic simulator that runs whole Lictor clusters in virtual time, injects faults and checks the cluster's
+//! guarantees. This test cuts the leader's power and checks that a committed write survives:
 //!
-//! A run is a function of a [`Plan`] and the code. The plan follows from a seed and a [scenario], or is read from a file. As
-//! plain data, it defines the hosts, the [workloads](workload) and the [faults](fault). The [`World`] carries it out in
-//! virtual time, with one heap of events, one agent per host, a network that carries bytes, and disks that lose unsynced
-//! data. [Checkers](check) observe from outside. Some inspect the agents after every step (raft's safety). Others use only
-//! the requests and responses of clients (linearizability, stale reads, blocked queries).
+//! ```
+//! use lictor_sim::Cluster;
 //!
-//! The world is plain data and needs no runtime. In a build with `--cfg madsim`, it runs as the only task of a madsim
-//! runtime, whose clock it advances. So everything that asks the operating system for time or random numbers gets madsim's.
-//! Without madsim the trace is the same. Each mode verifies the other (see [`Kernel`](run::Kernel)).
+//! let mut cluster = Cluster::servers(3);
+//! cluster.put("a", "1")?;
 //!
-//! A plan that fails can be [shrunk](shrink), and its [event log](event_log) [explained](explain) by a story and a picture.
+//! let old_leader = cluster.run_until_leader();
+//! cluster.power_off(old_leader);
+//! assert_ne!(cluster.run_until_leader(), old_leader);
+//! assert_eq!(cluster.get("a")?.as_deref(), Some("1"));
 //!
-//! A [`Cluster`] runs a directed test, step by step, on the same kernel.
+//! cluster.power_on(old_leader);
+//! # Ok::<(), lictor_core::api::Error>(())
+//! ```
 //!
-//! [`Test`] runs your own async code as [guests](guest) of the cluster, under the faults of many seeds.
+//! # Entry points
 //!
-//! Programs run plans with a [`Simulation`], to which they can add workloads and checkers of their own: see the examples.
+//! - [`Cluster`] runs a scripted test step by step, as in the example above.
+//! - [`Test`] runs your async code as [guests](guest) of a simulated cluster, under the faults of many seeds.
+//! - [`Simulation`] runs one [`Plan`], optionally with custom workloads and checkers. See the `examples` directory.
+//!
+//! When a plan fails, you can [shrink](mod@shrink) it to a minimal plan, read its [event log](event_log), and
+//! [explain](mod@explain) the failure with a summary and a timeline.
+//!
+//! # How it works
+//!
+//! A run depends only on its [`Plan`] and the code. A plan is plain data that defines the hosts, the
+//! [workloads](workload) and the [faults](fault). It is generated from a seed and a [scenario], or read from a file.
+//!
+//! The [`World`] executes the plan in virtual time. It consists of a heap of events, one agent per host, a network that
+//! carries bytes, and disks that can lose unsynced data. [Checkers](check) observe the run from the outside. Some
+//! inspect the agents after every step, for example to verify Raft's safety properties. Others use only the clients'
+//! requests and responses, for example to verify linearizability, stale reads and blocking queries.
+//!
+//! The world is a plain data structure and needs no async runtime. In a build with `--cfg madsim`, it runs as the only
+//! task of a madsim runtime and advances that runtime's clock. madsim then intercepts any code that asks the operating
+//! system for the time or for random numbers. A run must produce the same trace with and without madsim, so each mode
+//! verifies the other (see [`Kernel`](run::Kernel)).
 
 pub mod check;
 pub mod cluster;

@@ -1,82 +1,5 @@
-//! Gossip membership as a pure state machine: the members of a pool know each other, detect failures, and disseminate
-//! updates and events without any central server.
-//!
-//! The machine has no clock, socket or random source of its own. Its owner feeds it packets and timeouts, and sends the
-//! packets that it returns. The same inputs in the same order give the same outputs, bit for bit. So a pool of a
-//! hundred members can run in one test, and a failure repeats from its seed.
-//!
-//! The protocol is SWIM (Das, Gupta, Motivala: "SWIM: Scalable Weakly-consistent Infection-style Process Group
-//! Membership Protocol", 2002) with Lifeguard (Dadgar, Phillips, Currey: "Lifeguard: Local Health Awareness for More
-//! Accurate Failure Detection", 2017). Network coordinates follow Vivaldi (Dabek, Cox, Kaashoek, Morris, 2004) and
-//! Ledlie, Gardner, Seltzer ("Network Coordinates in the Wild", 2007). Comments cite their sections beside the branches
-//! that obey them.
-//!
-//! # The protocol
-//!
-//! **Probing.** Each member pings one other member at a time, in the order of a shuffled probe list that visits all
-//! before it starts over. If a member does not answer, a few others ping it, too, and it is tried over a stream.
-//! Neither the load on each member nor the expected time to the first suspicion depends on the size of the pool. See
-//! [`probe`].
-//!
-//! **Suspicion.** A member that answers nobody is first only suspected, and has time to refute that. The time is long
-//! while one member suspects it, and gets shorter with every other one that does. See [`suspicion`].
-//!
-//! **Refutation.** A member refutes a claim about itself in a higher incarnation, which nobody else may raise. This
-//! gives the claims about a member an order, so that all who received the same claims believe the same, whatever the
-//! order of arrival. See [`member`] and [`claims`].
-//!
-//! **Local health.** A member that misses several answers concludes that it may be slow itself, and gives others more
-//! time. Otherwise one slow machine would see everybody fail at once. See [`awareness`].
-//!
-//! **Dissemination.** Broadcasts are piggybacked on probes, and are also sent to a few random members several times a
-//! second. Each is sent a number of times that grows with the logarithm of the pool's size, which reaches all members
-//! with high probability. See [`broadcast`].
-//!
-//! **Push/pull.** From time to time two members exchange their full states. This repairs what broadcasts missed. It is
-//! also how a member joins, and how the parts of a split network find each other again. See [`sync`].
-//!
-//! **Leaving** is no failure: a member announces that it leaves, and an operator can announce it for a failed one. Such
-//! intents, and user events, are ordered by Lamport clocks. See [`leave`] and [`user_event`].
-//!
-//! **Name conflicts.** Names are unique. The first member to use a name keeps it, and a member that finds its own name
-//! at another address asks the others whom they mean. An agent that returns at a new address is no conflict: its ID
-//! identifies it. IDs are unique, too: a copy of an agent's data is refused under any name. See [`conflict`] and [`ids`].
-//!
-//! **Encryption.** With a keyring, all packets are encrypted and authenticated, and those of strangers are dropped. Keys
-//! are replaced on all members at once, while the pool goes on. See [`encryption`], [`keyring`] and [`key_query`].
-//!
-//! **Network coordinates** are learnt from the round trips of pings. They estimate the distance between two members
-//! that never exchanged a packet. See [`vivaldi`] and [`coordinate`].
-//!
-//! # Driving the machine
-//!
-//! 1. Feed an input: [`handle_datagram`](Gossip::handle_datagram) or [`handle_stream`](Gossip::handle_stream) for a
-//!    packet, [`handle_timeout`](Gossip::handle_timeout) once the time that [`poll_timeout`](Gossip::poll_timeout)
-//!    names has come, [`handle_unreachable`](Gossip::handle_unreachable) if a stream could not be opened.
-//!    [`join`](Gossip::join), [`leave`](Gossip::leave), [`set_tags`](Gossip::set_tags) and [`fire`](Gossip::fire) are
-//!    inputs, too.
-//! 2. Send every packet that [`poll_transmit`](Gossip::poll_transmit) returns.
-//! 3. Handle every event that [`poll_event`](Gossip::poll_event) returns.
-//!
-//! A stream carries one packet in one direction. Requests and answers are packets of their own, each sent to an
-//! address, so the owner need not match them.
-//!
-//! # What to persist
-//!
-//! Membership needs no disk. An owner that wants user events at most once across restarts stores
-//! [`clock`](Gossip::clock) and [`event_clock`](Gossip::event_clock) before it acts on an event, and passes them to
-//! [`restore`](Gossip::restore) after a restart. To rejoin without help, it also stores the addresses of some members.
-//!
-//! # Limits
-//!
-//! Everything that others can make grow has a limit: members, queues, relayed pings, early intents, conflicts and
-//! events. Packets that are malformed, of another version or pool, or not encrypted as they must be, are dropped and
-//! counted ([`Counters`]). Numbers that only grow are followed in small steps once they are absurdly high, so that no
-//! claim is the last one: see [`bounds`].
-//!
-//! # Example
-//!
-//! Two members, and a network that loses nothing. `examples/pool.rs` runs more members, and one of them fails.
+//! Gossip membership as a pure state machine without I/O: the members of a pool discover each other, detect failures
+//! and broadcast events without a central server. In this example, two members form a pool over a lossless network:
 //!
 //! ```
 //! use std::net::SocketAddr;
@@ -110,23 +33,99 @@
 //! # Ok::<(), lictor_gossip::BadIdentity>(())
 //! ```
 //!
+//! `examples/pool.rs` runs a larger pool in which one member fails.
+//!
+//! The crate does not access the clock, the network or the system's random number generator. The application passes in
+//! packets and timeouts, and sends the packets that [`Gossip`] returns. The same inputs in the same order produce
+//! identical outputs, so a pool of a hundred members can run inside one test, and a seed reproduces any failure.
+//!
+//! # The protocol
+//!
+//! The protocol is SWIM (Das, Gupta, Motivala: "SWIM: Scalable Weakly-consistent Infection-style Process Group
+//! Membership Protocol", 2002) with Lifeguard (Dadgar, Phillips, Currey: "Lifeguard: Local Health Awareness for More
+//! Accurate Failure Detection", 2017). Network coordinates follow Vivaldi (Dabek, Cox, Kaashoek, Morris, 2004) and
+//! Ledlie, Gardner, Seltzer ("Network Coordinates in the Wild", 2007). Comments in the code cite the relevant sections.
+//!
+//! **Probing.** Each member pings one other member at a time, going through a shuffled list of all members. If the
+//! target does not respond, the member asks a few others to ping it, and also tries a stream connection. Neither the
+//! load per member nor the expected time to the first suspicion depends on the pool size. See [`probe`].
+//!
+//! **Suspicion.** An unresponsive member is first marked as suspect and has time to refute the suspicion. The timeout
+//! starts long and gets shorter with each member that confirms the suspicion. See [`suspicion`].
+//!
+//! **Refutation.** A *claim* is a message about a member's state, such as alive, suspect or dead. A member refutes a
+//! claim about itself by increasing its incarnation number, which no other member may do. Incarnations order the
+//! claims, so members that receive the same claims reach the same state in any order of arrival. See [`member`] and
+//! [`claims`].
+//!
+//! **Local health.** A member that misses several acks assumes that it may be slow itself, and extends its timeouts.
+//! Otherwise, one slow host would declare all other members dead. See [`awareness`].
+//!
+//! **Dissemination.** Broadcasts are piggybacked on probes, and are also sent to a few random members several times per
+//! second. The number of retransmissions grows with the logarithm of the pool size, so a broadcast reaches all members
+//! with high probability. See [`broadcast`].
+//!
+//! **Push/pull.** Pairs of members periodically exchange their full state, which repairs missed broadcasts. Members
+//! also use push/pull to join a pool and to reconnect after a partition. See [`sync`].
+//!
+//! **Leaving** is distinct from failing. A member announces its *intent* to leave, or an operator announces it for a
+//! failed member. Lamport clocks order these intents and user events. See [`leave`] and [`user_event`].
+//!
+//! **Name conflicts.** Names are unique, and the first member to use a name keeps it. A member that sees its name at
+//! another address asks the other members which address they have for that name. An agent that returns at a new address
+//! is recognized by its ID and causes no conflict. IDs are also unique, so an agent that starts from a copy of another
+//! agent's data is rejected under any name. See [`conflict`] and [`ids`].
+//!
+//! **Encryption.** With a keyring, all packets are encrypted and authenticated, and unauthenticated packets are
+//! dropped. Keys can be rotated on all members while the pool is running. See [`encryption`], [`keyring`] and
+//! [`key_query`].
+//!
+//! **Network coordinates** are computed from the round-trip times of pings. They estimate the round-trip time between
+//! any two members, even if those members have never exchanged a packet. See [`vivaldi`] and [`coordinate`].
+//!
+//! # Driving the state machine
+//!
+//! 1. Pass in an input. Call [`handle_datagram`](Gossip::handle_datagram) or [`handle_stream`](Gossip::handle_stream)
+//!    for a packet, and [`handle_unreachable`](Gossip::handle_unreachable) if a stream could not be opened. Call
+//!    [`handle_timeout`](Gossip::handle_timeout) at the time that [`poll_timeout`](Gossip::poll_timeout) returns.
+//!    [`join`](Gossip::join), [`leave`](Gossip::leave), [`set_tags`](Gossip::set_tags) and [`fire`](Gossip::fire) are
+//!    also inputs.
+//! 2. Send every packet that [`poll_transmit`](Gossip::poll_transmit) returns.
+//! 3. Handle every event that [`poll_event`](Gossip::poll_event) returns.
+//!
+//! A stream carries one packet in one direction. Requests and responses are separate packets, each with a destination
+//! address, so the application does not need to match them.
+//!
+//! # What to persist
+//!
+//! Membership needs no disk. For at-most-once delivery of user events across restarts, store [`clock`](Gossip::clock)
+//! and [`event_clock`](Gossip::event_clock) before you act on an event, and pass them to [`restore`](Gossip::restore)
+//! after a restart. To rejoin the pool automatically, also store the addresses of some members.
+//!
+//! # Limits
+//!
+//! All state that other members can cause to grow is bounded: members, queues, relayed pings, early intents, conflicts
+//! and events. Packets are dropped and counted ([`Counters`]) if they are malformed, belong to another version or pool,
+//! or lack the required encryption. Extremely high incarnations and Lamport times may advance only in small steps, so a
+//! peer cannot exhaust these counters and make a claim irrefutable. See [`bounds`].
+//!
 //! # Reading order
 //!
 //! | module | subject |
 //! |---|---|
-//! | [`member`] | members, and how claims about them merge |
-//! | [`message`], [`packet`] | the messages, and their encoding |
-//! | [`encryption`], [`keyring`], [`key_query`] | encrypted packets, keys, and their rotation |
+//! | [`member`] | members, and how claims about them are merged |
+//! | [`message`], [`packet`] | messages and their encoding |
+//! | [`encryption`], [`keyring`], [`key_query`] | packet encryption, keys and key rotation |
 //! | [`probe`], [`suspicion`], [`awareness`] | failure detection |
-//! | [`claims`], [`bounds`] | how claims are merged, passed on and refuted; which ones are followed |
-//! | [`broadcast`], [`sync`] | dissemination, and the exchange of full states |
-//! | [`leave`], [`user_event`] | intents and events |
-//! | [`conflict`], [`ids`] | two members with one name, or with one ID |
-//! | [`coordinate`], [`vivaldi`] | distances in the network |
+//! | [`claims`], [`bounds`] | applying, forwarding and refuting claims, and the limits on their incarnations |
+//! | [`broadcast`], [`sync`] | dissemination and push/pull |
+//! | [`leave`], [`user_event`] | intents and user events |
+//! | [`conflict`], [`ids`] | duplicate names and IDs |
+//! | [`coordinate`], [`vivaldi`] | network coordinates |
 //!
-//! # What is left out
+//! # Not included
 //!
-//! The probe timeout is not adapted to measured round trips, as the SWIM paper suggests in passing.
+//! The probe timeout does not adapt to measured round-trip times, an option that the SWIM paper mentions.
 
 pub mod awareness;
 pub mod bounds;

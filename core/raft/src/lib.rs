@@ -1,84 +1,5 @@
-//! Raft consensus as a pure state machine: a group of servers agrees on one log of opaque commands, and keeps it as
-//! long as a majority of them comes back from any crash.
-//!
-//! The machine has no clock, disk, socket or random source of its own. Its owner feeds it messages, timeouts and
-//! completed writes, and carries out what it asks for. The same inputs in the same order give the same outputs, bit for
-//! bit. So a whole cluster can run in one test, and a failure repeats from its seed.
-//!
-//! The algorithm is that of Diego Ongaro's thesis ("Consensus: Bridging Theory and Practice", 2014). Comments cite its
-//! sections beside the branches that obey them.
-//!
-//! # The algorithm
-//!
-//! **Terms and elections.** Time is divided into terms. A term has at most one leader, because each server votes once a
-//! term and a leader needs the votes of a majority. A server that learns of a higher term joins it. A follower that has
-//! had no word from a leader for a random time first asks whether the others would vote for it (*pre-vote*). Only if a
-//! majority would does it begin a term and ask for votes. A voter refuses a candidate whose log lacks entries that it
-//! has itself, so every leader has every committed entry. See [`election`].
-//!
-//! **Replication.** The leader appends proposed commands to its log and sends them to its followers. A follower accepts
-//! entries only behind one that it shares with the leader. If it lacks that entry, the leader goes back to where the
-//! logs agree, a term at a time. See [`replication`] and [`progress`].
-//!
-//! **Commitment.** An entry is committed once a majority has it *on disk* and it, or an entry behind it, belongs to the
-//! leader's own term. Counting replicas alone is not enough for entries of older terms (thesis 3.6.2), so each leader
-//! begins its term with an empty entry.
-//!
-//! **Durability.** A vote or an acknowledgement leaves only after what it promises is durable. Nothing else waits: the
-//! leader's disk and the network work at the same time, and one write carries all that a batch of inputs brought. See
-//! [`stable`].
-//!
-//! **Reads** do not go through the log. A round of heartbeats that a majority answers proves that nobody else led when
-//! the round began: that is a *read index*. Voters also refuse to elect another leader within an election timeout of
-//! the last word from theirs (*leader stickiness*), which gives the leader a *lease*, during which it answers reads
-//! without asking anybody. See [`read`].
-//!
-//! **Check-quorum.** A leader that has had no answers from a majority for an election timeout steps down, so that its
-//! clients look for another one.
-//!
-//! **Membership** changes by one vote at a time, through entries of the log that take effect as soon as they are in it.
-//! A server joins without a vote and is promoted when it has caught up (thesis 4.1, 4.2.1). See [`change`] and
-//! [`membership`].
-//!
-//! **Leadership transfer.** A leader can ask a follower to take its place. It gives up its lease first. See
-//! [`transfer`].
-//!
-//! **Snapshots** replace the beginning of the log. This crate tracks which part of the log a snapshot covers, and
-//! carries its pieces to followers whose next entry is gone. What a snapshot contains is up to the owner. See
-//! [`snapshot`].
-//!
-//! # Driving the machine
-//!
-//! Inputs go in through the `handle_*` methods, outputs come out of the `poll_*` methods. Each turn of the owner's loop
-//! is one *batch*:
-//!
-//! 1. Feed every input at hand: [`handle_message`](Raft::handle_message) for a message from a peer,
-//!    [`handle_timeout`](Raft::handle_timeout) once the time that [`poll_timeout`](Raft::poll_timeout) names has come,
-//!    [`handle_persisted`](Raft::handle_persisted) for a completed write, [`propose`](Raft::propose) for a command.
-//! 2. Apply every entry that [`poll_committed`](Raft::poll_committed) returns.
-//! 3. Serve snapshots, if there are any: store what [`take_pieces`](Raft::take_pieces) returns, then answer
-//!    [`poll_snapshot`](Raft::poll_snapshot) until it returns `None`.
-//! 4. If a read asked for a round, start it with [`begin_requested_round`](Raft::begin_requested_round).
-//! 5. Close the batch with [`poll_ready`](Raft::poll_ready). Start the write that it returns, if it returns one.
-//! 6. Send every message that [`poll_message`](Raft::poll_message) returns. These need not wait for the write: the
-//!    machine itself holds back those that must.
-//!
-//! A batch may hold one input or a thousand. The larger it is, the more commands share a write and a message.
-//!
-//! # What must be durable, and when
-//!
-//! - Writes reach the disk in the order in which they were returned. [`handle_persisted`](Raft::handle_persisted) is
-//!   called only once a write *and all before it* survive a crash.
-//! - One write holds the term, the vote and the entries from [`first`](UnstableEntries::first) to the end of the log.
-//!   They replace all that the disk holds from that index on.
-//! - A snapshot is durable before [`install`](Raft::install) or [`compact`](Raft::compact) is called for it.
-//! - After a restart, [`InitialState`] holds all that was reported as durable. It may hold more.
-//!
-//! If the disk fails, stop the process: a server that goes on without what it promised breaks the cluster.
-//!
-//! # Example
-//!
-//! A cluster of one server, whose disk is always fast. `examples/replicate.rs` runs three.
+//! Raft consensus as a pure state machine without I/O: a group of servers agrees on one log of opaque commands. In this
+//! example, a single server with an in-memory disk elects itself and commits a command:
 //!
 //! ```
 //! use lictor_base::id::{PeerId, WriteSeq};
@@ -97,12 +18,12 @@
 //! let now = Instant::ZERO;
 //! let mut raft = Raft::new(id, Options::default(), Rng::seeded(1), start, now);
 //!
-//! // Closes batches until nothing is left to write.
+//! // Ends batches until nothing is left to write.
 //! let (mut disk, mut seq) = (Vec::new(), WriteSeq(0));
 //! let mut flush = |raft: &mut Raft| {
 //!     while let Some(write) = raft.poll_ready(seq.next()).write {
 //!         seq = seq.next();
-//!         // A real owner makes `write.hard_state` durable, too.
+//!         // A real application also persists `write.hard_state`.
 //!         disk.extend(raft.log().from(write.first).cloned());
 //!         raft.handle_persisted(now, seq);
 //!     }
@@ -119,23 +40,100 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
+//! `examples/replicate.rs` runs a cluster of three servers.
+//!
+//! The crate does not access the clock, the disk, the network or the system's random number generator. The application
+//! passes in messages, timeouts and completed writes, and performs the writes and sends that [`Raft`] requests. The
+//! same inputs in the same order produce identical outputs, so a whole cluster can run inside one test, and a seed
+//! reproduces any failure. The log survives any crash from which a majority of the servers recovers.
+//!
+//! # The algorithm
+//!
+//! The crate follows Diego Ongaro's thesis ("Consensus: Bridging Theory and Practice", 2014). Comments in the code cite
+//! the sections that they implement.
+//!
+//! **Terms and elections.** Time is divided into terms. A term has at most one leader, because each server votes once
+//! per term and a leader needs a majority. A server that sees a higher term adopts it. A follower that has not heard
+//! from a leader for a randomized timeout first asks whether the other servers would vote for it (*pre-vote*). It
+//! starts a new term and requests votes only if a majority agrees. A voter rejects a candidate whose log is less up to
+//! date than its own, so every leader has all committed entries. See [`election`].
+//!
+//! **Replication.** The leader appends proposed commands to its log and sends them to its followers. A follower accepts
+//! new entries only if its log contains the entry that precedes them. Otherwise the leader backs up, one term at a
+//! time, to the point where the logs match. See [`replication`] and [`progress`].
+//!
+//! **Commitment.** An entry is committed once a majority has it *on disk*, along with an entry from the leader's
+//! current term at the same or a later index. Counting replicas is not enough for entries from older terms (thesis
+//! 3.6.2), so each leader starts its term with an empty entry.
+//!
+//! **Durability.** A server sends a vote or an acknowledgement only after the corresponding state is durable. Nothing
+//! else waits for the disk: the leader writes and replicates in parallel, and one write covers a whole batch of inputs.
+//! See [`stable`].
+//!
+//! **Reads** do not go through the log. When a majority acknowledges a round of heartbeats, no other leader existed
+//! when the round began (*read index*). Voters also refuse to elect a new leader for one election timeout after they
+//! last heard from the current one (*leader stickiness*). This gives the leader a *lease*, during which it serves reads
+//! without contacting other servers. See [`read`].
+//!
+//! **Check-quorum.** A leader steps down if it has not heard from a majority for one election timeout, so that its
+//! clients look for the new leader.
+//!
+//! **Membership** changes by one voter at a time. A change is a log entry that takes effect as soon as it is appended.
+//! A server joins as a non-voter and is promoted when it has caught up (thesis 4.1, 4.2.1). See [`change`] and
+//! [`membership`].
+//!
+//! **Leadership transfer.** A leader can ask a follower to take over. It gives up its lease first. See [`transfer`].
+//!
+//! **Snapshots** replace a prefix of the log. The crate tracks which entries a snapshot covers, and sends the snapshot
+//! in chunks to followers that need compacted entries. The application defines the snapshot's contents. See
+//! [`snapshot`].
+//!
+//! # Driving the state machine
+//!
+//! The `handle_*` methods take inputs, and the `poll_*` methods return outputs. Each iteration of the application's
+//! event loop processes one *batch*:
+//!
+//! 1. Pass in all available inputs. Call [`handle_message`](Raft::handle_message) for a message from a peer,
+//!    [`handle_persisted`](Raft::handle_persisted) for a completed write, and [`propose`](Raft::propose) for a command.
+//!    Call [`handle_timeout`](Raft::handle_timeout) at the time that [`poll_timeout`](Raft::poll_timeout) returns.
+//! 2. Apply every entry that [`poll_committed`](Raft::poll_committed) returns.
+//! 3. If you use snapshots, store the chunks that [`take_pieces`](Raft::take_pieces) returns. Then handle the requests
+//!    from [`poll_snapshot`](Raft::poll_snapshot) until it returns `None`.
+//! 4. If a read has requested a heartbeat round, call [`begin_requested_round`](Raft::begin_requested_round).
+//! 5. End the batch with [`poll_ready`](Raft::poll_ready). If the result contains a write, start that write.
+//! 6. Send every message that [`poll_message`](Raft::poll_message) returns. You do not need to wait for the write,
+//!    because the state machine holds back the messages that depend on it.
+//!
+//! A batch can contain any number of inputs. In a larger batch, more commands share each write and each message.
+//!
+//! # Durability requirements
+//!
+//! - Perform writes in the order in which they are returned. Call [`handle_persisted`](Raft::handle_persisted) only
+//!   when a write *and all earlier writes* are durable.
+//! - A write contains the term, the vote, and the entries from [`first`](UnstableEntries::first) to the end of the log.
+//!   These entries replace all stored entries from that index onward.
+//! - Make a snapshot durable before you call [`install`](Raft::install) or [`compact`](Raft::compact) for it.
+//! - After a restart, [`InitialState`] must contain everything that was reported as durable. It may contain more.
+//!
+//! Stop the process if the disk fails. A server that continues after losing acknowledged state breaks Raft's safety.
+//!
 //! # Reading order
 //!
 //! | module | subject |
 //! |---|---|
-//! | [`message`] | what the servers send to each other, with each message's part in the protocol |
-//! | [`log`] | entries, positions, and the log in memory |
-//! | [`election`] | terms, pre-votes, votes, leader stickiness, check-quorum |
-//! | [`replication`], [`progress`] | how entries reach the followers, and what the leader knows of each |
-//! | [`stable`], [`quorum`] | what is durable, what waits for that, and what a majority has |
+//! | [`message`] | the messages between servers, and the role of each in the protocol |
+//! | [`log`] | entries, positions and the in-memory log |
+//! | [`election`] | terms, pre-votes, votes, leader stickiness and check-quorum |
+//! | [`replication`], [`progress`] | sending entries to followers, and tracking each follower's progress |
+//! | [`stable`], [`quorum`] | durable state, the messages that wait for it, and quorum calculations |
 //! | [`read`] | read-index rounds and the leader lease |
-//! | [`bootstrap`], [`membership`], [`change`] | the first members, and how members change |
-//! | [`snapshot`] | log compaction, and snapshots for followers that lag behind |
+//! | [`bootstrap`], [`membership`], [`change`] | the initial membership, and membership changes |
+//! | [`snapshot`] | log compaction, and snapshots for lagging followers |
 //! | [`transfer`] | leadership transfer |
 //!
-//! # What is left out
+//! # Not included
 //!
-//! Joint consensus (members change one at a time), and pipelining of pre-votes.
+//! The crate does not implement joint consensus or pipelining of pre-votes.
 
 pub mod bootstrap;
 pub mod change;

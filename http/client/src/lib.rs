@@ -1,14 +1,15 @@
-//! An async, typed client for the HTTP API of Lictor and Consul.
-//!
-//! This worker increments a counter while it holds a lock. Each write is fenced: the servers apply it only if the
-//! worker's session still holds the lock.
+//! An async, typed client for the HTTP API of Lictor and Consul. This program connects to a local agent, such as
+//! `lictor agent -dev`, and increments a counter while it holds a lock:
 //!
 //! ```no_run
 //! use std::time::Duration;
 //!
 //! use lictor_client::{Client, Op};
 //!
-//! async fn worker(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+//! # #[cfg(feature = "hyper")]
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let client = Client::new("127.0.0.1:8500");
 //!     let guard = client.lock("jobs/leader").acquire().await?;
 //!     while !guard.is_lost() {
 //!         let entry = client.kv().get("counter").await?.unwrap_or_default();
@@ -21,21 +22,21 @@
 //!     }
 //!     Ok(guard.release().await?)
 //! }
-//!
-//! # #[cfg(feature = "hyper")]
-//! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
-//! worker(Client::new("127.0.0.1:8500")).await
-//! # }
+//! # #[cfg(not(feature = "hyper"))]
+//! # fn main() {}
 //! ```
 //!
-//! - [`Client`] leads to the [`endpoints`]: keys, transactions, sessions, catalog, health, events, agent, ACLs, operator.
-//! - Every read is a [`Query`]. Await it for the value, or turn it into a blocking query or a [`Watch`].
-//! - [`lock`] has locks and semaphores that interoperate with Consul's.
-//! - [`Error::may_have_been_applied`] tells whether a failed write can have taken effect.
+//! Each write is fenced: the servers apply the transaction only if the program's session still holds the lock.
 //!
-//! The library reaches the network, the clock and the executor only through a [`Transport`], and has no other source of
-//! nondeterminism. The same code therefore runs in production and in the simulator. The default feature `hyper` provides
-//! the transport for real networks.
+//! - [`Client`] provides the [`endpoints`] for keys, transactions, sessions, the catalog, health, events, the agent,
+//!   ACLs and operator tasks.
+//! - Every read returns a [`Query`]. Await it to get the value, or turn it into a blocking query or a [`Watch`].
+//! - The [`lock`] module has locks and semaphores that interoperate with Consul's.
+//! - [`Error::may_have_been_applied`] returns whether a failed write may still have taken effect.
+//!
+//! The library accesses the network, the clock and the executor only through a [`Transport`], and has no other source
+//! of nondeterminism. The same code therefore runs in production and in the simulator. The default feature `hyper`
+//! provides the transport for real networks.
 
 mod client;
 pub mod endpoints;
