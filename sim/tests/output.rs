@@ -27,5 +27,5 @@ fn lost_output_is_reported() {
     let output = printing().stdout(full).output().expect("the binary runs");
     assert_eq!(output.status.code(), Some(1));
     let told = String::from_utf8_lossy(&output.stderr);
-    assert!(told.contains("cannot print") && !told.contains("panicked"), "{told}");
+    assert!(told.contains("cannot write to standard output") && !told.contains("panicked"), "{told}");
 }

@@ -114,7 +114,7 @@ impl Error {
 
 impl From<api_client::Error> for Error {
     fn from(error: api_client::Error) -> Self {
-        let broken = |reason| Self::Broken { method: "Ask", url: "the agent".to_owned(), reason };
+        let broken = |reason| Self::Broken { method: "Request", url: "to the agent failed".to_owned(), reason };
         match error {
             api_client::Error::Transport(error) => {
                 error.into_cause().downcast().map_or_else(|other| broken(other.to_string()), |ours| *ours)

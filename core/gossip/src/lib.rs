@@ -629,9 +629,9 @@ impl Gossip {
         let others: Vec<&Name> = self.members.keys().filter(|name| **name != self.name).collect();
         let mut probe_list: Vec<&Name> = self.probe_list.iter().collect();
         probe_list.sort();
-        assert_eq!(probe_list, others, "the probe list is not the other members");
+        assert_eq!(probe_list, others, "the probe list must contain every other member exactly once");
         let live = others.iter().filter(|name| self.members[**name].status().is_live()).count();
-        assert_eq!(self.live, live + 1, "live members are miscounted");
+        assert_eq!(self.live, live + 1, "the count of live members is wrong");
         let suspects: Vec<&Name> =
             others.into_iter().filter(|name| self.members[*name].state == State::Suspect).collect();
         assert_eq!(
@@ -642,11 +642,11 @@ impl Gossip {
         if self.phase != Phase::Gone {
             for name in suspects {
                 let deadline = self.timers.get(&Due::Suspicion(name.clone()));
-                assert_eq!(deadline, Some(self.suspicions[name].next_step()), "the suspicion of {name} never ends");
+                assert_eq!(deadline, Some(self.suspicions[name].next_step()), "wrong suspicion deadline for {name}");
             }
         }
         let longest =
             self.broadcasts.members.len().max(self.broadcasts.intents.len()).max(self.broadcasts.events.len());
-        assert!(longest <= self.options.queue_depth.max(1), "a queue is too deep");
+        assert!(longest <= self.options.queue_depth.max(1), "a broadcast queue exceeds `queue_depth`");
     }
 }

@@ -503,7 +503,7 @@ impl Raft {
     pub fn applied(&self) -> Position {
         let index = self.log.applied();
         let term = self.log.term(index);
-        Position { index, term: term.expect("the log begins at or before what was applied") }
+        Position { index, term: term.expect("the log contains the term of the last applied entry") }
     }
 
     /// Returns the leader of this term, if known.

@@ -87,9 +87,9 @@ fn mistakes_are_named() {
     let folder = checkout();
     for (arguments, expected) in [
         ("run --seed 1 --host n99", "there is no host n99"),
-        ("run --seed 1 --host 3", "`3` is no host"),
-        ("run --seed 1 --from 3 --to 2", "there is no time from"),
-        ("run --seed 1 --from soon", "`soon` is no time"),
+        ("run --seed 1 --host 3", "`3` is not a valid host name"),
+        ("run --seed 1 --from 3 --to 2", "must not be later than --to"),
+        ("run --seed 1 --from soon", "`soon` is not a valid time"),
         ("shrink --plan none.json", "cannot read none.json"),
         ("explain --plan docs/plans/slow-clock.json -o no/such.html", "cannot write no/such.html"),
     ] {

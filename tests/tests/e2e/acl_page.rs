@@ -78,7 +78,7 @@ fn only_the_reset_opens_the_bootstrap_again() {
     let options = configured(path, server_of(1, NAMES[0], path), &config);
     let bootstrap = |agent: &Agent| agent.ask("PUT", "/v1/acl/bootstrap", b"");
     let agent = Agent::start(&options);
-    wait_for_line(&agent, "`lictor acl bootstrap` creates one");
+    wait_for_line(&agent, "Run `lictor acl bootstrap` to create one");
     wait_for_line(&agent, r#"lacks service "web" { policy = "write" }"#);
     let first = bootstrap(&agent).json();
     let [secret, accessor] = ["SecretID", "AccessorID"].map(|field| first[field].as_str().unwrap());
@@ -88,14 +88,14 @@ fn only_the_reset_opens_the_bootstrap_again() {
     agent.end(Signal::KILL);
 
     let (agent, index) = (Agent::start(&options), first["CreateIndex"].as_u64().unwrap());
-    wait_for_line(&agent, &format!("write {index} into the file"));
+    wait_for_line(&agent, &format!("write {index} to the file"));
     assert!(bootstrap(&agent).text().ends_with(&format!("(reset index: {index})")));
     let file = path.join(NAMES[0]).join("acl-bootstrap-reset");
     for (written, status) in [(index + 1, 403), (index, 200), (index, 403)] {
         fs::write(&file, format!("{written}\r\n")).unwrap();
         let answer = bootstrap(&agent);
         assert_eq!(answer.status, status, "{written}");
-        assert!(status == 200 || answer.text().contains(&format!("the file has {written} ")), "{}", answer.text());
+        assert!(status == 200 || answer.text().contains(&format!("the file contains {written} ")), "{}", answer.text());
         until("a file that has counted is gone", || (status == 403 || !file.exists()).then_some(()));
     }
 }

@@ -97,11 +97,11 @@ fn configuration_files_act_warn_and_refuse() {
     assert_eq!(shown["Config"]["NodeName"], "fromflag");
     assert_eq!(shown["Config"]["Datacenter"], "dc7");
     let said = agent.output();
-    assert!(said.contains("no effect in this release: disable_update_check: nothing is reported"), "{said}");
+    assert!(said.contains("ignoring disable_update_check (no effect in this release): Lictor reports"), "{said}");
     drop(agent);
 
     let wrong = [
-        (r#"{"ports": {"http": "8500"}}"#, "'ports.http' must be a whole number in its range, not \"8500\""),
+        (r#"{"ports": {"http": "8500"}}"#, "'ports.http' must be a whole number in the allowed range, not \"8500\""),
         (r#"{"datacentre": "x"}"#, "Config has invalid keys: datacentre (did you mean datacenter?)"),
     ];
     for (text, expected) in wrong {
@@ -119,7 +119,7 @@ fn what_cannot_work_is_refused_in_a_sentence() {
     let cases: [(&[&str], &str); 4] = [
         (&[], "==> Must specify data directory using -data-dir"),
         (&[&data, "-bootstrap-expect=3"], "==> Expect mode cannot be enabled when server mode is not enabled"),
-        (&["-dev", "-datacentre=x"], "there is no option -datacentre. Did you mean -datacenter?"),
+        (&["-dev", "-datacentre=x"], "unknown option -datacentre. Did you mean -datacenter?"),
         (&["-dev", "-http-port=http"], "invalid value 'http'"),
     ];
     for (options, expected) in cases {
@@ -160,7 +160,7 @@ fn a_hangup_reloads_the_log_level() {
     fs::write(&file, r#"{"log_level": "debug", "node_name": "other"}"#).unwrap();
     agent.signal(Signal::HUP);
     until("the configuration is reloaded", || agent.output().contains("the log level is debug").then_some(()));
-    assert!(agent.output().contains("these settings change only with a restart: node_name"));
+    assert!(agent.output().contains("apply the changes to these settings: node_name"));
     assert!(agent.get("/v1/agent/self").text().contains(r#""LogLevel":"debug""#));
     agent.get("/v1/status/leader");
     until("requests are logged", || agent.output().contains("[DEBUG] http: GET /v1/status/leader 200").then_some(()));

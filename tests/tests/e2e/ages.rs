@@ -32,48 +32,48 @@ struct Row {
 #[rustfmt::skip]
 const TABLE: &[Row] = &[
     Row {
-        subject: "`GET` on `agent/check/pass`, `warn`, `fail`, `agent/join`, `agent/force-leave`", lictor: "works, as `PUT` does",
+        subject: "`GET` on `agent/check/pass`, `warn`, `fail`, `agent/join`, `agent/force-leave`", lictor: "works like `PUT`",
         other: "1.10: 405", source: Source::Documents,
         request: "GET /v1/agent/check/pass/ttl?token=root", answer: (200, ""),
     },
     Row {
-        subject: "`Checks` of a session", lictor: "replaces `serfHealth`, as `NodeChecks` does",
-        other: "1.10: adds to it", source: Source::Documents,
+        subject: "`Checks` of a session", lictor: "replaces the default check `serfHealth`, like `NodeChecks`",
+        other: "1.10: is added to `serfHealth`", source: Source::Documents,
         request: r#"PUT /v1/session/create?token=root {"Node": "far", "Checks": ["disk"]}"#, answer: (200, "ID"),
     },
     Row {
-        subject: "`?passing=false`", lictor: "only passing instances: the parameter is there",
+        subject: "`?passing=false`", lictor: "only passing instances, because the value is ignored",
         other: "1.10: all instances", source: Source::Documents,
         request: "GET /v1/health/service/web?passing=false&token=root", answer: (200, "[]"),
     },
     Row {
-        subject: "fields of a body that nobody knows", lictor: "taken, and logged once",
+        subject: "unknown fields in a request body", lictor: "ignored, and logged once",
         other: "1.10: 400", source: Source::OldClients,
         request: r#"PUT /v1/agent/service/register?token=root {"Name": "db", "Colour": "red"}"#, answer: (200, ""),
     },
     Row {
-        subject: "`force-leave` of an unknown node", lictor: "200, as the node is gone",
+        subject: "`force-leave` of an unknown node", lictor: "200, because the node is already gone",
         other: "1.10: 500", source: Source::OldClients,
         request: "PUT /v1/agent/force-leave/nobody?token=root", answer: (200, ""),
     },
     Row {
-        subject: "the same with `?prune`", lictor: "500, with the name",
+        subject: "`force-leave` of an unknown node with `?prune`", lictor: "500, with an error that names the node",
         other: "0.7.2: 200", source: Source::Today,
         request: "PUT /v1/agent/force-leave/nobody?prune&token=root", answer: (500, "No node found with name 'nobody'"),
     },
     Row {
-        subject: "`status/leader` of a datacenter that nobody knows", lictor: "`\"\"`, as for any without a leader",
+        subject: "`status/leader` of an unknown datacenter", lictor: "`\"\"`, as for any datacenter without a leader",
         other: "1.10: 500", source: Source::OldClients,
         request: "GET /v1/status/leader?dc=nosuch", answer: (200, "\"\""),
     },
     Row {
-        subject: "`status/peers` of it", lictor: "500",
-        other: "0.7.2: the agent's own servers", source: Source::Today,
+        subject: "`status/peers` of an unknown datacenter", lictor: "500",
+        other: "0.7.2: the servers of the local datacenter", source: Source::Today,
         request: "GET /v1/status/peers?dc=nosuch", answer: (500, "No path to datacenter"),
     },
     Row {
-        subject: "several `?tag=`", lictor: "an instance must have all",
-        other: "0.7.2: the first counts", source: Source::Today,
+        subject: "several `?tag=`", lictor: "an instance must have all the tags",
+        other: "0.7.2: only the first tag is used", source: Source::Today,
         request: "GET /v1/catalog/service/web?tag=blue&tag=green&token=root", answer: (200, "[]"),
     },
     Row {
@@ -92,12 +92,12 @@ const TABLE: &[Row] = &[
         request: "GET /v1/event/list?service=nobody&token=root", answer: (200, "[]"),
     },
     Row {
-        subject: "a session in a response", lictor: "has `Checks` beside `NodeChecks`, and `[]` for no checks",
-        other: "1.10: no `Checks`, and `null`", source: Source::Documents,
+        subject: "a session in a response", lictor: "has both `Checks` and `NodeChecks`; an empty list is `[]`",
+        other: "1.10: has no `Checks`; an empty list is `null`", source: Source::Documents,
         request: "GET /v1/session/list?token=root", answer: (200, "\"Checks\""),
     },
     Row {
-        subject: "a key that may not be read", lictor: "403 with the `acl` object; 404 with `acl_datacenter`",
+        subject: "a key that the token cannot read", lictor: "403 with the `acl` object; 404 with `acl_datacenter`",
         other: "0.7.2: 404", source: Source::Today,
         request: "GET /v1/kv/secret", answer: (403, "Permission denied"),
     },

@@ -330,7 +330,7 @@ fn a_reload_deregisters_what_is_gone_from_the_files() {
     // A file that cannot be read changes nothing, and ends nothing.
     fs::write(&file, "{").unwrap();
     agent.signal(Signal::HUP);
-    until("it is told", || agent.output().contains("the configuration stays as it was").then_some(()));
+    until("it is told", || agent.output().contains("keeping the previous configuration").then_some(()));
     assert_eq!(services(), ["comes", "consul", "registered", "stays"]);
 }
 

@@ -176,7 +176,7 @@ fn a_copy_of_an_agents_data_is_refused_under_another_name() {
     assert_eq!(late.wait().code(), Some(1));
     let wanted = format!("the node ID of this agent belongs to c0 at {}", first.gossip());
     assert!(late.output().contains(&wanted), "{}", late.output());
-    until("the server names both", || server.output().contains("two agents have one node ID").then_some(()));
+    until("the server names both", || server.output().contains("two agents have the same node ID").then_some(()));
     assert_eq!(status(&server, "copy"), None);
 }
 

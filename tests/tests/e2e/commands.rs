@@ -225,7 +225,7 @@ fn who_does_not_read_on_hears_nothing_and_what_is_lost_is_told() {
         let full = fs::File::options().write(true).open("/dev/full").unwrap();
         let (code, told) = run(args, full.into());
         assert_eq!(code, Some(1), "{args:?}");
-        assert!(told.starts_with("cannot print: No space left on device"), "{args:?}: {told}");
+        assert!(told.starts_with("cannot write to standard output: No space left on device"), "{args:?}: {told}");
     }
 }
 

@@ -67,7 +67,7 @@ fn a_cluster_moves_out_and_in_by_archives_of_consul() {
     let (status, said, _) = run(&one, &["snapshot", "save", "-format=consul", &archive]);
     assert_eq!((status, said.starts_with("Saved and verified")), (0, true), "{said}");
     let (_, said, _) = run(&one, &["snapshot", "inspect", &archive]);
-    assert!(said.contains("Saved by Consul. What has no place in Lictor: nothing"), "{said}");
+    assert!(said.contains("Saved by Consul. Unsupported data that a restore would skip: none"), "{said}");
     let (status, said, _) = run(&other, &["snapshot", "restore", &archive]);
     assert_eq!((status, &*said), (0, "Restored snapshot\n"));
     for page in ["/v1/kv/?recurse", "/v1/catalog/service/shop", "/v1/query"] {

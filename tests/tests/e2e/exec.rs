@@ -264,7 +264,7 @@ fn what_is_collected_is_asked_for_by_http() {
     let target = "/v1/exec/output/adf4238a-882b-9ddc-4a9d-5b6758e4159e?prefix=p&wait=1ms";
     let asked = |method: &str, body: &[u8]| agent.ask(method, target, body);
     let none = asked("POST", b"{}");
-    assert_eq!((none.status, none.text()), (404, "the output of this job is not collected here"));
+    assert_eq!((none.status, none.text()), (404, "this agent is not collecting the output of this job"));
     let inbox = asked("PUT", b"").json();
     assert!(inbox["ID"].is_string() && inbox["Peer"].is_string() && inbox["Address"].is_string(), "{inbox}");
     assert_eq!(asked("PUT", b"").json(), inbox, "once more does no harm");
@@ -287,7 +287,7 @@ fn an_agent_may_keep_out_of_it() {
     assert!(output.status.success(), "{output:?}");
     assert!(out(&output).contains("\n0 / 0 node(s) completed / acknowledged\n"), "{output:?}");
     let notes = String::from_utf8_lossy(&output.stderr);
-    assert!(notes.contains("[INFO] exec: no live node that matches takes part"), "{notes}");
+    assert!(notes.contains("[INFO] exec: no live node matches the filters"), "{notes}");
     assert!(notes.contains("[INFO] exec: remote exec disabled: "), "{notes}");
     let tags = |target: &str| agent.get(target).json()[0]["Tags"]["exec"].clone();
     assert_eq!((tags("/v1/agent/members?all-tags"), tags("/v1/agent/members")), ("0".into(), Value::Null));

@@ -61,7 +61,7 @@ fn token_that_ended_its_server_is_useless_and_named_once() {
     std::fs::write(directory.path().join("acl.json"), access.to_string()).unwrap();
     let mut options = server_options(directory.path());
     options.push(format!("-config-file={}", directory.path().join("acl.json").display()));
-    let named = "the token \"poison\" (ModifyIndex 8) allows nothing, as its rules cannot be read";
+    let named = "the token \"poison\" (ModifyIndex 8) grants no permissions because its rules cannot be parsed";
     for (start_number, value) in ["before", "0"].into_iter().enumerate() {
         let agent = Agent::start(&options);
         agent.wait_for_leader();
@@ -75,7 +75,7 @@ fn token_that_ended_its_server_is_useless_and_named_once() {
         let refused = agent.ask("PUT", "/v1/acl/create?token=root", again.as_bytes());
         assert_eq!((refused.status, refused.text().contains("nested too deeply")), (400, true), "{refused:?}");
         agent.put("/v1/kv/app/1", start_number.to_string().as_bytes());
-        assert_eq!(agent.output().matches("allows nothing").count(), 1);
+        assert_eq!(agent.output().matches("grants no permissions").count(), 1);
         agent.end(Signal::KILL);
     }
 }
@@ -98,8 +98,8 @@ fn stored_rules_with_unknown_words_keep_their_meaning_and_are_named_once() {
             "what the rules deny within a namespace was never denied"
         );
         for (name, why) in [
-            ("\"of the app\" (ModifyIndex 8)", "At 1:1: namespace is no rule here"),
-            ("\"manager\" (ModifyIndex 9)", "At 1:1: acl is no rule here"),
+            ("\"of the app\" (ModifyIndex 8)", "At 1:1: namespace is not supported"),
+            ("\"manager\" (ModifyIndex 9)", "At 1:1: acl is not allowed in a token's own rules"),
         ] {
             let named = || agent.output().lines().filter(|line| line.contains(name) && line.contains(why)).count();
             until("the log names the token", || (named() > 0).then_some(()));

@@ -47,7 +47,7 @@ fn keyring(agent: &Agent, option: &str) -> String {
 fn assert_peace(agents: &[Agent]) {
     for agent in agents {
         let log = agent.output();
-        assert!(!log.contains("EventMemberFailed") && !log.contains("is dropped from now on"), "{log}");
+        assert!(!log.contains("EventMemberFailed") && !log.contains("dropping gossip from"), "{log}");
     }
 }
 
@@ -124,10 +124,10 @@ fn commands_at_once_lock_no_server_out() {
     for option in [format!("-install={SECOND}"), format!("-use={SECOND}")] {
         let refused = run_keyring(&servers[0], &option);
         let said = String::from_utf8_lossy(&refused.stdout).into_owned() + &String::from_utf8_lossy(&refused.stderr);
-        assert!(!refused.status.success() && said.contains("s2: it has failed"), "{option}: {said}");
+        assert!(!refused.status.success() && said.contains("s2: the member has failed"), "{option}: {said}");
     }
     let listed = keyring(&servers[1], "-list");
-    assert!(listed.contains(&format!("{FIRST} [2/3]")) && listed.contains("s2: it has failed"), "{listed}");
+    assert!(listed.contains(&format!("{FIRST} [2/3]")) && listed.contains("s2: the member has failed"), "{listed}");
 }
 
 #[test]
@@ -135,15 +135,15 @@ fn keyring_of_a_live_cluster_keeps_strangers_out() {
     let directory = tempfile::tempdir().unwrap();
     let inside = Agent::start(&["-dev", "-node=inside", &format!("-encrypt={FIRST}")]);
     for (name, key, why) in [
-        ("other", Some(SECOND), "it is encrypted with a key that is not in this agent's keyring"),
-        ("plain", None, "it is not encrypted"),
+        ("other", Some(SECOND), "the packet is encrypted with a key that is not in this agent's keyring"),
+        ("plain", None, "the packet is not encrypted"),
     ] {
         let mut options = vec![format!("-node={name}"), format!("-data-dir={}", directory.path().join(name).display())];
         options.extend(key.map(|key| format!("-encrypt={key}")));
         let mut outside = Process::agent(&joining(options, &inside));
         assert!(!outside.wait().success());
         let said = outside.output();
-        assert!(said.contains("with another gossip encryption key"), "{said}");
+        assert!(said.contains("gossip encryption key differs"), "{said}");
         until("the cluster says why", || inside.output().contains(why).then_some(()));
     }
     assert_eq!(inside.get("/v1/agent/members").json().as_array().unwrap().len(), 1);

@@ -124,7 +124,7 @@ fn bodies_that_are_cut_short_change_nothing() {
         http.finish_writing().unwrap();
         let answer = http.read().unwrap();
         assert_eq!(answer.status, 400, "{request}");
-        assert!(answer.text().contains("cut short or badly encoded"), "{}", answer.text());
+        assert!(answer.text().contains("truncated or incorrectly encoded"), "{}", answer.text());
     }
     assert_eq!(agent.get("/v1/kv/cut").status, 404);
 }

@@ -117,7 +117,7 @@ fn loses(damage: fn(&Path)) {
     returning.extend(place);
     let again = Agent::start(&returning);
     // The log lines of the start follow the banner.
-    until("the loss is logged", || again.output().contains("has lost its end").then_some(()));
+    until("the loss is logged", || again.output().contains("has lost its most recent entries").then_some(()));
     assert_ne!(fs::read_to_string(data.join("node-id")).unwrap(), id, "it may have voted under its old ID");
     servers.insert(1, again);
     wait_for_voters(&servers[0], &servers.iter().collect::<Vec<_>>());
@@ -164,7 +164,7 @@ fn lone_server_whose_log_ends_in_zeros_refuses_to_start() {
 /// How far what is left of a server's log reaches: the term and the index of its last entry.
 fn reach(data: &Path) -> (u64, u64) {
     let info = fs::read_to_string(data.join("raft/lost-info")).unwrap();
-    let line = info.lines().find(|line| line.starts_with("It reaches up to entry")).expect("it says so");
+    let line = info.lines().find(|line| line.starts_with("The log reaches up to entry")).expect("it says so");
     let numbers = line.split([' ', '.']).filter_map(|word| word.parse().ok()).collect::<Vec<u64>>();
     (numbers[1], numbers[0])
 }
@@ -193,7 +193,7 @@ fn longest_log_goes_on_if_all_servers_have_lost_their_ends() {
         servers
     };
     for server in start() {
-        until("the remedy is logged", || server.output().contains("raft/lost-info has the way out").then_some(()));
+        until("the remedy is logged", || server.output().contains("instructions in raft/lost-info").then_some(()));
         server.end(Signal::TERM);
     }
 

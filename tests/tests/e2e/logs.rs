@@ -101,7 +101,7 @@ fn hostile_text_stays_in_the_message_of_its_object() {
 fn server_without_a_cluster_says_how_to_found_one() {
     let directory = tempfile::tempdir().unwrap();
     let agent = Agent::start(&[client("s1", directory.path()), vec!["-server".to_owned()]].concat());
-    wait_for_line(&agent, "[WARN] agent: this server belongs to no cluster");
+    wait_for_line(&agent, "[WARN] agent: this server is not part of a cluster");
     assert!(agent.output().contains("-bootstrap-expect=N") && !agent.output().contains("older commands"));
 }
 
@@ -131,8 +131,8 @@ fn restored_snapshot_says_that_it_has_replaced_the_tokens() {
     let given = json!({ "Token": token["SecretID"] }).to_string();
     assert_eq!(ask(&agent, "root", "PUT", "/v1/agent/token/agent", &given).status, 200);
     assert_eq!(agent.ask("PUT", "/v1/snapshot?token=root", &archive).status, 200);
-    wait_for_line(&agent, "[WARN] snapshot: the agent token of this server is not in the restored snapshot");
-    assert_eq!(agent.output().matches("and with it all tokens").count(), 1);
+    wait_for_line(&agent, "[WARN] snapshot: this server's agent token is not in the restored snapshot");
+    assert_eq!(agent.output().matches("including all ACL tokens").count(), 1);
 }
 
 #[test]

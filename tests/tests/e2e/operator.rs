@@ -140,7 +140,7 @@ fn a_damaged_archive_is_refused_and_changes_nothing() {
     refuse(b"", "failed to decompress snapshot: EOF");
     refuse(b"not an archive", "failed to decompress snapshot: gzip: invalid header");
     for end in [11, archive.len() / 3, archive.len() / 2, archive.len() - 1] {
-        refuse(&archive[..end], "the archive is cut short");
+        refuse(&archive[..end], "the archive is truncated");
     }
     for at in (12..archive.len()).step_by(archive.len() / 10) {
         let mut flipped = archive.clone();
@@ -152,9 +152,9 @@ fn a_damaged_archive_is_refused_and_changes_nothing() {
         }
     }
     refuse(&replaced(b"value 7", b"value 8"), "the checksum of state.bin does not match");
-    refuse(&replaced(b"\"Version\":1", b"\"Version\":2"), "its version is 2, and this release knows version 1 only");
+    refuse(&replaced(b"\"Version\":1", b"\"Version\":2"), "is 2, but this release supports only version 1");
     refuse(&replaced(b"LICTORIM\x0a", b"LICTORIM\x02"), "format version 2");
-    refuse(&replaced(b"LICTORIM\x0a", b"CONSUL"), "no snapshot of Lictor");
+    refuse(&replaced(b"LICTORIM\x0a", b"CONSUL"), "not a Lictor snapshot");
     restore(&agent, &archive);
     assert_eq!(agent.get("/v1/kv/after").status, 404);
 }

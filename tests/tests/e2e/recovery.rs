@@ -22,7 +22,7 @@ fn refusal(directory: &Path, more: &[&str]) -> String {
 fn max_protocol_below_the_one_in_force_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     let agent = Agent::on(directory.path());
-    until("the newest protocol is in force", || agent.output().contains("is in force").then_some(()));
+    until("the newest protocol is active", || agent.output().contains("is now active").then_some(()));
     agent.end(Signal::KILL);
     for option in ["-max-protocol=7", "-max-protocol=9"] {
         let output = refusal(directory.path(), &[option]);
@@ -48,7 +48,10 @@ fn recovery_needs_the_servers_own_id_and_the_command_writes_it() {
     fs::write(&peers, r#"[{"id": "adf4238a-882b-9ddc-4a9d-5b6758e4159e", "address": "10.1.0.1:8300"}]"#).unwrap();
     let id = fs::read_to_string(path.join("node-id")).unwrap();
     let output = refusal(path, &[]);
-    assert!(output.contains(&format!("does not name this server, but node-id is {}", id.trim())), "{output}");
+    assert!(
+        output.contains(&format!("does not list this server, but this server's node-id is {}", id.trim())),
+        "{output}"
+    );
 
     fs::remove_file(&peers).unwrap();
     let said = String::from_utf8(recover().stdout).unwrap();

@@ -52,7 +52,7 @@ fn reload_changes_tokens_and_names_what_needs_a_restart() {
     let said = running.reload(&config("allow", ""));
     assert_eq!(
         said,
-        "These settings have changed, and take effect only after a restart: acl_default_policy (acl.default_policy)\n"
+        "These settings have changed but will take effect only after a restart: acl_default_policy (acl.default_policy)\n"
     );
     assert_eq!(write(), 403);
     let answer = ask(&running.agent, ROOT, "PUT", "/v1/agent/reload", "");

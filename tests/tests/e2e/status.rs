@@ -42,7 +42,7 @@ fn critical_node_takes_its_services_with_it() {
 fn exit_status_follows_the_servers() {
     let directory = tempfile::tempdir().unwrap();
     let first = Agent::start(&server_of(3, "s1", directory.path()));
-    wait_for(&first, "", 2, &["dc1: NO LEADER", "belongs to no cluster yet"]);
+    wait_for(&first, "", 2, &["dc1: NO LEADER", "has not joined a cluster yet"]);
     let [second, third] = ["s2", "s3"].map(|name| Agent::start(&joining(server_of(3, name, directory.path()), &first)));
     let other = Agent::start(&joining(client("c1", directory.path()), &first));
     other.ask("PUT", "/v1/agent/service/register", br#"{"Name": "pay", "Check": {"TTL": "1h"}}"#);
@@ -52,7 +52,7 @@ fn exit_status_follows_the_servers() {
         &other,
         "",
         0,
-        &["dc1: HEALTHY. All 3 servers answer.", "leader  healthy", env!("CARGO_PKG_VERSION"), services],
+        &["dc1: HEALTHY. All 3 servers are healthy.", "leader  healthy", env!("CARGO_PKG_VERSION"), services],
     );
 
     third.end(Signal::KILL);
@@ -60,7 +60,10 @@ fn exit_status_follows_the_servers() {
         &other,
         "",
         1,
-        &["dc1: DEGRADED. 1 of 3 servers does not answer. Writes work; the next loss stops them.", "FAILED"],
+        &[
+            "dc1: DEGRADED. 1 of 3 servers is not responding. Writes work, but will stop if one more server fails.",
+            "FAILED",
+        ],
     );
     second.end(Signal::KILL);
     wait_for(&first, "", 2, &["dc1: NO LEADER. 1 of 3 voters is alive", services]);
@@ -76,12 +79,17 @@ fn health_that_cannot_be_learnt_is_unknown() {
     let config =
         json!({ "acl": { "enabled": true, "default_policy": "deny", "tokens": { "initial_management": "root" } } });
     let agent = Agent::start(&configured(directory.path(), vec!["-dev".to_owned()], &config));
-    wait_for(&agent, "root", 0, &["The only server answers"]);
+    wait_for(&agent, "root", 0, &["The only server is healthy"]);
     wait_for(&agent, "", 3, &["Permission denied", "operator = \"read\""]);
 }
 
 #[test]
 fn client_agent_without_servers_has_no_leader() {
     let directory = tempfile::tempdir().unwrap();
-    wait_for(&Agent::start(&client("c1", directory.path())), "", 2, &["dc1: NO LEADER. This agent reaches no server"]);
+    wait_for(
+        &Agent::start(&client("c1", directory.path())),
+        "",
+        2,
+        &["dc1: NO LEADER. This agent cannot reach any server"],
+    );
 }

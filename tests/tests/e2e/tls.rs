@@ -83,7 +83,7 @@ fn two_commands_make_certificates_and_replace_none() {
     };
     assert!(refused(&["ca", "create"]).contains("consul-agent-ca.pem already exists."));
     assert!(refused(&["cert", "create"]).contains("Please provide either -server, -client, or -cli"));
-    assert!(refused(&["cert", "create", "-cli", "-key=dc1-server-consul-0-key.pem"]).contains("does not belong to"));
+    assert!(refused(&["cert", "create", "-cli", "-key=dc1-server-consul-0-key.pem"]).contains("does not match"));
     assert!(refused(&["cert", "create", "-cli", "-days=0"]).contains("-days must be"));
     let server = "-additional-dnsname=server.dc1.consul";
     assert!(refused(&["cert", "create", "-client", server]).contains("use -server"));
@@ -122,8 +122,8 @@ fn https_serves_those_who_verify_it_and_tells_others_why_not() {
     let plain = refused(&address.replace("https", "http"), &[]);
     assert!(plain.contains("Client sent an HTTP request to an HTTPS server"), "{plain}");
     let no_tls = refused(&format!("https://{}", agent.address()), &[&ca]);
-    assert!(no_tls.contains("does not speak TLS on this port"), "{no_tls}");
-    for why in ["our certificate is signed by an authority that it does not trust", "it does not use TLS"] {
+    assert!(no_tls.contains("does not use TLS on this port"), "{no_tls}");
+    for why in ["it does not trust the CA that signed our certificate", "the client did not use TLS"] {
         until(why, || agent.output().contains(why).then_some(()));
     }
 }
@@ -152,8 +152,8 @@ fn clients_need_a_certificate_if_it_is_verified() {
     let without = get(None);
     assert!(without.contains("it requires a client certificate"), "{without}");
     let foreign = get(Some(&other));
-    assert!(foreign.contains("signed by an authority that it does not trust"), "{foreign}");
-    for why in ["the other side has shown no certificate", "the certificate is signed by an unknown authority"] {
+    assert!(foreign.contains("does not trust the CA that signed our certificate"), "{foreign}");
+    for why in ["the peer did not present a certificate", "the certificate is signed by an unknown authority"] {
         until(why, || agent.output().contains(why).then_some(()));
     }
     for verifies in [false, true] {
@@ -184,7 +184,7 @@ fn certificates_are_reloaded_without_dropping_connections() {
     // Until the connection is there, each failed one makes a line.
     until("the log is followed", || {
         let _ = is_accepted(&new);
-        monitor.output().contains("refused a client").then_some(())
+        monitor.output().contains("http: refused a connection").then_some(())
     });
     for name in ["dc1-server-consul-0.pem", "dc1-server-consul-0-key.pem"] {
         fs::copy(new.path(name), old.path(name)).unwrap();
@@ -222,7 +222,7 @@ fn unix_sockets_serve_the_api_and_are_removed_at_the_end() {
 
     let mut second = Process::agent(&options);
     assert_eq!(second.wait().code(), Some(1));
-    assert!(second.output().contains("another process listens on this socket"), "{}", second.output());
+    assert!(second.output().contains("another process is listening on this socket"), "{}", second.output());
 
     // What a killed agent leaves behind does not hinder the next one.
     agent.end(Signal::KILL);
@@ -313,7 +313,7 @@ fn agents_with_certificates_form_a_cluster_and_others_are_refused() {
         let told = |agent: &Agent| agent.output().contains("verify_incoming requires TLS");
         (told(&first) || told(&second)).then_some(())
     });
-    let why = "it requires the gossip key (encrypt), or TLS (verify_outgoing)";
+    let why = "the peer requires the gossip key (encrypt) or TLS (verify_outgoing)";
     until(why, || stranger.output().contains(why).then_some(()));
 }
 

@@ -69,7 +69,7 @@ fn pages_follow_a_cluster_whose_checks_and_servers_fail() {
 
     let tab = browser.open_with(&url(&s1, "/"), &window(1180, 620, "light"));
     tab.evaluate("window.isTheSameLoad = true");
-    tab.wait_for_text("#banner", "All 3 servers are healthy. Writes survive the loss of 1.");
+    tab.wait_for_text("#banner", "All 3 servers are healthy. Writes work, and can tolerate 1 server failure.");
     tab.wait_for_text(".master li", "c2: the index takes 93 % of its disk");
     tab.assert_sound();
     visit(&tab, "nav >> text=Nodes", "Nodes");
@@ -98,9 +98,9 @@ fn pages_follow_a_cluster_whose_checks_and_servers_fail() {
     // The leader goes first, unless the tab is connected to it.
     let mut others = vec![s2, s3];
     drop(others.remove(leader(&s1, &others).unwrap_or(0)));
-    tab.wait_for_text("#banner", "1 of 3 servers is not healthy. Writes work; the next loss stops them.");
+    tab.wait_for_text("#banner", "1 of 3 servers is not healthy. Writes work, but will stop if one more server fails.");
     tab.wait_for_text("#banner", "silent since");
-    tab.wait_for_text(".master li", "the node does not answer");
+    tab.wait_for_text(".master li", "the node is not responding");
     tab.assert_sound();
     picture(&tab, "services");
     let phone = browser.open_with(&url(&s1, "/ui/dc1/services"), &window(390, 620, "dark"));
@@ -110,9 +110,9 @@ fn pages_follow_a_cluster_whose_checks_and_servers_fail() {
     drop(phone);
 
     drop(others);
-    tab.wait_for_text("#banner", "There is no leader. Writes fail");
+    tab.wait_for_text("#banner", "There is no leader. Writes are failing");
     visit(&tab, "nav >> text=Servers", "Servers");
-    tab.wait_for_text("main", "No leader answers.");
+    tab.wait_for_text("main", "No leader is responding");
     visit(&tab, "nav >> text=Services", "Services");
     tab.wait_for_text("pre", REFUSED);
 
@@ -141,7 +141,7 @@ fn editor_shows_a_conflict_and_overwrites_nothing() {
     tab.fill("#key", "shop/pay/limits");
     tab.fill("#value", "\nretries = 3\n");
     tab.click("button:text('Create')");
-    tab.wait_for_text("#flash", "The key is saved.");
+    tab.wait_for_text("#flash", "The key was saved.");
     assert_eq!(stored(), "\nretries = 3\n");
 
     // An editor without a draft follows the key.
@@ -152,20 +152,20 @@ fn editor_shows_a_conflict_and_overwrites_nothing() {
     let (mine, theirs) = ("retries = 3\ntimeout = \"5s\"", "retries = 3\r\ntimeout = \"10s\"");
     tab.fill("#value", mine);
     agent.put("/v1/kv/shop/pay/limits?flags=7", theirs.as_bytes());
-    tab.wait_for_text("#outdated", "Somebody has changed this key");
+    tab.wait_for_text("#outdated", "Someone else changed this key");
     tab.press("#value", "Control+Enter");
     tab.wait_for_text("#theirs mark", "10s");
     assert_eq!((value(&tab), stored()), (json!(mine), theirs.to_owned()));
     tab.assert_sound();
     picture(&tab, "conflict");
     tab.click("text=Replace their value with mine");
-    tab.wait_for_text("#flash", "The key is saved.");
+    tab.wait_for_text("#flash", "The key was saved.");
     assert_eq!(stored(), mine.replace('\n', "\r\n"));
     assert_eq!(agent.get("/v1/kv/shop/pay/limits").json()[0]["Flags"], 7);
 
     tab.click("summary:has-text('Delete this key')");
     tab.click("button.danger");
-    tab.wait_for_text("#flash", "The key is deleted.");
+    tab.wait_for_text("#flash", "The key was deleted.");
     assert_eq!(agent.get("/v1/kv/shop/pay/limits").status, 404);
     tab.fill("#filter input", "FIRST");
     tab.wait_for_text(".master li:only-child", "providers/first");
@@ -199,7 +199,7 @@ fn editor_shows_a_conflict_and_overwrites_nothing() {
         browser.open_with(&url(&agent, "/ui/dc1/kv/shop/search/url/edit"), &json!({ "javaScriptEnabled": false }));
     plain.fill("#value", "one\ntwo");
     plain.click("button:text('Save')");
-    plain.wait_for_text("#flash", "The key is saved.");
+    plain.wait_for_text("#flash", "The key was saved.");
     assert_eq!(agent.get("/v1/kv/shop/search/url?raw").text(), "one\ntwo");
 }
 
@@ -216,7 +216,7 @@ fn token_stays_in_the_tab_and_decides_what_is_shown() {
     };
     tab.wait_for_text("main", "No services to show.");
     sign_in("not-a-token");
-    tab.wait_for_text("#refusal", "the cluster does not know this token");
+    tab.wait_for_text("#refusal", "the cluster does not recognize this token");
     tab.assert_sound();
     assert_eq!(tab.evaluate("sessionStorage.length"), 0);
     tab.click("#cancel");
@@ -227,7 +227,7 @@ fn token_stays_in_the_tab_and_decides_what_is_shown() {
     tab.wait_for_text("#token", "on call");
     tab.fill("#value", "changed");
     tab.click("button:text('Save')");
-    tab.wait_for_text(".notice", "Not saved: your token does not allow it.");
+    tab.wait_for_text(".notice", "Not saved: your token does not have the required permission.");
     assert_eq!(tab.evaluate("[document.cookie, localStorage.length]"), json!(["", 0]));
     let accessor = reader["AccessorID"].as_str().unwrap();
 
@@ -235,7 +235,7 @@ fn token_stays_in_the_tab_and_decides_what_is_shown() {
     sign_in(ROOT);
     tab.wait_for_text("#token:not(:has-text('on call'))", "Token");
     tab.click("button:text('Save')");
-    tab.wait_for_text("#flash", "The key is saved.");
+    tab.wait_for_text("#flash", "The key was saved.");
     visit(&tab, "nav >> text=Access", "Tokens");
     visit(&tab, ".master >> text=on call", "on call");
     visit(&tab, "dd >> text=support", "support");
@@ -243,10 +243,10 @@ fn token_stays_in_the_tab_and_decides_what_is_shown() {
     tab.wait_for_text("pre", "service \"web\"");
 
     sign_in(reader["SecretID"].as_str().unwrap());
-    tab.wait_for_text("h1", "Not allowed");
+    tab.wait_for_text("h1", "Permission denied");
     visit(&tab, "nav >> text=Services", "Services");
     assert_eq!(agent.ask("DELETE", &format!("/v1/acl/token/{accessor}?token={ROOT}"), b"").status, 200);
-    tab.wait_for_text("h1", "Your token is refused");
+    tab.wait_for_text("h1", "Your token was rejected");
     tab.assert_sound();
     tab.click("#token");
     tab.click("#sign-out");

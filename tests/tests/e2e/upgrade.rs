@@ -627,7 +627,10 @@ fn upgrade(release: Release, first_address: u8) {
     let old = release.protocol;
     assert_eq!(
         below,
-        format!("Protocol {old} is in force. 10 waits until all servers know it: s1 is at {old}, s2 is at {old}.")
+        format!(
+            "The active protocol version is {old}. Version 10 becomes active once all servers support it: \
+             s1 supports only up to version {old}, s2 supports only up to version {old}."
+        )
     );
     for at in [1, LEAVES, 2] {
         cluster.restart(at, binary::lictor(), &[]);

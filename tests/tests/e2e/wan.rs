@@ -195,7 +195,7 @@ fn newcomer_under_a_taken_name_gets_neither_calls_nor_rights() {
     for agent in [&one, &two] {
         until("the log names the newcomer", || agent.output().contains("server four.dc1 at 127.0.80.4").then_some(()));
         let (_, members, _) = run(agent, &["members", "-wan"]);
-        let marked: Vec<&str> = members.lines().filter(|line| line.contains("another datacenter")).collect();
+        let marked: Vec<&str> = members.lines().filter(|line| line.contains("a different datacenter")).collect();
         assert!(marked.len() == 1 && marked[0].starts_with("four.dc1"), "{members}");
     }
 }

@@ -140,7 +140,7 @@ fn agent_with_another_key_stays_out_and_both_sides_say_why() {
     for n in [6, 7] {
         let addresses = vec![gossip_address(1).to_string()];
         let error = cluster.ask(n, agent::Request::Join { addresses, wan: false }).unwrap_err().to_string();
-        assert!(error.contains("another gossip encryption key"), "{error}");
+        assert!(error.contains("gossip encryption key differs"), "{error}");
         assert_eq!(cluster.agent(n).gossip().live(), 1);
     }
     let refused = |n, reason| PoolEvent::RefusedAgent { from: gossip_address(n).ip(), reason };
