@@ -48,7 +48,7 @@ impl Cluster {
         let target = &self.world.hosts[index(host)];
         assert!(target.generation > 0, "host {host} has no configuration: start an agent on it first");
         if target.agent.is_none() {
-            self.start(target.config.clone());
+            self.start_on(host, target.config.clone());
         }
     }
 

@@ -126,6 +126,21 @@ impl Cluster {
             "{} has the unsupported ID {}: use an ID from peer_id(1) to peer_id({MAX_HOSTS})",
             config.name, config.id
         );
+        self.start_on(host, config);
+    }
+
+    /// Cuts the power of a host, gives it a new IP address, and starts its agent again. Returns the new address for gossip.
+    pub fn move_host(&mut self, host: u64) -> std::net::SocketAddr {
+        self.power_off(host);
+        let target = &mut self.world.hosts[index(host)];
+        target.change_address(index(host));
+        let config = target.config.clone();
+        let address = config.gossip.address;
+        self.start_on(host, config);
+        address
+    }
+
+    fn start_on(&mut self, host: u64, config: Config) {
         self.power_off(host);
         let checkers = checks::checkers(&self.world.plan);
         let outcome = self.world.start_with(index(host), config, checkers);

@@ -150,7 +150,10 @@ impl Agent {
 
     /// Returns the leader that this server knows.
     pub(super) fn known_leader(&self) -> Option<LeaderInfo> {
-        let (id, address) = self.raft.leader_address()?;
+        let (id, listed) = self.raft.leader_address()?;
+        // A leader that has moved is listed at its old address until it commits the change. A client agent that learned
+        // that address from the only server would never reach it again.
+        let address = if id == self.cx.config.id { self.cx.config.address } else { listed };
         Some(LeaderInfo { id, address, term: self.raft.status().term })
     }
 }

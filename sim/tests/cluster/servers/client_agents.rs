@@ -261,3 +261,17 @@ fn old_view_of_a_leader_names_it_no_more() {
     assert_eq!(contact(leader, soon), "0");
     assert!(contact(follower, soon + SECOND * 10).starts_with("10."), "{}", contact(follower, soon + SECOND * 10));
 }
+
+/// The log lists the server at its old address until it has committed the move, which its slow disk delays.
+#[test]
+fn only_server_that_has_just_moved_is_reachable() {
+    let mut cluster = Cluster::servers(1);
+    cluster.delay_disk(1, SECOND);
+    let moved = cluster.move_host(1);
+    cluster.run_until_leader();
+    cluster.start(client(ME));
+    cluster.call(ME, agent::Request::Join { addresses: vec![moved.to_string()], wan: false });
+    cluster.call(ME, get("a", Consistency::Default));
+    cluster.run(SECOND * 10);
+    assert_eq!(cluster.put_at(ME, "a", "1"), DONE);
+}
