@@ -28,6 +28,8 @@ const MAX_EXCHANGES: usize = 8;
 pub(super) struct Exchange {
     to: SocketAddr,
     is_join: bool,
+    /// Our incarnation in the request.
+    incarnation: Incarnation,
 }
 
 /// The members that were new to us in the packet that is being handled.
@@ -126,7 +128,7 @@ impl Gossip {
 
     fn begin_exchange(&mut self, to: SocketAddr, is_join: bool) {
         let seq = self.exchange_seq();
-        self.exchanges.insert(seq, Exchange { to, is_join });
+        self.exchanges.insert(seq, Exchange { to, is_join, incarnation: self.members[&self.name].incarnation });
         self.timers.set(Due::Exchange(seq), self.now + self.options.push_pull_timeout);
         let state = self.full_state(seq, false);
         self.send_stream(to, &[state]);
@@ -134,7 +136,7 @@ impl Gossip {
 
     /// Ends an exchange that was not answered in time, or could not begin.
     pub(super) fn exchange_failed(&mut self, seq: u64, reason: JoinError) {
-        if let Some(Exchange { to, is_join: true }) = self.exchanges.remove(&seq) {
+        if let Some(Exchange { to, is_join: true, .. }) = self.exchanges.remove(&seq) {
             self.awaits_events &= self.exchanges.values().any(|exchange| exchange.is_join);
             self.pool_events.push_back(Event::JoinFailed { address: to, reason });
         }
@@ -170,7 +172,7 @@ impl Gossip {
                 return;
             };
             self.timers.clear(&Due::Exchange(state.seq));
-            joined = exchange.is_join.then_some(exchange.to);
+            joined = exchange.is_join.then_some((exchange.to, exchange.incarnation));
         } else {
             let reply = self.full_state(state.seq, true);
             self.send_stream(state.reply_to, &[reply]);
@@ -198,10 +200,11 @@ impl Gossip {
             self.handle_event(event);
         }
         self.events.witness(state.event_clock);
-        if let Some(address) = joined {
+        if let Some((address, sent)) = joined {
             // Our tags may have changed since we asked, when hardly anybody was there to be told.
             let us = &self.members[&self.name];
-            if state.members.iter().any(|record| record.name == self.name && record.incarnation < us.incarnation) {
+            let listed = state.members.iter().find(|record| record.name == self.name);
+            if listed.map_or(sent, |record| record.incarnation) < us.incarnation {
                 let claim = self.claim_message(us, &self.name);
                 claim.inspect(|claim| self.broadcast(claim));
             }

@@ -143,9 +143,7 @@ fn newcomer_under_a_taken_name_gets_no_calls() {
 /// The newcomer's datacenter gets its ID during the join, when the newcomer knows few members to gossip it to.
 #[test]
 fn newcomer_that_joins_at_its_start_is_named_soon() {
-    // The time depends on the seed: a tag that changes during the first join spreads only with the next push/pull, which is due
-    // within 20 seconds.
-    let mut cluster = acquainted(13);
+    let mut cluster = acquainted(7);
     let mut config = namesake("dc1");
     config.wan.as_mut().unwrap().retry.join = vec![wan_address(12).to_string()];
     cluster.start(config);
