@@ -141,3 +141,30 @@ fn failed_join_is_an_error_and_releases_the_data_directory() {
     assert!(matches!(joined, Err(Error::Start(_))), "{joined:?}");
     drop(builder.start().unwrap());
 }
+
+#[test]
+fn development_mode_rejects_a_join_and_a_data_dir_setting() {
+    let other = Agent::dev().unwrap();
+    for builder in [Agent::builder().join(&other), Agent::builder().hcl(r#"data_dir = "ignored""#)] {
+        let error = builder.start().unwrap_err().to_string();
+        assert!(error.contains("`Builder::data_dir`"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn servers_that_all_restart_keep_their_ports_and_their_data() {
+    let directory = tempfile::tempdir().unwrap();
+    let server =
+        |name: &str| Agent::builder().data_dir(directory.path().join(name)).hcl("server = true bootstrap_expect = 3");
+    let start = || {
+        let first = server("s1").start().unwrap();
+        let others = ["s2", "s3"].map(|name| server(name).join(&first).start().unwrap());
+        first.wait_until_registered().unwrap();
+        (first, others)
+    };
+    let before = start();
+    until("the write succeeds", async || before.0.client().kv().put("kept", "yes").await.ok()).await;
+    drop(before);
+    let after = start();
+    assert_eq!(until("the key is readable", async || value(&after.0.client(), "kept").await).await, "yes");
+}

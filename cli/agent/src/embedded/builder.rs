@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use lictor_runtime::random_seed;
 
-use super::{Agent, Error, thread};
+use super::{Agent, Error, ports, thread};
 use crate::inputs::Inputs;
 use crate::plan::Plan;
 use crate::settings::PartialConfig;
@@ -61,13 +61,15 @@ impl Builder {
     /// Stores the agent's state in a directory, and switches development mode off. The agent is then a client agent, unless
     /// the settings contain `server = true`.
     ///
-    /// The default node name is derived from the path, so an agent that restarts on the same directory keeps its name.
+    /// An agent that restarts on the same directory keeps its default node name. It also keeps its server and gossip ports,
+    /// unless another socket has taken them.
     pub fn data_dir(mut self, path: impl Into<PathBuf>) -> Self {
         self.data_dir = Some(path.into());
         self
     }
 
-    /// Joins the cluster of another embedded agent during the start, like `-join`.
+    /// Joins the cluster of another embedded agent during the start, like `-join`. This needs a
+    /// [data directory](Self::data_dir), because an agent in development mode is a complete cluster by itself.
     pub fn join(mut self, other: &Agent) -> Self {
         let address = other.gossip_address().to_string();
         self.inputs.options.start_join.get_or_insert_default().push(address.as_str().into());
@@ -86,6 +88,9 @@ impl Builder {
         let inputs = self.into_inputs()?;
         let plan = inputs.plan().map_err(Error::Config)?;
         reject_process_settings(&plan)?;
+        if is_dev {
+            reject_cluster_settings(&plan)?;
+        }
         let (started, stop, thread) = thread::spawn(inputs, plan).map_err(Error::Start)?;
         let agent = Agent { started, control: Some((stop, thread)) };
         if is_dev {
@@ -97,6 +102,9 @@ impl Builder {
     fn into_inputs(self) -> Result<Inputs, Error> {
         let Self { mut inputs, data_dir } = self;
         inputs.defaults.node_name = Some(node_name(data_dir.as_deref()));
+        if let Some(data_dir) = &data_dir {
+            ports::reuse(data_dir, &mut inputs.defaults);
+        }
         inputs.options.dev = Some(data_dir.is_none());
         let data_dir = data_dir.map(|path| path.into_os_string().into_string()).transpose();
         inputs.options.data_dir = data_dir
@@ -138,4 +146,16 @@ fn reject_process_settings(plan: &Plan) -> Result<(), Error> {
         ))),
         None => Ok(()),
     }
+}
+
+/// Rejects the settings that development mode would ignore, or that would create two clusters in one gossip pool.
+fn reject_cluster_settings(plan: &Plan) -> Result<(), Error> {
+    let problem = if plan.given.0.data_dir.is_some() {
+        "the setting data_dir has no effect in development mode"
+    } else if !plan.start_join.is_empty() && plan.core.settings.server {
+        "an agent in development mode is a complete cluster and cannot join another one"
+    } else {
+        return Ok(());
+    };
+    Err(Error::Config(format!("{problem}: call `Builder::data_dir`")))
 }

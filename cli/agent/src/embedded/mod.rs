@@ -2,6 +2,7 @@
 
 mod builder;
 mod error;
+mod ports;
 mod thread;
 
 use std::net::SocketAddr;

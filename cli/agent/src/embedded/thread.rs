@@ -13,6 +13,7 @@ use lictor_runtime::Handle;
 use tokio::sync::oneshot;
 use tracing::warn;
 
+use super::ports;
 use crate::inputs::Inputs;
 use crate::instance::Instance;
 use crate::plan::Plan;
@@ -99,7 +100,11 @@ async fn run(
     }
     let running = Running::start(&plan, None)?;
     let mut instance = Instance::new(inputs, Arc::new(plan), running, None);
-    let joined = join(&instance.plan, &instance.running.handle()).await;
+    let data_dir = instance.plan.data_dir.as_deref();
+    let joined = match data_dir.map_or(Ok(()), |data_dir| ports::remember(data_dir, instance.running.ports)) {
+        Ok(()) => join(&instance.plan, &instance.running.handle()).await,
+        failed => failed,
+    };
     if joined.is_ok() {
         instance.start_watches();
         on_start(Started::of(&instance));
