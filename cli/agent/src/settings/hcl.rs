@@ -10,7 +10,7 @@ use crate::settings::NAMED;
 const LISTS: [&str; 5] = ["checks", "segments", "services", "upstreams", "watches"];
 
 /// Keys that may be repeated, each with the key of the list that collects the values.
-const REPEATED: [(&str, &str); 3] = [("check", "checks"), ("service", "services"), ("watch", "watches")];
+const REPEATED: [(&str, &str); 2] = [("check", "checks"), ("service", "services")];
 
 /// Keys of objects with user-defined field names, which keep their case. All other names are converted to lowercase.
 const NAMED_BY_USERS: [&str; 7] =
@@ -72,6 +72,10 @@ impl Content {
     /// Adds a field to `object`, merging objects and lists that have the same name.
     fn put(&mut self, object: &mut Map<String, Value>, path: &str, name: String, value: Value) {
         let key = if NAMED_BY_USERS.contains(&last(path)) { "" } else { &*name };
+        // Unlike `check` and `service`, a single `watch` is not a setting by itself.
+        if key == "watch" {
+            return self.put(object, path, "watches".to_owned(), value);
+        }
         let list = REPEATED.iter().find(|(one, _)| *one == key).map(|(_, list)| *list);
         if let Some(list) = list
             && let Some(first) = object.remove(&name)
@@ -125,6 +129,11 @@ mod tests {
         let content = parse(text).unwrap_or_else(|error| panic!("{text}: {error}"));
         assert_eq!(content.remarks, Vec::<String>::new(), "{text}");
         content.value
+    }
+
+    #[test]
+    fn single_watch_block_is_a_list_of_one() {
+        assert_eq!(value(r#"watch { type = "nodes" }"#), json!({ "watches": [{ "type": "nodes" }] }));
     }
 
     #[test]
