@@ -343,7 +343,7 @@ mod tests {
         let critical =
             vec![check("s3", SERF_CHECK_ID, "", "Agent not live"), check("c1", "service:pay", "pay", refused)];
         cluster.catalog = Some(Catalog { services: 4, critical });
-        let screen = of(&cluster).replace("1.2.3", "0.2.0");
+        let screen = of(&cluster).replace("1.2.3", "0.3.0");
         assert!(include_str!("../../../docs/guide/monitoring.md").contains(&screen), "{screen}");
     }
 

@@ -1,6 +1,6 @@
 //! Versions of the protocol, which covers the messages between agents and the commands in the Raft log.
 //!
-//! - Version 7 is the base version, that of release 89cece7. Every agent of a cluster supports it.
+//! - Version 7 is the base version, that of release 0.1.1. Every agent of a cluster supports it.
 //! - Version 8 records the version in force as a log entry. It adds prepared queries that filter by metadata and ignore checks.
 //! - Version 9 adds policies, roles, and tokens with accessors and expiry; permission errors that name the missing permission;
 //!   check types; check lists in sessions; and registrations that keep or rename their node.
