@@ -25,17 +25,6 @@ const MAX_RESPONSE_BYTES: usize = 1 << 30;
 
 /// The characters that are escaped in a query parameter.
 const QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
-/// The characters that are escaped in a path.
-const PATH: &AsciiSet = &QUERY
-    .remove(b'$')
-    .remove(b'&')
-    .remove(b'+')
-    .remove(b',')
-    .remove(b'/')
-    .remove(b':')
-    .remove(b';')
-    .remove(b'=')
-    .remove(b'@');
 
 /// A client of one agent. Clones are cheap and share the transport.
 #[derive(Clone)]
@@ -289,7 +278,7 @@ impl Request {
 
     /// Returns the percent-encoded path and query.
     fn target(&self) -> String {
-        let mut target = format!("/v1/{}", utf8_percent_encode(&self.path, PATH));
+        let mut target = format!("/v1/{}", lictor_api::path::encode(self.path.as_bytes()));
         let params = self.params.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         for (position, (name, value)) in params.chain(self.client.datacenter().map(|name| ("dc", name))).enumerate() {
             target.push(if position == 0 { '?' } else { '&' });

@@ -1,32 +1,29 @@
 //! An async, typed client for the HTTP API of Lictor and Consul. This program connects to a local agent, such as
 //! `lictor agent -dev`, and increments a counter while it holds a lock:
 //!
-//! ```no_run
-//! use std::time::Duration;
-//!
+//! ```
 //! use lictor_client::{Client, Op};
 //!
 //! # #[cfg(feature = "hyper")]
 //! #[tokio::main]
 //! async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     let client = Client::new("127.0.0.1:8500");
+//!     let address = "127.0.0.1:8500";
+//! #   let agent = lictor_agent::Agent::dev()?;
+//! #   let address = &agent.http_address().expect("HTTP is enabled").to_string();
+//!     let client = Client::new(address);
 //!     let guard = client.lock("jobs/leader").acquire().await?;
-//!     while !guard.is_lost() {
-//!         let entry = client.kv().get("counter").await?.unwrap_or_default();
-//!         let count: u64 = entry.text().and_then(|text| text.parse().ok()).unwrap_or(0);
-//!         let write = Op::cas("counter", (count + 1).to_string(), entry.modify_index);
-//!         if !client.txn([guard.fence(), write]).await?.is_committed() {
-//!             break;
-//!         }
-//!         client.sleep(Duration::from_secs(1)).await;
-//!     }
+//!     let entry = client.kv().get("counter").await?.unwrap_or_default();
+//!     let count: u64 = entry.text().and_then(|text| text.parse().ok()).unwrap_or(0);
+//!     let write = Op::cas("counter", (count + 1).to_string(), entry.modify_index);
+//!     let outcome = client.txn([guard.fence(), write]).await?;
+//!     assert!(outcome.is_committed());
 //!     Ok(guard.release().await?)
 //! }
 //! # #[cfg(not(feature = "hyper"))]
 //! # fn main() {}
 //! ```
 //!
-//! Each write is fenced: the servers apply the transaction only if the program's session still holds the lock.
+//! The write is fenced: the servers apply the transaction only if the program's session still holds the lock.
 //!
 //! - [`Client`] provides the [`endpoints`] for keys, transactions, sessions, the catalog, health, events, the agent,
 //!   ACLs and operator tasks.
