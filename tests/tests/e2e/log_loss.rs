@@ -156,7 +156,7 @@ fn lone_server_whose_log_ends_in_zeros_refuses_to_start() {
     let mut refusing = Process::agent(&server_options(root.path()));
     assert!(!refusing.wait().success());
     let said = refusing.output();
-    for part in ["the raft log has lost its end", "Nothing was changed", "remove agent/log"] {
+    for part in ["the raft log has lost its most recent entries", "Nothing was changed", "remove agent/log"] {
         assert!(said.contains(part), "{part:?} is not in {said:?}");
     }
 }

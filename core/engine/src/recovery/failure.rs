@@ -62,7 +62,7 @@ pub enum Failure<E> {
     NoLog,
     /// The log is shorter than its mark records.
     #[error(
-        "the raft log has lost its end: {} was {} bytes long and the log reached write {}, but it now ends at write \
+        "the raft log has lost its most recent entries: {} was {} bytes long and the log reached write {}, but it now ends at write \
          {}, with entry {} of term {}. Entries that this server acknowledged may be lost. Nothing was changed. If \
          files were moved out of the data directory, put them back and start again. {ADVICE} {}",
         segment_name(.mark.extent.segment), .mark.extent.bytes, .mark.extent.seq, .found.seq, .last.index, .last.term,

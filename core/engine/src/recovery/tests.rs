@@ -114,7 +114,7 @@ fn a_log_without_its_end_is_noticed_however_it_went() {
         let failure = disk.restart().expect_err("the end of the log is missing");
         assert!(failure.can_rejoin(), "{failure}");
         let text = failure.to_string();
-        assert!(text.contains("lost its end") && text.contains("Nothing was changed"), "{text}");
+        assert!(text.contains("lost its most recent entries") && text.contains("Nothing was changed"), "{text}");
     }
 }
 
