@@ -16,6 +16,9 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns the agent's error, for example if there is no leader.
+    ///
+    /// # Panics
+    /// If no agent is running, if there is no reply within 20 seconds of virtual time, or if a checker finds a violation.
     #[track_caller]
     pub fn put(&mut self, key: &str, value: &str) -> Result<(), Error> {
         let (key, value) = (Bytes::from(key.to_owned()), Bytes::from(value.to_owned()));
@@ -27,6 +30,9 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns the agent's error, for example if there is no leader.
+    ///
+    /// # Panics
+    /// If no agent is running, if there is no reply within 20 seconds of virtual time, or if a checker finds a violation.
     #[track_caller]
     pub fn get(&mut self, key: &str) -> Result<Option<String>, Error> {
         let get = kv::Request::Get { key: Bytes::from(key.to_owned()), read: ReadOptions::default() };

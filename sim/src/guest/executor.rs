@@ -217,6 +217,7 @@ impl lictor_client::Transport for Transport {
     }
 
     fn spawn(&self, task: Task) {
+        let task = self.mailbox.attribute(self.process.guest, task);
         lock(&self.state).spawned.push((self.process, task));
     }
 }

@@ -1,6 +1,7 @@
 //! The channel between guest tasks and the kernel. Tasks post messages, and the kernel completes their requests.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use http::{Request, Response};
-use lictor_client::transport::{Body, TransportError};
+use lictor_client::transport::{Body, BoxFuture, TransportError};
 
 /// Identifies one HTTP request of a run.
 pub(super) type RequestId = u64;
@@ -56,6 +57,8 @@ struct State {
     reader: Option<Waker>,
     last_id: RequestId,
     slots: BTreeMap<RequestId, Slot>,
+    /// The guest whose task is being polled. A panic leaves it set.
+    polling: Option<usize>,
 }
 
 #[derive(Debug, Default)]
@@ -86,6 +89,22 @@ impl Mailbox {
         drop(state);
         self.post(Message::Request { id, guest, host, request: Box::new(request) });
         PendingResponse { mailbox: self.clone(), id }
+    }
+
+    /// Wraps a task of `guest`, so that [`panicked_guest`](Self::panicked_guest) can attribute its panic.
+    pub(super) fn attribute(&self, guest: usize, mut task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        let mailbox = self.clone();
+        Box::pin(poll_fn(move |context| {
+            mailbox.lock().polling = Some(guest);
+            let poll = task.as_mut().poll(context);
+            mailbox.lock().polling = None;
+            poll
+        }))
+    }
+
+    /// Returns the guest whose task panicked, or `None` if the task was not [attributed](Self::attribute).
+    pub(super) fn panicked_guest(&self) -> Option<usize> {
+        self.lock().polling
     }
 
     /// Removes and returns all messages, oldest first.

@@ -31,4 +31,4 @@ pub(crate) use history::{Invariant, When};
 pub use nodes::Stream;
 pub(crate) use program::Program;
 pub use program::{Exit, Guest};
-pub(crate) use supervisor::{RuntimeKind, Supervisor};
+pub(crate) use supervisor::{GuestPanic, RuntimeKind, Supervisor};

@@ -138,7 +138,9 @@ fn apply(node: NodeId, change: Change) {
 
 impl Runtime for Nodes {
     fn start(&mut self, process: Process, program: &Program, host: usize) {
-        let client = Client::with_transport(wire::Transport::new(agent_address(host), self.time.clone()));
+        let transport =
+            wire::Transport::new(agent_address(host), self.time.clone(), process.guest, self.mailbox.clone());
+        let client = Client::with_transport(transport);
         let task = program.main_task(process, host, client, &self.mailbox);
         self.changes.push((self.nodes[process.guest], Change::Start(task)));
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use lictor_client::lock::SEMAPHORE_FLAGS;
 use lictor_core::api::{Request, Response, kv, txn};
 use lictor_core::id::{CallId, Index, SessionId};
 use lictor_core::time::{Duration, Instant};
@@ -64,6 +65,8 @@ pub(super) struct Observer {
     owners: BTreeMap<SessionId, usize>,
     /// The keys that the guests' sessions hold.
     held: BTreeMap<Bytes, SessionId>,
+    /// The quoted prefix of the semaphore for each contender key. A contender holds its key even while it waits.
+    semaphores: BTreeMap<Bytes, String>,
     /// Changes of the keys that have invariants.
     histories: BTreeMap<Bytes, Vec<Change>>,
     /// Longest time from the last renewal of a guest's session to the end of its lock delay.
@@ -83,6 +86,7 @@ impl Observer {
             writes: BTreeMap::new(),
             owners: BTreeMap::new(),
             held: BTreeMap::new(),
+            semaphores: BTreeMap::new(),
             longest_session: Duration::ZERO,
             losses: 0,
         }
@@ -129,6 +133,12 @@ impl Observer {
             for (key, version) in entry {
                 let row = version.row.as_ref();
                 let (value, holder) = (row.map(|row| &row.value), row.and_then(|row| Some(row.held()?.0)));
+                if let Some(session) = holder
+                    && row.is_some_and(|row| row.flags == SEMAPHORE_FLAGS)
+                    && let Some(prefix) = key.strip_suffix(session.to_string().as_bytes())
+                {
+                    self.semaphores.insert(key.clone(), quote(prefix.strip_suffix(b"/").unwrap_or(prefix)));
+                }
                 self.handle_change(world, key, version.index, value, holder, &held_before)?;
             }
         }
@@ -186,13 +196,22 @@ impl Observer {
         holder: Option<SessionId>,
         end: Option<End>,
     ) {
-        let shown = quote(key);
+        let (shown, semaphore) = (quote(key), self.semaphores.get(key));
         if let Some(session) = self.held.remove(key) {
             let (guest, id) = (self.owners[&session], short(session));
             let name = &self.names[guest];
-            let loses = |how: &str| (Topic::Loss, format!("{name} loses the lock {shown}: its session {id} {how}"));
+            let (released, lost) = match semaphore {
+                Some(prefix) => (
+                    format!("{name} leaves the semaphore {prefix}"),
+                    format!("{name} drops out of the semaphore {prefix}"),
+                ),
+                None => {
+                    (format!("the lock {shown} held by {name} is released"), format!("{name} loses the lock {shown}"))
+                }
+            };
+            let loses = |how: &str| (Topic::Loss, format!("{lost}: its session {id} {how}"));
             let (topic, text) = match end {
-                None => (Topic::Lock, format!("the lock {shown} held by {name} is released")),
+                None => (Topic::Lock, released),
                 Some(End::Expired) => loses("expired"),
                 Some(End::Destroyed) => loses("was destroyed"),
                 Some(End::Invalidated) => loses("was invalidated by a failed node or check"),
@@ -202,7 +221,11 @@ impl Observer {
         }
         if let Some(session) = holder {
             let guest = self.owners[&session];
-            let text = format!("{} acquires the lock {shown} with session {}", self.names[guest], short(session));
+            let (name, id) = (&self.names[guest], short(session));
+            let text = match semaphore {
+                Some(prefix) => format!("{name} contends for the semaphore {prefix} with session {id}"),
+                None => format!("{name} acquires the lock {shown} with session {id}"),
+            };
             self.held.insert(key.clone(), session);
             self.story.add(world, at, guest, Topic::Lock, text);
         }

@@ -20,7 +20,7 @@ type Main = dyn Fn(Guest) -> Pin<Box<dyn Future<Output = Option<String>> + Send>
 /// The return type of a guest's main function: `()`, `Result<(), E>`, or `!`.
 ///
 /// A guest that returns an error is started again after one second, as a service manager would do. A guest that returns
-/// successfully stays finished.
+/// successfully stays finished. A returned error does not fail the test.
 pub trait Exit {
     /// Returns the error message, or `None` on success.
     fn into_error(self) -> Option<String>;
@@ -120,14 +120,25 @@ impl Program {
         Self { host: Some(host), ..self }
     }
 
+    /// Calls `report` with each error that the main function returns.
+    pub(crate) fn watch_errors(&mut self, report: impl Fn(&str) + Send + Sync + 'static) {
+        let (inner, report) = (Arc::clone(&self.main), Arc::new(report));
+        let main: Arc<Main> = Arc::new(move |guest| {
+            let (future, report) = (inner(guest), Arc::clone(&report));
+            Box::pin(async move { future.await.inspect(|error| report(error.as_str())) })
+        });
+        self.main = main;
+    }
+
     /// Returns the task that runs the main function and reports its exit.
     pub(super) fn main_task(&self, process: Process, host: usize, client: Client, mailbox: &Mailbox) -> Task {
         let guest = Guest { name: self.name.clone(), copy: self.copy, process, host, client, mailbox: mailbox.clone() };
-        let (main, mailbox) = (Arc::clone(&self.main), mailbox.clone());
-        Box::pin(async move {
+        let (main, exits) = (Arc::clone(&self.main), mailbox.clone());
+        let task: Task = Box::pin(async move {
             let error = main(guest).await;
-            mailbox.post(Message::Exit { process, error });
-        })
+            exits.post(Message::Exit { process, error });
+        });
+        mailbox.attribute(process.guest, task)
     }
 }
 

@@ -8,6 +8,9 @@ use lictor_core::time::Instant;
 use crate::kernel::World;
 use crate::violation::Violation;
 
+/// Most lines that the report of a panic shows.
+const LINES_BEFORE_PANIC: usize = 10;
+
 /// The kind of a line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Topic {
@@ -42,6 +45,14 @@ impl Story {
     pub(super) fn add(&mut self, world: &mut World, at: Instant, guest: usize, topic: Topic, text: String) {
         world.log_line(&text);
         self.lines.push(Line { at, guest, topic, text });
+    }
+
+    /// Returns the last lines about `guest`, or about all guests if it is `None`, oldest first.
+    pub(super) fn last_lines(&self, guest: Option<usize>) -> Vec<(Instant, String)> {
+        let lines = self.lines.iter().rev().filter(|line| guest.is_none_or(|guest| line.guest == guest));
+        let mut last: Vec<_> = lines.take(LINES_BEFORE_PANIC).map(|line| (line.at, line.text.clone())).collect();
+        last.reverse();
+        last
     }
 
     /// Adds the lines to `violation` that explain what `suspect` did to `key`. Either may be unknown.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use lictor_core::id::CallId;
@@ -110,6 +111,15 @@ struct Started {
     gateway: Gateway,
 }
 
+/// The circumstances of a guest's panic. The run's violation has only the panic's message and location.
+#[derive(Debug)]
+pub(crate) struct GuestPanic {
+    /// The guest's name. It is unknown for a destructor, and for a task that was spawned directly on madsim.
+    pub(crate) name: Option<String>,
+    /// The last lines about that guest, or about all guests if it is unknown.
+    pub(crate) lines: Vec<(Instant, String)>,
+}
+
 /// Runs guest programs in a world.
 #[derive(Debug)]
 pub(crate) struct Supervisor {
@@ -125,6 +135,7 @@ pub(crate) struct Supervisor {
     /// Faults that wait for a response to their target.
     armed: Vec<GuestFault>,
     counts: GuestCounts,
+    panic: Arc<OnceLock<GuestPanic>>,
 }
 
 impl Supervisor {
@@ -151,7 +162,13 @@ impl Supervisor {
             runs_at: None,
             armed: Vec::new(),
             counts: GuestCounts::default(),
+            panic: Arc::default(),
         }
+    }
+
+    /// Returns a cell that is set if a guest panics.
+    pub(crate) fn panic_cell(&self) -> Arc<OnceLock<GuestPanic>> {
+        Arc::clone(&self.panic)
     }
 
     /// Returns since when a guest has been running without a pause, or `None` if it is paused or down.
@@ -199,6 +216,16 @@ impl Supervisor {
         self.observer.story.add(world, world.now(), guest, topic, text);
     }
 
+    /// Adds the log lines that are still in transit to the story. Discards all other messages, so the run must end.
+    fn flush_logs(&mut self, world: &mut World) {
+        let scheduled = std::mem::take(&mut self.steps).into_values();
+        for step in scheduled.chain(self.mailbox.take().into_iter().map(Step::Message)) {
+            if let Step::Message(message @ Message::Log { .. }) = step {
+                self.handle_message(world, message);
+            }
+        }
+    }
+
     /// Runs the guests' tasks, and sends their messages on their way.
     fn run(&mut self, world: &mut World) -> CheckOutcome {
         let now = world.now();
@@ -210,6 +237,7 @@ impl Supervisor {
         let progress = match catch_unwind(AssertUnwindSafe(|| runtime.run(now, next_event))) {
             Ok(Ok(progress)) => progress,
             Ok(Err(guest)) => {
+                self.flush_logs(world);
                 let text = format!(
                     "{} is in a busy loop: it keeps running without waiting for I/O or a timer",
                     self.guests[guest].program.name
@@ -220,6 +248,10 @@ impl Supervisor {
                 // Destructors of guests may panic too, which would abort the process during unwinding.
                 let runtime = self.started.as_mut().and_then(|started| started.runtime.take());
                 std::mem::forget(runtime);
+                self.flush_logs(world);
+                let guest = self.mailbox.panicked_guest();
+                let name = guest.map(|guest| self.guests[guest].program.name.clone());
+                let _ = self.panic.set(GuestPanic { name, lines: self.observer.story.last_lines(guest) });
                 resume_unwind(panic)
             }
         };

@@ -3,17 +3,18 @@
 mod failure;
 mod sim;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::{env, fs, io, thread};
 
 use lictor_core::time::Duration;
 
+use crate::event_log::text::seconds;
 use crate::explain::Explanation;
-use crate::guest::{GuestFault, RuntimeKind, Supervisor, Target};
+use crate::guest::{GuestFault, GuestPanic, RuntimeKind, Supervisor, Target};
 use crate::kernel::rng::{Stream, stream};
 use crate::plan::Plan;
 use crate::run::{Kernel, Report, Simulation};
@@ -37,6 +38,9 @@ const MAX_CLIENT_AGENTS: usize = 64;
 
 /// Longest phase or outage that a test may ask for.
 const MAX_PHASE: Duration = Duration::from_secs(3_600);
+
+/// For each guest that returned an error: the lowest seed in which it did, and its last error in that run.
+type LastErrors = Arc<Mutex<BTreeMap<String, (u64, String)>>>;
 
 /// Runs guest programs against a simulated cluster, under the faults of many seeds.
 ///
@@ -215,11 +219,15 @@ impl Test {
             return if report.failure.is_none() { Ok(report.stats) } else { Err(self.explain(plan, report, &setup)) };
         }
         let unwritten = Arc::new(Mutex::new(describe(&setup).expected_keys));
-        let watched = |sim: &mut Sim| {
-            setup(sim);
-            watch_keys(sim, &unwritten);
+        let errors = LastErrors::default();
+        let run_seed = |seed: u64| {
+            let watched = |sim: &mut Sim| {
+                setup(sim);
+                watch_keys(sim, &unwritten);
+                watch_errors(sim, seed, &errors);
+            };
+            self.run_once(&self.plan(seed, &setup), &watched)
         };
-        let run_seed = |seed| self.run_once(&self.plan(seed, &setup), &watched);
         let summary = swarm::run_seeds(self.seeds.clone(), self.jobs, 1, run_seed, |_| {});
         if let Some(report) = summary.failures.into_iter().next() {
             let mut plan = self.plan(report.seed, &setup);
@@ -232,7 +240,11 @@ impl Test {
         }
         let unwritten = unwritten.lock().map(|keys| keys.first().cloned()).unwrap_or_default();
         let Some(key) = unwritten else { return Ok(summary.stats) };
-        let why = format!("no run wrote {key:?}, so its invariant was never checked; is the key spelled correctly?");
+        let mut why =
+            format!("no run wrote {key:?}, so its invariant was never checked; is the key spelled correctly?");
+        for (name, (seed, error)) in errors.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+            let _ = write!(why, "\n    last error of {name} (seed {seed}): {error}");
+        }
         Err(unexplained(&self.plan(self.seeds.start, &setup), "test/key-is-written", why))
     }
 
@@ -260,10 +272,16 @@ impl Test {
     /// or a trace hash, or to draw a picture with [`Explanation`].
     #[must_use]
     pub fn simulation(&self, plan: Plan, setup: impl Fn(&mut Sim)) -> Simulation {
+        self.prepare(plan, setup).0
+    }
+
+    /// Returns the simulation of `plan`, and a cell that is set if a guest panics in it.
+    fn prepare(&self, plan: Plan, setup: impl Fn(&mut Sim)) -> (Simulation, Arc<OnceLock<GuestPanic>>) {
         let Sim { programs, invariants, .. } = describe(&setup);
         let kernel = if self.runtime == RuntimeKind::Executor { Kernel::Plain } else { Kernel::default() };
         let guests = Supervisor::new(self.runtime, programs, invariants);
-        Simulation::new(plan).kernel(kernel).workload(OpenCluster).workload(guests)
+        let panic = guests.panic_cell();
+        (Simulation::new(plan).kernel(kernel).workload(OpenCluster).workload(guests), panic)
     }
 
     fn run_once(&self, plan: &Plan, setup: &impl Fn(&mut Sim)) -> Report {
@@ -278,12 +296,23 @@ impl Test {
     /// Tells the story of `plan`. `original` is the failed run that the plan was derived from.
     fn explain(&self, plan: &Plan, original: Report, setup: &impl Fn(&mut Sim)) -> Box<TestFailure> {
         let (seed, first) = (original.seed, original.failure.expect("the original run should have failed"));
-        let explanation = Explanation::of(self.simulation(plan.clone(), setup));
-        let (violation, story) = match explanation.report().failure.as_ref().filter(|_| first.found_by != swarm::FINDER)
-        {
-            Some(failure) => (failure.violation(), explanation.story()),
-            None => (first.violation(), NOT_DETERMINISTIC.to_owned()),
-        };
+        let (simulation, panic) = self.prepare(plan.clone(), setup);
+        let explanation = Explanation::of(simulation);
+        let (mut violation, mut story) =
+            match explanation.report().failure.as_ref().filter(|_| first.found_by != swarm::FINDER) {
+                Some(failure) => (failure.violation(), explanation.story()),
+                None => (first.violation(), NOT_DETERMINISTIC.to_owned()),
+            };
+        if let Some(GuestPanic { name, lines }) = panic.get().filter(|_| first.found_by != swarm::FINDER) {
+            // The text starts with "panicked at".
+            violation.text = format!("{} {}", name.as_deref().unwrap_or("a guest"), violation.text);
+            if !lines.is_empty() {
+                let _ = write!(story, "\nlast events of {}:", name.as_deref().unwrap_or("the guests"));
+            }
+            for (at, line) in lines {
+                let _ = write!(story, "\n{:>9}  {line}", seconds(*at));
+            }
+        }
         Box::new(TestFailure { seed, plan: plan.clone(), violation, story })
     }
 
@@ -327,6 +356,19 @@ fn watch_keys(sim: &mut Sim, unwritten: &Arc<Mutex<BTreeSet<String>>>) {
         sim.check_history(&key, move |_| {
             unwritten.lock().map_err(|why| why.to_string())?.remove(&written);
             Ok(())
+        });
+    }
+}
+
+/// Records the errors that the guests return in the run of `seed`. The result does not depend on the order of runs.
+fn watch_errors(sim: &mut Sim, seed: u64, errors: &LastErrors) {
+    for program in &mut sim.programs {
+        let (errors, name) = (Arc::clone(errors), program.name.clone());
+        program.watch_errors(move |error: &str| {
+            let mut errors = errors.lock().unwrap_or_else(PoisonError::into_inner);
+            if errors.get(&name).is_none_or(|(lowest, _)| seed <= *lowest) {
+                errors.insert(name.clone(), (seed, error.to_owned()));
+            }
         });
     }
 }

@@ -70,6 +70,8 @@ impl Sim {
     }
 
     /// Requires that a guest changes `key` only while one of its sessions holds the key `lock`.
+    ///
+    /// This does not apply to semaphores: the holder of a slot does not lock a shared key.
     pub fn written_under_lock(&mut self, key: &str, lock: &str) {
         self.expect(key, Invariant::needs_lock(key, lock));
     }

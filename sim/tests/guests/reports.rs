@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use lictor_client::Client;
 use lictor_client::endpoints::agent::NewService;
-use lictor_sim::guest::{Action, GuestFault, Target};
+use lictor_client::{Client, LockError};
+use lictor_sim::guest::{Action, Guest, GuestFault, Target};
 use lictor_sim::{Sim, Test};
 
 use crate::outside_worker::{fenced_worker, worker};
@@ -148,6 +148,60 @@ fn panic_of_a_guest_fails_the_run() {
         let text = test.try_run(setup).unwrap_err().violation.text;
         assert!(text.contains("time has passed") && text.contains("reports.rs"), "{text}");
     }
+}
+
+#[test]
+fn report_of_a_panic_has_the_name_and_the_log_of_the_guest() {
+    for test in on_each_runtime(Test::servers(1).replay(plan_with(5, &[]))) {
+        let setup = |sim: &mut Sim| {
+            sim.guests_with("app", 2, |guest: Guest| async move {
+                guest.log("about to panic");
+                assert_eq!(guest.copy(), 0);
+            });
+        };
+        let failure = test.try_run(setup).unwrap_err();
+        assert!(failure.violation.text.starts_with("app-2 panicked at"), "{failure}");
+        assert!(failure.story.contains("app-2 logs: about to panic"), "{failure}");
+        assert!(!failure.story.contains("app-1 logs"), "{failure}");
+    }
+}
+
+#[test]
+fn report_of_an_unwritten_key_has_the_last_errors() {
+    let setup = |sim: &mut Sim| {
+        sim.guests("app", 1, |_: Client| async { Err::<(), _>("bad config") });
+        sim.never_decreases("counter");
+    };
+    let test = Test::servers(1).fault_phase(Duration::from_secs(2)).seeds(0..1);
+    let text = test.try_run(setup).unwrap_err().violation.text;
+    assert!(text.contains("last error of app-1 (seed 0): bad config"), "{text}");
+}
+
+#[test]
+fn semaphore_contender_is_not_called_a_lock_holder() {
+    let setup = |sim: &mut Sim| {
+        sim.guests("app", 2, |client: Client| async move {
+            let guard = client.semaphore("jobs/sem", 1).acquire().await?;
+            guard.lost().await;
+            Ok::<(), LockError>(())
+        });
+        sim.check_at_end("key", |_| Err("always wrong".to_owned()));
+    };
+    let story = Test::servers(1).replay(plan_with(5, &[])).try_run(setup).unwrap_err().story;
+    assert!(story.contains("contends for the semaphore \"jobs/sem\""), "{story}");
+    assert!(!story.contains("the lock \"jobs/sem"), "{story}");
+}
+
+#[test]
+fn semaphore_without_slots_is_an_error() {
+    let setup = |sim: &mut Sim| {
+        sim.guests("app", 1, |client: Client| async move {
+            let semaphore = client.semaphore("z", 0);
+            assert!(matches!(semaphore.acquire_within(Duration::from_secs(1)).await, Err(LockError::ZeroLimit)));
+            assert!(matches!(semaphore.wait("session", async {}).await, Err(LockError::ZeroLimit)));
+        });
+    };
+    Test::servers(1).replay(plan_with(5, &[])).try_run(setup).unwrap();
 }
 
 #[test]

@@ -44,6 +44,9 @@ pub enum LockError {
         /// The limit of this contender.
         ours: u64,
     },
+    /// The semaphore's limit is 0, so no slot could ever be acquired.
+    #[error("semaphore limit must be positive")]
+    ZeroLimit,
     /// The semaphore's record is invalid.
     #[error("lock decoding failed: {0}")]
     Decoding(String),
@@ -62,7 +65,12 @@ impl LockError {
         match self {
             Self::Session(error) | Self::Read { error, .. } | Self::Write { error, .. } => error.is_transient(),
             Self::SessionLost | Self::InUse(_) => true,
-            Self::Conflict(_) | Self::NoContender | Self::Limit { .. } | Self::Decoding(_) | Self::Stopped => false,
+            Self::Conflict(_)
+            | Self::NoContender
+            | Self::Limit { .. }
+            | Self::ZeroLimit
+            | Self::Decoding(_)
+            | Self::Stopped => false,
         }
     }
 

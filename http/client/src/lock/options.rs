@@ -41,6 +41,9 @@ impl LockOptions {
     }
 
     /// Sets the TTL of the session, 15 seconds by default. The session is renewed after half of it.
+    ///
+    /// The servers reject a TTL below their `session_ttl_min`, which is 10 seconds by default. Acquiring then fails with
+    /// [`LockError::Session`](super::LockError::Session).
     pub fn ttl(self, ttl: Duration) -> Self {
         Self { ttl, ..self }
     }

@@ -52,6 +52,8 @@ struct LiveRecord {
 
 impl Client {
     /// Returns the semaphore on `prefix` with at most `limit` holders. All contenders must use the same limit.
+    ///
+    /// If `limit` is 0, every attempt to acquire a slot fails with [`LockError::ZeroLimit`].
     pub fn semaphore(&self, prefix: &str, limit: u64) -> Semaphore {
         let prefix = below(prefix, KEY).strip_suffix(KEY).unwrap_or_default().to_owned();
         Semaphore { client: lock_client(self), prefix, limit, options: LockOptions::default() }
@@ -79,6 +81,7 @@ impl Semaphore {
 
     /// Waits until a slot is acquired. Returns `None` if `cancelled` completes first.
     pub async fn acquire_until(&self, cancelled: impl Future<Output = ()>) -> Result<Option<Guard>, LockError> {
+        self.check_limit()?;
         let wait = |session: String| async move { self.wait(&session, cancelled).await.map(|held| held.then_some(())) };
         let Some((tenure, ())) = Tenure::begin(&self.client, &self.options, wait).await? else { return Ok(None) };
         let key = self.key(tenure.session());
@@ -87,6 +90,7 @@ impl Semaphore {
 
     /// Waits until a session that you manage has acquired a slot. Returns false if `cancelled` completes first.
     pub async fn wait(&self, session: &str, cancelled: impl Future<Output = ()>) -> Result<bool, LockError> {
+        self.check_limit()?;
         let mut is_contender = false;
         let acquiring = async {
             self.acquire_contender_key(session).await?;
@@ -147,6 +151,10 @@ impl Semaphore {
             return Ok(());
         }
         Err(LockError::InUse(LockKind::Semaphore))
+    }
+
+    fn check_limit(&self) -> Result<(), LockError> {
+        if self.limit == 0 { Err(LockError::ZeroLimit) } else { Ok(()) }
     }
 
     fn key(&self, name: &str) -> String {

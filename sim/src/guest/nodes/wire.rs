@@ -64,11 +64,13 @@ async fn exchange(agent: SocketAddr, mut request: Request<Bytes>) -> HttpResult 
 pub(super) struct Transport {
     agent: SocketAddr,
     time: TimeHandle,
+    guest: usize,
+    mailbox: Mailbox,
 }
 
 impl Transport {
-    pub(super) const fn new(agent: SocketAddr, time: TimeHandle) -> Self {
-        Self { agent, time }
+    pub(super) const fn new(agent: SocketAddr, time: TimeHandle, guest: usize, mailbox: Mailbox) -> Self {
+        Self { agent, time, guest, mailbox }
     }
 }
 
@@ -86,6 +88,6 @@ impl lictor_client::Transport for Transport {
     }
 
     fn spawn(&self, task: Task) {
-        madsim::task::spawn(task);
+        madsim::task::spawn(self.mailbox.attribute(self.guest, task));
     }
 }
