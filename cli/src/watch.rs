@@ -39,7 +39,7 @@ pub(crate) struct Args {
     /// Key prefix to watch. Requires -type=keyprefix.
     #[arg(long, value_name = "prefix", default_value = "")]
     prefix: String,
-    /// Service to watch. Requires -type=service; optional for -type=checks.
+    /// Service to watch. Required for -type=service, and optional for -type=checks.
     #[arg(long, value_name = "name", default_value = "")]
     service: String,
     /// Run the command in a shell. [default: true]

@@ -85,7 +85,7 @@ impl NoticeLog {
             Notice::Denied { token, rule } => tracing::warn!("acl: denied a request: {token} lacks {rule}"),
             Notice::NoManagementToken { reset_index: Index(0) } => tracing::warn!(
                 "acl: the default policy is deny, and no management token exists yet. Run `lictor acl bootstrap` to \
-                 create one. The first caller to do so receives the token"
+                 create one. Anyone can run this command, and the first caller receives the token"
             ),
             Notice::NoManagementToken { reset_index } => tracing::warn!(
                 "acl: the default policy is deny, and no management token remains. To create one, write \

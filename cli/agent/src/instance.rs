@@ -120,9 +120,8 @@ impl Instance {
         // The tokens come first, as new services may need them.
         if self.call(Request::Reconfigure(Box::new(Reloadable::of(&plan.core)))).await? == Response::Done(false) {
             warn!(
-                "agent: ignoring a changed token in the configuration, because a token that was set through the API \
-                 and persisted (acl.enable_token_persistence) takes precedence: use 'lictor acl set-agent-token' to \
-                 replace the persisted token"
+                "agent: ignoring a changed token in the configuration, because a persisted token takes precedence \
+                 (see acl.enable_token_persistence): use 'lictor acl set-agent-token' to replace the persisted token"
             );
         }
         self.call(Request::Redefine(Box::new(plan.core.local.definitions.clone()))).await?;

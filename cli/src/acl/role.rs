@@ -24,7 +24,7 @@ pub(super) enum Commands {
     List(Common),
     /// Shows a role
     Read(One),
-    /// Updates a role. Policies and identities are added to the existing ones by default
+    /// Updates a role. By default, the given policies and identities are added to the existing ones
     Update {
         #[command(flatten)]
         one: One,

@@ -48,7 +48,7 @@ pub(super) enum Commands {
         #[arg(long = "self")]
         own: bool,
     },
-    /// Updates a token. Specifying any policy, role or identity replaces all existing ones by default
+    /// Updates a token. By default, the given policies, roles and identities replace all existing ones
     Update {
         #[command(flatten)]
         token: Existing,

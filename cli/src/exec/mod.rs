@@ -67,11 +67,11 @@ pub(crate) struct Args {
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true",
           default_value_t = true)]
     shell: bool,
-    /// Consider the job complete after this long without a response, if the responding nodes are not known in advance.
-    /// The timeout is doubled while any node is running the command. [default: 2s]
+    /// Time without any response after which the job is considered complete. It applies only if the participating nodes
+    /// are not known in advance. The timeout is doubled while any node is running the command. [default: 2s]
     #[arg(long, value_name = "time", default_value = "2s", hide_default_value = true)]
     wait: String,
-    /// Time to wait for the job to replicate to all servers before the event is fired. [default: 200ms]
+    /// Time to wait for the job to replicate to all servers before the nodes are notified. [default: 200ms]
     #[arg(long, value_name = "time", default_value = "200ms", hide_default_value = true)]
     wait_repl: String,
     /// Print each step, and list the expected nodes on standard error.

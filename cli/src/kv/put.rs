@@ -33,7 +33,7 @@ pub(crate) struct Args {
     /// Modify index for -cas.
     #[arg(long, value_name = "number", default_value_t = 0, value_parser = flags::number::<u64>)]
     modify_index: u64,
-    /// Release the lock on the key that is held by the session given by -session.
+    /// Release the lock on the key. The session given by -session must hold the lock.
     #[arg(long)]
     release: bool,
     /// Session ID for -acquire and -release.

@@ -54,7 +54,7 @@ pub(crate) struct Args {
     /// exit status.
     #[arg(long)]
     child_exit_code: bool,
-    /// Time during which the lock cannot be acquired after it was lost rather than released. [default: 15s]
+    /// Time during which nobody can acquire the lock after its holder loses it without releasing it. [default: 15s]
     #[arg(long, value_name = "duration")]
     lock_delay: Option<String>,
     /// Number of consecutive retries, one second apart, when the agent returns errors. After that, the lock is

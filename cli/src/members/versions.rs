@@ -40,7 +40,7 @@ pub(super) fn held_back(members: &[Member], in_force: u16) -> Option<String> {
     });
     let reasons: Vec<_> = reasons.collect();
     let reasons = if reasons.is_empty() {
-        "all servers do, so it will be activated shortly".to_owned()
+        "all servers already support it, so it will become active shortly".to_owned()
     } else {
         reasons.join(", ")
     };
@@ -86,7 +86,7 @@ mod tests {
         let all = [new.clone(), old, failed, left.clone(), client.clone()];
         assert_eq!(held_back(&all, 7), why("s2 supports only up to version 7, s3 is not responding"));
         let upgraded = [new, left, client];
-        assert_eq!(held_back(&upgraded, 7), why("all servers do, so it will be activated shortly"));
+        assert_eq!(held_back(&upgraded, 7), why("all servers already support it, so it will become active shortly"));
         assert_eq!(held_back(&upgraded, 8), None);
         assert_eq!(held_back(&[], 7), None);
     }

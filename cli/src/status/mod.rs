@@ -29,9 +29,9 @@ const NODES_ASKED: usize = 100;
                   The exit status depends only on the servers. It is 0 if all servers are healthy, 1 if any server\n\
                   is unhealthy, 2 if writes are failing or there is no leader, and 3 if the agent cannot be\n\
                   queried.\n\n\
-                  If ACLs are enabled, the token needs read access to operator, nodes and services. With read\n\
-                  access to the agent as well, the command also reports the agent's registrations that the servers\n\
-                  have rejected.\n\n    \
+                  If ACLs are enabled, the token needs the operator:read, node:read and service:read permissions.\n\
+                  If the token also has agent:read, the command reports any of the agent's registrations that the\n\
+                  servers have rejected.\n\n    \
                   $ lictor status"
 )]
 pub(crate) struct Args {

@@ -320,7 +320,7 @@ pub enum Error {
         rule: String,
     },
     /// The leader cannot commit entries. Reads still work.
-    #[error("{cause}{}", if *is_in_log { "; the write may or may not take place later" } else { "" })]
+    #[error("{cause}{}", if *is_in_log { "; the write may still be committed later" } else { "" })]
     CannotCommit {
         /// The cause.
         cause: CommitFailure,

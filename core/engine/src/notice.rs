@@ -164,7 +164,10 @@ pub enum ServerEvent {
         name: String,
     },
     /// No cluster is bootstrapped, as servers disagree on the expected number.
-    #[error("not bootstrapping a cluster: {name} expects {expects} servers, but this agent expects {we}")]
+    #[error(
+        "not bootstrapping a cluster: {name} expects {expects} servers, but this agent expects {we}; set the same \
+        -bootstrap-expect on all servers"
+    )]
     ExpectMismatch {
         /// The other server's name.
         name: String,
@@ -199,7 +202,10 @@ pub enum ServerEvent {
         needed: Protocol,
     },
     /// No cluster is bootstrapped before a failed server returns or is forced to leave (`force-leave`).
-    #[error("not bootstrapping a cluster while server {name} is marked as failed: it may already be part of a cluster")]
+    #[error(
+        "not bootstrapping a cluster while server {name} is marked as failed: that server may already be part of \
+        a cluster"
+    )]
     WaitingForFailed {
         /// The failed server's name.
         name: String,
@@ -324,7 +330,8 @@ pub enum PoolEvent {
     /// Two agents have the same name, or one has moved and not all members know yet. The one that was known first keeps
     /// the name.
     #[error(
-        "two agents claim the node name {name}: the agent at {known} keeps it, and the claim from {claimed} is rejected"
+        "two agents claim the node name {name}: the agent at {known} keeps the name, and the claim from {claimed} is \
+         rejected"
     )]
     Conflict {
         /// The name: this agent's own, or that of another member.
@@ -337,8 +344,8 @@ pub enum PoolEvent {
     /// Most members know another agent by this agent's name, and that agent answers to it. This agent is out of the
     /// pool and silent, and ends ([`Notice::is_fatal`]).
     #[error(
-        "the node name {name} belongs to the agent at {holder}: give this agent another name, and an empty data \
-         directory if it is a clone of that agent"
+        "the node name {name} belongs to the agent at {holder}: give this agent another name. If this agent is a \
+         clone of the other one, also empty its data directory"
     )]
     NameLost {
         /// This agent's name.
@@ -389,8 +396,8 @@ pub enum PoolEvent {
     /// A server of the pool of all datacenters names a datacenter that it does not belong to: two datacenters have one name.
     #[error(
         "server {name} at {address} uses the datacenter name {datacenter}, which belongs to a different datacenter, so \
-         requests for {datacenter} never reach it. Rename its datacenter. If it replaces the former {datacenter}, \
-         start its servers with -datacenter-id={expected} instead"
+         requests for {datacenter} never reach it. Rename that server's datacenter. If that datacenter replaces the \
+         former {datacenter}, start its servers with -datacenter-id={expected} instead"
     )]
     NameTaken {
         /// The server's name in the pool.
@@ -433,8 +440,8 @@ pub enum PoolEvent {
     /// The configuration has a gossip encryption key that the keyring in the data directory lacks. The keyring counts.
     #[error(
         "the gossip key in the configuration is NOT used: the keyring {file} in the data directory takes precedence \
-         and does not contain it. If the cluster has rotated its key, update the encrypt setting. To rotate the key, \
-         see docs/guide/security.md#replacing-a-key"
+         and does not contain that key. If the cluster has rotated its key, update the encrypt setting. To rotate the \
+         key, see docs/guide/security.md#replacing-a-key"
     )]
     KeyUnused {
         /// The file of the keyring.

@@ -63,8 +63,8 @@ const STREAM_EVERY: u32 = 3;
 /// The most operations in progress.
 const MAX_QUERIES: usize = 16;
 
-const FAILED: &str = "the member has failed and would return with its old keys: repeat the command when it is back, or \
-    force it to leave";
+const FAILED: &str = "the member has failed and would still have its old keys if it rejoined: repeat the command \
+    after it rejoins, or remove it with `lictor force-leave`";
 const UNMET: &str = "this agent has not heard from the member since startup: repeat the command in a moment, or force \
     the member to leave";
 const JOINED: &str = "the member joined during the operation: repeat the command";
@@ -421,5 +421,5 @@ impl Gossip {
 }
 
 fn not_taken_back(why: &str) -> String {
-    format!("the member applied the change but did not roll it back: {why}")
+    format!("the member applied the keyring change, and the rollback failed: {why}")
 }

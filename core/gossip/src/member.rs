@@ -117,7 +117,7 @@ pub enum BadIdentity {
     #[error("a member's name must have 1 to {MAX_NAME_BYTES} bytes, not {0}")]
     Name(usize),
     /// The tags are too long to be sent with each claim.
-    #[error("a member's tags are limited to {MAX_TAG_BYTES} bytes, but take {0}: shorten or remove some tags")]
+    #[error("a member's tags take {0} bytes, but the limit is {MAX_TAG_BYTES} bytes: shorten or remove some tags")]
     Tags(usize),
 }
 

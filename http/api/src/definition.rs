@@ -175,7 +175,7 @@ fn options(fields: &Fields<'_>, is_run: bool) -> CheckOptions {
         let number = number(name);
         if number > 1 && !is_run {
             fields.refuse(format!(
-                "{name} applies only to checks that the agent runs: other checks change status with every result"
+                "{name} does not apply to TTL and alias checks, whose status changes with every result"
             ));
         }
         number
@@ -216,7 +216,7 @@ mod tests {
         assert!(with(r#""TTL": "1s", "SuccessBeforePassing": 1, "FailuresBeforeCritical": 0"#).is_ok());
         for not_run in [r#""TTL": "1s""#, r#""AliasService": "db""#] {
             let refused = with(&format!("{not_run}, \"FailuresBeforeCritical\": 3")).unwrap_err();
-            assert!(refused.contains("FailuresBeforeCritical applies only to checks that the agent runs"), "{refused}");
+            assert!(refused.contains("FailuresBeforeCritical does not apply to TTL and alias checks"), "{refused}");
         }
         let run = with(r#""TCP": "h:1", "Interval": "1s", "failures_before_critical": 3, "FailuresBeforeWarning": 2"#)
             .unwrap();

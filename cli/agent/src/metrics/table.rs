@@ -181,10 +181,10 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Counter, "consul.serf.events", "", |r| one(r.agent.totals.user_events),
             "Number of user events that this agent has received."),
         row(Gauge, "consul.memberlist.health.score", "", |r| one(u64::from(r.agent.lan.health)),
-            "Local health score of this agent. 0 is healthy. A higher score means that the agent suspects that it is \
-             slow itself or has network problems."),
+            "Local health score of this agent. 0 is healthy. A higher score means that this agent, rather than the \
+             members that it probes, appears to be slow or to have network problems."),
         row(Counter, "lictor.gossip.refutations_total", "", |r| one(r.agent.totals.refutations),
-            "Number of times that this agent refuted a report by other members that it had failed."),
+            "Number of times that another member reported this agent as failed and this agent refuted the report."),
         row(Counter, "lictor.gossip.failed_probes_total", "pool", |r| pools(r, |pool| one(pool.counters.probes_failed)),
             "Number of probes of other members that got no response."),
         row(Gauge, "lictor.gossip.queued_broadcasts", "pool", |r| pools(r, |pool| one(pool.queued)),
@@ -215,8 +215,8 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Gauge, "consul.rpc.queries_blocking", "", |r| one(r.agent.blocked_queries),
             "Number of blocking queries that are waiting for a change on this agent."),
         row(Gauge, "lictor.open_calls", "", |r| one(r.agent.open_calls),
-            "Number of requests in progress, excluding blocking queries that wait on this agent. Includes requests \
-             that are waiting for another agent."),
+            "Number of requests in progress, including requests that were forwarded to another agent. Blocking \
+             queries that are waiting for a change on this agent are not counted."),
     ]),
     ("Writes (measured on the leader)", &[
         row(Summary, "consul.kvs.apply", "", |r| operation(r, Operation::Kv),
@@ -236,7 +236,7 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
     ]),
     ("ACL tokens and RPCs to servers", &[
         row(Summary, "consul.acl.ResolveToken", "", |r| one(r.agent.activity.token_resolutions.clone()),
-            "Time that a request waited for its ACL token to be resolved, which is 0 if this agent already had the \
+            "Time that a request waited for its ACL token to be resolved. The time is 0 if this agent already had the \
              token. Reads that a server answers immediately are not counted."),
         row(Counter, "consul.acl.token.cache_hit", "", |r| count(r, Operation::TokenKnown),
             "Number of ACL token lookups that were answered from this agent's state store or cache."),

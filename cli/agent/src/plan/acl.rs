@@ -76,9 +76,9 @@ pub(crate) fn plan(
         }
     }
     if acl.is_on() && !acl.enforced.version_8 {
-        let open = "ACLs do not cover agents, nodes and sessions, so anyone can control agents, change nodes and \
-                    sessions, and run commands by registering a check, all without a token: set \
-                    acl_enforce_version_8 to true to restrict these operations";
+        let open = "ACLs do not cover agents, nodes and sessions. Without a token, anyone can control agents, change \
+            nodes or sessions, and run commands by registering a check: set acl_enforce_version_8 to true to restrict \
+            these operations";
         warnings.push(open.to_owned());
     }
     Ok(acl)

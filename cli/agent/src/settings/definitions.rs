@@ -122,8 +122,8 @@ mod tests {
         let mail = json!({ "name": "mail", "check": { "http": "http://127.0.62.250/", "intervall": "10s" } });
         assert_eq!(
             remarks("service", &mail).unwrap_err(),
-            "Failed to register service 'mail': a check that the agent runs needs an interval (unknown key intervall \
-             of the service's check, did you mean interval?)"
+            "Failed to register service 'mail': the check has no interval: set Interval, for example to \"10s\" \
+             (unknown key intervall of the service's check, did you mean interval?)"
         );
         assert_eq!(
             remarks("checks", &json!([{ "id": "mem", "args": ["/bin/true"], "interval": "10s" }])),

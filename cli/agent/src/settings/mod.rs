@@ -73,13 +73,13 @@ settings! {
         log_rotate_max_files: i32 = 0, "-log-rotate-max-files=<number>";
     }
     "Metrics" {
-        /// Any value greater than 0s enables the Prometheus format. The exact value does not matter, because metrics
-        /// never expire.
+        /// Enables the Prometheus format of `/v1/agent/metrics` if greater than 0s. The exact value does not matter,
+        /// because metrics never expire.
         prometheus_retention_time as "telemetry.prometheus_retention_time": Duration = Duration::ZERO;
         /// Host and port of a statsd server, which receives the metrics over UDP every 10 seconds.
         statsd_address as "telemetry.statsd_address" | "statsd_addr": String;
-        /// Omits the host name from the names of gauges in JSON and statsd. Prometheus names never include the host
-        /// name.
+        /// Omits the host name from gauge names in the JSON and statsd output. Prometheus metric names never include
+        /// the host name.
         disable_hostname as "telemetry.disable_hostname": bool = false;
         /// Rules that include (`+`) or exclude (`-`) metrics by the prefix of their dotted name, such as
         /// `["-consul.api"]`. The longest matching prefix wins.
@@ -95,8 +95,8 @@ settings! {
         /// Runs this agent as a server, which stores the cluster's data. Otherwise it runs as a client agent, which
         /// forwards requests to the servers.
         server: bool = false, "-server";
-        /// Number of servers in a new cluster. The servers wait until this many have joined before they elect a leader.
-        /// Set the same number on all of them.
+        /// Number of servers in a new cluster. No leader is elected until this many servers have joined. Set the same
+        /// number on all servers.
         bootstrap_expect: u32 = 0, "-bootstrap-expect=<number>";
         /// Creates a new cluster with this server as its only server. Never set this on more than one server of a
         /// cluster.
@@ -187,14 +187,14 @@ settings! {
         recursors | "recursor": Vec<String>, "-recursor=<address>", on reload;
         /// Timeout for each of the `recursors`.
         dns_recursor_timeout as "dns_config.recursor_timeout": Duration = Duration::from_secs(2), on reload;
-        /// Omits service instances that have a check in the warning state. Instances with a critical check are always
-        /// omitted.
+        /// Omits service instances from DNS answers if they have a check in the warning state. Instances with a
+        /// critical check are always omitted.
         dns_only_passing as "dns_config.only_passing": bool = false, on reload;
         /// TTL of DNS records for nodes.
         dns_node_ttl as "dns_config.node_ttl": Duration = Duration::ZERO, on reload;
         /// TTL of DNS records for services, by service name: `{"web": "10s", "db*": "5s", "*": "1s"}`.
         dns_service_ttl as "dns_config.service_ttl": BTreeMap<String, String>, default "0s for all services", on reload;
-        /// Allows any server to answer, not only the leader. Answers may then be slightly stale.
+        /// Allows any server to answer DNS queries, not only the leader. Answers may then be slightly stale.
         dns_allow_stale as "dns_config.allow_stale": bool = true, on reload;
         /// Maximum staleness of an answer from a follower. If the follower's data is older, the query goes to the
         /// leader.
@@ -214,14 +214,15 @@ settings! {
         /// Handlers that the agent runs when a key, a service or another watched object changes.
         watches: Vec<watch::Definition>, on reload;
         /// Allows script checks (checks that run a command) both in configuration files and through the HTTP API. If
-        /// neither this setting nor `enable_local_script_checks` is set, files may define script checks, and
-        /// registering one through the API requires `agent` write permission.
+        /// neither this setting nor `enable_local_script_checks` is set, configuration files may define script checks,
+        /// and registering a script check through the API requires the `agent:write` permission.
         enable_script_checks: bool, default "not set", "-enable-script-checks";
         /// Allows script checks in configuration files only. Has no effect if `enable_script_checks` is true.
         enable_local_script_checks: bool, default "not set", "-enable-local-script-checks";
         /// Delay before a check's new output is sent to the servers, if the check's status has not changed.
         check_update_interval: Duration = Duration::from_mins(5);
-        /// Interval at which the agent deregisters services that have been critical for too long.
+        /// Interval at which the agent deregisters services whose check has been critical for longer than the check's
+        /// `deregister_critical_service_after`.
         check_reap_interval: Duration = Duration::from_secs(15), in ABOVE_ZERO;
         /// Prevents `lictor exec` from running commands on this node.
         disable_remote_exec: bool, default "true, or false with `-dev`";
@@ -231,8 +232,8 @@ settings! {
     "Access control" {
         /// Enables access control, and names the datacenter whose servers store the ACL tokens.
         acl_datacenter: String;
-        /// Enables access control, with the ACL tokens stored in `primary_datacenter`. Set it to false to confirm that
-        /// access control is disabled on purpose.
+        /// Enables access control, with the ACL tokens stored in `primary_datacenter`. If access control is disabled, a
+        /// server rejects the default policy `deny` as a mistake unless this setting is explicitly false.
         acl_enabled as "acl.enabled": bool, default "true if `acl_datacenter` is set, otherwise false";
         /// Datacenter whose servers store the ACL tokens when `acl.enabled` is true.
         primary_datacenter: String, default "`datacenter`";
@@ -241,7 +242,8 @@ settings! {
         /// Policy that applies while no server is available to resolve a token: `allow`, `deny`, or `extend-cache`,
         /// which keeps using cached permissions.
         acl_down_policy | "acl.down_policy": String = "extend-cache".into();
-        /// Initial management token, which the leader creates. Choose a long secret, and set it only on servers.
+        /// Secret of the initial management token, which has all permissions. The leader creates the token. Choose a
+        /// long secret, and set it only on servers.
         acl_master_token | "acl.tokens.master" | "acl.tokens.initial_management": String;
         /// Default token for requests that do not include a token.
         acl_token | "acl.tokens.default": String, default "the anonymous token", on reload;
@@ -257,19 +259,19 @@ settings! {
         acl_config_file_token as "acl.tokens.config_file_service_registration": String, default "`acl_token`", on reload;
         /// How long an agent caches the permissions of a token.
         acl_ttl | "acl.token_ttl": Duration, default "30s";
-        /// Cache time for policies. A token is cached together with its policies, so this value replaces `acl_ttl` if
-        /// it is shorter.
+        /// How long an agent caches a policy. A token is cached together with its policies, so the agent uses the
+        /// shorter of this value and `acl_ttl`.
         acl_policy_ttl as "acl.policy_ttl": Duration, default "`acl_ttl`";
-        /// Cache time for roles. A token is cached together with its roles, so this value replaces `acl_ttl` if it is
-        /// shorter.
+        /// How long an agent caches a role. A token is cached together with its roles, so the agent uses the shorter of
+        /// this value and `acl_ttl`.
         acl_role_ttl as "acl.role_ttl": Duration, default "`acl_ttl`";
-        /// Stores tokens that are set with `lictor acl set-agent-token` in the data directory. Stored tokens override
-        /// the tokens in the configuration.
+        /// Saves the agent's tokens to the data directory when they are set with `lictor acl set-agent-token`. Saved
+        /// tokens override the tokens in the configuration.
         acl_enable_token_persistence as "acl.enable_token_persistence": bool = false;
-        /// Applies ACLs to nodes, agents and sessions as well. Without this setting, any client can run commands by
+        /// Extends ACL enforcement to nodes, agents and sessions. Without this setting, any client can run commands by
         /// registering a check.
         acl_enforce_version_8: bool, default "true if `acl.enabled` is true, otherwise false";
-        /// Requires the `list` permission to list keys.
+        /// Requires the `key:list` permission, instead of `key:read`, to list the keys under a prefix.
         acl_enable_key_list_policy | "acl.enable_key_list_policy": bool = false;
     }
     "Certificates (TLS)" {
@@ -294,8 +296,8 @@ settings! {
         /// Accepts an agent as a server only if its certificate is valid for `server.<datacenter>.<domain>`. Implies
         /// `verify_outgoing`.
         verify_server_hostname | "tls.defaults.verify_server_hostname" | "tls.internal_rpc.verify_server_hostname": bool = false, on reload;
-        /// Accepted for compatibility with Consul. Lictor's servers do not issue certificates, so an agent with this
-        /// setting also needs `cert_file` and `key_file`.
+        /// In Consul, requests a certificate from the servers. Lictor's servers do not issue certificates, so an agent
+        /// with this setting also needs `cert_file` and `key_file`.
         auto_encrypt_tls as "auto_encrypt.tls": bool = false;
     }
     "Certificates for HTTPS only" {
@@ -347,10 +349,11 @@ settings! {
         lan_gossip_interval as "gossip_lan.gossip_interval": Duration = Duration::from_millis(200), in ABOVE_ZERO;
         /// Number of members to which the agent sends gossip in each round.
         lan_gossip_nodes as "gossip_lan.gossip_nodes": u16 = 3, in 1..;
-        /// Multiplier for retransmissions. Each update is retransmitted this many times the logarithm of the cluster
-        /// size.
+        /// Multiplier for retransmissions. The number of retransmissions of each gossip update is this value multiplied
+        /// by the logarithm of the cluster size.
         lan_retransmit_mult as "gossip_lan.retransmit_mult": u32 = 4, in 1..;
-        /// Stops the agent from publishing its network coordinate. Queries with `?near=` then sort this node last.
+        /// Stops the agent from publishing its network coordinate, which is used to estimate round-trip times. Queries
+        /// with `?near=` then sort this node last.
         disable_coordinates: bool = false;
     }
     "Remote datacenters" {
@@ -373,8 +376,8 @@ settings! {
         serf_wan_bind as "serf_wan" | "serf_wan_bind": AddressTemplate, default "`bind_addr`", "-serf-wan-bind=<address>";
         /// Returns each node's `advertise_addr_wan` as its address in responses about a remote datacenter.
         translate_wan_addrs: bool = false;
-        /// ID of a lost datacenter that this datacenter replaces under the same name. You can find the ID in the logs
-        /// of the remote datacenters.
+        /// ID of this datacenter. Set it only if you rebuild a lost datacenter under the same name. Use the ID of the
+        /// lost datacenter, which appears in the logs of the remote datacenters.
         datacenter_id: String, "-datacenter-id=<uuid>";
         /// Time after which a failed server of a remote datacenter is removed from the member list.
         reconnect_timeout_wan: Duration = 72 * HOUR, in 8 * HOUR..;
@@ -400,8 +403,8 @@ settings! {
             connection limit", on reload;
         /// Consul protocol version, accepted for compatibility. Lictor behaves the same with 2 and 3.
         protocol: i64, default "2", in PROTOCOLS, "-protocol=<number>";
-        /// Highest version of Lictor's agent-to-agent protocol that this agent uses. Keep one server at an older
-        /// version to keep a downgrade possible.
+        /// Highest version of Lictor's agent-to-agent protocol that this agent uses. A version becomes active only when
+        /// all servers use it, so setting the previous version on one server keeps a downgrade possible.
         max_protocol: u16 = Protocol::NEWEST.0, default "the newest supported version", in Protocol::default().0.., "-max-protocol=<number>";
     }
     "Initial autopilot settings" {

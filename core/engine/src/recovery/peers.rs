@@ -76,7 +76,8 @@ pub(super) fn force(text: &[u8], recovered: &mut Recovered) -> Result<(), String
     }
     let before = if known.servers.is_empty() { "none".to_owned() } else { describe(&known) };
     recovered.warnings.push(format!(
-        "{PEERS}: the cluster's members are now {list}, instead of {before}. The file is removed once that is committed"
+        "{PEERS}: the cluster's members are now {list}, instead of {before}. The file is removed once the new \
+         membership is committed"
     ));
     recovered.forced = Some(members);
     Ok(())

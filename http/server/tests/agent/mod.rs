@@ -112,8 +112,8 @@ async fn invalid_requests_are_refused_in_consuls_wording() {
             "PUT /v1/agent/service/register",
             r#"{"Name": "mail", "Check": {"HTTP": "http://x/", "Intervall": "10s"}}"#,
             400,
-            "Failed to register service 'mail': a check that the agent runs needs an interval (unknown key Intervall \
-             of the service's check, did you mean interval?)",
+            "Failed to register service 'mail': the check has no interval: set Interval, for example to \"10s\" \
+             (unknown key Intervall of the service's check, did you mean interval?)",
         ),
         (
             "PUT /v1/agent/service/register",
@@ -132,7 +132,7 @@ async fn invalid_requests_are_refused_in_consuls_wording() {
             "PUT /v1/agent/check/register",
             r#"{"Name": "c", "GRPC": "h:1"}"#,
             400,
-            "Failed to register check 'c': a check that the agent runs needs an interval",
+            "Failed to register check 'c': the check has no interval: set Interval, for example to \"10s\"",
         ),
         ("GET /v1/agent/monitor?loglevel=nosuch", "", 400, "Unknown log level: NOSUCH"),
     ] {

@@ -46,7 +46,7 @@ fn last_server_puts_the_new_version_in_force() {
         assert_eq!(cluster.put_at(n, "k", "v"), DONE);
         assert_eq!(in_force(&cluster), [Protocol::V7; 3]);
     }
-    let behind = vec!["n3 is at protocol 7".to_owned()];
+    let behind = vec!["n3 supports only protocol version 7".to_owned()];
     assert_eq!(cluster.ask(1, by_rack()), Err(Error::NotYet { behind }));
     upgrade(&mut cluster, 3);
     assert!(

@@ -217,7 +217,7 @@ impl KeyOperations {
             && made.error().is_none()
         {
             // A datacenter that refused the change has its error already.
-            made.refused = Some(format!("the datacenter applied the change but did not roll it back: {error}"));
+            made.refused = Some(format!("the datacenter applied the keyring change, and the rollback failed: {error}"));
         }
     }
 

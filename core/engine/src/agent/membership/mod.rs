@@ -508,7 +508,9 @@ impl Membership {
     pub(super) fn behind(&self, config: &Config, needed: Protocol) -> Vec<String> {
         let behind = self.servers(config).filter_map(|server| match server.status {
             Status::Left => None,
-            _ if server.protocol < needed => Some(format!("{} is at protocol {}", server.name, server.protocol)),
+            _ if server.protocol < needed => {
+                Some(format!("{} supports only protocol version {}", server.name, server.protocol))
+            }
             Status::Failed => Some(format!("{} does not answer", server.name)),
             _ => None,
         });

@@ -221,7 +221,7 @@ impl Permissions<'_> {
     }
 
     fn lacks_for(&self, service: &str, access: Access) -> Error {
-        lacks(self.authority, format!("service {} for {service}", word(access)))
+        lacks(self.authority, format!("the service:{} permission for {service}", word(access)))
     }
 
     /// Returns a rule for this node or its agent, with the node's name only if the caller may read that.
@@ -230,7 +230,7 @@ impl Permissions<'_> {
         if self.authority.may_read_node(node) || self.authority.agent_access(node) >= Access::Read {
             rule(kind, node, word(access))
         } else {
-            format!("{kind} {} for this agent's node", word(access))
+            format!("the {kind}:{} permission for this agent's node", word(access))
         }
     }
 }

@@ -76,7 +76,8 @@ impl Token {
     #[must_use]
     pub fn label(&self) -> String {
         let name: String = self.name.chars().take(64).collect();
-        format!("{name:?} ({:08x})", self.accessor().as_fields().0)
+        let accessor = self.accessor().as_fields().0;
+        if name.is_empty() { format!("{accessor:08x} (no description)") } else { format!("{name:?} ({accessor:08x})") }
     }
 
     /// Returns a hash of what the token allows. Agents of different builds may differ in it.

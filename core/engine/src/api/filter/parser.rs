@@ -159,7 +159,7 @@ impl<'t> Parser<'t, '_> {
             };
             return match self.side()? {
                 Side::Field(selector) => Ok(Condition { selector, operator: Operator::Contains, negated, value }),
-                Side::Value(_) => Err(self.expected("a field name instead of the value that ends")),
+                Side::Value(_) => Err(self.expected("a field name after `in`, but found a value that ends")),
             };
         }
         let Side::Field(selector) = left else { return Err(self.expected("`in` or `not in`")) };

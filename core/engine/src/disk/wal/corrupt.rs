@@ -97,8 +97,8 @@ pub enum Problem {
     },
     /// The first write of the oldest segment is incomplete, although it alone has the state of the removed segments.
     #[error(
-        "the first write of the oldest segment is damaged, and it held the only copy of the state of the removed \
-         segments"
+        "the first write of the oldest segment is damaged, and it held the only copy of the raft state that was \
+         carried over from deleted segments"
     )]
     FirstWrite,
     /// No complete snapshot reaches the beginning of the log.

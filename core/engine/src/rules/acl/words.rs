@@ -45,8 +45,8 @@ impl Policy {
         let why = match (&*name.to_ascii_lowercase(), kind) {
             (_, Some(kind)) => format!("is not valid in a rule for {kind}, which only takes a policy"),
             ("acl", _) => {
-                "is not allowed in a token's own rules: to manage tokens, use a management token or a policy \
-                 with this rule"
+                "is not allowed in a token's own rules: to manage tokens, use a management token, or put this rule in \
+                 a policy"
                     .to_owned()
             }
             (name, _) if syntax.lacks(name) => "is not supported in the syntax version of these rules".to_owned(),

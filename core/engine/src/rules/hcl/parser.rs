@@ -68,7 +68,7 @@ impl<'a> Parser<'a> {
         loop {
             let (at, token) = match self.next()? {
                 None if within == Within::Text => return Ok(Tree::Fields(fields)),
-                None => return Err(self.unfinished("}")),
+                None => return Err(self.unfinished("a closing }")),
                 Some((_, Token::Punctuation('}'))) if within != Within::Text => return Ok(Tree::Fields(fields)),
                 Some((_, Token::Punctuation(','))) => continue,
                 Some(token) => token,
@@ -110,7 +110,7 @@ impl<'a> Parser<'a> {
         let is_object = within == Within::Object;
         let (mut inner, mut names) = (level, Vec::new());
         loop {
-            let (at, token) = self.next()?.ok_or_else(|| self.unfinished("value"))?;
+            let (at, token) = self.next()?.ok_or_else(|| self.unfinished("a value"))?;
             match token {
                 Token::Punctuation('=') if names.is_empty() => return Ok((self.value(level)?, true)),
                 Token::Punctuation(':') if is_object => return Ok((self.value(level)?, true)),
@@ -137,7 +137,7 @@ impl<'a> Parser<'a> {
     }
 
     fn value(&mut self, level: Level) -> Result<Tree, Malformed> {
-        let (at, token) = self.next()?.ok_or_else(|| self.unfinished("value"))?;
+        let (at, token) = self.next()?.ok_or_else(|| self.unfinished("a value"))?;
         self.value_of(at, token, level)
     }
 
@@ -162,7 +162,7 @@ impl<'a> Parser<'a> {
     fn items(&mut self, level: Level) -> Result<Tree, Malformed> {
         let (mut items, mut is_separated) = (Vec::new(), true);
         loop {
-            match self.next()?.ok_or_else(|| self.unfinished("]"))? {
+            match self.next()?.ok_or_else(|| self.unfinished("a closing ]"))? {
                 (_, Token::Punctuation(']')) => return Ok(Tree::List(items)),
                 (_, Token::Punctuation(',')) if !is_separated || self.language == Language::Whole => {
                     is_separated = true;
@@ -191,7 +191,7 @@ impl<'a> Parser<'a> {
     }
 
     fn unfinished(&self, missing: &str) -> Malformed {
-        self.malformed(self.last, &format!("unexpected end of input after this position: missing {missing}"))
+        self.malformed(self.last, &format!("expected {missing}, but the input ends here"))
     }
 
     fn malformed(&self, at: usize, what: &str) -> Malformed {

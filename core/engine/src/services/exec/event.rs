@@ -158,8 +158,8 @@ impl fmt::Display for JobEvent {
             Self::Uncollected { place } => {
                 write!(
                     f,
-                    "remote exec {place}: the direct stream ended early; sending the output through the KV store \
-                     instead"
+                    "remote exec {place}: the direct output stream to the job's caller ended early; sending the \
+                     output through the KV store instead"
                 )
             }
             Self::Lost { place, why: Loss::SessionEnded } => {
@@ -170,8 +170,8 @@ impl fmt::Display for JobEvent {
             }
             Self::Lost { place, why: Loss::Denied(error) } => write!(
                 f,
-                "remote exec {place}: abandoned because this agent's token (acl_agent_token, or else acl_token) may \
-                 not write the results: {error}"
+                "remote exec {place}: abandoned because this agent's token (acl_agent_token, or else acl_token) is \
+                 not allowed to write the results: {error}"
             ),
             Self::Lost { place, why: Loss::Leaving } => {
                 write!(f, "remote exec {place}: killed because this agent is leaving")

@@ -272,8 +272,8 @@ fn what_is_missing(check: &CheckDefinition, options: &config::Local) -> Option<&
     }
     let runs = named_kinds(check) > 0;
     Some(match (runs, check.interval.is_zero(), check.docker_container_id.is_empty()) {
-        (true, true, _) => "a check that the agent runs needs an interval",
-        (_, _, false) => "a check in a container needs args or a script",
+        (true, true, _) => "the check has no interval: set Interval, for example to \"10s\"",
+        (_, _, false) => "the Docker check has no command: set Args or Script",
         _ => NO_KIND,
     })
 }
@@ -365,7 +365,7 @@ fn check_scripts_allowed(check: &CheckDefinition, options: &config::Local, origi
         _ if !options.script_checks => Err(invalid(NO_SCRIPTS)),
         (Origin::Client, ApiScripts::Refused) => Err(invalid(NO_API_SCRIPTS)),
         (Origin::Client, ApiScripts::NeedAgentWrite) if check.header.contains_key(UNPRIVILEGED) => Err(invalid(
-            "a check that runs a program needs a token with agent write, unless 'enable_script_checks' is true",
+            "registering a script check requires the agent:write permission, unless 'enable_script_checks' is true",
         )),
         _ => Ok(()),
     }
@@ -451,8 +451,10 @@ mod tests {
             let check = CheckDefinition { name: "a".into(), status: status.into(), ..ttl.clone() };
             assert_eq!(refused(check), "Bad check status");
         }
-        let (no_interval, no_command) =
-            ("a check that the agent runs needs an interval", "a check in a container needs args or a script");
+        let (no_interval, no_command) = (
+            "the check has no interval: set Interval, for example to \"10s\"",
+            "the Docker check has no command: set Args or Script",
+        );
         let incomplete = [
             (named("a"), NO_KIND),
             (CheckDefinition { interval: seconds(10), ..named("a") }, NO_KIND),
@@ -478,7 +480,7 @@ mod tests {
             check_definitions(&definitions, &options).map_err(|error| error.to_string())
         };
         let http = CheckDefinition { http: "http://x/".into(), ..CheckDefinition::default() };
-        let why = "Failed to register service 'mail': a check that the agent runs needs an interval";
+        let why = "Failed to register service 'mail': the check has no interval: set Interval, for example to \"10s\"";
         assert_eq!(refused("mail", http.clone()), Err(why.to_owned()));
         assert_eq!(refused("mail", CheckDefinition { interval: seconds(1), ..http }), Ok(()));
         let unnamed = |id: &str| {

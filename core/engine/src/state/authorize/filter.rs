@@ -278,7 +278,7 @@ fn filter_queries(authority: &Authority, request: &Request, queries: &mut Querie
 }
 
 fn lacks_query(authority: &Authority) -> Error {
-    lacks(authority, "query read access to the query's name".to_owned())
+    lacks(authority, "the query:read permission for the query's name".to_owned())
 }
 
 /// Returns a query as the caller may see it.

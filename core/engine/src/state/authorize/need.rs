@@ -183,7 +183,9 @@ impl<'a> Need<'a> {
                 Some(session) if authority.may_read_sessions(&session.node) => {
                     Need::WriteSessions(&session.node).check(authority, store, here)
                 }
-                session => require(session.is_none(), || "session write access to the session's node".to_owned()),
+                session => {
+                    require(session.is_none(), || "the session:write permission for the session's node".to_owned())
+                }
             },
             Self::FireEvent(name) => require(authority.may_write_event(name), || rule("event", name, "write")),
             Self::WriteQuery { name, id } => {
@@ -211,7 +213,9 @@ fn write_query(authority: &Authority, name: Option<&str>) -> Verdict {
 /// Checks write access to the prepared query with this ID, if it exists.
 fn write_stored_query(authority: &Authority, store: &Store, id: &str) -> Verdict {
     match parse(id).and_then(|id| store.prepared_query(id)).map(|query| governed_by(query)) {
-        Some(Some(name)) if !authority.may_read_query(name) => Err("query write access to the query's name".to_owned()),
+        Some(Some(name)) if !authority.may_read_query(name) => {
+            Err("the query:write permission for the query's name".to_owned())
+        }
         Some(name) => write_query(authority, name),
         None => Ok(()),
     }

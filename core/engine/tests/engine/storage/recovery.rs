@@ -340,7 +340,7 @@ fn peers_file_forces_the_members() {
     assert_eq!(
         one.warnings,
         ["raft/peers.json: the cluster's members are now 1 server (10.1.0.2:8300), instead of 3 servers \
-          (10.1.0.1:8300, 10.1.0.2:8300, 10.1.0.3:8300). The file is removed once that is committed"]
+          (10.1.0.1:8300, 10.1.0.2:8300, 10.1.0.3:8300). The file is removed once the new membership is committed"]
     );
     assert!(one.repairs.iter().all(|op| op.file() != PEERS), "not before it is committed");
 

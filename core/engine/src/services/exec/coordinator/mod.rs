@@ -403,11 +403,11 @@ impl Coordinator {
         }
         if self.options.is_rolling() {
             let Some(expected) = &expected else {
-                return self.fail(now, "cannot list the target nodes, which a rolling job requires".into());
+                return self.fail(now, "cannot list the target nodes, which -max-parallel and -canary require".into());
             };
             if expected.nodes.is_empty() {
                 // Whoever rolls something out relies on it. Without a rollout, no node is no failure, as in Consul.
-                let hidden = if self.options.service.is_empty() { "it" } else { "its services" };
+                let hidden = if self.options.service.is_empty() { "the matching nodes" } else { "their services" };
                 let why = format!(
                     "no live node with remote exec enabled matches the filters, or the token may not read {hidden}"
                 );
