@@ -65,10 +65,12 @@ pub(crate) struct RunArgs {
     /// Print only events up to this simulated time
     #[arg(long, value_name = "SECONDS", value_parser = parse_time)]
     to: Option<time::Instant>,
-    /// Write a timeline to this SVG file. It shows the violation, or the whole run if the run passes
+    /// Write a timeline to this SVG file. The timeline shows the events around the failure, or the whole run if the run
+    /// passes
     #[arg(long, value_name = "FILE.svg")]
     picture: Option<PathBuf>,
-    /// Repeat the run with and without the madsim runtime, and check that the trace hashes match
+    /// Check determinism: repeat the run with and without the madsim async runtime, and compare the hashes of the event
+    /// traces
     #[arg(long)]
     check_determinism: bool,
 }

@@ -78,7 +78,8 @@ enum Command {
         /// Number of runs
         #[arg(long, default_value_t = 20)]
         runs: u64,
-        /// Raft timing multiplier. Agents default to 5. The lowest value, 1, sends five times as many heartbeats
+        /// Factor that scales the raft heartbeat interval and election timeout. Real agents default to 5. With the
+        /// lowest value, 1, they send five times as many heartbeats
         #[arg(long, default_value_t = 5)]
         multiplier: u32,
     },
@@ -133,20 +134,21 @@ struct SwarmArgs {
     size: SizeArgs,
     #[command(flatten)]
     access: AccessArgs,
-    /// Run each seed three times, once without the madsim runtime, and check that the trace hashes match
+    /// Check determinism: run each seed three times (once without the madsim async runtime) and compare the hashes of
+    /// the event traces
     #[arg(long)]
     check_determinism: bool,
     /// Fail unless the runs together exercise every fault and operation that the scenario is expected to cover
     #[arg(long)]
     all_exercised: bool,
-    /// Fail unless the runs together reach every coverage mark in the engine and use every type of request, message and
-    /// command. Intended for thousands of seeds with `--scenario all`
+    /// Fail unless the runs together reach every coverage mark (an annotated code path in the engine). They must also
+    /// use every type of request, message and command. Intended for thousands of seeds with `--scenario all`
     #[arg(long)]
     all_reached: bool,
     /// Stop after this many failures
     #[arg(long, default_value_t = 5)]
     most_failures: usize,
-    /// Report the first failure without shrinking its plan
+    /// Report the first failure without shrinking its plan (reducing it to a smaller plan that still fails)
     #[arg(long)]
     no_shrink: bool,
     /// Write the shrunk plan of the first failure to this file [default: ./SCENARIO-SEED.min.json]

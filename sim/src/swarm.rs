@@ -105,8 +105,8 @@ pub(crate) fn compare(report: &mut Report, again: &Report, how: &str) -> bool {
         return true;
     }
     let what = format!(
-        "not deterministic: the first run had trace {} after {} events, but the repeat {how} had trace {} after {} \
-         events",
+        "the simulation is not deterministic: the first run had the trace hash {} after {} events, but the repeated \
+         run {how} had {} after {} events",
         report.trace,
         report.trace.events(),
         again.trace,

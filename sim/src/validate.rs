@@ -43,9 +43,9 @@ impl Plan {
             ));
         }
         if self.hosts.iter().all(|host| host.joins) {
-            return Err(
-                "every host has `joins` set, so there is no cluster to join: let one host bootstrap it".to_owned()
-            );
+            return Err("every host has `joins` set, so no host bootstraps the cluster: remove `joins` from at least \
+                        one server"
+                .to_owned());
         }
         if self.hosts.iter().all(|host| host.retires) {
             return Err("every host has `retires` set: at least one host must stay in the cluster".to_owned());
@@ -133,7 +133,7 @@ mod tests {
         assert!(plan.check().unwrap_err().contains("1 to 7 servers"));
         let mut plan = Plan::draw(1, "members");
         plan.hosts.iter_mut().for_each(|host| host.joins = true);
-        assert!(plan.check().unwrap_err().contains("let one host bootstrap it"));
+        assert!(plan.check().unwrap_err().contains("no host bootstraps the cluster"));
         let mut plan = Plan::draw(1, "bench");
         plan.faults = vec![ScheduledFault::new(5, members::Move { target: Target::Leader, down_ms: 1 })];
         assert!(plan.check().unwrap_err().contains("requires the `operator` workload"));

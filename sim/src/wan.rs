@@ -205,7 +205,7 @@ impl Datacenters {
                 return Err(named(
                     from,
                     &format!(
-                        "a server sent a request to {name}, which falsely claims the name of an existing datacenter"
+                        "a server sent a request to {name}, which falsely claims to belong to an existing datacenter"
                     ),
                 ));
             }
@@ -342,7 +342,7 @@ impl Datacenters {
                         called == servers,
                         "wan/routes-agree",
                         [],
-                        "{us} routes requests to {called:?} for datacenter {name}, but that datacenter's servers are \
+                        "{us} routes requests for datacenter {name} to {called:?}, but that datacenter's servers are \
                          {servers:?}"
                     );
                     require!(

@@ -59,8 +59,8 @@ impl Budget {
                     count <= most,
                     "budget/calm-cluster",
                     [Host(host)],
-                    "{} exceeded its budget in a fault-free period: {count} {what} in {seconds} s with {changes} \
-                     changes and {calls} calls (limit: {most})",
+                    "{} did too much work in a fault-free period: {count} {what} in {seconds} s, but the limit for a \
+                     period with {changes} changes and {calls} calls is {most}",
                     name(host)
                 );
             }

@@ -142,7 +142,8 @@ fn agrees(store: &Store, agents: &[(&Config, &Agent)]) -> CheckOutcome {
             agent.local().is_in_sync(),
             "catalog/in-sync",
             [Subject::name(name)],
-            "the catalog matches the registrations of {name}, but the agent does not consider them in sync"
+            "the catalog matches the local registrations of agent {name}, but the agent still marks them as out of \
+             sync"
         );
         passing.extend(passing_of(agent.local()).map(|id| (name.to_owned(), id)));
     }
@@ -188,7 +189,8 @@ fn is_server_service_right(store: &Store, config: &Config) -> CheckOutcome {
         is_server == config.server,
         "catalog/server-service",
         [Subject::name(name)],
-        "node {name} wrongly {} the service {SERVER_SERVICE} in the catalog",
+        "the catalog entry of node {name} {} the service {SERVER_SERVICE}, which every server and no client agent must \
+         have",
         if is_server { "has" } else { "lacks" }
     );
     Ok(())
@@ -239,7 +241,8 @@ fn no_other_nodes(store: &Store, agents: &[(&Config, &Agent)]) -> CheckOutcome {
                 status == Some(Status::Failed),
                 "catalog/no-stale-node",
                 [Subject::name(name)],
-                "node {name} is down and still in the catalog, but {} sees it as {status:?} instead of failed",
+                "node {name} is down and still in the catalog, but {} reports its gossip status as {status:?} instead \
+                 of failed",
                 config.name
             );
         }

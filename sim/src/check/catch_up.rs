@@ -64,7 +64,7 @@ impl Checker for CatchUp {
                     *sent <= MOST_SNAPSHOTS,
                     "catch-up/one-snapshot",
                     [Host(host), Snapshot],
-                    "{} needed {sent} snapshots to catch up, although its bandwidth exceeds the write rate",
+                    "{} needed {sent} snapshots to catch up, although its bandwidth exceeds the cluster's write rate",
                     name(host)
                 );
             }
@@ -86,8 +86,8 @@ impl Checker for CatchUp {
             lag <= IN_TRANSIT || world.hosts[host].plan.client || world.now().since(*since) < CAUGHT_UP_WITHIN,
             "catch-up/bounded-lag",
             [Host(host), Snapshot],
-            "{} is still {lag} entries behind after {CAUGHT_UP_WITHIN:?}, although its bandwidth exceeds the write \
-             rate",
+            "{} is still {lag} entries behind after {CAUGHT_UP_WITHIN:?}, although its bandwidth exceeds the cluster's \
+             write rate",
             name(host)
         );
         Ok(())

@@ -41,8 +41,8 @@ impl ReceivedEvents {
                 *came == generation,
                 "events/not-replayed",
                 [Subject::name(&event.name)],
-                "received event {} ({}) again after a restart, in run {generation}; it had already received it in run \
-                 {came}",
+                "received event {} ({}) both before and after a restart (in runs {came} and {generation} of the agent \
+                 process)",
                 event.id,
                 event.name
             );
@@ -76,7 +76,7 @@ mod tests {
         assert_eq!(received.listed(1, &listed(&[1, 2, 3])), Ok(1));
         assert_eq!(received.listed(2, &listed(&[4])), Ok(1));
         assert_eq!((received.count("e3"), received.count("e5")), (1, 0));
-        assert!(received.listed(2, &listed(&[4, 2])).unwrap_err().contains("already received it in run 1"));
+        assert!(received.listed(2, &listed(&[4, 2])).unwrap_err().contains("restart (in runs 1 and"));
         assert!(received.listed(3, &listed(&[5, 5])).unwrap_err().contains("twice"));
     }
 }

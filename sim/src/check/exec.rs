@@ -168,7 +168,8 @@ impl Jobs {
             written <= received + stored + AHEAD,
             "exec/output-accounted",
             [],
-            "{run:?} wrote {written} bytes, but only {received} bytes were received and {stored} are in the store"
+            "{run:?} wrote {written} bytes of output, but the job's user received only {received} bytes and the \
+             key-value store holds only {stored}"
         );
         Ok(())
     }
@@ -267,15 +268,15 @@ impl Jobs {
             acknowledged == &ended | &unfinished && (&ended & &unfinished).is_empty(),
             "exec/summary-unfinished",
             [],
-            "the job summary is inconsistent: {acknowledged:?} acknowledged the job and {ended:?} finished it, but the \
-             summary lists {unfinished:?} as unfinished"
+            "the job summary is inconsistent: the nodes {acknowledged:?} acknowledged the job and {ended:?} finished \
+             it, but the summary lists {unfinished:?} as unfinished"
         );
         require!(
             (summary.completed, summary.acknowledged) == (ended.len(), acknowledged.len()),
             "exec/summary-counts",
             [],
-            "the job summary has wrong counts: {} completed and {} acknowledged (the nodes that acknowledged are \
-             {acknowledged:?})",
+            "the job summary wrongly counts {} nodes as completed and {} as acknowledged; the nodes that acknowledged \
+             the job are {acknowledged:?}",
             summary.completed,
             summary.acknowledged
         );

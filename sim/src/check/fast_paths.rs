@@ -116,8 +116,8 @@ impl FastPaths {
             world.now().since(since) < most,
             "fast-path/leader-can-write",
             [],
-            "the leader has been unable to write for {most:?} and has not stepped down, although another server can \
-             write"
+            "the leader has been unable to write to its disk for {most:?} and has not stepped down, although another \
+             server has a working disk"
         );
         Ok(())
     }
@@ -147,7 +147,8 @@ impl Checker for FastPaths {
             steps <= MOST_SINGLE_STEPS,
             "fast-path/append-hints",
             [Server(server)],
-            "{} rejected {steps} consecutive log positions, down to {prev}: the leader is ignoring its rejection hints",
+            "{} rejected {steps} appends in a row, each one index lower, down to index {prev}: the leader is ignoring \
+             the hints in the rejections",
             name(server)
         );
         self.refused.insert(server, (prev, steps));
@@ -193,7 +194,7 @@ impl Checker for FastPaths {
             self.severity > Severity::Mild || was_cut || !runs,
             "fast-path/no-false-failure",
             [Host(host)],
-            "{} marked {name} as failed, although that member was running and had only short pauses",
+            "{} marked {name} as failed, although that member was running and was never paused for long",
             event_log::name(host)
         );
         Ok(())

@@ -70,7 +70,7 @@ fn agree<'a>(views: impl Iterator<Item = &'a Gossip>, world: &BTreeMap<String, S
                 status == Status::Alive,
                 "gossip/member-alive",
                 [Subject::name(name)],
-                "{me} sees {name} as {status}, but that member is running"
+                "{me} reports the status of {name} as {status}, but that member is running"
             );
             require!(
                 member.address == *address,
@@ -102,7 +102,7 @@ fn agree<'a>(views: impl Iterator<Item = &'a Gossip>, world: &BTreeMap<String, S
                 is_there || !member.status().is_live(),
                 "gossip/gone-detected",
                 [Subject::name(&member.name)],
-                "{me} sees {} as alive, but that member is gone",
+                "{me} lists {} as alive, but that member is no longer running",
                 member.name
             );
             let intent = member.intent().filter(|intent| intent.incarnation >= member.incarnation);
@@ -110,7 +110,7 @@ fn agree<'a>(views: impl Iterator<Item = &'a Gossip>, world: &BTreeMap<String, S
                 member.status() != Status::Failed || intent.is_none_or(|intent| !intent.kind.is_leave()),
                 "gossip/leave-recorded",
                 [Subject::name(&member.name)],
-                "{me} sees {} as failed instead of left, although it received that member's leave intent",
+                "{me} lists {} as failed instead of left, although it received that member's leave announcement",
                 member.name
             );
         }

@@ -68,8 +68,8 @@ impl Checker for Leases {
                 world.record.raft.has_led_since(server_of(*to), begun),
                 "lease/transfer-is-real",
                 [],
-                "a leadership transfer to {to} reported success, but that server has not been the leader since term \
-                 {begun}"
+                "a leadership transfer to {to} reported success, but that server has not been the leader in any term \
+                 since the transfer began in term {begun}"
             );
         }
         Ok(())

@@ -150,7 +150,7 @@ fn indexes(history: &[Op], key: &Bytes) -> Result<BTreeMap<OpId, (Index, Index)>
             let writer = writer_of(&entry.value).filter(|writer| *writer < history.len());
             let Some(writer) = writer else {
                 return wrong(format!(
-                    "operation #{id} read a value from key {key:?} that no operation wrote: {:?}",
+                    "operation #{id} read a value that no operation wrote, from key {key:?}: {:?}",
                     entry.value
                 ));
             };
@@ -165,8 +165,8 @@ fn indexes(history: &[Op], key: &Bytes) -> Result<BTreeMap<OpId, (Index, Index)>
             if *observed.entry(writer).or_insert(indexes) != indexes {
                 let other = observed[&writer];
                 return wrong(format!(
-                    "key {key:?} = #{writer} was first read with the indexes {other:?}, but operation #{id} read it \
-                     with {indexes:?}"
+                    "the value #{writer} of key {key:?} was first read with the create and modify indexes {other:?}, \
+                     but operation #{id} read it with {indexes:?}"
                 ));
             }
         }
@@ -286,8 +286,11 @@ impl<'a> Search<'a> {
     }
 
     fn end(&mut self, step: usize) -> Result<(), Stuck> {
-        let slot =
-            self.slots.iter().position(|open| *open == Some(step)).expect("an operation that ends should have started");
+        let slot = self
+            .slots
+            .iter()
+            .position(|open| *open == Some(step))
+            .expect("an operation's start event should precede its end event");
         let bit = 1_u128 << slot;
         let mut seen: BTreeSet<Configuration> = self.configurations.iter().copied().collect();
         let mut open: Vec<Configuration> = std::mem::take(&mut self.configurations);

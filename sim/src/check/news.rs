@@ -96,8 +96,8 @@ impl News {
                 self.late < MOST_LATE || self.late * 4 <= self.judged,
                 "gossip/spreads-in-time",
                 [Host(host)],
-                "gossip spreads too slowly: {} of {} agents had not learned of a membership change {GOSSIP_ROUNDS} \
-                 gossip intervals after other agents did; the latest is {host}, which sees {name} as {status:?}",
+                "gossip spreads too slowly: {} of {} agents learned of a membership change more than {GOSSIP_ROUNDS} \
+                 gossip intervals after other agents. Most recently, {host} still listed {name} as {status:?}",
                 self.late,
                 self.judged,
                 host = event_log::name(host)

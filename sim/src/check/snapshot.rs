@@ -24,7 +24,7 @@ pub(crate) fn equals_model(store: &Store, model: &Model) -> CheckOutcome {
         at <= model.applied(),
         "store/only-committed",
         [],
-        "the store is ahead of the commit index {}",
+        "the store has applied entries beyond the commit index {}",
         model.applied()
     );
     let read = || ReadOptions { consistency: Consistency::Stale, index: Index(0), wait: None };

@@ -96,7 +96,7 @@ pub(crate) fn still_open_without_faults(
         now.since(since) <= limit,
         "watch/read-answered",
         [Host(op.host)],
-        "a read has had no answer from {} for {:?}, although most of that time was fault-free",
+        "{} has not answered a read for {:?}, although no fault was active for most of that time",
         name(op.host),
         now.since(op.invoked)
     );

@@ -140,7 +140,7 @@ fn check_put_counts(world: &World) -> CheckOutcome {
             *count > 0 || is_written_by_agents(&key),
             "kv/written-once",
             [Subject::key(&key)],
-            "entry {index} repeats a put of {key:?}, or applies one that was refused"
+            "log entry {index} applies a put of {key:?} that was already applied or was rejected"
         );
         *count = count.saturating_sub(1);
     }

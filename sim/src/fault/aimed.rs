@@ -42,7 +42,7 @@ pub enum Blow {
 }
 
 fault! {
-    /// A fault is injected exactly when an agent performs a given action, or shortly afterwards.
+    /// The simulator waits until an agent performs the action in `moment`, and then injects the fault in `blow`.
     Aimed("aimed", "aimed strike", Nothing) {
         /// Action that triggers the fault.
         moment: Moment = Moment::Leads,

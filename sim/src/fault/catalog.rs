@@ -24,8 +24,11 @@ const CHOICES: [(&str, &[(&str, &str)]); 8] = [
             (r#"{"alone":"leader"}"#, "the target is isolated from all other hosts"),
             (r#"{"mute":"leader"}"#, "all messages from the target are blocked"),
             (r#"{"deaf":"leader"}"#, "all messages to the target are blocked"),
-            (r#"{"bridge":0}"#, "the network is split into two halves, and only this host can reach both"),
-            (r#""ring""#, "each host can reach only its two neighbours"),
+            (
+                r#"{"bridge":0}"#,
+                "the network is split into two halves, and only the host with this index can reach both",
+            ),
+            (r#""ring""#, "the hosts form a ring, and each host can reach only its two neighbours"),
             (r#""clients""#, "the leader is isolated from the client agents, unless it is the only server"),
         ],
     ),
@@ -41,10 +44,10 @@ const CHOICES: [(&str, &[(&str, &str)]); 8] = [
     (
         "Return",
         &[
-            (r#""same""#, "the agent returns with all its data"),
-            (r#""wiped""#, "the agent returns with an empty disk"),
-            (r#""never""#, "the agent never returns"),
-            (r#""dies""#, "the agent crashes while leaving, is removed with force-leave, and never returns"),
+            (r#""same""#, "the agent rejoins with all its data"),
+            (r#""wiped""#, "the agent rejoins with an empty disk"),
+            (r#""never""#, "the agent never rejoins"),
+            (r#""dies""#, "the agent crashes while leaving, is removed with force-leave, and never rejoins"),
         ],
     ),
     (
@@ -78,18 +81,21 @@ const CHOICES: [(&str, &[(&str, &str)]); 8] = [
 ];
 
 const INTRODUCTION: &str = r#"A plan is the JSON description of one simulated run. It lists its faults under
-`troubles`. Each entry gives the start time in milliseconds, the type of the fault, and its fields:
+`troubles`. Each entry gives a fault's start time in milliseconds, its type and its fields:
 
     { "at_ms": 3231, "fault": { "power_cut": { "target": { "host": 1 }, "down_ms": 400 } } }
 
+A host is a simulated machine that runs one agent, which is either a server or a client agent.
+
 An omitted field takes its default value. Fields named `ms` or ending in `_ms` are in milliseconds.
 
-Each fault specifies its own duration, so a plan needs no separate entry to end it. All faults end no
-later than the plan's `trouble_ms`, except that clock drift and clock jumps are permanent.
+Each fault specifies its own duration, so a plan needs no separate entry to end it. The plan's
+`trouble_ms` field sets the time by which all faults end. Only clock drift and clock jumps are permanent.
 
-Some faults require a workload that helps the cluster recover. The `operator` workload adds and removes
-servers through the API. The `registrar` workload registers services on agents that discover each other
-by gossip.
+A workload is a simulated user of the cluster. Some faults require a workload that helps the cluster
+recover. The `operator` workload ("the operator" below) adds and removes servers through the API.
+The `registrar` workload registers services. In plans that use it, the agents discover each other by
+gossip.
 "#;
 
 /// Returns the list for a terminal.

@@ -54,7 +54,7 @@ impl Fault for SlowDisk {
 }
 
 fault! {
-    /// File tasks on a host take longer. A file task is any disk write outside the raft log, such as saving a snapshot.
+    /// File tasks (disk writes outside the raft log, such as saving a snapshot) take longer on one host.
     SlowFileTasks("slow_jobs", "slow file tasks", Nothing) {
         /// Affected host.
         target: Target = Target::Leader,
@@ -162,7 +162,7 @@ impl Fault for FailedSync {
 }
 
 fault! {
-    /// A disk acknowledges syncs without performing them, and then the host loses power. An operator replaces the disk
+    /// A disk acknowledges syncs without performing them, and then the host loses power. The operator replaces the disk
     /// with an empty one. Skipped if the cluster could lose its quorum.
     LyingSyncs("lying_syncs", "lying syncs", Members) {
         /// Affected host.
@@ -199,7 +199,7 @@ impl Fault for LyingSyncs {
         );
         world.schedule(
             Duration::from_millis(self.ms),
-            format!("the disk of {} is about to lose the writes that it did not sync", name(host)),
+            format!("the disk of {} is about to lose the writes that it falsely reported as synced", name(host)),
             move |world| world.expose_lies(host, replace),
         );
         Ok(())
@@ -207,7 +207,8 @@ impl Fault for LyingSyncs {
 }
 
 fault! {
-    /// A host gets an empty disk and returns as a new server. Skipped if the cluster could lose its quorum.
+    /// A host gets an empty disk and rejoins as a new server with a new ID. Skipped if the cluster could lose its
+    /// quorum.
     Wipe("wipe", "wipe", Members) {
         /// Affected host.
         target: Target = Target::Leader,
@@ -320,7 +321,7 @@ impl Fault for LostFiles {
 
 fault! {
     /// A host loses power, and the tail of its log is overwritten with zeros. File sizes do not change. The server must
-    /// detect the loss, unless the lost writes became durable only just before the fault. Skipped if the cluster could
+    /// detect the loss, except for writes that were synced immediately before the fault. Skipped if the cluster could
     /// lose its quorum.
     ZeroedLog("zeroed_log", "zeroed log", Members) {
         /// Affected host.
@@ -348,11 +349,12 @@ impl Fault for ZeroedLog {
 }
 
 fault! {
-    /// All hosts lose power and the tails of their logs, so no server can vote. The operator uses `raft/peers.json` to
-    /// recover the cluster from the server with the most up-to-date log. That server keeps all committed entries,
-    /// because otherwise no recovery could preserve them. Skipped unless all servers agree on the raft configuration.
+    /// All hosts lose power, and every server loses the tail of its log. A server with a damaged log may not vote, so
+    /// no leader can be elected. The operator uses `raft/peers.json` to recover the cluster from the server with the
+    /// most up-to-date log. The simulator leaves all committed entries in that server's log, so the recovery must not
+    /// lose any. Skipped unless all servers agree on the raft configuration.
     LostEnds("lost_ends", "lost ends", Recovery) {
-        /// Part of the log that the other servers lose.
+        /// Part of the log that is lost on every server except the one used for recovery.
         end: LogPart = LogPart::Tenth,
         /// Time until the last host restarts.
         down_ms: u64 = 1_000,

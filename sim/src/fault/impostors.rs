@@ -30,15 +30,16 @@ pub enum Likeness {
 }
 
 fault! {
-    /// An impostor announces itself to all agents and disappears immediately. It has either the node ID of an existing
-    /// member, as if it ran on a copy of that member's data, or the member's name in uppercase. Skipped if the cluster
+    /// A fake agent announces itself to all agents by gossip and then never responds. It copies either the node ID of
+    /// an existing member (as a cloned data directory would) or that member's name in uppercase. Skipped if the cluster
     /// could not tolerate losing that member.
     Impostor("impostor", "impostor", Pool) {
         /// Member to impersonate.
         target: Target = Target::Leader,
         /// Attribute that the impostor copies.
         likeness: Likeness = Likeness::Name,
-        /// Amount by which the impostor's incarnation number exceeds the member's.
+        /// Amount by which the impostor's gossip incarnation number exceeds the member's. Gossip treats the higher
+        /// number as newer.
         newer_by: u64 = 1,
     }
 }
@@ -75,7 +76,13 @@ impl Fault for Impostor {
         packer.push(&packet::encode(&claim));
         let bytes = packer.finish();
         let what = if self.likeness == Likeness::Id { "ID" } else { "name" };
-        log_fault!(world, [host], 0, "an impostor appears with the {what} of {}", world.title(host));
+        log_fault!(
+            world,
+            [host],
+            0,
+            "an impostor announces itself to the gossip pool with the {what} of {}",
+            world.title(host)
+        );
         for to in 0..world.host_count() {
             if world.hosts[to].agent.is_some() {
                 world.feed(to, Input::Datagram { from: SocketAddr::from(IMPOSTOR), bytes: bytes.clone() });

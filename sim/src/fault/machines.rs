@@ -91,7 +91,7 @@ impl Fault for PowerLoss {
 }
 
 fault! {
-    /// A host is paused: no code runs and incoming messages queue up, but its clock keeps advancing.
+    /// A host is paused: no code runs and incoming messages queue up, but the host's clock keeps advancing.
     Pause("pause", "pause", Nothing) {
         /// Affected host.
         target: Target = Target::Leader,

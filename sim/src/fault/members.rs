@@ -11,7 +11,7 @@ use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_fault};
 
 fault! {
-    /// A host goes down and returns at a different address. Skipped if too few servers would remain at their known
+    /// A host goes down and restarts at a different address. Skipped if too few servers would remain at their known
     /// addresses to form a quorum.
     Move("move", "move", Members) {
         /// Affected host.
@@ -96,13 +96,13 @@ impl Fault for Renumber {
 
 fault! {
     /// An agent leaves the gossip pool gracefully and stops. A server leaves only if a quorum remains, and always
-    /// returns.
+    /// rejoins later.
     Leave("leave", "leave", Pool) {
         /// Affected host.
         target: Target = Target::Leader,
         /// Time until the agent restarts.
         down_ms: u64 = 1_000,
-        /// Whether and how the agent returns.
+        /// Whether and how the agent rejoins.
         then: Return = Return::Same,
     }
 }

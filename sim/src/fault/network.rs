@@ -335,7 +335,8 @@ impl Fault for NarrowLink {
             world,
             [from],
             self.ms,
-            "{} loses {} of its outgoing messages larger than {} bytes, and the rest are delayed by {} µs per byte",
+            "{} drops {} of its large outgoing messages (over {} bytes) and delays each remaining large message by {} \
+             µs per byte",
             world.title(from),
             percent(self.loss_ppm),
             self.above,

@@ -9,7 +9,7 @@ use crate::kernel::{World, log_fault};
 
 fault! {
     /// A new server forms a separate cluster under the name of an existing datacenter, and joins the WAN gossip pool.
-    /// It stays for the rest of the run, and no other server may send requests to it.
+    /// The new server runs until the end of the run. The run fails if another server sends it a request.
     TakenName("taken_name", "taken name", Datacenters) {
         /// Index of the datacenter whose name the new server uses, counted from 0.
         datacenter: usize = 0,
@@ -30,7 +30,7 @@ impl Fault for TakenName {
             world,
             [],
             0,
-            "a new cluster is about to claim the existing datacenter name {}",
+            "a new cluster is about to claim the name of the existing datacenter {}",
             datacenter_name(self.datacenter)
         );
         if let Some(abroad) = world.abroad_mut() {

@@ -13,10 +13,10 @@ use crate::kernel::{Ask, Phase, World, log_fault};
 const INTERVAL: Duration = Duration::from_secs(1);
 
 fault! {
-    /// The client agents are cut off from the servers. Meanwhile, an operator prunes the failed client agents and
-    /// replaces the servers one at a time, whenever the cluster can spare one. Each replacement is an empty host at a
-    /// new address. In the end, neither side knows any member of the other side, so the client agents can find the
-    /// servers only through the host names in their configuration.
+    /// The client agents are cut off from the servers. Meanwhile, the operator removes the client agents from the
+    /// servers' member lists. The operator also replaces the servers one at a time, without losing the quorum. Each new
+    /// server has an empty disk and a new address. When the partition heals, the client agents know no current server
+    /// address, so they must resolve the host names in their configuration.
     Replacement("replacement", "replacement of all servers", Pool) {
         /// Time after which the partition heals, even if some servers have not been replaced.
         ms: u64 = 60_000,

@@ -23,9 +23,9 @@ use crate::kernel::{World, log_fault};
 const NOWHERE: ([u8; 4], u16) = ([192, 0, 2, 1], 8301);
 
 fault! {
-    /// An outsider without the gossip key tells a host that all other members have left. The host also receives invalid
-    /// messages from a real member: a request to leave, raft terms close to the maximum value, and a log entry that is
-    /// not a valid command.
+    /// An attacker without the gossip encryption key sends forged gossip to a host, claiming that all other members
+    /// have left. That host also receives invalid messages from a real member: a request to leave, raft terms close to
+    /// the maximum value, and a log entry that is not a valid command.
     Stranger("stranger", "stranger", Encryption) {
         /// Affected host.
         target: Target = Target::Leader,
@@ -51,7 +51,7 @@ impl Fault for Stranger {
             world,
             [to],
             0,
-            "{} receives forged gossip from an outsider and invalid messages from a member",
+            "{} receives forged gossip from a host outside the cluster, and invalid messages from a member",
             world.title(to)
         );
         for host in &others {

@@ -141,7 +141,7 @@ impl fmt::Display for GuestFault {
             Action::Pause => write!(f, "pause {target} for {ms} ms"),
             Action::Kill => write!(f, "kill {target} for {ms} ms"),
             Action::Restart => write!(f, "restart {target}"),
-            Action::CutOff => write!(f, "cut off {target} for {ms} ms"),
+            Action::CutOff => write!(f, "disconnect {target} from the network for {ms} ms"),
             Action::DropReply => write!(f, "drop the reply to a write by {target}"),
         }
     }

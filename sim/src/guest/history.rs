@@ -123,7 +123,7 @@ impl Invariant {
             let is_recent = |change: &Change| change.writer.is_some() && Instant::ZERO + change.at >= healed;
             match changes.iter().any(is_recent) {
                 true => Ok(()),
-                false => Err(format!("no guest changed {shown} after the faults ended at {healed}")),
+                false => Err(format!("no guest program changed {shown} after the faults ended at {healed}")),
             }
         })
     }

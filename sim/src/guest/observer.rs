@@ -202,8 +202,8 @@ impl Observer {
             let name = &self.names[guest];
             let (released, lost) = match semaphore {
                 Some(prefix) => (
-                    format!("{name} leaves the semaphore {prefix}"),
-                    format!("{name} drops out of the semaphore {prefix}"),
+                    format!("{name} releases its slot in the semaphore {prefix}"),
+                    format!("{name} loses its slot in the semaphore {prefix}"),
                 ),
                 None => {
                     (format!("the lock {shown} held by {name} is released"), format!("{name} loses the lock {shown}"))

@@ -119,7 +119,7 @@ impl World {
         }
         let target = &mut self.hosts[host];
         let local = target.clock.local(self.now);
-        let agent = target.agent.as_mut().expect("a host that takes a step should have a running agent");
+        let agent = target.agent.as_mut().expect("a host that processes an event should have a running agent");
         if inputs.is_empty() {
             let (at, count) = target.idle_steps;
             target.idle_steps = (self.now, if at == self.now { count + 1 } else { 1 });
@@ -396,7 +396,8 @@ impl World {
                 return Err(violation!(
                     "agent/same-build-accepted",
                     [Host(host)],
-                    "{} reported {other} as too old, although all agents run the same build",
+                    "{} reported that the protocol version of {other} is too old, although all agents run the same \
+                     build",
                     event_log::name(host)
                 ));
             }

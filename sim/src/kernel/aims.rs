@@ -85,7 +85,7 @@ impl World {
             let blow = (aimed.blow_on)(host);
             self.schedule(
                 aimed.after,
-                format!("an aimed fault is triggered because {} {}", name(host), moment.describe()),
+                format!("the `aimed` fault is triggered because {} {}", name(host), moment.describe()),
                 move |world| blow.begin(world),
             );
         }

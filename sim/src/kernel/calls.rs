@@ -336,7 +336,10 @@ impl World {
             return;
         }
         let local = self.hosts[host].clock.local(self.now);
-        let view = self.hosts[host].view.as_ref().expect("a running host should have published a view");
+        let view = self.hosts[host]
+            .view
+            .as_ref()
+            .expect("a running agent should have published a read-only view of its state");
         let call = open.served.as_deref().unwrap_or(&open.call);
         if let Some(reply) = view.answer(local, call) {
             self.stats.views_asked += 1;

@@ -182,7 +182,7 @@ impl World {
             })?;
             match verdict {
                 Verdict::Refused(why) => {
-                    log_fault!(self, [host], 0, "{} has {place}, which prevents it from starting: {why}", name(host));
+                    log_fault!(self, [host], 0, "{} has {place}, so the server cannot start: {why}", name(host));
                     return self.refuse(host, &why, replace, moves);
                 }
                 Verdict::Harmless => {
@@ -235,8 +235,8 @@ impl World {
                 after.end <= before.end && after.term <= before.term,
                 "disk/lie-adds-nothing",
                 [Server(target.server), Disk],
-                "after its disk skipped syncs and lost power, {} has {after}, which is ahead of its earlier state: \
-                 {before}",
+                "the state of {} advanced when its disk skipped syncs and lost power: it had {before}, and now has \
+                 {after}",
                 name(target.server)
             );
         }
@@ -244,7 +244,7 @@ impl World {
             self,
             [host],
             0,
-            "{} loses power, and its disk loses acknowledged writes: it now has {}; before, it had {}",
+            "{} loses power, and its disk loses acknowledged writes: the server now has {} instead of {}",
             name(host),
             show(after),
             show(before)
@@ -379,7 +379,7 @@ impl World {
     pub(super) fn stop_after_leaving(&mut self, host: usize) -> CheckOutcome {
         let (down, then) = self.hosts[host].leaving.unwrap_or((Duration::ZERO, Return::Same));
         self.stats.damage.left += 1;
-        log_event!(self, Kind::Members, "{} has left the cluster (return: {then:?})", name(host));
+        log_event!(self, Kind::Members, "{} has left the cluster (planned return: {then:?})", name(host));
         self.stop_host(host, false)?;
         match then {
             Return::Never | Return::Dies if self.hosts[host].plan.client => {

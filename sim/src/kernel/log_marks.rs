@@ -55,21 +55,26 @@ impl LogMarks {
             if !file.starts_with(&mark_file()) {
                 continue;
             }
-            let mark: LogMark = state_file::open(bytes)
-                .map_err(|why| violation!("disk/mark-readable", [], "the log mark is unreadable: {why}"))?;
+            let mark: LogMark = state_file::open(bytes).map_err(|why| {
+                violation!(
+                    "disk/mark-readable",
+                    [],
+                    "the log mark (the file that records the last durable write) is unreadable: {why}"
+                )
+            })?;
             let seq = mark.extent.seq;
             require!(
                 seq <= self.durable,
                 "disk/mark-is-durable",
                 [],
-                "the log mark records write {seq}, but only writes up to {} are durable",
+                "the log mark file records write {seq} as durable, but only writes up to {} are durable",
                 self.durable
             );
             require!(
                 self.on_disk != Some(mark),
                 "disk/mark-written-once",
                 [],
-                "the log mark was rewritten although it had not changed"
+                "the log mark (the file that records the last durable write) was rewritten with unchanged contents"
             );
             self.pending.push_back((job.id, mark));
         }
@@ -107,8 +112,8 @@ impl World {
             Some(seq) => Err(violation!(
                 "disk/mark-renewed",
                 [Server(target.server), Disk],
-                "{} has known for more than {LATEST:?} that write {seq} is durable, but has not updated the log mark, \
-                 so a loss of that write would go undetected",
+                "{} has not recorded write {seq} in its log mark file more than {LATEST:?} after the write became \
+                 durable, so a loss of that write would go undetected",
                 name(target.server)
             )),
             None => Ok(()),

@@ -330,9 +330,9 @@ impl Test {
     }
 }
 
-const NOT_DETERMINISTIC: &str = "The run is not reproducible. A guest depends on something outside the simulation, \
-                                 such as the real clock, unseeded random numbers, the iteration order of a HashMap, or \
-                                 state shared between runs.";
+const NOT_DETERMINISTIC: &str = "The run is not reproducible. A guest program depends on something outside the \
+                                 simulation, such as the real clock, unseeded random numbers, the iteration order of a \
+                                 HashMap, or state shared between runs.";
 
 #[track_caller]
 fn checked(duration: Duration) -> Duration {

@@ -159,7 +159,7 @@ impl Administrator {
             is_right,
             "admin/reads-own-writes",
             [Host(call.host)],
-            "{} answered {:?} with {response:?}, which does not reflect the completed changes {:?}",
+            "{} answered {:?} with {response:?}, although these changes had already completed: {:?}",
             name(call.host),
             call.call.request,
             self.done

@@ -383,7 +383,8 @@ impl Workload for Archives {
                 !matches!(answer, Answer::Reply(Ok(_))),
                 "archive/step-in-order",
                 [],
-                "a restore step was accepted, although its restore was never started or was superseded"
+                "a request to continue a snapshot restore was accepted, although that restore was never started or was \
+                 superseded by another"
             );
         }
         if self.call.take_if(|call| *call == id).is_none() {
@@ -421,7 +422,7 @@ impl Workload for Archives {
                 possible.any(|state| state.without(&self.doubtful) == found),
                 "archive/converges",
                 [Host(host)],
-                "{} has {found:?}, expected {:?}",
+                "{} has the state {found:?}, expected {:?}",
                 name(host),
                 self.state
             );

@@ -114,7 +114,7 @@ impl Copies {
             saved.meta.position.index == piece.index,
             "copy/index-matches",
             [],
-            "{name} contains the state at a different index, {}",
+            "{name} actually contains the state at index {}",
             saved.meta.position.index
         );
         snapshot::equals_model(&saved.store, &world.record.model)

@@ -357,7 +357,7 @@ impl RegistrationClients {
             compared && known.is_some_and(|tags| tags == [OUTSIDE]),
             "registration/tag-override-kept",
             [Host(*host)],
-            "{} has not adopted the tag that was set in the catalog for its service {id}",
+            "the tag of service {id} was changed in the catalog, but agent {} has not adopted the new tag",
             world.hosts[*host].config.name
         );
         Ok(())
@@ -461,7 +461,8 @@ impl RegistrationClients {
                 count == LAST_EVENTS,
                 "registration/events-reach-all",
                 [Host(host)],
-                "{} has received {count} of the last {LAST_EVENTS} events, expected each exactly once",
+                "{} recorded {count} deliveries of the last {LAST_EVENTS} events, but each event must be delivered \
+                 exactly once",
                 name(host)
             );
         }

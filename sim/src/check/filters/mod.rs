@@ -151,15 +151,20 @@ impl Ledger {
             Err(self.with_writes(world, violation.about([Subject::Host(call.host)]), options.index.min(shown.index)))
         };
         if shown.serials != result(shown.index) {
-            let why =
-                format!("with writes {:?} at index {}, expected {:?}", shown.serials, shown.index, result(shown.index));
+            let why = format!(
+                "with the records from writes {:?}, but the correct result at index {} has the records from writes \
+                 {:?}",
+                shown.serials,
+                shown.index,
+                result(shown.index)
+            );
             return blame("filter/exact-result", why);
         }
         let is_linearizable = !is_cached && options.consistency != Consistency::Stale && max_stale.is_none();
         let mut since_floor = std::iter::once(open.floor).chain(self.history.writes_after(open.floor));
         if (is_linearizable || shown.is_from_leader) && !since_floor.any(|at| result(at) == shown.serials) {
             let why = format!(
-                "with the outdated writes {:?}, although index {} was acknowledged before the read began",
+                "with outdated records (from writes {:?}), although index {} was acknowledged before the read began",
                 shown.serials, open.floor
             );
             return blame("filter/read-is-current", why);
@@ -258,8 +263,8 @@ impl Checker for Filters {
                 (read.is_cached || target.config.acl.is_on()) && overdue < WAKE_WITHIN,
                 "filter/no-missed-wake-up",
                 [Host(host), Call(*id), Applied(applied)],
-                "missed wake-up: `{line}` is still blocked on {}, although its result at index {applied} is {:?} and \
-                 no longer {:?}",
+                "missed wake-up: the query `{line}` is still blocked on {}, although at index {applied} its result has \
+                 changed to {:?} from {:?}",
                 name(host),
                 history.result(&read.query, applied),
                 history.result(&read.query, index)

@@ -73,5 +73,5 @@ fn missed_wake_up_without_faults_is_detected() {
     assert!(check(&op, 12).unwrap_err().contains("is blocked on n1"));
     let op = query("b", 2, Consistency::Default);
     check(&op, 12).unwrap();
-    assert!(check(&op, 20).unwrap_err().contains("no answer"), "its time was over long ago");
+    assert!(check(&op, 20).unwrap_err().contains("has not answered"), "its time was over long ago");
 }

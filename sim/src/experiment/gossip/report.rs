@@ -163,8 +163,8 @@ fn ratio(base: u64, count: u64) -> String {
 pub(super) fn lifeguard_tables(args: &Args, rows: &[Row]) -> String {
     let each = args.repetitions * (SILENT_MS.len() * WORKING_MS.len()) as u64;
     let mut text = format!(
-        "{MEMBERS} members, {each} tests of 120 s per setting and number of slow members, seed {}; slow members \
-         alternately stall for {SILENT_MS:?} ms and run for {WORKING_MS:?} ms\n",
+        "{MEMBERS} members, {each} tests of 120 s for each combination of setting and number of slow members, seed {}; \
+         slow members alternately stall for {SILENT_MS:?} ms and run for {WORKING_MS:?} ms\n",
         args.seed
     );
     let base = &rows[0].total;

@@ -73,8 +73,8 @@ impl Locks {
             token >= floor,
             "lock/fencing-token-grows",
             [Subject::session(session), Subject::key(name)],
-            "session {session} holds {text:?} with the fencing token {token:?}, but the later token {floor:?} was \
-             known before it requested the lock"
+            "session {session} holds {text:?} with the fencing token {token:?}, but a client had already received the \
+             higher token {floor:?} before this session requested the lock"
         );
         key.known = key.known.max(token);
         Ok(())
@@ -125,7 +125,10 @@ mod tests {
         let floor = locks.known(&key);
         assert_eq!(locks.gained(&key, second, session(2), floor), Ok(()));
         let late = locks.gained(&key, token(2, 9), session(3), floor);
-        assert!(late.unwrap_err().contains("was known before it requested"), "a later request gets a higher token");
+        assert!(
+            late.unwrap_err().contains("had already received the higher token"),
+            "a later request gets a higher token"
+        );
         assert_eq!(locks.gained(&key, token(4, 1), session(3), locks.known(&key)), Ok(()), "a new key");
     }
 

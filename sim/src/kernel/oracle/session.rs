@@ -260,8 +260,8 @@ impl Promise {
             ended >= self.until,
             "session/no-early-expiry",
             [Subject::session(id)],
-            "session {id} expired too early, at {ended}: given its renewals and the leader's time in office, it had to \
-             live until {}",
+            "session {id} expired too early, at {ended}: its TTL restarts at each renewal and leader change, so it \
+             should have lasted until {}",
             self.until
         );
         Ok(())

@@ -58,8 +58,8 @@ impl Reads {
             return Err(violation!(
                 "kv/read-index",
                 [],
-                "a read returned index {index_of_read}, which is older than its newest entry ({newest:?}) or ahead of \
-                 the committed log"
+                "a read returned the index {index_of_read}, which is out of range: it must be at least the highest \
+                 modify index in the result ({newest:?}) and at most the commit index"
             ));
         }
         if !stale {

@@ -290,7 +290,8 @@ impl Workload for Drill {
                 !matches!(step, Step::AwaitEnd) || world.now().since(self.since) <= SLACK,
                 "access/revocation-ends-queries",
                 [],
-                "the token was deleted more than `token_ttl` ago, but {} of its blocking queries are still pending",
+                "the token was deleted more than `token_ttl` ago, but {} blocking queries that use the token are still \
+                 pending",
                 self.blocked.len()
             );
             let what = || match step {

@@ -241,7 +241,7 @@ impl Workload for Executors {
                     is_true(world, host, place, why),
                     "exec/gives-up-with-reason",
                     [Host(host)],
-                    "{} abandoned the job {place:?} for a reason that does not apply: {why:?}",
+                    "{} abandoned the job {place:?} and reported a false reason: {why:?}",
                     name(host)
                 );
             }
@@ -465,7 +465,8 @@ impl Executors {
                     summary.unfinished.is_empty() || !world.plan.is_flawless(),
                     "exec/no-needless-give-up",
                     [],
-                    "job {job} gave up on {:?} before the command finished there, although there are no faults",
+                    "job {job} stopped waiting for the nodes {:?} before their commands finished, although there are \
+                     no faults",
                     summary.unfinished
                 );
             }

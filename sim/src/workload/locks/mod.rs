@@ -455,7 +455,11 @@ impl LockClients {
         } else {
             self.counts.fenced += 1;
             self.check_fencing(world, &key, token, session)?;
-            log_event!(world, event_log::Kind::Client, "lock client {n} is fenced off");
+            log_event!(
+                world,
+                event_log::Kind::Client,
+                "the protected resource rejects the fencing token of lock client {n}"
+            );
             self.all[n].stage = Stage::Idle;
         }
         self.act_soon(world, n);

@@ -109,7 +109,8 @@ impl LockClients {
                     call.invoked < liveness || call.invoked < over || !is_free || !model.sessions.is_alive(*session),
                     "lock/free-lock-granted",
                     [],
-                    "a lock was refused although it was free and its lock delay had ended at {over}"
+                    "a request for a lock was refused, although the lock was free and its lock delay had ended at \
+                     {over}"
                 );
             }
             (Kind::Release { key, session, .. }, Outcome::Answer(Response::Done(false))) => {
@@ -133,8 +134,8 @@ impl LockClients {
             held != Some((session, token)),
             "lock/holder-not-fenced",
             [Subject::session(session), Subject::key(key)],
-            "session {session} was fenced off from {key:?}, although it holds the lock with the fencing token \
-             {token:?}"
+            "the protected resource rejected the fencing token {token:?} of session {session}, although that session \
+             holds {key:?} with that token"
         );
         Ok(())
     }

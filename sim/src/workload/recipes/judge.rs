@@ -149,8 +149,10 @@ impl Judge {
             self.counts.locks += 1;
             if !model.row_at(&key.into(), token).is_some_and(|(index, row)| index == token && holds(key, row, session))
             {
-                let text =
-                    format!("received the fencing token {token}, but its session did not write the lock at that index");
+                let text = format!(
+                    "received the fencing token {token}, but the log entry at that index does not show its session \
+                     holding the lock"
+                );
                 return Err(self.finding(guest, "fencing-token", &text));
             }
             return Ok(());
@@ -239,7 +241,7 @@ impl Judge {
             Some(before) if index <= before => Err(self.finding(
                 guest,
                 "watch-order",
-                &format!("received index {index} from its watch after index {before}"),
+                &format!("received index {index} from its watch after index {before}, but the indexes must increase"),
             )),
             _ => Ok(()),
         }
@@ -267,7 +269,8 @@ impl Judge {
         for (role, key) in [(Role::Locker, LOCK), (Role::Contender, RECORD)] {
             let since = self.last_progress.get(key).map_or(calm, |last| calm.max(*last));
             if self.settings.clients.iter().any(|client| client.role == role) && world.now() > since + RECOVERY {
-                let text = format!("no guest has held {key:?} since {since}, although there were no faults");
+                let text =
+                    format!("no guest program has held the lock {key:?} since {since}, although there were no faults");
                 return Err(Finding {
                     violation: Box::new(Violation::new("recipes/progress", text)),
                     guest: None,

@@ -224,7 +224,8 @@ impl Resolvers {
             is_whole || *homes == [paused] && (code != Code::NoSuchName || may_hide),
             "dns/survives-paused-datacenter",
             [Host(*host)],
-            "only {} is ever paused, but after {:?}, {host} returned {code:?} with the addresses {found:?} for {name}",
+            "the only fault is a pause of datacenter {}, but after {:?}, {host} answered the lookup of {name} with \
+             {code:?} and the addresses {found:?}",
             datacenter_name(paused),
             world.now().since(*begun),
             host = event_log::name(*host)

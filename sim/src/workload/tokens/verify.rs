@@ -99,7 +99,8 @@ impl TokenClients {
                     denied,
                     "token/allowed-not-denied",
                     [],
-                    "the request was denied, although every version of the token that could have applied allows it"
+                    "the request was denied, although the token's rules allowed it the whole time that it was in \
+                     progress"
                 );
             }
             Error::UnknownToken => {
@@ -171,7 +172,7 @@ impl TokenClients {
                     self.was_permitted(world, open, applied.next()),
                     "token/authorized",
                     [],
-                    "the request succeeded, although no version of the token allows it"
+                    "the request succeeded, although no applicable version of the token's rules allows it"
                 );
                 Ok(())
             }
@@ -200,8 +201,8 @@ impl TokenClients {
             self.was_permitted(world, open, index),
             "token/write-authorized",
             [Entry(index)],
-            "the write took effect at index {index}, although no version of the token that could have applied allows \
-             it"
+            "the write took effect at index {index}, although no applicable version of the token's rules allows the \
+             write"
         );
         self.counts.allowed += 1;
         world.record.reads.learn(index);
@@ -248,7 +249,7 @@ impl TokenClients {
             return Err(violation!(
                 "token/read-filtered",
                 [],
-                "the result does not match any version of the token at index {} or later",
+                "the result does not match what the token was allowed to read at index {} or any later index",
                 low(open)
             ));
         };
@@ -290,7 +291,8 @@ impl TokenClients {
                     seen,
                     "token/txn-filtered",
                     [Subject::key(key)],
-                    "the transaction revealed {key:?}, which no version of the token may read"
+                    "the transaction revealed {key:?}, although no version of the token's rules allows reading that \
+                     key"
                 );
             }
             return self.check_token_write(world, open, index);
@@ -308,7 +310,7 @@ impl TokenClients {
             denied,
             "token/allowed-not-denied",
             [],
-            "a transaction was denied, although every version of the token allows it"
+            "a transaction was denied, although every version of the token's rules allows it"
         );
         self.refused.push(open.call.request.clone());
         Ok(())

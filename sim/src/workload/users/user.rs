@@ -180,8 +180,8 @@ impl User {
             !found.is_empty(),
             "api/matches-model",
             [],
-            "user {} sent {request:?} and received {told:?} with the indexes {indexes:?}. Earlier responses imply \
-             {expected:?}, where the trailing numbers are the user's request numbers",
+            "user {} sent {request:?} and received {told:?} with the indexes {indexes:?}, but earlier responses imply \
+             one of {expected:?}. In each expected result, the indexes are shown as the numbers of the user's requests",
             self.names.node
         );
         if is_stale(request) {
@@ -246,7 +246,7 @@ impl User {
             is_right,
             "api/converges",
             [],
-            "the final read by user {} does not match its data: {request:?} returned {told:?}",
+            "the final read by user {} does not match that user's writes: {request:?} returned {told:?}",
             self.names.node
         );
         Ok(())

@@ -212,8 +212,8 @@ impl Watcher {
             there && server.is_bound_by(persisted),
             "raft/survives-power-loss",
             [Server(number), Disk, Snapshot],
-            "{} treats its log up to index {durable} and its term {} as durable, but a power loss would leave it with \
-             a snapshot up to {}, {} entries and term {}",
+            "{} considers its log durable up to index {durable} and its term {} durable, but after a power loss its \
+             disk would hold only a snapshot up to {}, {} log entries and term {}",
             name(number),
             server.promised,
             persisted.base,
@@ -324,7 +324,7 @@ impl Watcher {
             base.index > server.base,
             "raft/monotonic-base",
             [Server(number), Snapshot],
-            "the log base (last compacted entry) of {} changed from {} to {base} without advancing",
+            "the last compacted log entry of {} must advance, but it changed from {} to {base}",
             name(number),
             server.base
         );

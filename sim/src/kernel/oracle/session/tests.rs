@@ -131,7 +131,7 @@ fn early_expiry_is_detected() {
             .clone_for_test()
             .ended(id(1), seconds(20), End::Expired, seconds(0))
             .unwrap_err()
-            .contains("had to live")
+            .contains("should have lasted until")
     );
     assert_eq!(promises.clone_for_test().ended(id(1), seconds(21), End::Expired, seconds(0)), Ok(()));
     assert_eq!(promises.clone_for_test().ended(id(1), seconds(2), End::Destroyed, seconds(0)), Ok(()));
