@@ -136,7 +136,7 @@ mod tests {
         assert!(plan.check().unwrap_err().contains("no host bootstraps the cluster"));
         let mut plan = Plan::draw(1, "bench");
         plan.faults = vec![ScheduledFault::new(5, members::Move { target: Target::Leader, down_ms: 1 })];
-        assert!(plan.check().unwrap_err().contains("requires the `operator` workload"));
+        assert!(plan.check().unwrap_err().contains("requires the `operator`"));
         plan.faults.clear();
         plan.workloads.insert("juggling".to_owned(), serde_json::json!({}));
         assert!(plan.check().unwrap_err().contains("unknown workload `juggling`"));

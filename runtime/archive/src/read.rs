@@ -398,7 +398,7 @@ mod tests {
         let verified = |state: &[u8]| verify(&*archive(&[&state[..5], &state[5..]]), LIMIT).map_err(|e| e.to_string());
         assert!(verified(&[&head(1), &b"and so on"[..]].concat()).is_ok());
         let error = verified(&head(99)).unwrap_err();
-        assert!(error.starts_with("failed to read snapshot: the snapshot has format version 99"), "{error}");
+        assert!(error.starts_with("failed to read snapshot: the snapshot has unknown format version 99"), "{error}");
         let consul_s = [0x85; 40];
         assert!(verified(&consul_s).unwrap_err().contains("not a Lictor snapshot"));
         assert!(verified(&head(1)[..20]).unwrap_err().contains("the state is truncated"));

@@ -176,7 +176,7 @@ mod tests {
             let listener = std::net::TcpListener::bind("0.0.0.0:0").unwrap();
             let address = format!("{other}:{}", listener.local_addr().unwrap().port());
             let CheckResult::Failed { reason } = ask(&resolver, &address).await else { panic!("{other} is connected") };
-            assert!(reason.starts_with(&format!("dial tcp: lookup {other}: an IPv4 address must be")), "{reason}");
+            assert!(reason.starts_with(&format!("dial tcp: lookup {other}: an IPv4 address must consist")), "{reason}");
         }
     }
 

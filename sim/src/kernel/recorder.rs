@@ -429,7 +429,7 @@ mod tests {
         world.begin().unwrap();
         let why = std::iter::from_fn(|| world.next().map(|_| world.step())).find_map(Result::err).unwrap();
         assert!(why.contains("clients had already seen index"), "{why}");
-        let index = why.lines().next().unwrap().rsplit(' ').next().unwrap();
+        let index = why.split_once("already seen index ").unwrap().1.split(' ').next().unwrap();
         let marked: Vec<Event> =
             world.take_recording().events.into_iter().filter(|event| event.part != Part::None).collect();
         let (read, evidence) = marked.split_last().unwrap();

@@ -81,7 +81,7 @@ fn page_opens_at_the_failure_and_can_be_zoomed_and_filtered() {
     let tab = open(&browser, &Explanation::of(Simulation::new(slow_clock())));
     tab.wait_for_text("h1", "found by Leases");
     tab.wait_for_text("#picture .label", "is cut off from all others");
-    tab.wait_for_text("#story .violation", "became leader in term");
+    tab.wait_for_text("#story .violation", "becomes leader in term");
     wait_until(&tab, "#picture circle.violation");
     tab.assert_sound();
 

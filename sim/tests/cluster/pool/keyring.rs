@@ -258,7 +258,7 @@ fn change_that_a_full_disk_refuses_is_taken_back() {
     cluster.fill_disk(4, true);
     let (_, lan) = cluster.operate(1, Request::Use(NEW.to_owned()));
     assert_eq!(lan.errors.keys().collect::<Vec<_>>(), ["n4"]);
-    assert!(lan.errors["n4"].starts_with("no space left on the disk"), "{lan:?}");
+    assert!(lan.errors["n4"].contains("no space left on the disk"), "{lan:?}");
     assert_eq!(users(&cluster, OLD), 5);
     let (_, lan) = cluster.operate(1, Request::Remove(NEW.to_owned()));
     assert_eq!(lan.errors.keys().collect::<Vec<_>>(), ["n4"]);

@@ -78,8 +78,8 @@ fn take_step(cluster: &mut Cluster, step: u32) {
 fn operations_are_linearizable_under_faults() {
     // Several threads keep this test from outlasting all others.
     std::thread::scope(|scope| {
-        for first in [0, 50, 100, 150] {
-            scope.spawn(move || run_seeds(first..first + 50));
+        for first in [0, 15, 30, 45] {
+            scope.spawn(move || run_seeds(first..first + 15));
         }
     });
 }

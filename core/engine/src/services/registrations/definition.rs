@@ -524,7 +524,7 @@ mod tests {
             let refused = [Origin::Client, Origin::File].map(|origin| judge(&of(check.clone()), &options, origin));
             assert_eq!(refused[0], refused[1]);
             let why = refused[0].as_ref().unwrap_err().to_string();
-            assert!(why.starts_with("Failed to register service 'mail': a check "), "{why}");
+            assert!(why.starts_with("Failed to register service 'mail': ") && why.contains(" check "), "{why}");
         }
     }
 

@@ -381,7 +381,7 @@ fn invalid_peers_file_is_refused() {
         ("[]", "the list has no voter"),
         (r#"["10.1.0.1:8300", "10.1.0.1"]"#, "server 2 of 2: \"10.1.0.1\" is not an address with a port"),
         (r#"["10.1.0.1:0"]"#, "is not an address with a port"),
-        (r#"["10.7.0.1:8300"]"#, "is known at 10.7.0.1:8300 (known addresses: 10.1.0.1:8300, 10.1.0.2:8300)"),
+        (r#"["10.7.0.1:8300"]"#, "is known at 10.7.0.1:8300 (known addresses: 10.1.0.1:8300, 10.1.0.2:8300, "),
         (r#"["10.7.0.1:8300"]"#, "use the format with IDs"),
         (r#"["10.1.0.1:8300", "10.1.0.1:8300"]"#, "the address 10.1.0.1:8300 is listed twice"),
         (r#"[{"address": "10.1.0.1:8300"}]"#, "\"id\" is missing"),

@@ -69,7 +69,11 @@ fn rollout_without_matching_nodes_fails() {
     let named = rollout(Options { node: "nosuch".into(), ..Options::default() });
     let mut disabled = rollout(Options::default());
     disabled.take_part = BTreeMap::from([("a", false), ("b", false)]);
-    for (world, hidden) in [(named, "it"), (disabled, "it"), (rollout(by_service("^web")), "its services")] {
+    for (world, hidden) in [
+        (named, "the matching nodes"),
+        (disabled, "the matching nodes"),
+        (rollout(by_service("^web")), "their services"),
+    ] {
         let world = world.run();
         let why =
             format!("no live node with remote exec enabled matches the filters, or the token may not read {hidden}");
