@@ -88,7 +88,7 @@ fn keys_are_replaced_while_five_agents_work() {
     // Its configuration still has the first key.
     agents.remove(1).end(Signal::KILL);
     let back = Agent::start(&encrypted(options("s1"), Some(&agents[0])));
-    let unused = "[WARN] agent: the gossip key in the configuration is NOT used: serf/local.keyring";
+    let unused = "[WARN] agent: the gossip key in the configuration is NOT used: the keyring serf/local.keyring";
     until(unused, || back.output().contains(unused).then_some(()));
     agents.push(back);
     wait_for_cluster(&agents, &names);

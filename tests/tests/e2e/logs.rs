@@ -115,7 +115,7 @@ fn autopilot_says_whom_it_promotes_and_removes() {
     wait_for_voters(&first, &[&first, &second, &third]);
     third.end(Signal::KILL);
     let fourth = Agent::start(&joining(options("s4"), &first));
-    for text in ["[INFO] autopilot: s4 (127.0.0.1:", "[INFO] autopilot: removed s3 (127.0.0.1:"] {
+    for text in ["[INFO] autopilot: promoted s4 (127.0.0.1:", "[INFO] autopilot: removed s3 (127.0.0.1:"] {
         until(text, || [&first, &second, &fourth].iter().any(|server| server.output().contains(text)).then_some(()));
     }
 }
