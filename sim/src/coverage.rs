@@ -77,6 +77,7 @@ pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
         "acl" => counts.extend(["tokens", "filters"].map(|group| (group, stats.group(group)))),
         "archives" => counts.push(("archives", stats.group("archives"))),
         "operations" => counts.push(("load", stats.group("load"))),
+        "checks" => counts.push(("checks", stats.group("checks"))),
         "wan" => {
             counts.push(("faults", faults(|needs| needs == Needs::Datacenters)));
             counts.push(("gossip", vec![("packets lost", stats.packets_lost)]));

@@ -5,7 +5,10 @@
 #[path = "../../cli/src/out.rs"]
 mod out;
 mod hunt;
+mod line_coverage;
 mod mutants;
+mod outline;
+mod workspace;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -28,6 +31,7 @@ use lictor_sim::{Plan, Simulation};
 use lictor_tests as _;
 
 use hunt::Case;
+use workspace::{processor_seconds, processors};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -84,6 +88,13 @@ enum Command {
     },
     /// Inject known bugs into a copy of the workspace, one at a time, and check that each bug is detected
     Mutants(mutants::Args),
+    /// Measure which lines of the simulated crates the seeds execute, and list the functions that never ran
+    Coverage(line_coverage::Args),
+    /// Measure how many of a random sample of mechanical mutants the seeds find
+    Sample(mutants::sample::Args),
+    /// Search for one mutant on behalf of `sample`
+    #[command(hide = true)]
+    Probe(mutants::probe::Args),
     /// Reproduce a measurement from a research paper in virtual time
     #[command(subcommand)]
     Experiment(Experiment),
@@ -181,6 +192,9 @@ fn execute(command: Command) -> Result<ExitCode, String> {
         Command::Faults { markdown } => show!("{}", if markdown { catalog::markdown() } else { catalog::text() }),
         Command::Bench { runs, multiplier } => return Ok(bench(runs, multiplier)),
         Command::Mutants(args) => return Ok(mutants::run(&args)),
+        Command::Coverage(args) => line_coverage::run(&args)?,
+        Command::Sample(args) => mutants::sample::run(&args)?,
+        Command::Probe(args) => mutants::probe::run(args),
         Command::Experiment(experiment) => show!("{}", experiment.conduct()?),
     }
     Ok(ExitCode::SUCCESS)
@@ -201,11 +215,6 @@ fn parse_seeds(text: &str) -> Result<std::ops::Range<u64>, String> {
 
 fn plan_text(plan: &Plan) -> String {
     serde_json::to_string_pretty(plan).expect("a plan should serialize to JSON")
-}
-
-/// Returns the default number of parallel runs.
-fn processors() -> usize {
-    std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// One scenario, or all of them.
@@ -317,7 +326,7 @@ fn report_first(args: &SwarmArgs, case: &Case, failure: &Failure) -> Result<(), 
 fn bench(runs: u64, multiplier: u32) -> ExitCode {
     let mut simulated = 0.0;
     let mut events = 0;
-    let begin = computing_time();
+    let begin = processor_seconds();
     for seed in 0..runs {
         let plan = Plan { raft_multiplier: multiplier, ..Plan::draw(seed, "bench") };
         let report = run(&plan, Kernel::default(), false);
@@ -328,15 +337,9 @@ fn bench(runs: u64, multiplier: u32) -> ExitCode {
             return ExitCode::FAILURE;
         }
     }
-    let seconds = computing_time() - begin;
+    let seconds = processor_seconds() - begin;
     say!("five servers and five clients under faults, raft multiplier {multiplier}, {runs} runs:");
     say!("{:.0} simulated seconds and {:.0} events", simulated / seconds, events as f64 / seconds);
     say!("per second of CPU time ({seconds:.1} s of CPU time in total)");
     ExitCode::SUCCESS
-}
-
-/// Returns the processor time that this process has used, in seconds. Other processes have no part in it.
-fn computing_time() -> f64 {
-    let used = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
-    used.tv_sec as f64 + used.tv_nsec as f64 / 1e9
 }

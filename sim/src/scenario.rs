@@ -81,7 +81,7 @@ pub const DEFAULT: &str = "kv";
 const QUICK: &[u32] = &[1, 1, 1, 2, 3, 5];
 
 /// All scenarios.
-pub const SCENARIOS: [Scenario; 15] = [
+pub const SCENARIOS: [Scenario; 16] = [
     Scenario {
         name: "kv",
         about: "key-value clients on a fixed set of servers, with host, network and disk faults",
@@ -300,6 +300,21 @@ pub const SCENARIOS: [Scenario; 15] = [
         small_in: None,
         piece_bytes: 0,
         workloads: &["load"],
+    },
+    Scenario {
+        name: "checks",
+        about: "health checks of every kind with drawn results, registered through the API and through reloaded files",
+        servers: &[1, 1, 2, 3, 3],
+        datacenters: &[1],
+        client_agents: ClientAgents::Many,
+        multipliers: &[2, 5, 5],
+        clients: (0, 0),
+        deletes_trees: false,
+        fault_ms: (20_000, 60_000),
+        long_ms: None,
+        small_in: Some(3),
+        piece_bytes: 8 << 10,
+        workloads: &["checks"],
     },
     Scenario {
         name: "bench",

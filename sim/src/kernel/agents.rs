@@ -16,6 +16,7 @@ use super::aims::Moment;
 use super::fault::IMPOSTOR;
 use super::host::{Host, host_at, host_named};
 use super::trace::Mark;
+use super::workload::CheckRunEvent;
 use super::{Answer, CheckOutcome, Event, Packet, World};
 use crate::event_log;
 use crate::event_log::name;
@@ -113,8 +114,13 @@ impl World {
         }
         let rest = !target.inbox.is_empty();
         for input in &inputs {
-            if let Input::Call { id, .. } = input {
-                self.call_enters(*id)?;
+            match input {
+                Input::Call { id, .. } => self.call_enters(*id)?,
+                Input::CheckDone { id, finding } => {
+                    let event = CheckRunEvent::Finished(*id, finding);
+                    self.each_checker(|checker, world| checker.handle_check_run(world, host, event))?;
+                }
+                _ => {}
             }
         }
         let target = &mut self.hosts[host];
@@ -228,14 +234,19 @@ impl World {
             }
             // Connections between simulated hosts are not authenticated: what a stranger could send is a fault of its own.
             Output::Authenticate(_) => {}
-            // The simulated hosts run no health checks.
-            Output::RunCheck(_) | Output::CancelCheck(_) => {}
+            Output::RunCheck(run) => self.handle_check_run(host, CheckRunEvent::Started(&run))?,
+            Output::CancelCheck(run) => self.handle_check_run(host, CheckRunEvent::Cancelled(run))?,
             Output::Child(action) => {
                 self.each_workload(|workload, world| workload.handle_child(world, host, &action))?;
             }
             Output::Notice(notice) => self.handle_notice(host, &notice)?,
         }
         Ok(())
+    }
+
+    fn handle_check_run(&mut self, host: usize, event: CheckRunEvent<'_>) -> CheckOutcome {
+        self.each_checker(|checker, world| checker.handle_check_run(world, host, event))?;
+        self.each_workload(|workload, world| workload.handle_check_run(world, host, event))
     }
 
     fn send(&mut self, from: usize, to: SocketAddr, envelope: &Envelope) -> CheckOutcome {

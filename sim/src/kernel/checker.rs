@@ -7,6 +7,7 @@ use lictor_core::io::Notice;
 use lictor_core::rpc::Envelope;
 use lictor_core::time::Duration;
 
+use super::workload::CheckRunEvent;
 use super::{Answer, OpenCall, World};
 
 /// Result of a check: nothing, or a sentence about the violation.
@@ -39,6 +40,11 @@ pub trait Checker: fmt::Debug + Send {
 
     /// Looks at a message that a server sends.
     fn handle_message(&mut self, _world: &mut World, _server: usize, _envelope: &Envelope) -> CheckOutcome {
+        Ok(())
+    }
+
+    /// Looks at the start, the result or the cancellation of a run of a health check.
+    fn handle_check_run(&mut self, _world: &mut World, _host: usize, _event: CheckRunEvent<'_>) -> CheckOutcome {
         Ok(())
     }
 

@@ -4,8 +4,8 @@ use std::fmt;
 
 use lictor_core::config::Config;
 use lictor_core::exec::child::Action;
-use lictor_core::id::CallId;
-use lictor_core::io::Notice;
+use lictor_core::id::{CallId, CheckRunId};
+use lictor_core::io::{CheckResult, CheckRun, Notice};
 use lictor_core::time::Duration;
 
 use super::{Answer, CheckOutcome, Checker, OpenCall, World};
@@ -50,6 +50,11 @@ pub trait Workload: fmt::Debug + Send {
 
     /// Handles an agent's request for a command that it runs.
     fn handle_child(&mut self, _world: &mut World, _host: usize, _action: &Action) -> CheckOutcome {
+        Ok(())
+    }
+
+    /// Handles an agent's request to start or cancel a run of a health check. A run that no workload answers times out.
+    fn handle_check_run(&mut self, _world: &mut World, _host: usize, _event: CheckRunEvent<'_>) -> CheckOutcome {
         Ok(())
     }
 
@@ -104,4 +109,16 @@ pub enum HostChange {
     Stopped,
     /// It has an empty disk.
     Wiped,
+}
+
+/// An event in the run of a health check.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum CheckRunEvent<'a> {
+    /// The agent asks for a run.
+    Started(&'a CheckRun),
+    /// The agent is about to receive the result of a run. Only checkers see this event.
+    Finished(CheckRunId, &'a CheckResult),
+    /// The agent no longer needs the result of a run.
+    Cancelled(CheckRunId),
 }

@@ -28,7 +28,8 @@ impl<'a> Builds<'a> {
         loop {
             let merged = Merged::new(|name| self.tree.text(name), &bugs);
             self.tree.hold(&merged.files)?;
-            match self.simulator() {
+            // A check finds the errors in a fraction of the time that a build takes.
+            match succeed(self.cargo(&["check", "-p", "lictor-sim"])).and_then(|()| self.simulator()) {
                 Ok(simulator) => {
                     std::fs::copy(simulator, copy).map_err(|why| format!("cannot copy the simulator: {why}"))?;
                     return Ok(merged.bugs().collect());
@@ -79,9 +80,8 @@ impl<'a> Builds<'a> {
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
-        let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-        let mut command = Command::new(cargo);
-        command.args(arguments).current_dir(self.tree.path()).env("CARGO_TARGET_DIR", &self.target);
+        let mut command = crate::workspace::cargo(self.tree.path(), &self.target);
+        command.args(arguments);
         command
     }
 }

@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use crate::outline::begins_function;
+
 /// Name of the variable that turns a bug on, by its number.
 pub(super) const VARIABLE: &str = "LICTOR_PLANTED_BUG";
 
@@ -160,13 +162,6 @@ fn split(source: &str) -> Vec<Part<'_>> {
     }
     parts.push(Part::Rest(&source[from..]));
     parts
-}
-
-fn begins_function(line: &str) -> bool {
-    const QUALIFIERS: [&str; 4] = ["pub", "const", "async", "unsafe"];
-    line.trim_start().split_once("fn ").is_some_and(|(before, _)| {
-        before.split_whitespace().all(|word| QUALIFIERS.contains(&word) || word.starts_with("pub("))
-    })
 }
 
 #[cfg(test)]

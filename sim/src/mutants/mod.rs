@@ -7,6 +7,7 @@
 //! | `merge.rs` | one source with many bugs, each of which can be turned on |
 //! | `build.rs` | the builds of the copy |
 //! | `trial.rs` | the search for a bug |
+//! | `sample.rs`, `probe.rs` | the `sample` command, which plants mechanical mutants in the same way |
 //!
 //! A result is kept in `target/mutants/results.json` with a hash of the patch and of all sources that it depends on. So an
 //! interrupted run resumes, and a change has all bugs tried again.
@@ -14,6 +15,8 @@
 mod build;
 mod merge;
 mod patch;
+pub(super) mod probe;
+pub(super) mod sample;
 mod tree;
 mod trial;
 
@@ -38,10 +41,10 @@ pub(super) struct Args {
     /// Number of seeds within which a bug must be found
     #[arg(long, default_value_t = 500)]
     seeds: u64,
-    /// Longest time for which the simulator or a test runs with a bug, in seconds
+    /// Time limit of the search for one bug, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     timeout: u64,
-    /// Try bugs again that were found before
+    /// Also search for the bugs that an earlier run found
     #[arg(long)]
     again: bool,
 }
@@ -62,7 +65,7 @@ struct Results {
 }
 
 impl Results {
-    /// Reads the results of earlier runs. What cannot be read is found anew.
+    /// Reads the results of earlier runs. Results that cannot be read are computed again.
     fn read(file: PathBuf) -> Self {
         let text = std::fs::read_to_string(&file).unwrap_or_default();
         Self { file, kept: serde_json::from_str(&text).unwrap_or_default() }
@@ -90,7 +93,7 @@ pub(super) fn run(args: &Args) -> ExitCode {
 /// Returns the number of bugs that were not found.
 fn try_all(args: &Args) -> Result<usize, String> {
     let begin = Instant::now();
-    let root = tree::root()?;
+    let root = crate::workspace::root()?;
     let all = patch::read_all(&root.join("sim/mutants"))?;
     let selected = select(&all, &args.only)?;
     let folder = root.join("target/mutants");
@@ -107,7 +110,7 @@ fn try_all(args: &Args) -> Result<usize, String> {
         let merged = builds.merged(&changes, &sound)?;
         let trial = Trial { sound, seeds: args.seeds, timeout: Duration::from_secs(args.timeout) };
         let (together, apart): (Vec<_>, Vec<_>) = due.iter().partition(|bug| merged.contains(bug));
-        complain!("{} bugs in one build, {} in builds of their own", together.len(), apart.len());
+        complain!("{} bugs share one build, {} need separate builds", together.len(), apart.len());
         for (number, bug) in (1..).zip(together.iter().chain(&apart).copied()) {
             let outcome = if together.contains(&bug) {
                 search(&all[bug], &builds, &trial, Some(bug))

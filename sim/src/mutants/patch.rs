@@ -56,10 +56,10 @@ fn parse(text: &str) -> Result<(String, Finder), String> {
     let finder = match (field("Scenario:"), field("Test:")) {
         (Some(scenario), None) => Finder::Scenario(scenario.parse()?),
         (None, Some(test)) => {
-            let arguments = test.strip_prefix("cargo test ").ok_or("a test begins with `cargo test`")?;
+            let arguments = test.strip_prefix("cargo test ").ok_or("the line `Test:` must begin with `cargo test`")?;
             Finder::Test(arguments.split_whitespace().map(str::to_owned).collect())
         }
-        _ => return Err("either `Scenario: …` or `Test: …` stands before the diff".to_owned()),
+        _ => return Err("exactly one of `Scenario: …` and `Test: …` must precede the diff".to_owned()),
     };
     Ok((bug.to_owned(), finder))
 }

@@ -20,13 +20,6 @@ pub(super) struct Tree {
     files: BTreeMap<String, Vec<u8>>,
 }
 
-/// Returns the root of the workspace around the current folder.
-pub(super) fn root() -> Result<PathBuf, String> {
-    let root = git(Path::new("."), &["rev-parse", "--show-toplevel"])?;
-    let root = PathBuf::from(root.trim_end());
-    if root.join("sim/mutants").is_dir() { Ok(root) } else { Err(format!("{} has no sim/mutants", root.display())) }
-}
-
 impl Tree {
     /// Copies the tracked files below `root`, with all changes that are not committed.
     pub(super) fn copy(root: &Path, to: &Path) -> Result<Self, String> {
@@ -109,10 +102,5 @@ fn git(folder: &Path, arguments: &[&str]) -> Result<String, String> {
         // The copy is in an ignored folder of a repository. There, git would apply nothing, and say nothing.
         command.env("GIT_CEILING_DIRECTORIES", folder.parent().unwrap_or(folder));
     }
-    let output = command.output().map_err(|why| format!("cannot run git: {why}"))?;
-    if output.status.success() {
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-    } else {
-        Err(String::from_utf8_lossy(&output.stderr).trim_end().to_owned())
-    }
+    crate::workspace::output(&mut command)
 }

@@ -54,7 +54,7 @@ impl Trial {
         sound.args(["run", "--seed", &seed.to_string(), "--scenario", &scenario.to_string()]);
         let output = sound.output().map_err(|why| format!("cannot run {sound:?}: {why}"))?;
         if !output.status.success() {
-            return Err(format!("seed {seed} of {scenario} fails without the bug, too"));
+            return Err(format!("seed {seed} of {scenario} also fails without the bug"));
         }
         Ok(Found { seed: Some(seed), seconds, found_by, what })
     }
@@ -69,7 +69,7 @@ impl Trial {
 }
 
 /// Turns a bug on.
-fn with(mut command: Command, bug: Option<usize>) -> Command {
+pub(super) fn with(mut command: Command, bug: Option<usize>) -> Command {
     if let Some(bug) = bug {
         command.env(merge::VARIABLE, bug.to_string());
     }
@@ -89,7 +89,7 @@ fn failed_test(line: &str) -> Option<String> {
 }
 
 /// Limits the memory and the computing time of a command and of all that it starts.
-fn limited(command: &Command) -> Command {
+pub(super) fn limited(command: &Command) -> Command {
     let mut shell = Command::new("sh");
     shell.args(["-c", &format!("ulimit -v {MEMORY_KIB}; ulimit -t 3600; exec \"$@\""), "sh"]);
     shell.arg(command.get_program()).args(command.get_args());
@@ -143,11 +143,11 @@ fn first<T: Send + 'static>(
     let status = child.wait().map_err(|why| format!("cannot wait for {command:?}: {why}"))?;
     match outcome {
         Ok(what) => Ok(Some(what)),
-        Err(RecvTimeoutError::Timeout) => Err(format!("no end after {} s", timeout.as_secs())),
+        Err(RecvTimeoutError::Timeout) => Err(format!("timed out after {} s", timeout.as_secs())),
         Err(RecvTimeoutError::Disconnected) if status.success() => Ok(None),
         Err(RecvTimeoutError::Disconnected) => {
             let last = reader.join().unwrap_or_default();
-            Err(format!("it ended with {status} and reported nothing: {last}"))
+            Err(format!("the search ended with {status} without reporting a failure: {last}"))
         }
     }
 }
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn command_without_an_end_is_stopped() {
         let outcome = first(shell("exec sleep 60"), Source::Output, failed_test, Duration::from_millis(50));
-        assert_eq!(outcome, Err("no end after 0 s".to_owned()));
+        assert_eq!(outcome, Err("timed out after 0 s".to_owned()));
     }
 
     #[test]

@@ -7,6 +7,7 @@
 pub mod access;
 pub mod administrator;
 pub mod archives;
+mod checks;
 pub mod copies;
 pub mod exec;
 pub mod filters;
@@ -26,7 +27,7 @@ pub mod users;
 use lictor_core::rng::Rng;
 use serde_json::Value;
 
-pub use crate::kernel::workload::{HostChange, Workload};
+pub use crate::kernel::workload::{CheckRunEvent, HostChange, Workload};
 use crate::plan::Plan;
 
 /// What the draw of a workload depends on.
@@ -54,7 +55,7 @@ pub struct Kind {
 }
 
 /// All kinds of workloads that can be drawn and read. Clients of the key-value store are part of every plan.
-pub const KINDS: [&Kind; 15] = [
+pub const KINDS: [&Kind; 16] = [
     &operator::KIND,
     &registrations::KIND,
     &locks::KIND,
@@ -70,6 +71,7 @@ pub const KINDS: [&Kind; 15] = [
     &load::KIND,
     &recipes::KIND,
     &filters::KIND,
+    &checks::KIND,
 ];
 
 /// Builds the workloads of a plan.

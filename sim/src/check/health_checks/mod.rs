@@ -1,0 +1,293 @@
+//! Compares the health checks of each agent with a model after every step.
+//!
+//! The rules concern only the agent's own clock and inputs, so no fault excuses a violation: a check runs when it is due and not
+//! earlier, with the target of its definition; its status follows from its results; a TTL expires on time; an alias has the
+//! health of its target; and a service is deregistered if and only if one of its checks was critical for too long.
+
+mod alias;
+mod model;
+pub(crate) mod spec;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lictor_core::agent::Agent;
+use lictor_core::api::health::CRITICAL;
+use lictor_core::api::{Request, agent};
+use lictor_core::config::Config;
+use lictor_core::id::{CallId, CheckRunId};
+use lictor_core::io::{CheckResult, CheckRun, Notice};
+use lictor_core::registrations::RegistrationEvent;
+use lictor_core::time::{Duration, Instant};
+
+use super::{CheckOutcome, Checker};
+use crate::event_log::name;
+use crate::kernel::workload::CheckRunEvent;
+use crate::kernel::{OpenCall, World};
+use crate::{require, violation};
+use model::Model;
+pub(crate) use model::REPORT;
+use spec::{Source, Spec};
+
+/// The time after a run's timeout by which the agent must have given up on it.
+const RESULT_GRACE: Duration = Duration::from_secs(5);
+
+/// The checker. It knows only the checks whose notes name a [`Spec`].
+#[derive(Debug, Default)]
+pub(crate) struct HealthChecks {
+    hosts: BTreeMap<usize, Host>,
+}
+
+/// The checks of one run of an agent.
+#[derive(Debug, Default)]
+struct Host {
+    checks: BTreeMap<String, Model>,
+    /// All open runs, including those of other workloads' checks.
+    open: BTreeSet<CheckRunId>,
+    step: Step,
+}
+
+/// The events of the current step.
+#[derive(Debug, Default)]
+struct Step {
+    started: Vec<CheckRun>,
+    results: BTreeMap<CheckRunId, CheckResult>,
+    cancelled: BTreeSet<CheckRunId>,
+    renewed: BTreeSet<String>,
+}
+
+impl Step {
+    fn ends(&self, run: CheckRunId) -> bool {
+        self.results.contains_key(&run) || self.cancelled.contains(&run)
+    }
+}
+
+impl Host {
+    /// Advances the models by one step of the agent, and compares them with it.
+    fn follow(&mut self, agent: &Agent, config: &Config, now: Instant) -> CheckOutcome {
+        let step = std::mem::take(&mut self.step);
+        self.open.extend(step.started.iter().map(|run| run.id));
+        self.open.retain(|run| !step.ends(*run));
+        let limit = config.local.probes;
+        require!(
+            self.open.len() <= limit,
+            "checks/run-limit",
+            [],
+            "runs {} checks, and may run {limit}",
+            self.open.len()
+        );
+        self.adopt_definitions(agent, &step, now)?;
+        let has_free_slot = self.open.len() < limit;
+        let wakes_at = agent.poll_timeout().unwrap_or(Instant::NEVER);
+        for (id, model) in &mut self.checks {
+            let check = agent.local().check(id).expect("models of removed checks were dropped");
+            model.follow_ttl(check, step.renewed.contains(id), now);
+            follow_runs(model, check, &step, now)
+                .and_then(|()| is_on_time(model, has_free_slot, now, wakes_at))
+                .and_then(|()| is_reaped_on_time(model, &check.service_id, config, now))
+                .map_err(|why| violation!("", [Subject::name(id)], "has the check {id}: {why}"))?;
+        }
+        for (id, model) in &self.checks {
+            let expected = match &model.spec.source {
+                Source::Alias { .. } => self
+                    .local_target(id, config)
+                    .map(|service| alias::local(agent.local(), service, |other| self.local_target(other, config))),
+                _ => Some(model.status.as_str()),
+            };
+            has_status(agent, id, expected, model)?;
+        }
+        Ok(())
+    }
+
+    /// Replaces the models of checks whose definition has changed.
+    fn adopt_definitions(&mut self, agent: &Agent, step: &Step, now: Instant) -> CheckOutcome {
+        let mut earlier = std::mem::take(&mut self.checks);
+        for check in agent.local().checks() {
+            let Some(number) = Spec::number_in(&check.notes) else { continue };
+            let model = match earlier.get(&check.id).map(|model| model.spec.number) {
+                Some(known) if known == number => earlier.remove(&check.id).expect("it was just found"),
+                known => {
+                    let spec = Spec::of(number);
+                    let is_fresh = known.is_none() && check.output.is_empty();
+                    require!(
+                        !is_fresh || [spec.initial_status(), CRITICAL].contains(&check.status.as_str()),
+                        "checks/initial-status",
+                        [Subject::name(&check.id)],
+                        "starts the check {} as {}, which its definition does not ask for",
+                        check.id,
+                        check.status
+                    );
+                    Model::new(spec, check, now)
+                }
+            };
+            self.checks.insert(check.id.clone(), model);
+        }
+        let orphan = earlier.iter().find(|(_, model)| model.run.is_some_and(|(run, _)| !step.ends(run)));
+        let orphan = orphan.map(|(id, _)| id);
+        require!(
+            orphan.is_none(),
+            "checks/run-cancelled",
+            [],
+            "does not cancel the run of the removed check {orphan:?}"
+        );
+        Ok(())
+    }
+
+    /// Returns the service that a check stands for, if it is an alias within the agent's own node.
+    fn local_target(&self, id: &str, config: &Config) -> Option<&str> {
+        let Source::Alias { service, node } = &self.checks.get(id)?.spec.source else { return None };
+        node.is_none_or(|node| config.name == format!("n{node}")).then_some(service)
+    }
+}
+
+/// Ends and starts the runs of a check.
+fn follow_runs(model: &mut Model, check: &lictor_core::api::catalog::Check, step: &Step, now: Instant) -> CheckOutcome {
+    let Source::Run { kind, timeout, .. } = model.spec.source.clone() else { return Ok(()) };
+    if let Some((run, since)) = model.run {
+        if step.cancelled.contains(&run) {
+            require!(now >= since + timeout, "checks/run-kept", [], "its run was cancelled before the timeout");
+            model.finish_run(&CheckResult::TimedOut, check, now)?;
+        } else if let Some(result) = step.results.get(&run) {
+            model.finish_run(result, check, now)?;
+        } else {
+            require!(now < since + timeout + RESULT_GRACE, "checks/run-times-out", [], "its run has not timed out");
+        }
+    }
+    for run in step.started.iter().filter(|run| run.question == kind) {
+        require!(model.run.is_none(), "checks/no-overlap", [], "a second run starts while the first is open");
+        require!(now >= model.due.0, "checks/not-early", [], "it runs {:?} too early", model.due.0.since(now));
+        require!(
+            run.timeout == timeout,
+            "checks/timeout",
+            [],
+            "it runs with a timeout of {:?}, not {timeout:?}",
+            run.timeout
+        );
+        model.run = Some((run.id, now));
+    }
+    Ok(())
+}
+
+/// Checks that nothing is overdue, and that the agent asks to be woken in time for the next run or expiry.
+fn is_on_time(model: &Model, has_free_slot: bool, now: Instant, wakes_at: Instant) -> CheckOutcome {
+    let waits = matches!(model.spec.source, Source::Run { .. }) && (model.run.is_some() || !has_free_slot);
+    let due = model.due.1;
+    require!(
+        waits || now < due,
+        "checks/on-time",
+        [],
+        "no run of {:?} has started, although it is due",
+        model.spec.source
+    );
+    require!(
+        waits || wakes_at <= due,
+        "checks/on-time",
+        [],
+        "it is due at {due}, and the agent sleeps until {wakes_at}"
+    );
+    Ok(())
+}
+
+fn is_reaped_on_time(model: &Model, service: &str, config: &Config, now: Instant) -> CheckOutcome {
+    let after = model.deregister_after(config.local.min_deregister_after).filter(|_| !service.is_empty());
+    let Some((since, after)) = model.critical_since.zip(after) else { return Ok(()) };
+    require!(
+        now.since(since) <= after + config.local.reap_interval,
+        "checks/reaped-on-time",
+        [],
+        "it has been critical for {:?}, and its service should have been deregistered after {after:?}",
+        now.since(since)
+    );
+    Ok(())
+}
+
+fn has_status(agent: &Agent, id: &str, expected: Option<&str>, model: &Model) -> CheckOutcome {
+    let (Some(check), Some(expected)) = (agent.local().check(id), expected) else { return Ok(()) };
+    require!(
+        check.status == expected,
+        "checks/status",
+        [Subject::name(id)],
+        "reports the check {id} as {} ({:?}), but it should be {expected}; it is {:?}",
+        check.status,
+        check.output.chars().take(100).collect::<String>(),
+        model.spec.source
+    );
+    Ok(())
+}
+
+impl Checker for HealthChecks {
+    fn handle_start(&mut self, world: &mut World, host: usize) -> CheckOutcome {
+        self.hosts.insert(host, Host::default());
+        let (agent, now) =
+            (world.agent(host).expect("it has just started"), world.hosts[host].clock.local(world.now()));
+        let checks = self.hosts.entry(host).or_default();
+        checks
+            .adopt_definitions(agent, &Step::default(), now)
+            .map_err(|why| violation!("", [Host(host)], "{} {why}", name(host)))
+    }
+
+    /// Records updates of TTL checks. An update that repeats the last one shows nowhere else. With access control, it may
+    /// wait for its token, so the workload sends no such repetitions then.
+    fn handle_call(&mut self, world: &mut World, _: CallId, open: &OpenCall) -> CheckOutcome {
+        if let Request::Agent(agent::Request::UpdateCheck { id, status, .. }) = &open.call.request
+            && !status.is_empty()
+            && !world.plan.has_access_control()
+        {
+            self.hosts.entry(open.host).or_default().step.renewed.insert(id.clone());
+        }
+        Ok(())
+    }
+
+    fn handle_check_run(&mut self, _: &mut World, host: usize, event: CheckRunEvent<'_>) -> CheckOutcome {
+        let step = &mut self.hosts.entry(host).or_default().step;
+        match event {
+            CheckRunEvent::Started(run) => step.started.push(run.clone()),
+            CheckRunEvent::Finished(run, result) => drop(step.results.insert(run, result.clone())),
+            CheckRunEvent::Cancelled(run) => drop(step.cancelled.insert(run)),
+        }
+        Ok(())
+    }
+
+    fn handle_notice(&mut self, world: &mut World, host: usize, notice: &Notice) -> CheckOutcome {
+        let Notice::Local(RegistrationEvent::Reaped { service, check }) = notice else { return Ok(()) };
+        let Some(model) = self.hosts.get(&host).and_then(|checks| checks.checks.get(check)) else { return Ok(()) };
+        let (config, now) = (&world.hosts[host].config, world.hosts[host].clock.local(world.now()));
+        let after = model.deregister_after(config.local.min_deregister_after);
+        let critical_for = model.critical_since.map(|since| now.since(since));
+        require!(
+            after.is_some() && critical_for >= after,
+            "checks/not-reaped-early",
+            [Host(host), Subject::name(service)],
+            "{} deregisters {service} after its check was critical for {critical_for:?}; the limit is {after:?}",
+            name(host)
+        );
+        Ok(())
+    }
+
+    fn handle_outputs(&mut self, world: &mut World, host: usize) -> CheckOutcome {
+        let (Some(agent), Some(checks)) = (world.agent(host), self.hosts.get_mut(&host)) else { return Ok(()) };
+        let (config, now) = (&world.hosts[host].config, world.hosts[host].clock.local(world.now()));
+        checks.follow(agent, config, now).map_err(|why| violation!("", [Host(host)], "{} {why}", name(host)))
+    }
+
+    /// Checks that aliases of other nodes end up with the health that the catalog has.
+    fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
+        let Some(store) = world.leader().and_then(|leader| world.agent(leader)).map(Agent::store) else {
+            return Ok(());
+        };
+        for (host, agent) in world.agents() {
+            let checks = &self.hosts[&host];
+            for (id, model) in
+                checks.checks.iter().filter(|(id, _)| checks.local_target(id, &world.hosts[host].config).is_none())
+            {
+                let Source::Alias { service, node: Some(node) } = &model.spec.source else { continue };
+                has_status(agent, id, Some(alias::remote(store, &format!("n{node}"), service)), model)
+                    .map_err(|why| violation!("", [Host(host)], "{} {why}", name(host)))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn time_to_converge(&self, world: &World) -> Duration {
+        world.time_to_register()
+    }
+}

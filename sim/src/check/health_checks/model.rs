@@ -1,0 +1,117 @@
+//! The model of one health check: the status that follows from its results, and the times at which it must run or expire.
+
+use lictor_core::api::catalog::Check;
+use lictor_core::api::health::{CRITICAL, PASSING, WARNING};
+use lictor_core::id::CheckRunId;
+use lictor_core::io::CheckResult;
+use lictor_core::time::{Duration, Instant};
+
+use super::spec::{Source, Spec};
+use crate::check::CheckOutcome;
+use crate::require;
+
+/// Prefix of the output of a TTL update. The status follows, and then text that differs between updates.
+pub(crate) const REPORT: &str = "reported ";
+
+/// The documented size limit of a check's output, and room for the text that the agent adds to it.
+const OUTPUT_BYTES: u64 = 4096;
+const ADDED_BYTES: u64 = 160;
+
+/// The expected state of a check. All times are on its agent's clock.
+#[derive(Debug)]
+pub(super) struct Model {
+    pub(super) spec: Spec,
+    pub(super) status: String,
+    output: String,
+    pub(super) critical_since: Option<Instant>,
+    /// The open run and its start.
+    pub(super) run: Option<(CheckRunId, Instant)>,
+    /// The earliest and the latest time at which the next run is due, or the TTL expires.
+    pub(super) due: (Instant, Instant),
+    /// Whether each result so far was a failure, the oldest first.
+    failures: Vec<bool>,
+}
+
+impl Model {
+    /// Returns the model of a check whose definition has just taken effect.
+    pub(super) fn new(spec: Spec, check: &Check, now: Instant) -> Self {
+        let due = match spec.source {
+            Source::Ttl(ttl) => (now + ttl, now + ttl),
+            Source::Run { interval, .. } => (now, now + interval),
+            Source::Alias { .. } => (Instant::NEVER, Instant::NEVER),
+        };
+        let critical_since = (check.status == CRITICAL).then_some(now);
+        let (status, output) = (check.status.clone(), check.output.clone());
+        Self { spec, status, output, critical_since, run: None, due, failures: Vec::new() }
+    }
+
+    pub(super) fn set_status(&mut self, status: &str, now: Instant) {
+        status.clone_into(&mut self.status);
+        self.critical_since = (status == CRITICAL).then(|| self.critical_since.unwrap_or(now));
+    }
+
+    /// Ends the open run with a result, and checks the output that the agent made of it.
+    pub(super) fn finish_run(&mut self, result: &CheckResult, check: &Check, now: Instant) -> CheckOutcome {
+        let Source::Run { interval, .. } = self.spec.source else { return Ok(()) };
+        (self.run, self.due) = (None, (now + interval, now + interval));
+        let (status, excerpt) = meaning(result);
+        let is_failure = status == CRITICAL;
+        self.failures.push(is_failure);
+        // A streak that began with the first result counts at once.
+        let streak = self.failures.iter().rev().position(|failed| *failed != is_failure).map_or(u64::MAX, |n| n as u64);
+        let options = self.spec.definition.options();
+        let status = match is_failure {
+            false if streak >= options.success_before_passing => status,
+            true if streak >= options.failures_before_critical => CRITICAL,
+            true if (1..=streak).contains(&options.failures_before_warning) => WARNING,
+            _ => return Ok(()),
+        };
+        self.set_status(status, now);
+        let limit = if options.output_max_size == 0 { OUTPUT_BYTES } else { options.output_max_size.min(OUTPUT_BYTES) };
+        require!(
+            check.output.contains(&excerpt) && check.output.len() as u64 <= limit + ADDED_BYTES,
+            "checks/output",
+            [],
+            "its output should contain {excerpt:?} and keep to a limit of {limit} bytes, but is {:?}",
+            check.output
+        );
+        Ok(())
+    }
+
+    /// Follows a TTL check through a step. `is_renewed` says that the agent is known to have handled an update.
+    pub(super) fn follow_ttl(&mut self, check: &Check, is_renewed: bool, now: Instant) {
+        let Source::Ttl(ttl) = self.spec.source else { return };
+        if now >= self.due.1 {
+            self.due = (Instant::NEVER, Instant::NEVER);
+            self.set_status(CRITICAL, now);
+        }
+        let reported = check.output.strip_prefix(REPORT).and_then(|rest| rest.split(' ').next());
+        if let Some(status) = reported.filter(|_| is_renewed || check.output != self.output) {
+            self.due = (now + ttl, now + ttl);
+            self.set_status(status, now);
+        }
+        self.output.clone_from(&check.output);
+    }
+
+    /// Returns how long the check may be critical before its service is deregistered, given the agent's minimum.
+    pub(super) fn deregister_after(&self, minimum: Duration) -> Option<Duration> {
+        let after = self.spec.definition.deregister_critical_service_after;
+        (!after.is_zero()).then(|| after.max(minimum))
+    }
+}
+
+/// Returns the status that a result stands for, and text that the output must contain.
+fn meaning(result: &CheckResult) -> (&'static str, String) {
+    let end = |bytes: &[u8]| String::from_utf8_lossy(&bytes[bytes.len().saturating_sub(40)..]).into_owned();
+    match result {
+        CheckResult::Answered { status, body, .. } if status / 100 == 2 => (PASSING, end(body)),
+        CheckResult::Answered { status: 429, body, .. } => (WARNING, end(body)),
+        CheckResult::Answered { body, .. } => (CRITICAL, end(body)),
+        CheckResult::Connected => (PASSING, "uccess".to_owned()),
+        CheckResult::Exited { code: Some(0), output, .. } => (PASSING, end(output)),
+        CheckResult::Exited { code: Some(1), output, .. } => (WARNING, end(output)),
+        CheckResult::Exited { output, .. } => (CRITICAL, end(output)),
+        CheckResult::TimedOut => (CRITICAL, "Timed out".to_owned()),
+        CheckResult::Failed { reason } => (CRITICAL, reason.chars().take(20).collect()),
+    }
+}

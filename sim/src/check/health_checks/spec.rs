@@ -1,0 +1,193 @@
+//! Drawn definitions of health checks.
+//!
+//! A definition is a function of one number, which travels in the check's notes. The checker can therefore tell from an
+//! agent's state which definition is in effect, whenever and however the agent accepted it.
+
+use std::collections::BTreeMap;
+
+use lictor_core::api::agent::{CheckDefinition, CheckOptions};
+use lictor_core::api::health::{CRITICAL, PASSING, WARNING};
+use lictor_core::rng::Rng;
+use lictor_core::services::check_run::{CheckKind, Command, Connection};
+use lictor_core::time::Duration;
+
+use crate::kernel::rng::RngExt as _;
+
+/// Prefix of the notes of a drawn check. The number of its definition follows.
+const NOTES: &str = "definition ";
+
+/// IDs of the services that clients register.
+pub(crate) const SERVICES: [&str; 3] = ["shop", "mail", "search"];
+
+/// The documented default timeouts of checks that connect and of checks that run a command.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The default of the shortest interval between two runs.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A definition, and the behaviour that it promises.
+#[derive(Clone, Debug)]
+pub(crate) struct Spec {
+    pub(crate) number: u64,
+    /// The definition without an ID, a name and a service.
+    pub(crate) definition: CheckDefinition,
+    pub(crate) source: Source,
+}
+
+/// The source of a check's status.
+#[derive(Clone, Debug)]
+pub(crate) enum Source {
+    Ttl(Duration),
+    Run {
+        kind: CheckKind,
+        interval: Duration,
+        timeout: Duration,
+    },
+    /// The health of a service, or of a node if `service` is empty. `node` is 3 for `n3`, and `None` for the agent's own.
+    Alias {
+        service: String,
+        node: Option<u64>,
+    },
+}
+
+impl Spec {
+    /// Returns the definition that a check's notes name.
+    pub(crate) fn number_in(notes: &str) -> Option<u64> {
+        notes.strip_prefix(NOTES)?.parse().ok()
+    }
+
+    /// Returns the definition with this number. All of its optional fields are drawn independently.
+    pub(crate) fn of(number: u64) -> Self {
+        let rng = &mut Rng::seeded(number);
+        let mut definition = CheckDefinition {
+            notes: format!("{NOTES}{number}"),
+            status: (*rng.pick(&["", "", PASSING, WARNING, CRITICAL])).to_owned(),
+            ..CheckDefinition::default()
+        };
+        let mut options = CheckOptions::default();
+        options.output_max_size = *rng.pick(&[0, 0, 64, 1 << 20]);
+        let source = match rng.below(6) {
+            0 => {
+                definition.ttl = Duration::from_millis(*rng.pick(&[50, 1_000, 4_000, 3_600_000]));
+                Source::Ttl(definition.ttl)
+            }
+            1 => alias(rng, &mut definition),
+            _ => run(rng, number, &mut definition, &mut options),
+        };
+        if !matches!(source, Source::Alias { .. }) && rng.one_in(5) {
+            definition.deregister_critical_service_after = Duration::from_millis(*rng.pick(&[1, 3_000, 8_000]));
+        }
+        definition.set_options(&options);
+        Self { number, definition, source }
+    }
+
+    /// Returns the status of a new check.
+    pub(crate) fn initial_status(&self) -> &str {
+        if self.definition.status.is_empty() { CRITICAL } else { &self.definition.status }
+    }
+
+    /// Returns whether registering the same definition again must have no effect on the check at all.
+    pub(crate) fn is_idempotent(&self) -> bool {
+        matches!(self.source, Source::Run { .. })
+            && self.initial_status() == CRITICAL
+            && self.definition.deregister_critical_service_after.is_zero()
+    }
+}
+
+fn alias(rng: &mut Rng, definition: &mut CheckDefinition) -> Source {
+    let node = rng.one_in(2).then(|| rng.between(1, 3));
+    let service = if node.is_some() && rng.one_in(2) { "" } else { *rng.pick(&SERVICES) };
+    let prefix = *rng.pick(&["n", "N"]);
+    definition.later.alias_node = node.map(|node| format!("{prefix}{node}")).unwrap_or_default();
+    service.clone_into(&mut definition.later.alias_service);
+    Source::Alias { service: service.to_owned(), node }
+}
+
+fn run(rng: &mut Rng, number: u64, definition: &mut CheckDefinition, options: &mut CheckOptions) -> Source {
+    definition.interval = Duration::from_millis(*rng.pick(&[1, 1_000, 1_500, 4_000, 12_000]));
+    definition.timeout = Duration::from_millis(*rng.pick(&[0, 0, 20, 2_000]));
+    definition.tls_skip_verify = rng.one_in(3);
+    (*rng.pick(&["", "", "inner.example"])).clone_into(&mut options.tls_server_name);
+    (options.tcp_use_tls, options.disable_redirects) = (rng.one_in(3), rng.one_in(3));
+    options.success_before_passing = *rng.pick(&[0, 0, 1, 2, 3]);
+    options.failures_before_critical = *rng.pick(&[0, 0, 1, 2, 4]);
+    options.failures_before_warning = rng.below(options.failures_before_critical + 1);
+    let kind = target(rng, number, definition, options);
+    let interval = definition.interval.max(MIN_INTERVAL);
+    let timeout = match kind {
+        _ if !definition.timeout.is_zero() => definition.timeout,
+        CheckKind::Command(_) | CheckKind::Docker { .. } => COMMAND_TIMEOUT,
+        _ => CONNECTION_TIMEOUT.min(interval),
+    };
+    let mut by = Connection::default();
+    by.tcp_by_tls = matches!(kind, CheckKind::Tcp { .. }) && options.tcp_use_tls;
+    by.tcp_skip_verify = by.tcp_by_tls && definition.tls_skip_verify;
+    by.keeps_redirects = matches!(kind, CheckKind::Http { .. }) && options.disable_redirects;
+    if by.tcp_by_tls || matches!(kind, CheckKind::Http { .. } | CheckKind::Grpc { .. } | CheckKind::H2Ping { .. }) {
+        by.server_name.clone_from(&options.tls_server_name);
+    }
+    let kind = if by == Connection::default() { kind } else { CheckKind::Connecting { check: Box::new(kind), by } };
+    Source::Run { kind, interval, timeout }
+}
+
+/// Draws the kind of a check, with a target that no other definition has.
+fn target(rng: &mut Rng, number: u64, definition: &mut CheckDefinition, options: &mut CheckOptions) -> CheckKind {
+    let (address, tls_skip_verify) = (format!("target-{number}:80"), definition.tls_skip_verify);
+    match rng.below(8) {
+        0 | 1 => {
+            definition.http = format!("http://{address}/health");
+            (*rng.pick(&["", "HEAD", "POST"])).clone_into(&mut definition.method);
+            (*rng.pick(&["", "ping"])).clone_into(&mut definition.body);
+            let header: BTreeMap<_, _> = rng
+                .one_in(2)
+                .then(|| ("Accept".to_owned(), vec!["a".to_owned(), "b".to_owned()]))
+                .into_iter()
+                .collect();
+            definition.header = header.clone();
+            let method = if definition.method.is_empty() { "GET".to_owned() } else { definition.method.clone() };
+            CheckKind::Http {
+                url: definition.http.clone(),
+                method,
+                header,
+                body: definition.body.clone(),
+                tls_skip_verify,
+            }
+        }
+        2 => {
+            definition.tcp.clone_from(&address);
+            CheckKind::Tcp { address }
+        }
+        3 => {
+            let service = (*rng.pick(&["", "orders"])).to_owned();
+            definition.later.grpc = if service.is_empty() { address.clone() } else { format!("{address}/{service}") };
+            definition.later.grpc_use_tls = rng.one_in(2);
+            CheckKind::Grpc { address, service, tls: definition.later.grpc_use_tls, tls_skip_verify }
+        }
+        4 => {
+            options.udp.clone_from(&address);
+            CheckKind::Udp { address }
+        }
+        5 => {
+            (options.h2ping, options.h2ping_without_tls) = (address.clone(), rng.one_in(2));
+            CheckKind::H2Ping { address, tls: !options.h2ping_without_tls, tls_skip_verify }
+        }
+        6 => CheckKind::Command(command(rng, address, definition)),
+        _ => {
+            "container".clone_into(&mut definition.docker_container_id);
+            (*rng.pick(&["", "/bin/ash"])).clone_into(&mut definition.shell);
+            let shell = if definition.shell.is_empty() { "/bin/sh".to_owned() } else { definition.shell.clone() };
+            CheckKind::Docker { container: "container".to_owned(), command: command(rng, address, definition), shell }
+        }
+    }
+}
+
+fn command(rng: &mut Rng, address: String, definition: &mut CheckDefinition) -> Command {
+    if rng.one_in(2) {
+        definition.script = format!("probe {address}");
+        Command::Shell(definition.script.clone())
+    } else {
+        definition.args = vec!["probe".to_owned(), address];
+        Command::Program(definition.args.clone())
+    }
+}

@@ -1,0 +1,132 @@
+//! The search for a mechanical mutant within a budget of processor time.
+//!
+//! The `sample` command starts the simulator that contains all mutants, with one of them switched on, and runs its hidden
+//! command `probe`. That process measures its own processor time, so other load on the machine does not change the result.
+
+use std::fmt;
+use std::path::Path;
+use std::process::Command;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
+
+use lictor_sim::Plan;
+use lictor_sim::run::{Kernel, run as run_plan};
+use lictor_sim::scenario::{ScenarioName, Size};
+
+use super::trial::{limited, with};
+use crate::workspace::{self, processor_seconds};
+
+/// Processor time after which a single seed counts as an endless loop, in seconds.
+const ENDLESS: f64 = 60.0;
+
+/// Stack of the thread that runs the seeds: that of a main thread.
+const STACK_BYTES: usize = 8 << 20;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[arg(long, value_delimiter = ',', required = true)]
+    scenarios: Vec<ScenarioName>,
+    #[arg(long)]
+    seconds: u64,
+}
+
+/// The result of the search for one mutant.
+#[derive(Debug, PartialEq)]
+pub(super) enum Verdict {
+    /// A seed failed, crashed or did not end, and passes without the mutant.
+    Found { scenario: String, seed: String, seconds: String, found_by: String },
+    /// This number of seeds passed.
+    Survived { seeds: usize },
+    /// No scenario executes the mutated line.
+    NotExecuted,
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Found { scenario, seed, seconds, found_by } => {
+                write!(f, "found by {found_by}: seed {seed} of {scenario}, after {seconds} s")
+            }
+            Self::Survived { seeds } => write!(f, "**survived** {seeds} seeds"),
+            Self::NotExecuted => f.write_str("**not executed**"),
+        }
+    }
+}
+
+/// Searches for a mutant with seeds of the scenarios.
+pub(super) fn search(simulator: &Path, mutant: usize, scenarios: &[&str], seconds: u64) -> Result<Verdict, String> {
+    if scenarios.is_empty() {
+        return Ok(Verdict::NotExecuted);
+    }
+    let mut probe = limited(&with(Command::new(simulator), Some(mutant)));
+    probe.args(["probe", "--scenarios", &scenarios.join(","), "--seconds", &seconds.to_string()]);
+    let output = probe.output().map_err(|why| format!("cannot run {}: {why}", simulator.display()))?;
+    let verdict = verdict(&String::from_utf8_lossy(&output.stdout))
+        .ok_or_else(|| format!("the search did not start: {}", String::from_utf8_lossy(&output.stderr)))?;
+    if let Verdict::Found { scenario, seed, .. } = &verdict {
+        workspace::output(Command::new(simulator).args(["run", "--scenario", scenario, "--seed", seed]))
+            .map_err(|_| format!("seed {seed} of {scenario} also fails without a mutant"))?;
+    }
+    Ok(verdict)
+}
+
+/// Reads the output of `probe`. Without a final line, the process crashed during the last seed that it announced.
+fn verdict(output: &str) -> Option<Verdict> {
+    let started = || output.lines().filter_map(|line| line.strip_prefix("start "));
+    let last = output.lines().last()?;
+    if last == "passed" {
+        return Some(Verdict::Survived { seeds: started().count() });
+    }
+    let mut words = started().next_back()?.split(' ').map(str::to_owned);
+    let found_by = last.strip_prefix("failed ").unwrap_or("a crash").to_owned();
+    Some(Verdict::Found { scenario: words.next()?, seed: words.next()?, seconds: words.next()?, found_by })
+}
+
+/// Runs seeds until one fails or the time is used up. Each scenario gets an equal share of the time.
+pub(crate) fn run(args: Args) {
+    let (progress, seeds) = mpsc::channel();
+    let runner = thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
+        let mut shares: Vec<_> = args.scenarios.iter().map(|scenario| (*scenario, 0, 0.0_f64)).collect();
+        while processor_seconds() < args.seconds as f64 {
+            let least = shares.iter_mut().min_by(|one, other| one.2.total_cmp(&other.2));
+            let (scenario, seed, used) = least.expect("at least one scenario is required");
+            let begin = processor_seconds();
+            let _ = progress.send(begin);
+            say!("start {scenario} {seed} {begin:.1}");
+            let plan = Plan::draw_sized(*seed, scenario.for_seed(*seed), Size::default());
+            if let Some(failure) = run_plan(&plan, Kernel::default(), false).failure {
+                return say!("failed {}", failure.found_by);
+            }
+            *seed += 1;
+            *used += processor_seconds() - begin;
+        }
+        say!("passed");
+    });
+    // The thread is not joined, so that the process can end while a seed loops.
+    drop(runner.expect("a thread can be started"));
+    let mut begin = 0.0;
+    loop {
+        match seeds.recv_timeout(Duration::from_secs(1)) {
+            Ok(started) => begin = started,
+            Err(RecvTimeoutError::Timeout) if processor_seconds() - begin < ENDLESS => {}
+            Err(RecvTimeoutError::Timeout) => return say!("failed an endless run"),
+            Err(RecvTimeoutError::Disconnected) => return,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn last_announced_seed_is_blamed_for_a_failure_or_a_crash() {
+        let seeds = "start kv 0 0.0\nstart api 7 1.5\n";
+        let text = |end: &str| verdict(&format!("{seeds}{end}")).unwrap().to_string();
+        assert_eq!(text("passed\n"), "**survived** 2 seeds");
+        assert_eq!(text("failed Keys\n"), "found by Keys: seed 7 of api, after 1.5 s");
+        assert_eq!(text(""), "found by a crash: seed 7 of api, after 1.5 s");
+        assert_eq!(verdict(""), None);
+    }
+}

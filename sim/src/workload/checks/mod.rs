@@ -1,0 +1,277 @@
+//! Clients that register health checks of every kind, and the targets that answer the runs of these checks.
+//!
+//! The workload verifies that an agent keeps exactly the definitions that it has confirmed, across restarts and reloads, and
+//! refuses invalid ones. The checker `HealthChecks` verifies what the agent does with them.
+
+mod requests;
+mod results;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lictor_core::api::agent::Request;
+use lictor_core::api::{Error, Reply};
+use lictor_core::config::{ApiScripts, Config};
+use lictor_core::id::{CallId, CheckRunId};
+use lictor_core::io::{CheckResult, Input, Notice};
+use lictor_core::registrations::RegistrationEvent;
+use lictor_core::rng::Rng;
+use lictor_core::time::Duration;
+use serde::{Deserialize, Serialize};
+
+use super::{HostChange, Kind, Workload, json, read};
+use crate::check::health_checks::HealthChecks;
+use crate::check::health_checks::spec::Spec;
+use crate::check::{CheckOutcome, Checker};
+use crate::event_log::name;
+use crate::kernel::rng::RngExt as _;
+use crate::kernel::workload::CheckRunEvent;
+use crate::kernel::{Answer, Ask, OpenCall, World};
+use crate::require;
+use crate::stats::{Counts, counts};
+use requests::{Drawn, Requests};
+
+pub(super) const KIND: Kind = Kind {
+    key: "checks",
+    draw: |rng, _| json(&Settings::draw(rng)),
+    build: |plan, settings| {
+        let settings: Settings = read(settings)?;
+        if settings.parallel_runs == 0 || settings.reap_ms == 0 {
+            return Err("`parallel_runs` and `reap_ms` must be at least 1".to_owned());
+        }
+        Ok(Box::new(Checks {
+            settings,
+            rng: Rng::seeded(0),
+            hosts: plan.hosts.iter().map(|_| Host::default()).collect(),
+            reports: BTreeMap::new(),
+            last_timer: NEXT_CALL,
+            calls: Calls::default(),
+        }))
+    },
+};
+
+/// The timer of the next call. All others deliver the result of a run.
+const NEXT_CALL: u64 = 0;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Settings {
+    /// The longest pause between two calls.
+    pause_ms: u64,
+    /// The share of runs that fail.
+    failure_percent: u64,
+    /// The number of checks that an agent may run at the same time.
+    parallel_runs: usize,
+    /// The interval of the search for critical services, and the shortest time for which they must be critical.
+    reap_ms: u64,
+    /// The delay before a change of a check's output alone reaches the catalog.
+    output_ms: u64,
+}
+
+impl Settings {
+    fn draw(rng: &mut Rng) -> Self {
+        Self {
+            pause_ms: *rng.pick(&[100, 400, 1_500]),
+            failure_percent: *rng.pick(&[10, 50, 80]),
+            parallel_runs: *rng.pick(&[1, 2, 128, 128]),
+            reap_ms: *rng.pick(&[500, 2_000, 5_000]),
+            output_ms: *rng.pick(&[0, 3_000, 20_000]),
+        }
+    }
+}
+
+counts! {
+    /// Calls of the clients, and runs of checks.
+    Calls {
+        /// Requests that succeeded.
+        done: "succeeded",
+        /// Invalid requests that were refused.
+        refused: "invalid",
+        /// Reloads of the configuration files.
+        reloads: "reloads",
+        /// Runs that began.
+        runs: "runs",
+        /// Runs that an agent cancelled.
+        cancelled: "cancelled",
+        /// Services that were deregistered because they stayed critical.
+        reaped: "reaped",
+    }
+}
+
+/// What the clients know about one agent.
+#[derive(Debug, Default)]
+struct Host {
+    /// The open call. There is one at a time, so that their order is known.
+    open: Option<(CallId, Drawn)>,
+    /// The definitions that each check may have. `None` means that it is not registered.
+    possible: BTreeMap<String, BTreeSet<Option<u64>>>,
+    /// Services that the agent has deregistered by itself.
+    reaped: BTreeSet<String>,
+}
+
+/// The result of a run, on its way to the agent.
+#[derive(Debug)]
+struct Report {
+    host: usize,
+    run: CheckRunId,
+    result: CheckResult,
+}
+
+#[derive(Debug)]
+struct Checks {
+    settings: Settings,
+    rng: Rng,
+    hosts: Vec<Host>,
+    /// Reports by the number of their timer.
+    reports: BTreeMap<u64, Report>,
+    last_timer: u64,
+    calls: Calls,
+}
+
+impl Checks {
+    fn send(&mut self, world: &mut World, host: usize) {
+        let Some(agent) = world.agent(host).filter(|_| self.hosts[host].open.is_none()) else { return };
+        let (config, may_repeat) = (&world.hosts[host].config, !world.plan.has_access_control());
+        let drawn = Requests { rng: &mut self.rng, config, local: agent.local(), may_repeat }.draw();
+        if let (Request::Redefine(definitions), false) = (&drawn.request, drawn.is_invalid) {
+            // The operator edits the files before the reload, so a restart reads them too.
+            world.hosts[host].config.local.definitions.clone_from(definitions);
+            self.calls.reloads += 1;
+        }
+        for (id, definition) in &drawn.changes {
+            self.hosts[host].possible.entry(id.clone()).or_insert_with(|| BTreeSet::from([None])).insert(*definition);
+        }
+        self.hosts[host].open = world.ask(host, Ask::new(drawn.request.clone())).map(|id| (id, drawn));
+    }
+
+    fn judge(&mut self, world: &World, host: usize, drawn: Drawn, reply: &Reply) -> CheckOutcome {
+        require!(
+            reply.is_err() || !drawn.is_invalid,
+            "checks/invalid-refused",
+            [Host(host)],
+            "{} accepts an invalid request: {:.600}",
+            name(host),
+            format!("{:?}", drawn.request)
+        );
+        require!(
+            drawn.is_invalid || !matches!(reply, Err(Error::BadDefinition(_) | Error::BadCheckStatus(_))),
+            "checks/valid-accepted",
+            [Host(host)],
+            "{} refuses a valid request with {reply:?}",
+            name(host)
+        );
+        self.calls.refused += u64::from(drawn.is_invalid);
+        if reply.is_ok() {
+            self.calls.done += 1;
+            self.hosts[host]
+                .possible
+                .extend(drawn.changes.into_iter().map(|(id, number)| (id, BTreeSet::from([number]))));
+        }
+        self.has_confirmed_definitions(world, host)
+    }
+
+    fn has_confirmed_definitions(&self, world: &World, host: usize) -> CheckOutcome {
+        let (Some(agent), known) = (world.agent(host), &self.hosts[host]) else { return Ok(()) };
+        for (id, possible) in &known.possible {
+            let actual = agent.local().check(id).and_then(|check| Spec::number_in(&check.notes));
+            let is_reaped =
+                actual.is_none() && id.split_once('/').is_some_and(|(service, _)| known.reaped.contains(service));
+            require!(
+                possible.contains(&actual) || is_reaped,
+                "checks/definition-kept",
+                [Host(host), Subject::name(id)],
+                "{} has the definition {actual:?} of the check {id}, but confirmed one of {possible:?}",
+                name(host)
+            );
+        }
+        Ok(())
+    }
+}
+
+impl Workload for Checks {
+    fn name(&self) -> &'static str {
+        "checks"
+    }
+
+    fn configure(&self, _host: usize, config: &mut Config) {
+        let local = &mut config.local;
+        local.probes = self.settings.parallel_runs;
+        local.reap_interval = Duration::from_millis(self.settings.reap_ms);
+        local.min_deregister_after = local.reap_interval;
+        local.output_interval = Duration::from_millis(self.settings.output_ms);
+        // With the `allow` down policy, even a management token may lack `agent` write.
+        local.api_scripts = ApiScripts::Allowed;
+    }
+
+    fn checkers(&self) -> Vec<Box<dyn Checker>> {
+        vec![Box::new(HealthChecks::default())]
+    }
+
+    fn begin(&mut self, world: &mut World) -> CheckOutcome {
+        self.rng = world.rng("checks", 0);
+        world.set_timer(Duration::ZERO, NEXT_CALL);
+        Ok(())
+    }
+
+    fn handle_timer(&mut self, world: &mut World, timer: u64) -> CheckOutcome {
+        if let Some(Report { host, run, result }) = self.reports.remove(&timer) {
+            world.feed(host, Input::CheckDone { id: run, finding: result });
+        } else if timer == NEXT_CALL && world.has_clients() {
+            world.set_timer(Duration::from_millis(self.rng.between(1, self.settings.pause_ms)), NEXT_CALL);
+            let host = self.rng.below(world.host_count() as u64) as usize;
+            self.send(world, host);
+        }
+        Ok(())
+    }
+
+    fn handle_answer(&mut self, world: &mut World, id: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
+        match (self.hosts[call.host].open.take_if(|(open, _)| *open == id), answer) {
+            (Some((_, drawn)), Answer::Reply(reply)) => self.judge(world, call.host, drawn, &reply),
+            _ => Ok(()),
+        }
+    }
+
+    /// Answers a run. The result of a cancelled run is delivered all the same, as it may be in production.
+    fn handle_check_run(&mut self, world: &mut World, host: usize, event: CheckRunEvent<'_>) -> CheckOutcome {
+        self.calls.cancelled += u64::from(matches!(event, CheckRunEvent::Cancelled(_)));
+        let CheckRunEvent::Started(run) = event else { return Ok(()) };
+        self.calls.runs += 1;
+        let report = match world.has_clients() {
+            true => results::draw(&mut self.rng, run, self.settings.failure_percent),
+            false => Some(results::steady(run)),
+        };
+        if let Some((took, result)) = report {
+            self.last_timer += 1;
+            self.reports.insert(self.last_timer, Report { host, run: run.id, result });
+            world.set_timer(took, self.last_timer);
+        }
+        Ok(())
+    }
+
+    fn handle_host(&mut self, world: &mut World, host: usize, change: HostChange) -> CheckOutcome {
+        match change {
+            HostChange::Started => return self.has_confirmed_definitions(world, host),
+            HostChange::Stopped => self.reports.retain(|_, report| report.host != host),
+            HostChange::Wiped => {
+                self.hosts[host] = Host::default();
+                world.hosts[host].config.local.definitions = Default::default();
+            }
+        }
+        Ok(())
+    }
+
+    fn handle_notice(&mut self, _: &mut World, host: usize, notice: &Notice) -> CheckOutcome {
+        if let Notice::Local(RegistrationEvent::Reaped { service, .. }) = notice {
+            self.calls.reaped += 1;
+            self.hosts[host].reaped.insert(service.clone());
+        }
+        Ok(())
+    }
+
+    /// Runs that hang occupy their slots until they time out, one after the other.
+    fn time_to_finish(&self, _: &World) -> Duration {
+        Duration::from_secs(120)
+    }
+
+    fn counts(&self) -> Vec<(&'static str, Counts)> {
+        vec![("checks", self.calls.named())]
+    }
+}

@@ -1,0 +1,201 @@
+//! Drawn requests that register, update and remove health checks, each with the effect that it promises.
+
+use lictor_core::api::agent::{CheckDefinition, Definitions, Request, ServiceDefinition};
+use lictor_core::api::catalog::{ServiceDetails, Weights};
+use lictor_core::api::health::{CRITICAL, PASSING, WARNING};
+use lictor_core::config::Config;
+use lictor_core::registrations::Registrations;
+use lictor_core::rng::Rng;
+use lictor_core::time::Duration;
+
+use crate::check::health_checks::REPORT;
+use crate::check::health_checks::spec::{SERVICES, Source, Spec};
+use crate::kernel::rng::RngExt as _;
+
+/// The service and the checks that the configuration files may define.
+const FILE_SERVICE: &str = "configured";
+const FILE_CHECKS: [&str; 3] = ["configured/a", "configured/b", "configured/node"];
+
+/// Checks of the node that clients register.
+const NODE_CHECKS: [&str; 2] = ["node/disk", "node/load"];
+
+/// A request, and what an agent promises by accepting it.
+#[derive(Clone, Debug)]
+pub(super) struct Drawn {
+    pub(super) request: Request,
+    /// Check IDs, each with the number of its new definition, or `None` if it is removed.
+    pub(super) changes: Vec<(String, Option<u64>)>,
+    /// Whether the request must be refused.
+    pub(super) is_invalid: bool,
+}
+
+/// Draws requests for one agent.
+pub(super) struct Requests<'a> {
+    pub(super) rng: &'a mut Rng,
+    pub(super) config: &'a Config,
+    pub(super) local: &'a Registrations,
+    /// Whether an update may repeat the last one.
+    pub(super) may_repeat: bool,
+}
+
+fn valid(request: Request, changes: Vec<(String, Option<u64>)>) -> Drawn {
+    Drawn { request, changes, is_invalid: false }
+}
+
+fn change(check: &CheckDefinition) -> (String, Option<u64>) {
+    (check.id.clone(), Spec::number_in(&check.notes))
+}
+
+/// Returns the IDs of a service's checks. Its definition may have the first two, and the third is registered separately.
+fn checks_of(service: &str) -> [String; 3] {
+    ["a", "b", "c"].map(|suffix| format!("{service}/{suffix}"))
+}
+
+impl Requests<'_> {
+    pub(super) fn draw(&mut self) -> Drawn {
+        let service = *self.rng.pick(&SERVICES);
+        let (owner, id) = match self.rng.one_in(3) {
+            true => ("", (*self.rng.pick(&NODE_CHECKS)).to_owned()),
+            false => (service, checks_of(service)[2].clone()),
+        };
+        match self.rng.below(20) {
+            0..4 => self.register_service(service),
+            4..7 => {
+                let check = self.check(&id, owner);
+                valid(Request::RegisterCheck(Box::new(check.clone())), vec![change(&check)])
+            }
+            7 => valid(
+                Request::DeregisterService { id: service.to_owned() },
+                checks_of(service).map(|id| (id, None)).into(),
+            ),
+            8 | 9 => valid(Request::DeregisterCheck { id: id.clone() }, vec![(id, None)]),
+            10 => self.reload(),
+            11 => {
+                let (id, enable) = (service.to_owned(), self.rng.one_in(3));
+                valid(Request::ServiceMaintenance { id, enable, reason: String::new() }, Vec::new())
+            }
+            12 | 13 => Drawn { request: self.invalid(service), changes: Vec::new(), is_invalid: true },
+            _ => self.update(),
+        }
+    }
+
+    /// Draws a definition. It often repeats the current one, as clients that register periodically do.
+    fn check(&mut self, id: &str, service: &str) -> CheckDefinition {
+        let current = self.local.check(id).and_then(|check| Spec::number_in(&check.notes)).map(Spec::of);
+        let own: u64 = self.config.name[1..].parse().expect("nodes are numbered");
+        // Aliases that form a cycle through several nodes could oscillate forever.
+        let is_acyclic = |spec: &Spec| !matches!(spec.source, Source::Alias { node: Some(node), .. } if node > own);
+        let spec = current.filter(|spec| spec.is_idempotent() && self.rng.one_in(2)).unwrap_or_else(|| {
+            let mut specs = std::iter::repeat_with(|| Spec::of(self.rng.below(1 << 40)));
+            specs.find(is_acyclic).expect("the iterator has no end")
+        });
+        let (name, service_id) = (format!("check {id}"), service.to_owned());
+        let token = self.config.acl.master_token.clone().unwrap_or_default();
+        CheckDefinition { id: id.to_owned(), name, service_id, token, ..spec.definition }
+    }
+
+    fn service(&mut self, id: &str) -> ServiceDefinition {
+        let count = self.rng.below(3) as usize;
+        let weights = Weights { passing: *self.rng.pick(&[1, 7, 65_535]), warning: *self.rng.pick(&[0, 1, 65_535]) };
+        let mut details = ServiceDetails::default();
+        details.weights = weights;
+        ServiceDefinition {
+            id: id.to_owned(),
+            name: (*self.rng.pick(&["checked", "checked", id])).to_owned(),
+            address: (*self.rng.pick(&["", "10.9.0.1", "fd00::9", "shop.example"])).to_owned(),
+            port: self.rng.below(3) as i64,
+            meta: self.rng.one_in(2).then(|| ("k".repeat(128), "v".repeat(512))).into_iter().collect(),
+            details: self.rng.one_in(2).then(|| Box::new(details)),
+            checks: checks_of(id)[..count].iter().map(|check| self.check(check, id)).collect(),
+            token: self.config.acl.master_token.clone().unwrap_or_default(),
+            ..ServiceDefinition::default()
+        }
+    }
+
+    fn register_service(&mut self, id: &str) -> Drawn {
+        let service = Box::new(self.service(id));
+        let mut changes: Vec<_> = service.checks.iter().map(change).collect();
+        if self.rng.one_in(2) {
+            return valid(Request::RegisterService(service), changes);
+        }
+        changes.extend(checks_of(id).into_iter().skip(service.checks.len()).map(|id| (id, None)));
+        valid(Request::ReplaceService(service), changes)
+    }
+
+    fn reload(&mut self) -> Drawn {
+        let services: Vec<_> = (!self.rng.one_in(4)).then(|| self.service(FILE_SERVICE)).into_iter().collect();
+        let checks: Vec<_> = self.rng.one_in(2).then(|| self.check(FILE_CHECKS[2], "")).into_iter().collect();
+        let defined =
+            |id: &str| services.iter().flat_map(|service| &service.checks).chain(&checks).find(|check| check.id == id);
+        let changes = FILE_CHECKS.map(|id| defined(id).map_or_else(|| (id.to_owned(), None), change)).into();
+        valid(Request::Redefine(Box::new(Definitions { services, checks })), changes)
+    }
+
+    /// Draws an update of one of the TTL checks, or a read if there is none.
+    fn update(&mut self) -> Drawn {
+        let ttls = self.local.checks().filter(|check| check.kind == "ttl" && Spec::number_in(&check.notes).is_some());
+        let ttls: Vec<_> = ttls.collect();
+        if ttls.is_empty() {
+            return valid(Request::Checks, Vec::new());
+        }
+        let check = *self.rng.pick(&ttls);
+        let (status, output) = if self.may_repeat && check.output.starts_with(REPORT) && self.rng.one_in(2) {
+            (check.output.split(' ').nth(1).unwrap_or_default(), check.output.clone())
+        } else {
+            let status = *self.rng.pick(&[PASSING, PASSING, WARNING, CRITICAL]);
+            (status, format!("{REPORT}{status} {} {}", self.rng.u64(), "é".repeat(*self.rng.pick(&[0, 0, 50]))))
+        };
+        valid(Request::UpdateCheck { id: check.id.clone(), status: status.to_owned(), output }, Vec::new())
+    }
+
+    /// Draws a request that differs from a valid one in one field.
+    fn invalid(&mut self, id: &str) -> Request {
+        let mut service = self.service(id);
+        let mut check = self.check(NODE_CHECKS[0], "");
+        let incomplete = |change: fn(&mut CheckDefinition)| {
+            let mut check = CheckDefinition { name: "incomplete".to_owned(), ..CheckDefinition::default() };
+            change(&mut check);
+            check
+        };
+        let mut meta = |key: String, value: usize| drop(service.meta.insert(key, "v".repeat(value)));
+        let (case, weights) = (self.rng.below(20), *self.rng.pick(&[(0, 1), (1, -1), (65_536, 1), (1, 65_536)]));
+        match case {
+            0 => meta(String::new(), 1),
+            1 => meta("a b".to_owned(), 1),
+            2 => meta("k".repeat(129), 1),
+            3 => meta("k".to_owned(), 513),
+            4 => (0..65).for_each(|number| meta(format!("k{number}"), 1)),
+            5 => service.name.clear(),
+            6 => service.details.get_or_insert_default().weights = Weights { passing: weights.0, warning: weights.1 },
+            7 => service.tags = Some(vec!["t".repeat(128 << 10)]),
+            8 => service.checks.push(incomplete(|check| check.tcp = "host:1".to_owned())),
+            9 => service.checks.push(CheckDefinition { status: "fine".to_owned(), ..check.clone() }),
+            10 => check.name.clear(),
+            11 => check.status = "fine".to_owned(),
+            12 => check.service_id = "missing".to_owned(),
+            13 => check = incomplete(|check| check.interval = Duration::from_secs(1)),
+            14 => check = incomplete(|check| check.docker_container_id = "container".to_owned()),
+            15 => {
+                return Request::UpdateCheck {
+                    id: "missing".to_owned(),
+                    status: PASSING.to_owned(),
+                    output: String::new(),
+                };
+            }
+            16 => {
+                return Request::UpdateCheck {
+                    id: checks_of(id)[0].clone(),
+                    status: String::new(),
+                    output: String::new(),
+                };
+            }
+            17 => return Request::DeregisterService { id: String::new() },
+            18 => return Request::DeregisterCheck { id: String::new() },
+            _ => {
+                let checks = vec![CheckDefinition { service_id: "missing".to_owned(), ..check }];
+                return Request::Redefine(Box::new(Definitions { services: Vec::new(), checks }));
+            }
+        }
+        if case < 10 { Request::RegisterService(Box::new(service)) } else { Request::RegisterCheck(Box::new(check)) }
+    }
+}
