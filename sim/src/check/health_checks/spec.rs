@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use lictor_core::api::agent::{CheckDefinition, CheckOptions};
 use lictor_core::api::health::{CRITICAL, PASSING, WARNING};
+use lictor_core::check_run::{CheckKind, Command, Connection};
 use lictor_core::rng::Rng;
-use lictor_core::services::check_run::{CheckKind, Command, Connection};
 use lictor_core::time::Duration;
 
 use crate::kernel::rng::RngExt as _;

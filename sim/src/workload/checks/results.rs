@@ -1,9 +1,9 @@
 //! Drawn results of check runs.
 
 use bytes::Bytes;
+use lictor_core::check_run::{CheckKind, OUTPUT_BYTES};
 use lictor_core::io::{CheckResult, CheckRun};
 use lictor_core::rng::Rng;
-use lictor_core::services::check_run::{CheckKind, OUTPUT_BYTES};
 use lictor_core::time::Duration;
 
 use crate::kernel::rng::RngExt as _;
