@@ -114,7 +114,7 @@ impl Checker for Dns {
     }
 }
 
-/// Returns the addresses of all instances without a critical check, or of those whose checks all pass.
+/// Returns the IPv4 addresses of all instances without a critical check, or of those whose checks all pass.
 fn healthy(store: &Store, name: &str, only_passing: bool) -> BTreeSet<IpAddr> {
     let mut addresses = BTreeSet::new();
     for node in store.nodes() {
@@ -123,7 +123,7 @@ fn healthy(store: &Store, name: &str, only_passing: bool) -> BTreeSet<IpAddr> {
             let fails = |status: &str| status == CRITICAL || only_passing && status != PASSING;
             let is_down = store.checks_of(&node.name).any(|check| concerns(&check.service_id) && fails(&check.status));
             let address = if service.address.is_empty() { &node.address } else { &service.address };
-            addresses.extend(address.parse::<IpAddr>().ok().filter(|_| !is_down));
+            addresses.extend(address.parse::<IpAddr>().ok().filter(|address| address.is_ipv4() && !is_down));
         }
     }
     addresses

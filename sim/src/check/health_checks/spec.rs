@@ -17,7 +17,7 @@ use crate::kernel::rng::RngExt as _;
 const NOTES: &str = "definition ";
 
 /// IDs of the services that clients register.
-pub(crate) const SERVICES: [&str; 3] = ["shop", "mail", "search"];
+pub(crate) const SERVICES: [&str; 3] = ["orders", "mailer", "search"];
 
 /// The documented default timeouts of checks that connect and of checks that run a command.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);

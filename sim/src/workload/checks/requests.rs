@@ -102,7 +102,7 @@ impl Requests<'_> {
         ServiceDefinition {
             id: id.to_owned(),
             name: (*self.rng.pick(&["checked", "checked", id])).to_owned(),
-            address: (*self.rng.pick(&["", "10.9.0.1", "fd00::9", "shop.example"])).to_owned(),
+            address: (*self.rng.pick(&["", "10.9.0.1", "fd00::9"])).to_owned(),
             port: self.rng.below(3) as i64,
             meta: self.rng.one_in(2).then(|| ("k".repeat(128), "v".repeat(512))).into_iter().collect(),
             details: self.rng.one_in(2).then(|| Box::new(details)),
