@@ -2,6 +2,7 @@
 
 mod acl;
 mod calls;
+mod dns;
 mod names;
 mod outage;
 mod pool;

@@ -381,10 +381,11 @@ impl Query {
             }
             (_, Ok(Response::Executed(read))) => {
                 let found = read.value;
-                let own = crate::duration::parse_positive(&found.dns_ttl).flatten();
+                // A TTL of zero is a setting, too. Only an empty one leaves the choice to the agent.
+                let own = crate::duration::parse_positive(&found.dns_ttl).map(Option::unwrap_or_default);
                 let ttl = own.unwrap_or_else(|| options.ttl_of(&found.service));
-                let other = Some(found.datacenter.as_str()).filter(|name| *name != options.datacenter);
-                records.of(other).executed(found.instances, ttl, self.most)
+                // A query of another datacenter may have failed over to this one.
+                records.of(Some(found.datacenter.as_str())).executed(found.instances, ttl, self.most)
             }
             (Subject::AboveNodes(name), Ok(Response::Nodes(read))) => {
                 records.between(read.value.iter().any(|node| name::is_below(&node.name, name)))
