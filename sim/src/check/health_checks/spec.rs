@@ -78,6 +78,10 @@ impl Spec {
         if !matches!(source, Source::Alias { .. }) && rng.one_in(5) {
             definition.deregister_critical_service_after = Duration::from_millis(*rng.pick(&[1, 3_000, 8_000]));
         }
+        // Of several kinds in one definition, a TTL or an alias takes precedence.
+        if !matches!(source, Source::Run { .. }) && rng.one_in(5) {
+            (definition.script, definition.interval) = ("ignored".to_owned(), MIN_INTERVAL);
+        }
         definition.set_options(&options);
         Self { number, definition, source }
     }
@@ -85,6 +89,11 @@ impl Spec {
     /// Returns the status of a new check.
     pub(crate) fn initial_status(&self) -> &str {
         if self.definition.status.is_empty() { CRITICAL } else { &self.definition.status }
+    }
+
+    /// Returns whether the check runs a program.
+    pub(crate) const fn is_script(&self) -> bool {
+        matches!(self.source, Source::Run { kind: CheckKind::Command(_) | CheckKind::Docker { .. }, .. })
     }
 
     /// Returns whether registering the same definition again must have no effect on the check at all.
@@ -106,7 +115,7 @@ fn alias(rng: &mut Rng, definition: &mut CheckDefinition) -> Source {
 
 fn run(rng: &mut Rng, number: u64, definition: &mut CheckDefinition, options: &mut CheckOptions) -> Source {
     definition.interval = Duration::from_millis(*rng.pick(&[1, 1_000, 1_500, 4_000, 12_000]));
-    definition.timeout = Duration::from_millis(*rng.pick(&[0, 0, 20, 2_000]));
+    definition.timeout = Duration::from_millis(*rng.pick(&[0, 0, 20, 2_000, 61_000]));
     definition.tls_skip_verify = rng.one_in(3);
     (*rng.pick(&["", "", "inner.example"])).clone_into(&mut options.tls_server_name);
     (options.tcp_use_tls, options.disable_redirects) = (rng.one_in(3), rng.one_in(3));

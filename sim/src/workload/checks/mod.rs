@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lictor_core::api::agent::Request;
 use lictor_core::api::{Error, Reply};
 use lictor_core::config::{ApiScripts, Config};
+use lictor_core::error::Busy;
 use lictor_core::id::{CallId, CheckRunId};
 use lictor_core::io::{CheckResult, Input, Notice};
 use lictor_core::registrations::RegistrationEvent;
@@ -34,7 +35,8 @@ pub(super) const KIND: Kind = Kind {
     key: "checks",
     draw: |rng, _| json(&Settings::draw(rng)),
     build: |plan, settings| {
-        let settings: Settings = read(settings)?;
+        let mut settings: Settings = read(settings)?;
+        settings.most_checks.take_if(|_| plan.has_access_control());
         if settings.parallel_runs == 0 || settings.reap_ms == 0 {
             return Err("`parallel_runs` and `reap_ms` must be at least 1".to_owned());
         }
@@ -64,6 +66,19 @@ struct Settings {
     reap_ms: u64,
     /// The delay before a change of a check's output alone reaches the catalog.
     output_ms: u64,
+    /// The script checks that agents accept.
+    scripts: Scripts,
+    /// The number of checks that an agent can have, if it is small. It has no effect with access control, whose workloads
+    /// need room for their own checks.
+    most_checks: Option<usize>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Scripts {
+    All,
+    FromFiles,
+    None,
 }
 
 impl Settings {
@@ -74,6 +89,8 @@ impl Settings {
             parallel_runs: *rng.pick(&[1, 2, 128, 128]),
             reap_ms: *rng.pick(&[500, 2_000, 5_000]),
             output_ms: *rng.pick(&[0, 3_000, 20_000]),
+            scripts: *rng.pick(&[Scripts::All, Scripts::All, Scripts::FromFiles, Scripts::None]),
+            most_checks: *rng.pick(&[None, None, Some(2), Some(5)]),
         }
     }
 }
@@ -158,6 +175,7 @@ impl Checks {
             "{} refuses a valid request with {reply:?}",
             name(host)
         );
+        keeps_to_the_limit(world, host, &drawn, reply)?;
         self.calls.refused += u64::from(drawn.is_invalid);
         if reply.is_ok() {
             self.calls.done += 1;
@@ -186,6 +204,21 @@ impl Checks {
     }
 }
 
+/// Checks that an agent refuses a registration for lack of room only if its checks would not fit, and that a reload which
+/// succeeds leaves no more checks than the limit.
+fn keeps_to_the_limit(world: &World, host: usize, drawn: &Drawn, reply: &Reply) -> CheckOutcome {
+    let Some(agent) = world.agent(host) else { return Ok(()) };
+    let (count, limit) = (agent.local().counts().checks, world.hosts[host].config.local.checks);
+    let added = drawn.changes.iter().filter(|(_, number)| number.is_some()).count().max(1);
+    let is_right = match reply {
+        Err(Error::Busy { what: Busy::Checks, .. }) => drawn.is_invalid || count + added > limit,
+        Ok(_) if matches!(drawn.request, Request::Redefine(_)) => count <= limit,
+        _ => true,
+    };
+    require!(is_right, "checks/limit", [Host(host)], "{} replies {reply:?} with {count} of {limit} checks", name(host));
+    Ok(())
+}
+
 impl Workload for Checks {
     fn name(&self) -> &'static str {
         "checks"
@@ -197,8 +230,10 @@ impl Workload for Checks {
         local.reap_interval = Duration::from_millis(self.settings.reap_ms);
         local.min_deregister_after = local.reap_interval;
         local.output_interval = Duration::from_millis(self.settings.output_ms);
-        // With the `allow` down policy, even a management token may lack `agent` write.
-        local.api_scripts = ApiScripts::Allowed;
+        local.checks = self.settings.most_checks.unwrap_or(local.checks);
+        local.script_checks = self.settings.scripts != Scripts::None;
+        local.api_scripts =
+            if self.settings.scripts == Scripts::FromFiles { ApiScripts::Refused } else { ApiScripts::Allowed };
     }
 
     fn checkers(&self) -> Vec<Box<dyn Checker>> {

@@ -3,7 +3,7 @@
 use lictor_core::api::agent::{CheckDefinition, Definitions, Request, ServiceDefinition};
 use lictor_core::api::catalog::{ServiceDetails, Weights};
 use lictor_core::api::health::{CRITICAL, PASSING, WARNING};
-use lictor_core::config::Config;
+use lictor_core::config::{ApiScripts, Config};
 use lictor_core::registrations::Registrations;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
@@ -52,7 +52,21 @@ fn checks_of(service: &str) -> [String; 3] {
 }
 
 impl Requests<'_> {
+    /// Draws a request. It is also invalid if it defines a script check that the agent's settings forbid.
     pub(super) fn draw(&mut self) -> Drawn {
+        let drawn = self.request();
+        let is_from_client = !matches!(drawn.request, Request::Redefine(_));
+        let local = &self.config.local;
+        let is_forbidden = !local.script_checks || is_from_client && local.api_scripts == ApiScripts::Refused;
+        if is_forbidden
+            && drawn.changes.iter().filter_map(|(_, number)| *number).any(|number| Spec::of(number).is_script())
+        {
+            return Drawn { changes: Vec::new(), is_invalid: true, ..drawn };
+        }
+        drawn
+    }
+
+    fn request(&mut self) -> Drawn {
         let service = *self.rng.pick(&SERVICES);
         let (owner, id) = match self.rng.one_in(3) {
             true => ("", (*self.rng.pick(&NODE_CHECKS)).to_owned()),
