@@ -76,6 +76,8 @@ pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
         "api" => counts.extend(["users", "filters"].map(|group| (group, stats.group(group)))),
         "acl" => counts.extend(["tokens", "filters"].map(|group| (group, stats.group(group)))),
         "archives" => counts.push(("archives", stats.group("archives"))),
+        "imports" => counts.push(("imports", stats.group("imports"))),
+        "acl-admin" => counts.extend(["acl records", "agent tokens"].map(|group| (group, stats.group(group)))),
         "operations" => counts.push(("load", stats.group("load"))),
         "checks" => counts.push(("checks", stats.group("checks"))),
         "wan" => {

@@ -58,6 +58,11 @@ impl Plan {
         if access.is_some() && (self.has("tokens") || self.has("operator")) {
             return Err("`access` cannot be combined with the `tokens` or `operator` workload".to_owned());
         }
+        if let Some(key) =
+            ["imports", "acl_records", "agent_tokens"].iter().find(|key| access.is_some() && self.has(key))
+        {
+            return Err(format!("`access` cannot be combined with the `{key}` workload"));
+        }
         for other in self.wan.iter().flat_map(|wan| &wan.others) {
             if workload::access::AccessPlan::of(other)? != access {
                 return Err("the datacenters have different `access` settings: use the same settings for all of them"

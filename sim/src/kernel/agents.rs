@@ -224,8 +224,10 @@ impl World {
             Output::Stream { to, bytes } => {
                 self.send_packet(host, to, Packet { is_stream: true, is_wan: false, bytes });
             }
-            // No operator writes such files.
-            Output::ReadFile { file, .. } => self.feed(host, Input::FileRead { file, bytes: Default::default() }),
+            Output::ReadFile { file, .. } => {
+                let bytes = self.hosts[host].disk.contents(&file).unwrap_or_default();
+                self.feed(host, Input::FileRead { file, bytes });
+            }
             Output::Resolve { name } => {
                 let named = host_named(&name).and_then(|host| self.hosts.get(host));
                 let here = named.map(|host| host.address().ip());

@@ -93,7 +93,7 @@ impl Record {
     }
 
     /// Keeps all commands that are committed from now on.
-    pub(super) fn keep_commands(&mut self) {
+    pub(crate) fn keep_commands(&mut self) {
         self.commands.get_or_insert_default();
     }
 

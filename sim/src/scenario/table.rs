@@ -5,7 +5,7 @@ use super::{ClientAgents, Scenario};
 const QUICK: &[u32] = &[1, 1, 1, 2, 3, 5];
 
 /// All scenarios.
-pub const SCENARIOS: [Scenario; 16] = [
+pub const SCENARIOS: [Scenario; 18] = [
     Scenario {
         name: "kv",
         about: "key-value clients on a fixed set of servers, with host, network and disk faults",
@@ -208,6 +208,37 @@ pub const SCENARIOS: [Scenario; 16] = [
         small_in: Some(2),
         piece_bytes: 300,
         workloads: &["archives"],
+    },
+    Scenario {
+        name: "imports",
+        about: "an operator who restores archives of other clusters with rows in every table, some of them damaged",
+        servers: &[1, 2, 3, 3],
+        datacenters: &[1],
+        client_agents: ClientAgents::Few,
+        multipliers: &[2, 3, 5],
+        clients: (0, 0),
+        deletes_trees: false,
+        fault_ms: (10_000, 25_000),
+        long_ms: None,
+        small_in: Some(2),
+        piece_bytes: 2_000,
+        workloads: &["imports"],
+    },
+    Scenario {
+        name: "acl-admin",
+        about: "administrators who bootstrap ACLs, send valid and invalid changes of tokens, policies and roles, and \
+                replace the agents' own tokens",
+        servers: &[1, 2, 3, 3],
+        datacenters: &[1],
+        client_agents: ClientAgents::Few,
+        multipliers: &[2, 3, 5],
+        clients: (0, 0),
+        deletes_trees: false,
+        fault_ms: (10_000, 25_000),
+        long_ms: None,
+        small_in: Some(2),
+        piece_bytes: 2_000,
+        workloads: &["acl_records", "agent_tokens"],
     },
     Scenario {
         name: "operations",

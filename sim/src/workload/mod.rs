@@ -5,12 +5,15 @@
 //! [`Simulation::workload`](crate::run::Simulation::workload).
 
 pub mod access;
+mod acl_records;
 pub mod administrator;
+mod agent_tokens;
 pub mod archives;
 mod checks;
 pub mod copies;
 pub mod exec;
 pub mod filters;
+mod imports;
 pub mod keyring;
 pub mod keys;
 mod load;
@@ -55,7 +58,7 @@ pub struct Kind {
 }
 
 /// All kinds of workloads that can be drawn and read. Clients of the key-value store are part of every plan.
-pub const KINDS: [&Kind; 16] = [
+pub const KINDS: [&Kind; 19] = [
     &operator::KIND,
     &registrations::KIND,
     &locks::KIND,
@@ -66,6 +69,9 @@ pub const KINDS: [&Kind; 16] = [
     &upgrade::KIND,
     &users::KIND,
     &archives::KIND,
+    &imports::KIND,
+    &acl_records::KIND,
+    &agent_tokens::KIND,
     &resolvers::KIND,
     &administrator::KIND,
     &load::KIND,
