@@ -195,6 +195,10 @@ impl Agent {
         agent.apply_committed();
         agent.access.restore(&mut agent.cx, &recovered.files);
         agent.membership.restore(&mut agent.cx, &recovered.files, seed);
+        if agent.view.config().acl != agent.cx.config.acl {
+            // Other threads serve reads from this view before the first batch, and must use the stored tokens.
+            agent.view = Arc::new(agent.take_view());
+        }
         agent
     }
 

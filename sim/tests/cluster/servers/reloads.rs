@@ -1,9 +1,15 @@
 //! Settings that a reload changes in the core.
 
+use std::collections::BTreeMap;
+
+use lictor_core::agent::Agent;
 use lictor_core::api::acl::AgentToken;
 use lictor_core::api::agent::{Reloadable, Request};
 use lictor_core::api::{Consistency, Response};
 use lictor_core::config::{Config, DownPolicy};
+use lictor_core::recovery::Recovered;
+use lictor_core::state_file;
+use lictor_core::time::Instant;
 use lictor_sim::Cluster;
 
 use super::guarded::{CLIENT, ROOT, guarded};
@@ -59,4 +65,15 @@ fn stored_token_takes_precedence_over_a_reloaded_one() {
     let reply = reload(&mut cluster, CLIENT, &mut config, |config| config.acl.token = Some("unknown".to_owned()));
     assert_eq!(reply, Response::Done(false));
     cluster.ask(CLIENT, get("k", Consistency::Default)).unwrap();
+}
+
+#[test]
+fn first_view_after_a_start_has_the_stored_tokens() {
+    let mut config = guarded(2, DownPolicy::ExtendCache).agent(CLIENT).view().config().clone();
+    config.acl.persists_tokens = true;
+    config.acl.token = Some("configured".to_owned());
+    let stored = state_file::seal(&BTreeMap::from([(AgentToken::Default, "stored".to_owned())]));
+    let files = BTreeMap::from([(format!("{}tokens", state_file::FOLDER), stored.into())]);
+    let agent = Agent::new(config, 1, Recovered { files, ..Recovered::default() }, Instant::ZERO);
+    assert_eq!(agent.view().config().acl.token.as_deref(), Some("stored"));
 }

@@ -3,7 +3,6 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use uuid::Uuid;
 
 use crate::api::acl::{
@@ -291,16 +290,6 @@ impl<'a> Field<'a> for &'a [u8] {
     fn decode(input: &mut Input<'a>) -> Result<Self, BadRow> {
         let count = u32::decode(input)?;
         input.take(count as usize)
-    }
-}
-
-impl<'a> Field<'a> for Bytes {
-    fn encode(&self, out: &mut impl Output) {
-        (&**self).encode(out);
-    }
-
-    fn decode(input: &mut Input<'a>) -> Result<Self, BadRow> {
-        <&[u8]>::decode(input).map(Self::copy_from_slice)
     }
 }
 
