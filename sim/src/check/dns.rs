@@ -51,8 +51,9 @@ impl Checker for Dns {
         }
         let Some(agent) = world.agent(host).filter(|_| world.hosts[host].config.server) else { return Ok(()) };
         // A view cannot resolve a token that its store does not keep.
-        let token = agent.view().config().acl.master_token.as_ref();
-        if world.plan.is_secondary() || token.is_some_and(|token| agent.store().token(token).is_none()) {
+        let acl = &agent.view().config().acl;
+        let lacks_token = acl.master_token.as_ref().map_or(acl.is_on(), |token| agent.store().token(token).is_none());
+        if world.plan.is_secondary() || lacks_token {
             return Ok(());
         }
         // What the last batch has published, which may be older than the store.

@@ -53,7 +53,9 @@ impl World {
         self.log_start(host);
         let Host { is_scarred, warnings, .. } = &self.hosts[host];
         // What an operator puts there is answered.
-        let is_expected = |warning: &String| warning.starts_with(recovery::PEERS);
+        // Unlike the runtime, the simulated disk also shows recovery the file that allows another ACL bootstrap.
+        let is_expected =
+            |warning: &String| warning.starts_with(recovery::PEERS) || warning.contains("acl-bootstrap-reset");
         require!(
             *is_scarred || warnings.iter().all(is_expected),
             "disk/no-false-warning",

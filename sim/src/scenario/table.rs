@@ -5,7 +5,7 @@ use super::{ClientAgents, Scenario};
 const QUICK: &[u32] = &[1, 1, 1, 2, 3, 5];
 
 /// All scenarios.
-pub const SCENARIOS: [Scenario; 18] = [
+pub const SCENARIOS: [Scenario; 19] = [
     Scenario {
         name: "kv",
         about: "key-value clients on a fixed set of servers, with host, network and disk faults",
@@ -239,6 +239,21 @@ pub const SCENARIOS: [Scenario; 18] = [
         small_in: Some(2),
         piece_bytes: 2_000,
         workloads: &["acl_records", "agent_tokens"],
+    },
+    Scenario {
+        name: "wan-versions",
+        about: "two datacenters with different protocol versions; with ACLs, they replicate tokens by listing them all",
+        servers: &[1, 1, 2, 3],
+        datacenters: &[2],
+        client_agents: ClientAgents::Few,
+        multipliers: &[5],
+        clients: (1, 1),
+        deletes_trees: false,
+        fault_ms: (10_000, 20_000),
+        long_ms: None,
+        small_in: Some(3),
+        piece_bytes: 2_000,
+        workloads: &["old_protocol"],
     },
     Scenario {
         name: "operations",

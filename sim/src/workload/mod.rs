@@ -18,6 +18,7 @@ pub mod keyring;
 pub mod keys;
 mod load;
 pub mod locks;
+mod old_protocol;
 pub mod operator;
 pub(crate) mod recipes;
 pub mod registrations;
@@ -58,7 +59,7 @@ pub struct Kind {
 }
 
 /// All kinds of workloads that can be drawn and read. Clients of the key-value store are part of every plan.
-pub const KINDS: [&Kind; 19] = [
+pub const KINDS: [&Kind; 20] = [
     &operator::KIND,
     &registrations::KIND,
     &locks::KIND,
@@ -70,6 +71,7 @@ pub const KINDS: [&Kind; 19] = [
     &users::KIND,
     &archives::KIND,
     &imports::KIND,
+    &old_protocol::KIND,
     &acl_records::KIND,
     &agent_tokens::KIND,
     &resolvers::KIND,

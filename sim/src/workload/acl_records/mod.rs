@@ -10,7 +10,7 @@ mod validation;
 use std::collections::BTreeMap;
 
 use lictor_core::api::acl::{ANONYMOUS, Change, Query, Records, Request, TokenSpec};
-use lictor_core::api::{Error, ReadOptions, Reply, Response};
+use lictor_core::api::{Error, Read, ReadMeta, ReadOptions, Reply, Response};
 use lictor_core::config::{Config, DefaultPolicy};
 use lictor_core::id::{CallId, Index};
 use lictor_core::io::FileOp;
@@ -356,6 +356,13 @@ impl Workload for Administrators {
                 }
             }
             (Expected::Query { query, first }, _) => {
+                // An unknown secret is reported as an error.
+                let reply = match (&query, reply.clone()) {
+                    (Query::Own(secret), Err(Error::UnknownToken)) if !secret.is_empty() => {
+                        Ok(Response::AclRecords(Read { meta: ReadMeta::default(), value: Records::Tokens(Vec::new()) }))
+                    }
+                    (_, reply) => reply,
+                };
                 let shows = |version: &Version| matches!(&reply, Ok(Response::AclRecords(read)) if is_result(&read.value, version.tables.query(&query)));
                 require!(
                     history.versions[first..].iter().any(shows),

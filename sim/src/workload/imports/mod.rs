@@ -34,7 +34,7 @@ use model::{ImportedRows, Model, State};
 
 pub(super) const KIND: Kind = Kind {
     key: "imports",
-    draw: |rng, _| json(&Settings { pause_ms: *rng.pick(&[40, 150, 500]) }),
+    draw: |rng, _| json(&Settings { pause_ms: *rng.pick(&[80, 300, 800]) }),
     build: |_, settings| {
         let (settings, rng) = (read(settings)?, Rng::seeded(0));
         Ok(Box::new(Imports { settings, rng, task: None, saved: Vec::new(), confirmed: 0, counts: Done::default() }))

@@ -1,0 +1,42 @@
+//! Runs all agents of a datacenter with one protocol version, which may be older than that of the other datacenters.
+//!
+//! Unless both have protocol 10, a secondary datacenter replicates tokens by listing them all. The workloads and the checker of
+//! [access control](super::access) judge what the replicated tokens allow, and that revoked ones stop working.
+
+use lictor_core::config::Config;
+use lictor_core::protocol::Protocol;
+use serde::{Deserialize, Serialize};
+
+use super::{Kind, Workload, json, read};
+use crate::check::CheckOutcome;
+use crate::kernel::World;
+use crate::kernel::rng::RngExt as _;
+
+pub(super) const KIND: Kind = Kind {
+    key: "old_protocol",
+    draw: |rng, _| json(&OldProtocol { version: rng.pick(&[Protocol::V9, Protocol::V9, Protocol::V10]).0 }),
+    build: |_, settings| match read::<OldProtocol>(settings)? {
+        workload if (Protocol::V7..=Protocol::NEWEST).contains(&Protocol(workload.version)) => Ok(Box::new(workload)),
+        _ => Err(format!("`version` must be from {} to {}", Protocol::V7, Protocol::NEWEST)),
+    },
+};
+
+#[derive(Debug, Serialize, Deserialize)]
+struct OldProtocol {
+    /// The newest protocol version that the agents know.
+    version: u16,
+}
+
+impl Workload for OldProtocol {
+    fn name(&self) -> &'static str {
+        "old_protocol"
+    }
+
+    fn configure(&self, _: usize, config: &mut Config) {
+        config.protocol = Protocol(self.version);
+    }
+
+    fn begin(&mut self, _: &mut World) -> CheckOutcome {
+        Ok(())
+    }
+}
