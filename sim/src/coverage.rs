@@ -69,6 +69,8 @@ pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
         }
         "outages" => counts.push(("damage", vec![("all servers replaced", stats.damage.all_replaced)])),
         "dns" => counts.push(("resolvers", stats.group("resolvers"))),
+        "names" => counts.push(("names", stats.group("names"))),
+        "txn" => counts.extend(["transactions", "service watchers"].map(|group| (group, stats.group(group)))),
         "upgrade" => counts.push(("administrator", stats.group("administrator"))),
         "locks" => counts.extend(["locks", "guests", "recipes"].map(|group| (group, stats.group(group)))),
         "exec" => counts.push(("exec", stats.group("exec"))),

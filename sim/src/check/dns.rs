@@ -45,6 +45,10 @@ impl Checker for Dns {
         if !self.steps.is_multiple_of(INTERVAL) || world.plan.pool.is_none() {
             return Ok(());
         }
+        // That workload registers IPv6 and tagged addresses, and has a complete model of its own.
+        if world.plan.has("names") {
+            return Ok(());
+        }
         let is_rare = self.steps.is_multiple_of(RARELY * INTERVAL);
         if !is_rare && world.plan.workloads.is_empty() {
             return Ok(());

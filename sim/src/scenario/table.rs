@@ -5,7 +5,7 @@ use super::{ClientAgents, Scenario};
 const QUICK: &[u32] = &[1, 1, 1, 2, 3, 5];
 
 /// All scenarios.
-pub const SCENARIOS: [Scenario; 19] = [
+pub const SCENARIOS: [Scenario; 21] = [
     Scenario {
         name: "kv",
         about: "key-value clients on a fixed set of servers, with host, network and disk faults",
@@ -146,6 +146,38 @@ pub const SCENARIOS: [Scenario; 19] = [
         small_in: Some(3),
         piece_bytes: 2_000,
         workloads: &["resolvers"],
+    },
+    Scenario {
+        name: "names",
+        about: "DNS questions of every kind, prepared queries and reads sorted by distance, on a catalog that keeps \
+                changing",
+        servers: &[1, 1, 2, 3],
+        datacenters: &[1, 2, 2, 3],
+        client_agents: ClientAgents::Few,
+        multipliers: &[5],
+        clients: (0, 0),
+        deletes_trees: false,
+        fault_ms: (10_000, 20_000),
+        long_ms: None,
+        small_in: Some(4),
+        piece_bytes: 32 << 10,
+        workloads: &["names"],
+    },
+    Scenario {
+        name: "txn",
+        about: "transactions with every verb on keys and the catalog, queries that block on a service's hash, and the \
+                limits of the cache",
+        servers: &[1, 1, 2, 3, 3],
+        datacenters: &[1],
+        client_agents: ClientAgents::Few,
+        multipliers: &[2, 5, 5],
+        clients: (0, 0),
+        deletes_trees: false,
+        fault_ms: (10_000, 25_000),
+        long_ms: None,
+        small_in: Some(2),
+        piece_bytes: 4 << 10,
+        workloads: &["transactions", "service_watchers", "cache_limits"],
     },
     Scenario {
         name: "keyring",

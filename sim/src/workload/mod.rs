@@ -9,6 +9,7 @@ mod acl_records;
 pub mod administrator;
 mod agent_tokens;
 pub mod archives;
+mod cache_limits;
 mod checks;
 pub mod copies;
 pub mod exec;
@@ -18,13 +19,16 @@ pub mod keyring;
 pub mod keys;
 mod load;
 pub mod locks;
+mod names;
 mod old_protocol;
 pub mod operator;
 pub(crate) mod recipes;
 pub mod registrations;
 pub mod resolvers;
+mod service_watchers;
 mod timers;
 pub mod tokens;
+mod transactions;
 pub mod upgrade;
 pub mod users;
 
@@ -59,7 +63,7 @@ pub struct Kind {
 }
 
 /// All kinds of workloads that can be drawn and read. Clients of the key-value store are part of every plan.
-pub const KINDS: [&Kind; 20] = [
+pub const KINDS: [&Kind; 24] = [
     &operator::KIND,
     &registrations::KIND,
     &locks::KIND,
@@ -75,6 +79,10 @@ pub const KINDS: [&Kind; 20] = [
     &acl_records::KIND,
     &agent_tokens::KIND,
     &resolvers::KIND,
+    &names::KIND,
+    &transactions::KIND,
+    &service_watchers::KIND,
+    &cache_limits::KIND,
     &administrator::KIND,
     &load::KIND,
     &recipes::KIND,

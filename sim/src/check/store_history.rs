@@ -1,0 +1,97 @@
+//! Every version of each datacenter's store, rebuilt from the committed log.
+//!
+//! Models take only the raw rows from these versions, and compute the expected response themselves. A response is correct if it matches
+//! one of the versions that a server could have had during the call.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use lictor_core::id::Index;
+use lictor_core::protocol::Protocol;
+use lictor_core::store::{Command, Store};
+use lictor_core::time::Instant;
+
+use super::{CheckOutcome, Checker};
+use crate::kernel::World;
+
+/// The histories by the name of their datacenter.
+#[derive(Default)]
+struct Histories(BTreeMap<String, History>);
+
+#[derive(Default)]
+struct History {
+    /// The empty store, followed by the store after each committed command.
+    versions: Vec<Arc<Store>>,
+    /// The lowest index that a running server has published, recorded whenever it changes.
+    slowest: Vec<(Instant, Index)>,
+    /// Indexes that every linearizable read must reflect, if it begins later.
+    acknowledged: Vec<(Instant, Index)>,
+}
+
+/// The checker that records the history of its datacenter. The workload must call `Record::keep_commands` when it begins.
+#[derive(Debug)]
+pub(crate) struct StoreHistory;
+
+impl StoreHistory {
+    fn follow(world: &World) {
+        with_history(world, &world.hosts[0].config.datacenter, |history| {
+            for (index, bytes) in &world.record.commands()[history.versions.len() - 1..] {
+                let mut store = Store::clone(&history.versions[history.versions.len() - 1]);
+                let command = Command::decode(bytes, Protocol::NEWEST).expect("the record has decoded this command");
+                let _ = store.apply(*index, command);
+                history.versions.push(Arc::new(store));
+            }
+            let published = world.servers().filter_map(|(_, host)| {
+                let applied = host.agent.as_ref()?.store().index();
+                Some(host.view.as_ref().map_or(applied, |view| view.index().min(applied)))
+            });
+            if let Some(slowest) = published.min()
+                && history.slowest.last().is_none_or(|(_, last)| *last != slowest)
+            {
+                history.slowest.push((world.now(), slowest));
+            }
+        });
+    }
+
+    /// Records that a write was acknowledged. `committed` is the commit index at the time when the write was sent.
+    pub(crate) fn acknowledge(world: &World, committed: Index) {
+        with_history(world, &world.hosts[0].config.datacenter, |history| {
+            let highest = history.acknowledged.last().map_or(committed, |(_, last)| committed.max(*last));
+            history.acknowledged.push((world.now(), highest));
+        });
+    }
+
+    /// Returns the consecutive versions that a call which began at `since` may have seen, newest first.
+    pub(crate) fn versions(world: &World, datacenter: &str, since: Instant, is_stale: bool) -> Vec<Arc<Store>> {
+        Self::follow(world);
+        with_history(world, datacenter, |history| {
+            let earlier = |entries: &[(Instant, Index)]| entries.partition_point(|(at, _)| *at < since).checked_sub(1);
+            let slowest = earlier(&history.slowest)
+                .and_then(|first| history.slowest[first..].iter().map(|(_, index)| *index).min());
+            let acknowledged =
+                earlier(&history.acknowledged).filter(|_| !is_stale).map(|last| history.acknowledged[last].1);
+            let low = slowest.max(acknowledged).unwrap_or_default();
+            let first = history.versions.partition_point(|store| store.index() <= low) - 1;
+            history.versions[first..].iter().rev().cloned().collect()
+        })
+    }
+}
+
+fn with_history<T>(world: &World, datacenter: &str, access: impl FnOnce(&mut History) -> T) -> T {
+    let mut histories = world.record.shared.lock::<Histories>();
+    let empty = || History { versions: vec![Arc::default()], ..History::default() };
+    access(histories.0.entry(datacenter.to_owned()).or_insert_with(empty))
+}
+
+impl Checker for StoreHistory {
+    fn handle_start(&mut self, world: &mut World, host: usize) -> CheckOutcome {
+        self.handle_outputs(world, host)
+    }
+
+    fn handle_outputs(&mut self, world: &mut World, host: usize) -> CheckOutcome {
+        if world.hosts[host].config.server {
+            Self::follow(world);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,128 @@
+//! Scripted cached reads that reach the limits of an agent's cache: its capacity, and the time for which it refreshes an unused copy.
+//!
+//! A script starts when the cluster has converged, so that every hit and miss is predictable.
+
+use std::collections::VecDeque;
+
+use lictor_core::api::catalog::Filter;
+use lictor_core::api::{ReadOptions, Response, cached, health};
+use lictor_core::id::CallId;
+use lictor_core::time::Duration;
+use serde::{Deserialize, Serialize};
+
+use super::{Kind, Workload, json, read};
+use crate::check::CheckOutcome;
+use crate::event_log::name;
+use crate::kernel::{Answer, Ask, OpenCall, World};
+use crate::require;
+
+pub(super) const KIND: Kind = Kind {
+    key: "cache_limits",
+    draw: |rng, cluster| {
+        // Both scripts are expensive, so only small clusters run them.
+        let script = [Script::Eviction, Script::Idle].get(rng.below(4) as usize).filter(|_| cluster.agents == 1);
+        json(&script)
+    },
+    build: |plan, settings| {
+        let script: Script = read(settings)?;
+        // The clients of access control use the cache, too.
+        let steps = if plan.has_access_control() { VecDeque::new() } else { script.steps().into() };
+        Ok(Box::new(CacheLimits { steps, has_started: false }))
+    },
+};
+
+/// The number of copies that an agent keeps.
+const CAPACITY: usize = 4096;
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Script {
+    /// The least recently used copy makes room for a new one.
+    Eviction,
+    /// A copy is refreshed for ten minutes after its last use. A later read must ask the servers.
+    Idle,
+}
+
+/// A step of a script. The number selects the service to read.
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Hit(usize),
+    Miss(usize),
+    Wait(u64),
+}
+
+impl Script {
+    fn steps(self) -> Vec<Step> {
+        use Step::{Hit, Miss, Wait};
+        match self {
+            Self::Eviction => {
+                let overflow = [Wait(1), Hit(0), Miss(CAPACITY), Wait(1), Hit(0), Hit(2), Hit(CAPACITY), Miss(1)];
+                (0..CAPACITY).map(Miss).chain(overflow).collect()
+            }
+            Self::Idle => vec![Miss(0), Miss(1), Wait(480), Hit(0), Wait(300), Hit(0), Miss(1), Hit(1)],
+        }
+    }
+}
+
+#[derive(Debug)]
+struct CacheLimits {
+    /// The remaining steps. The first one is in progress.
+    steps: VecDeque<Step>,
+    has_started: bool,
+}
+
+impl CacheLimits {
+    fn start_step(&mut self, world: &mut World) {
+        match self.steps.front() {
+            None => {}
+            Some(Step::Wait(seconds)) => world.set_timer(Duration::from_secs(*seconds), 0),
+            Some(Step::Hit(number) | Step::Miss(number)) => {
+                let (name, filter, read) = (format!("cached-{number}"), Filter::default(), ReadOptions::default());
+                let request = health::Request::Service { name, tag: None, passing: false, filter, read };
+                world.ask(0, Ask::new(cached::Request::new(request)));
+            }
+        }
+    }
+}
+
+impl Workload for CacheLimits {
+    fn name(&self) -> &'static str {
+        "cache limits"
+    }
+
+    fn begin(&mut self, _: &mut World) -> CheckOutcome {
+        Ok(())
+    }
+
+    fn handle_timer(&mut self, world: &mut World, _: u64) -> CheckOutcome {
+        self.steps.pop_front();
+        self.start_step(world);
+        Ok(())
+    }
+
+    fn handle_answer(&mut self, world: &mut World, _: CallId, call: OpenCall, answer: Answer) -> CheckOutcome {
+        let step = self.steps.pop_front();
+        let is_hit = matches!(step, Some(Step::Hit(_)));
+        require!(
+            matches!(&answer, Answer::Reply(Ok(Response::Cached(copy))) if copy.age.is_some() == is_hit),
+            "cache/limits",
+            [Host(call.host)],
+            "{} answered a cached read with {answer:?}, expected {step:?}",
+            name(call.host)
+        );
+        self.start_step(world);
+        Ok(())
+    }
+
+    fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
+        if !std::mem::replace(&mut self.has_started, true) {
+            self.start_step(world);
+        }
+        require!(self.steps.is_empty(), "cache/answers", [], "the cached read {:?} has no answer", self.steps.front());
+        Ok(())
+    }
+
+    fn time_to_converge(&self, _: &World) -> Duration {
+        Duration::from_secs(1_200)
+    }
+}

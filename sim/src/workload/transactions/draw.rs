@@ -1,0 +1,140 @@
+//! The generator of transactions.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lictor_core::api::catalog::{Check, Node, Service};
+use lictor_core::api::txn::{CatalogOp, CatalogVerb, KvOp, Op, Record, Verb};
+use lictor_core::id::Index;
+use lictor_core::rng::Rng;
+
+use crate::check::transactions::{KEYS, Rows, with_indexes};
+use crate::kernel::rng::RngExt as _;
+
+/// The names of the nodes, each with its ID.
+const NODES: [(&str, &str); 3] = [
+    ("ext-txn-a", "00000000-0000-4000-8000-00000000000a"),
+    ("EXT-TXN-A", "00000000-0000-4000-8000-00000000000a"),
+    ("ext-txn-b", "00000000-0000-4000-8000-00000000000b"),
+];
+
+const READING_VERBS: [&str; 5] = ["get", "get-tree", "check-index", "check-session", "check-not-exists"];
+const WRITING_VERBS: [&str; 12] =
+    ["set", "set", "set", "set", "cas", "cas", "lock", "lock", "unlock", "delete", "delete-cas", "delete-tree"];
+
+/// Returns an operation without a value, an index or a session.
+pub(super) fn kv_op(verb: Verb, key: impl Into<Bytes>) -> KvOp {
+    KvOp { verb, key: key.into(), value: Bytes::new(), flags: 0, index: Index(0), session: String::new() }
+}
+
+/// The source of drawn operations. It knows the leader's rows, so that conditions often hold.
+#[derive(Debug)]
+pub(super) struct Draw<'a> {
+    pub(super) rng: &'a mut Rng,
+    pub(super) rows: Rows,
+    pub(super) sessions: Vec<String>,
+}
+
+impl Draw<'_> {
+    pub(super) fn ops(&mut self) -> Vec<Op> {
+        let (kind, count) = (self.rng.below(8), *self.rng.pick(&[1, 1, 2, 3, 6]));
+        let op = |_| -> Op {
+            match kind {
+                0 if self.rng.one_in(2) => self.catalog_op("get").into(),
+                0 => self.kv_op(true).into(),
+                1..4 => {
+                    let verbs = ["set", "set", "set", "set", "cas", "cas", "get", "delete", "delete-cas", "sit"];
+                    let verb = *self.rng.pick(&verbs);
+                    self.catalog_op(verb).into()
+                }
+                // The kernel's model of keys knows no catalog indexes, so a write of keys must not depend on them.
+                _ if self.rng.one_in(10) => CatalogOp { verb: CatalogVerb::Set, record: self.node() }.into(),
+                _ => {
+                    let only_reads = self.rng.one_in(4);
+                    self.kv_op(only_reads).into()
+                }
+            }
+        };
+        (0..count).map(op).collect()
+    }
+
+    fn text(&mut self, of: &[&str]) -> String {
+        (*self.rng.pick(of)).to_owned()
+    }
+
+    /// Returns the text, or rarely an empty one.
+    fn mostly(&mut self, text: &str) -> String {
+        if self.rng.one_in(12) { String::new() } else { text.to_owned() }
+    }
+
+    /// Returns the current index, or a wrong one.
+    fn index(&mut self, current: Index) -> Index {
+        *self.rng.pick(&[
+            current,
+            current,
+            current,
+            current,
+            Index(0),
+            Index(current.0 + 1),
+            Index(current.0.max(2) - 1),
+        ])
+    }
+
+    fn kv_op(&mut self, only_reads: bool) -> KvOp {
+        let name = match only_reads {
+            true => *self.rng.pick(&READING_VERBS),
+            false if self.rng.one_in(30) => "sit",
+            false => *self.rng.pick(&WRITING_VERBS),
+        };
+        let verb = Verb::named(name);
+        let is_keyless = verb != Verb::DeleteTree && self.rng.one_in(40);
+        let key = Bytes::from_static(if is_keyless { &[] } else { self.rng.pick(&KEYS).0 });
+        let (current, holder) = self.rows.keys.get(&key).map_or((Index(0), None), |it| (it.modify_index, it.session));
+        let session = match (self.rng.below(8), holder) {
+            (0..4, Some(holder)) => holder.to_string(),
+            (0..7, _) if !self.sessions.is_empty() => self.rng.pick(&self.sessions).clone(),
+            _ => self.text(&["", "malformed", NODES[0].1]),
+        };
+        KvOp {
+            // The kernel takes the first eight bytes of a longer value for the number of its writer.
+            value: self.text(&["", "x", "yy"]).into(),
+            flags: self.rng.below(3),
+            index: self.index(current),
+            session: if self.rng.one_in(5) { session.to_uppercase() } else { session },
+            ..kv_op(verb, key)
+        }
+    }
+
+    fn node(&mut self) -> Record {
+        let (name, id) = *self.rng.pick(&NODES);
+        let name = if self.rng.one_in(6) { String::new() } else { name.to_owned() };
+        let (id, address) = (self.mostly(id), self.text(&["192.0.2.1", "192.0.2.2"]));
+        Record::Node(Arc::new(Node { name, id, address, ..Node::default() }))
+    }
+
+    fn catalog_op(&mut self, verb: &str) -> CatalogOp {
+        let node = self.rng.pick(&NODES).0;
+        let node = self.mostly(node);
+        let record = match self.rng.below(5) {
+            0 => self.node(),
+            1 | 2 => Record::Service(Arc::new(Service {
+                node,
+                id: self.text(&["", "s1", "S1", "s2"]),
+                name: self.text(&["", "s1", "s1", "stock", "stock", "stock"]),
+                tags: self.rng.one_in(2).then(|| vec![self.text(&["a", "b"])]),
+                ..Service::default()
+            })),
+            _ => Record::Check(Arc::new(Check {
+                node,
+                id: self.text(&["", "c1", "C1", "c2"]),
+                name: self.text(&["", "c1"]),
+                status: self.text(&["", "passing", "passing", "passing", "warning", "critical", "unknown", "sideways"]),
+                service_id: self.text(&["", "s1", "S1", "s2"]),
+                service_tags: Vec::from_iter(self.rng.one_in(4).then(|| "ignored".to_owned())),
+                ..Check::default()
+            })),
+        };
+        let demanded = self.index(self.rows.modify_index(&record));
+        CatalogOp { verb: CatalogVerb::named(verb), record: with_indexes(&record, (Index(0), demanded)) }
+    }
+}
