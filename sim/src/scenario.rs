@@ -16,7 +16,7 @@ use crate::plan::{
     ClientPlan, DatacenterPlan, HostPlan, KEYS, LimitsPlan, Mix, NetworkPlan, Plan, PoolPlan, SnapshotPlan,
     WITH_ACCESS_CONTROL, WanPlan,
 };
-use crate::workload::{Cluster, KINDS, access, recipes, resolvers};
+use crate::workload::{Cluster, KINDS, access, pools, recipes, resolvers, wan_keys};
 pub(crate) use for_guests::Shape;
 pub use table::SCENARIOS;
 
@@ -186,7 +186,10 @@ impl Plan {
             }
             fault::add_early_crashes(&mut rng, &mut plan.faults);
         }
-        fault::add_taken_name(&mut rng, plan.fault_ms, &mut plan.faults);
+        // A newcomer would lack the rotated keys, and may rightly take the name of a datacenter that has left.
+        if !plan.has(wan_keys::KIND.key) && !plan.has(pools::KIND.key) {
+            fault::add_taken_name(&mut rng, plan.fault_ms, &mut plan.faults);
+        }
         plan.wan = Some(Box::new(WanPlan::draw(&mut rng, plan.fault_ms, others)));
         if plan.has(resolvers::KIND.key) && rng.one_in(2) {
             resolvers::pause_a_datacenter(&mut rng, &mut plan);
@@ -254,7 +257,8 @@ impl Plan {
         };
         let mut rng = stream(seed, Stream::Strangers);
         if let Some(pool) = &mut plan.pool {
-            pool.encrypted = rng.one_in(2) || scenario.workloads.contains(&"keyring");
+            pool.encrypted =
+                rng.one_in(2) || scenario.workloads.iter().any(|key| ["keyring", wan_keys::KIND.key].contains(key));
             if pool.encrypted {
                 fault::add_strangers(&mut rng, frame, &mut plan.faults);
             }

@@ -93,7 +93,11 @@ impl Checker for SessionLog {
     /// Checks that sessions expire without faults if nobody renews them.
     fn check_calm(&mut self, world: &mut World) -> CheckOutcome {
         // The renewals of the jobs' sessions are not recorded.
-        let Some(liveness) = world.record.liveness_since.filter(|_| !world.plan.has("exec")) else { return Ok(()) };
+        let Some(liveness) =
+            world.record.liveness_since.filter(|_| !world.plan.has("exec") && !world.plan.has("rollouts"))
+        else {
+            return Ok(());
+        };
         world.record.promises.none_outlives(world.now(), liveness + world.settling_time(), SLACK)
     }
 }

@@ -5,7 +5,7 @@ use super::{ClientAgents, Scenario};
 const QUICK: &[u32] = &[1, 1, 1, 2, 3, 5];
 
 /// All scenarios.
-pub const SCENARIOS: [Scenario; 21] = [
+pub const SCENARIOS: [Scenario; 24] = [
     Scenario {
         name: "kv",
         about: "key-value clients on a fixed set of servers, with host, network and disk faults",
@@ -194,6 +194,51 @@ pub const SCENARIOS: [Scenario; 21] = [
         small_in: None,
         piece_bytes: 0,
         workloads: &["keyring"],
+    },
+    Scenario {
+        name: "wan-keys",
+        about: "operators in several datacenters who rotate the gossip keys of all pools",
+        servers: &[1, 1, 2, 3],
+        datacenters: &[2, 2, 3],
+        client_agents: ClientAgents::Few,
+        multipliers: &[3, 5],
+        clients: (0, 0),
+        deletes_trees: false,
+        fault_ms: (25_000, 40_000),
+        long_ms: None,
+        small_in: None,
+        piece_bytes: 0,
+        workloads: &["wan_keys"],
+    },
+    Scenario {
+        name: "pools",
+        about: "operators who join, leave and force-leave in the LAN and WAN pools, and rehearse recoveries with peers.json",
+        servers: &[1, 1, 2, 3, 3],
+        datacenters: &[1, 2, 2, 3],
+        client_agents: ClientAgents::Few,
+        multipliers: &[3, 5],
+        clients: (0, 0),
+        deletes_trees: false,
+        fault_ms: (15_000, 30_000),
+        long_ms: Some(15_000),
+        small_in: Some(4),
+        piece_bytes: 2_000,
+        workloads: &["pools", "peers_file"],
+    },
+    Scenario {
+        name: "rollouts",
+        about: "remote execution with canaries, limited parallelism, filters and interruptions, also in other datacenters",
+        servers: &[1, 2, 3, 3],
+        datacenters: &[1, 2],
+        client_agents: ClientAgents::Few,
+        multipliers: &[3, 5],
+        clients: (0, 0),
+        deletes_trees: false,
+        fault_ms: (15_000, 30_000),
+        long_ms: None,
+        small_in: None,
+        piece_bytes: 0,
+        workloads: &["rollouts"],
     },
     Scenario {
         name: "upgrade",

@@ -202,7 +202,7 @@ fn pause_at_change(world: &mut World, (host, pause): (usize, Duration), before: 
 }
 
 /// Returns whether all agents know each other, and have written that down: whoever is new to a pool may have another key.
-fn know_each_other(world: &mut World) -> bool {
+pub(super) fn know_each_other(world: &mut World) -> bool {
     let names: Vec<String> = world.hosts.iter().map(|host| host.config.name.clone()).collect();
     world.agents().filter(|(_, agent)| agent.gossip().live() == names.len()).count() == names.len()
         && world.hosts.iter_mut().enumerate().all(|(number, host)| {

@@ -22,15 +22,19 @@ pub mod locks;
 mod names;
 mod old_protocol;
 pub mod operator;
+mod peers_file;
+pub(crate) mod pools;
 pub(crate) mod recipes;
 pub mod registrations;
 pub mod resolvers;
+mod rollouts;
 mod service_watchers;
 mod timers;
 pub mod tokens;
 mod transactions;
 pub mod upgrade;
 pub mod users;
+pub(crate) mod wan_keys;
 
 use lictor_core::rng::Rng;
 use serde_json::Value;
@@ -63,7 +67,7 @@ pub struct Kind {
 }
 
 /// All kinds of workloads that can be drawn and read. Clients of the key-value store are part of every plan.
-pub const KINDS: [&Kind; 24] = [
+pub const KINDS: [&Kind; 28] = [
     &operator::KIND,
     &registrations::KIND,
     &locks::KIND,
@@ -71,6 +75,10 @@ pub const KINDS: [&Kind; 24] = [
     &tokens::KIND,
     &copies::KIND,
     &keyring::KIND,
+    &wan_keys::KIND,
+    &pools::KIND,
+    &peers_file::KIND,
+    &rollouts::KIND,
     &upgrade::KIND,
     &users::KIND,
     &archives::KIND,

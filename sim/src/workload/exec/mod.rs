@@ -498,7 +498,7 @@ impl Checker for Collected {
 }
 
 /// Returns whether a retry makes sense, as a front end signals by the HTTP status.
-fn is_transient(error: &Error) -> bool {
+pub(super) fn is_transient(error: &Error) -> bool {
     matches!(
         error,
         Error::NoLeader

@@ -1,0 +1,239 @@
+//! An operator who rehearses a recovery with `raft/peers.json` on copies of the servers' disks.
+//!
+//! Each rehearsal writes a drawn file and makes the calls with which the production driver starts a server. A model of the
+//! file's format predicts the members or the error.
+
+use std::net::SocketAddr;
+
+use lictor_core::file::FileOp;
+use lictor_core::id::PeerId;
+use lictor_core::raft::{Configuration, Server};
+use lictor_core::recovery::{self, Failure, PEERS};
+use lictor_core::rng::Rng;
+use lictor_core::time::Duration;
+use serde_json::{Value, json};
+
+use super::{Kind, Workload};
+use crate::check::CheckOutcome;
+use crate::event_log::name;
+use crate::kernel::World;
+use crate::kernel::disk::Disk;
+use crate::kernel::host::{address, peer};
+use crate::kernel::rng::RngExt as _;
+use crate::stats::{Counts, counts};
+use crate::{require, violation};
+
+/// Kind of this workload.
+pub(super) const KIND: Kind = Kind {
+    key: "peers_file",
+    draw: |_, _| json!({}),
+    build: |_, _| Ok(Box::new(Rehearsals { rng: Rng::seeded(0), counts: Files::default() })),
+};
+
+/// Pause between two rehearsals.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Largest size of the file.
+const MAX_BYTES: usize = 1 << 20;
+
+counts! {
+    /// Drawn files.
+    Files {
+        /// Files that replaced the members.
+        forced: "applied",
+        /// Valid files that were removed without effect.
+        removed: "removed",
+        /// Invalid files.
+        rejected: "rejected",
+    }
+}
+
+/// An element of the list, with its meaning.
+#[derive(Clone, Debug)]
+enum Item {
+    Address(SocketAddr),
+    /// The ID, the address and the optional field `non_voter`.
+    Server(PeerId, SocketAddr, Option<bool>),
+    Invalid(Value),
+}
+
+impl Item {
+    fn draw(rng: &mut Rng, id: PeerId, at: SocketAddr) -> Self {
+        if rng.one_in(12) {
+            let invalid = [
+                json!(7),
+                json!(at.ip()),
+                json!({ "id": id.0 }),
+                json!({ "address": at }),
+                json!({ "id": 1, "address": at }),
+                json!({ "id": id.0.simple().to_string(), "address": at }),
+                json!({ "id": id.0, "address": SocketAddr::new(at.ip(), 0) }),
+                json!({ "id": id.0, "address": at, "non_voter": "true" }),
+            ];
+            return Self::Invalid(rng.pick(&invalid).clone());
+        }
+        match rng.below(3) {
+            0 => Self::Address(at),
+            _ => Self::Server(id, at, *rng.pick(&[None, None, Some(false), Some(true)])),
+        }
+    }
+
+    fn json(&self) -> Value {
+        match self {
+            Self::Address(at) => json!(at),
+            Self::Server(id, at, None) => json!({ "id": id.0, "address": at }),
+            Self::Server(id, at, Some(non_voter)) => json!({ "id": id.0, "address": at, "non_voter": non_voter }),
+            Self::Invalid(value) => value.clone(),
+        }
+    }
+}
+
+/// Returns the members that a list describes, or a part of the expected error message.
+fn model(items: &[Item], known: &Configuration) -> Result<Configuration, String> {
+    let mut members = Configuration::default();
+    for (number, item) in (1..).zip(items) {
+        let (id, address, voter) = match item {
+            Item::Server(id, at, non_voter) => Some((*id, *at, *non_voter != Some(true))),
+            Item::Address(at) => known.servers.iter().find(|(_, it)| it.address == *at).map(|(id, _)| (*id, *at, true)),
+            Item::Invalid(_) => None,
+        }
+        .ok_or_else(|| format!("server {number} of {}", items.len()))?;
+        if members.servers.iter().any(|(other, server)| *other == id || server.address == address) {
+            return Err("listed twice".to_owned());
+        }
+        members.servers.insert(id, Server { address, voter });
+    }
+    if members.servers.values().any(|server| server.voter) { Ok(members) } else { Err("no voter".to_owned()) }
+}
+
+/// Draws a list from the known servers, some of which are missing, moved, replaced or repeated.
+fn draw_items(rng: &mut Rng, known: &Configuration) -> Vec<Item> {
+    let mut items = Vec::new();
+    for (number, (id, server)) in known.servers.iter().enumerate() {
+        let (other_id, other_address) = (peer(100 + number), address(100 + number, 0));
+        let servers = match rng.below(16) {
+            0 | 1 => Vec::new(),
+            2 => vec![(*id, other_address)],
+            3 => vec![(other_id, server.address)],
+            4 => vec![(*id, server.address), (other_id, other_address)],
+            5 => vec![(*id, server.address), *rng.pick(&[(*id, other_address), (other_id, server.address)])],
+            _ => vec![(*id, server.address)],
+        };
+        items.extend(servers.into_iter().map(|(id, at)| Item::draw(rng, id, at)));
+    }
+    items
+}
+
+/// Draws the text of a file for a list. Returns it with a part of the expected error, if the text itself is invalid.
+fn draw_text(rng: &mut Rng, items: &[Item]) -> (String, Option<&'static str>) {
+    let list = Value::Array(items.iter().map(Item::json).collect()).to_string();
+    let padded = |size: usize| format!("{list}{}", " ".repeat(size - list.len()));
+    match rng.below(60) {
+        0 => (padded(MAX_BYTES), None),
+        1 => (padded(MAX_BYTES + 1), Some("exceeds the limit")),
+        2 | 3 => (format!("{{\"servers\": {list}}}"), Some("expected a list")),
+        4 | 5 => (list[..list.len() - 1].to_owned(), Some("invalid JSON")),
+        6..=12 => (format!("\u{feff}{list}\n"), None),
+        _ => (list, None),
+    }
+}
+
+fn apply(disk: &mut Disk, operations: &[FileOp]) {
+    disk.repair(operations);
+    disk.sync_repairs(operations);
+}
+
+/// The operator.
+#[derive(Debug)]
+struct Rehearsals {
+    rng: Rng,
+    counts: Files,
+}
+
+impl Rehearsals {
+    fn rehearse(&mut self, world: &World, host: usize) -> CheckOutcome {
+        let (config, mut disk) = (&world.hosts[host].config, world.hosts[host].disk.durable());
+        let Ok(before) = recovery::recover_server(&mut disk, config.id) else { return Ok(()) };
+        let Some(known) = before.configuration() else { return Ok(()) };
+        let items = draw_items(&mut self.rng, known);
+        let (text, problem) = draw_text(&mut self.rng, &items);
+        // A server that lists itself as the only voter takes its log back.
+        let is_alone = model(&items, known).is_ok_and(|members| members.voters().eq([config.id]));
+        let has_lost_log = !is_alone && self.rng.one_in(5);
+        if has_lost_log {
+            let Ok(recovered) = recovery::set_log_aside(&mut disk);
+            apply(&mut disk, &recovered.repairs);
+        }
+        let expected = match problem {
+            Some(problem) => Err(problem.to_owned()),
+            None if has_lost_log => model(&items, &Configuration::default()),
+            None => model(&items, known),
+        };
+        apply(&mut disk, &[FileOp::Write { file: PEERS.to_owned(), offset: 0, bytes: text.into() }]);
+        let case = format!("{} with the members {known} (lost log: {has_lost_log}) read {items:?}", name(host));
+        let (recovered, members) = match (recovery::recover_server(&mut disk, config.id), expected) {
+            (Ok(recovered), Ok(members)) => (recovered, members),
+            (Err(Failure::Peers(error)), Err(part)) if error.contains(&part) => {
+                self.counts.rejected += 1;
+                return Ok(());
+            }
+            (found, expected) => {
+                let found = found.map(|recovered| recovered.forced);
+                return Err(violation!(
+                    "peers-file/parsed",
+                    [Host(host)],
+                    "{case} as {found:?}, expected {expected:?}"
+                ));
+            }
+        };
+        let forced = Some(members).filter(|members| !has_lost_log && members != known);
+        apply(&mut disk, &recovered.repairs);
+        let is_kept = disk.contents(PEERS).is_some();
+        require!(
+            recovered.forced == forced && is_kept == forced.is_some(),
+            "peers-file/applied",
+            [Host(host)],
+            "{case} and forces {:?} (file kept: {is_kept}), expected {forced:?}",
+            recovered.forced
+        );
+        require!(
+            recovered.warnings.iter().any(|warning| warning.starts_with(PEERS)),
+            "peers-file/reported",
+            [Host(host)],
+            "{case} without telling the operator"
+        );
+        let verdict = recovered.check(config);
+        require!(
+            verdict.is_ok() == forced.as_ref().is_none_or(|members| members.is_member(config.id)),
+            "peers-file/lists-this-server",
+            [Host(host)],
+            "{case}, and the check before the start returned {verdict:?}"
+        );
+        self.counts.forced += u64::from(is_kept);
+        self.counts.removed += u64::from(!is_kept);
+        Ok(())
+    }
+}
+
+impl Workload for Rehearsals {
+    fn name(&self) -> &'static str {
+        "peers file"
+    }
+
+    fn begin(&mut self, world: &mut World) -> CheckOutcome {
+        self.rng = world.rng("peers file", 0);
+        world.set_timer(INTERVAL, 0);
+        Ok(())
+    }
+
+    fn handle_timer(&mut self, world: &mut World, _: u64) -> CheckOutcome {
+        if world.has_clients() {
+            world.set_timer(INTERVAL, 0);
+        }
+        let host = self.rng.below(world.plan.servers() as u64) as usize;
+        self.rehearse(world, host)
+    }
+
+    fn counts(&self) -> Vec<(&'static str, Counts)> {
+        vec![("peers file", self.counts.named())]
+    }
+}

@@ -1,0 +1,277 @@
+//! The model of one job. It sees the coordinator's requests, their replies and its events.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lictor_core::api::agent::MemberStatus;
+use lictor_core::api::health::SERF_CHECK_ID;
+use lictor_core::api::{Call, Request, Response, catalog, event, kv, session};
+use lictor_core::config::EXEC_TAG;
+use lictor_core::exec::coordinator::{Answer, CoordinatorEvent, Lines, Outcome, Summary};
+use lictor_core::exec::layout::KILLED;
+use lictor_core::id::SessionId;
+
+use super::spec::{SERVICE, Spec, UNKNOWN_DATACENTER, lines_of};
+use crate::check::CheckOutcome;
+use crate::require;
+
+type Names = BTreeSet<String>;
+
+/// The state of the job's session, as far as the replies show it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Session {
+    Absent,
+    Created(SessionId),
+    /// The session is destroyed, or the user has been told that it is left behind.
+    Settled,
+}
+
+/// The model of one job.
+#[derive(Debug)]
+pub(super) struct Judge {
+    pub(super) spec: Spec,
+    is_remote: bool,
+    /// Whether the job can fail without an error reply, for example because its session expires.
+    may_fail: bool,
+    /// Whether the services of some node could not be read.
+    lookup_failed: bool,
+    /// The live nodes that match the filters, according to the replies.
+    matching: Names,
+    /// The members that have remote execution disabled.
+    disabled: Names,
+    /// The nodes that the user was told to expect.
+    expected: Names,
+    /// The nodes that the rollout has started.
+    fired: Names,
+    session: Session,
+    /// The lines of each node that has acknowledged the job.
+    shown: BTreeMap<String, Vec<Vec<u8>>>,
+    lines: Lines,
+    codes: BTreeMap<String, i32>,
+    outcome: Option<Outcome>,
+}
+
+impl Judge {
+    pub(super) fn new(spec: Spec, is_remote: bool, may_fail: bool) -> Self {
+        Self {
+            spec,
+            is_remote,
+            may_fail,
+            lookup_failed: false,
+            matching: Names::new(),
+            disabled: Names::new(),
+            expected: Names::new(),
+            fired: Names::new(),
+            session: Session::Absent,
+            shown: BTreeMap::new(),
+            lines: Lines::default(),
+            codes: BTreeMap::new(),
+            outcome: None,
+        }
+    }
+
+    /// Checks a request of the coordinator.
+    pub(super) fn check_request(&mut self, call: &Call) -> CheckOutcome {
+        let is_for_agent = matches!(call.request, Request::Agent(_) | Request::Exec(_));
+        require!(
+            call.datacenter == self.spec.options.datacenter.clone().filter(|_| !is_for_agent),
+            "rollouts/datacenter",
+            [],
+            "the coordinator sent {call:?} to the wrong datacenter"
+        );
+        match (&call.request, self.session) {
+            (Request::Kv(kv::Request::Put { key, .. }), Session::Created(id)) => {
+                let expected = format!("{}/{id}/job", self.spec.prefix);
+                require!(*key == expected, "rollouts/job-key", [], "the job has the key {key:?}, expected {expected}");
+            }
+            (Request::Event(event::Request::Fire(event)), _) if self.spec.is_rolling() => {
+                let names = event.node_filter.trim_matches(['^', '(', ')', '$']).split('|');
+                self.check_batch(&names.map(str::to_owned).collect())?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Checks the nodes that a rollout starts next.
+    fn check_batch(&mut self, batch: &Names) -> CheckOutcome {
+        let canaries = self.spec.canaries(self.expected.len());
+        let admitted = if self.codes.len() < canaries { canaries } else { self.expected.len() };
+        let slots = self.spec.options.max_parallel.map_or(usize::MAX, |parallel| self.codes.len() + parallel);
+        require!(
+            self.codes.values().all(|code| *code == 0)
+                && batch.is_subset(&(&self.expected - &self.fired))
+                && self.fired.len() + batch.len() == admitted.min(slots),
+            "rollouts/batch",
+            [],
+            "the rollout to {:?} starts {batch:?} after it has started {:?} and seen the exit codes {:?}",
+            self.expected,
+            self.fired,
+            self.codes
+        );
+        self.fired.extend(batch.iter().cloned());
+        Ok(())
+    }
+
+    /// Records the reply to a request.
+    pub(super) fn handle_answer(&mut self, request: &Request, answer: &Answer) {
+        match (request, answer) {
+            (_, Err(_)) => {
+                self.may_fail = true;
+                self.lookup_failed |= matches!(request, Request::Catalog(_));
+            }
+            (_, Ok(Response::Members(members))) => {
+                for member in members.iter().filter(|member| member.status == MemberStatus::Alive) {
+                    self.add_live_node(&member.name);
+                    if member.tags.get(EXEC_TAG).is_some_and(|tag| tag != "1") {
+                        self.disabled.insert(member.name.clone());
+                    }
+                }
+            }
+            (_, Ok(Response::Checks(checks))) => {
+                for check in checks.value.iter().filter(|check| check.id == SERF_CHECK_ID) {
+                    self.add_live_node(&check.node);
+                }
+            }
+            (Request::Catalog(catalog::Request::Node { name, .. }), Ok(Response::NodeServices(read))) => {
+                let service = read.value.iter().flat_map(|node| &node.services).find(|it| it.id == SERVICE);
+                let tags = service.map(|service| service.tags.as_deref().unwrap_or_default());
+                if self.spec.matches_name(name) && self.spec.matches_service(tags) {
+                    self.matching.insert(name.clone());
+                }
+            }
+            (_, Ok(Response::SessionCreated(id))) => self.session = Session::Created(*id),
+            (Request::Session(session::Request::Destroy { .. }), Ok(_)) => self.session = Session::Settled,
+            _ => {}
+        }
+    }
+
+    fn add_live_node(&mut self, name: &str) {
+        if self.spec.matches_name(name) && self.spec.options.service.is_empty() {
+            self.matching.insert(name.to_owned());
+        }
+    }
+
+    /// Records that the user interrupts the job.
+    pub(super) fn handle_interrupt(&mut self) {
+        self.outcome.get_or_insert(Outcome::Interrupted);
+    }
+
+    /// Checks an event of the coordinator.
+    pub(super) fn check_event(&mut self, event: &CoordinatorEvent) -> CheckOutcome {
+        match event {
+            CoordinatorEvent::Expected { nodes, certain } => {
+                self.expected = &self.matching - &self.disabled;
+                require!(
+                    nodes.iter().eq(&self.expected) && !(*certain && (self.is_remote || self.lookup_failed)),
+                    "rollouts/expected-nodes",
+                    [],
+                    "the coordinator expects {nodes:?} (certain: {certain}), but the replies show {:?}",
+                    self.expected
+                );
+            }
+            CoordinatorEvent::Bound { datacenter, .. } => require!(
+                self.is_remote && self.spec.options.datacenter.as_ref() == Some(datacenter),
+                "rollouts/datacenter",
+                [],
+                "the session is bound to a server in {datacenter}"
+            ),
+            CoordinatorEvent::Acknowledged(node) => drop(self.shown.insert(node.clone(), Vec::new())),
+            CoordinatorEvent::Wrote { node, output } => {
+                let shown = self.shown.entry(node.clone()).or_default();
+                self.lines.push(node, output, |line| shown.push(line.to_vec()));
+            }
+            CoordinatorEvent::Ended { node, code } => self.check_exit(node, *code)?,
+            CoordinatorEvent::Stopped { node } => require!(
+                self.fired.contains(node) && self.codes.get(node) != Some(&0) && self.fired != self.expected,
+                "rollouts/stops-with-reason",
+                [],
+                "the rollout stopped because of {node} after it started {:?} of {:?}",
+                self.fired,
+                self.expected
+            ),
+            CoordinatorEvent::Finished(summary) => self.check_summary(summary)?,
+            CoordinatorEvent::Failed(why) => {
+                require!(
+                    self.may_fail || self.spec.is_rolling() && self.matching.is_subset(&self.disabled),
+                    "rollouts/no-needless-failure",
+                    [],
+                    "the job failed without a fault: {why}"
+                );
+                self.outcome.get_or_insert(Outcome::Failed);
+            }
+            CoordinatorEvent::LeftBehind(_) => self.session = Session::Settled,
+            CoordinatorEvent::Session(_)
+            | CoordinatorEvent::JobWritten
+            | CoordinatorEvent::Fired { .. }
+            | CoordinatorEvent::Heartbeat(_) => {}
+        }
+        Ok(())
+    }
+
+    fn check_exit(&mut self, node: &str, code: i32) -> CheckOutcome {
+        self.codes.insert(node.to_owned(), code);
+        let shown = self.shown.entry(node.to_owned()).or_default();
+        shown.extend(self.lines.finish(node));
+        let (output, own_code) = self.spec.result_on(node);
+        let lengths = |lines: &[Vec<u8>]| lines.iter().map(Vec::len).collect::<Vec<_>>();
+        require!(
+            code == KILLED || code == own_code && *shown == lines_of(&output),
+            "rollouts/lines",
+            [],
+            "{node} showed lines of the lengths {:?} and the exit code {code}, expected {:?} and {own_code}",
+            lengths(shown),
+            lengths(&lines_of(&output))
+        );
+        Ok(())
+    }
+
+    fn check_summary(&mut self, summary: &Summary) -> CheckOutcome {
+        let acknowledged: Names = self.shown.keys().cloned().collect();
+        let addressed = if self.spec.is_rolling() { &self.fired } else { &self.expected };
+        let disabled = &self.matching & &self.disabled;
+        let expected = Summary {
+            completed: self.codes.len(),
+            acknowledged: acknowledged.len(),
+            failed: self.codes.values().filter(|code| **code != 0).count(),
+            unfinished: acknowledged.iter().filter(|node| !self.codes.contains_key(*node)).cloned().collect(),
+            silent: addressed.difference(&acknowledged).cloned().collect(),
+            disabled: disabled.into_iter().collect(),
+            not_started: self.expected.difference(addressed).cloned().collect(),
+            took: summary.took,
+        };
+        require!(*summary == expected, "rollouts/summary", [], "the summary is {summary:?}, expected {expected:?}");
+        // The catalog of another datacenter does not say which nodes have remote execution enabled.
+        let has_answers = expected.silent.is_empty() || self.is_remote && !self.spec.is_rolling();
+        let is_success = has_answers && expected.failed == 0 && expected.unfinished.is_empty();
+        require!(
+            !is_success || expected.not_started.is_empty(),
+            "rollouts/stops-with-reason",
+            [],
+            "the rollout did not start {:?}, although the command succeeded on all other nodes",
+            expected.not_started
+        );
+        self.outcome.get_or_insert(if is_success { Outcome::Success } else { Outcome::Unsuccessful });
+        Ok(())
+    }
+
+    /// Checks the outcome of the job.
+    pub(super) fn check_outcome(&self, outcome: Outcome) -> CheckOutcome {
+        let is_misaddressed = self.spec.options.datacenter.as_deref() == Some(UNKNOWN_DATACENTER);
+        require!(
+            self.outcome == Some(outcome)
+                && (!is_misaddressed || matches!(outcome, Outcome::Failed | Outcome::Interrupted)),
+            "rollouts/outcome",
+            [],
+            "the outcome is {outcome:?}, expected {:?}",
+            self.outcome
+        );
+        require!(
+            !matches!(self.session, Session::Created(_)),
+            "rollouts/session-destroyed",
+            [],
+            "the job ended without destroying its session or telling the user: {:?}",
+            self.session
+        );
+        Ok(())
+    }
+}

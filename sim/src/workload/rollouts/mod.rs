@@ -1,0 +1,437 @@
+//! Users of `lictor exec` who draw every option: rollouts, filters, prefixes, other datacenters and all kinds of commands.
+//!
+//! [`spec`] draws the jobs, and [`judge`] models each coordinator. The `exec` workload covers large outputs and slow users.
+
+mod judge;
+mod spec;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use lictor_core::api::Request;
+use lictor_core::api::agent::ServiceDefinition;
+use lictor_core::config::Config;
+use lictor_core::exec::JobEvent;
+use lictor_core::exec::child::{Action, Ended, Event as ChildEvent};
+use lictor_core::exec::coordinator::{self, Canary, Coordinator, Outcome, Output, RequestError, RequestId};
+use lictor_core::exec::layout::{CommandSpec, DEFAULT_PREFIX};
+use lictor_core::id::{CallId, RunId};
+use lictor_core::io::{Input, Notice};
+use lictor_core::rng::Rng;
+use lictor_core::time::{Duration, Instant};
+use serde::{Deserialize, Serialize};
+
+use super::exec::is_transient;
+use super::timers::Timers;
+use super::{HostChange, Kind, Workload, json, read};
+use crate::check::CheckOutcome;
+use crate::event_log::{self, name};
+use crate::fault::Severity;
+use crate::fault::members::Return;
+use crate::kernel::abroad::datacenter_name;
+use crate::kernel::rng::RngExt as _;
+use crate::kernel::{Answer, Ask, OpenCall, Phase, World, log_event};
+use crate::stats::{Counts, counts};
+use crate::{require, violation};
+use judge::Judge;
+use spec::{SERVICE, Spec};
+
+/// Kind of this workload.
+pub(super) const KIND: Kind = Kind {
+    key: "rollouts",
+    draw: |rng, cluster| json(&Settings::draw(rng, cluster.agents)),
+    build: |_, settings| Ok(Box::new(Users::new(read(settings)?))),
+};
+
+/// Most jobs of one datacenter's users at a time.
+const MAX_JOBS: usize = 3;
+
+/// Settings of the agents.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Settings {
+    /// The hosts that have remote execution disabled.
+    disabled: Vec<usize>,
+    /// The tag of the service on each host, if the host runs the service.
+    tags: Vec<Option<String>>,
+}
+
+impl Settings {
+    fn draw(rng: &mut Rng, agents: usize) -> Self {
+        Self {
+            disabled: (0..agents).filter(|_| rng.one_in(8)).collect(),
+            tags: (0..agents).map(|_| rng.pick(&[None, Some("blue"), Some("green")]).map(str::to_owned)).collect(),
+        }
+    }
+}
+
+counts! {
+    /// Jobs by outcome.
+    Outcomes {
+        /// Jobs that succeeded.
+        succeeded: "succeeded",
+        /// Jobs whose command did not succeed everywhere.
+        unsuccessful: "unsuccessful",
+        /// Jobs that could not be run.
+        failed: "failed",
+        /// Jobs that their users interrupted.
+        interrupted: "interrupted",
+        /// Jobs with invalid options.
+        rejected: "rejected",
+        /// Commands that agents started.
+        commands: "commands started",
+    }
+}
+
+/// The jobs of all datacenters, each with the datacenter in which it must run and the nodes that have started it.
+#[derive(Debug, Default)]
+struct AllJobs(Vec<(Spec, String, BTreeSet<String>)>);
+
+/// A running job.
+#[derive(Debug)]
+struct Job {
+    host: usize,
+    coordinator: Coordinator,
+    judge: Judge,
+    /// The open requests, each with its call unless the connection was refused.
+    requests: BTreeMap<RequestId, (Option<CallId>, Request)>,
+    /// The number of further requests after which the user interrupts the job.
+    interrupt_after: Option<u64>,
+    /// The next scheduled wake-up.
+    armed: Instant,
+}
+
+/// A running command.
+#[derive(Debug)]
+struct Child {
+    /// The output that the command has yet to write.
+    output: Bytes,
+    /// The exit code, or `None` after a signal.
+    code: Option<i32>,
+    credit: usize,
+}
+
+/// Scheduled step.
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Begin,
+    Wake(u64),
+    Interrupt(u64),
+    /// A request fails because its connection was refused or broken.
+    Refused(u64, RequestId),
+    /// A command of this host and generation continues.
+    Child(usize, u64, RunId),
+    Leave(usize),
+}
+
+/// The users and the commands of one datacenter.
+#[derive(Debug)]
+struct Users {
+    settings: Settings,
+    rng: Rng,
+    timers: Timers<Step>,
+    jobs: BTreeMap<u64, Job>,
+    children: BTreeMap<(usize, RunId), Child>,
+    counts: Outcomes,
+}
+
+impl Users {
+    fn new(settings: Settings) -> Self {
+        let (jobs, children) = (BTreeMap::new(), BTreeMap::new());
+        Self { settings, rng: Rng::seeded(0), timers: Timers::default(), jobs, children, counts: Outcomes::default() }
+    }
+
+    fn begin_job(&mut self, world: &mut World) -> CheckOutcome {
+        if world.phase() != Phase::Faults {
+            return Ok(());
+        }
+        self.timers.set(world, Duration::from_millis(self.rng.between(100, 2_000)), Step::Begin);
+        let mut spec = Spec::draw(&mut self.rng, world.plan.datacenter.as_ref().map_or(1, |place| place.datacenters));
+        if self.rng.one_in(6) {
+            return self.check_rejection(&mut spec);
+        }
+        if self.jobs.len() >= MAX_JOBS {
+            return Ok(());
+        }
+        let (id, host) = (spec.id, self.rng.below(world.host_count() as u64) as usize);
+        log_event!(world, event_log::Kind::Client, "a user starts a job on {}: {spec:?}", name(host));
+        let coordinator = Coordinator::new(spec.command.clone(), spec.options.clone())
+            .map_err(|why| violation!("rollouts/job-accepted", [], "{spec:?} was rejected: {why}"))?;
+        let here = datacenter_name(world.datacenter_number());
+        let target = spec.options.datacenter.clone().unwrap_or_else(|| here.clone());
+        let is_remote = target != here;
+        world.record.shared.lock::<AllJobs>().0.push((spec.clone(), target, BTreeSet::new()));
+        let judge = Judge::new(spec, is_remote, is_remote || !world.plan.is_flawless());
+        let interrupt_after = self.rng.one_in(5).then(|| self.rng.below(12));
+        let job = Job { host, coordinator, judge, requests: BTreeMap::new(), interrupt_after, armed: Instant::NEVER };
+        self.jobs.insert(id, job);
+        self.advance(world, id, |_| {})
+    }
+
+    fn check_rejection(&mut self, spec: &mut Spec) -> CheckOutcome {
+        self.counts.rejected += 1;
+        let is_expected = spec.invalidate(&mut self.rng);
+        let error = Coordinator::new(spec.command.clone(), spec.options.clone()).err();
+        require!(
+            error.as_ref().is_some_and(is_expected),
+            "rollouts/invalid-job-rejected",
+            [],
+            "the invalid job {spec:?} got the error {error:?}"
+        );
+        let canary = *self.rng.pick(&["0", "0%", "101%", "-1", "%"]);
+        require!(
+            Canary::parse(canary).is_none(),
+            "rollouts/invalid-job-rejected",
+            [],
+            "{canary} is accepted as a canary"
+        );
+        Ok(())
+    }
+
+    /// Gives a job an input, and carries out the outputs of its coordinator.
+    fn advance(&mut self, world: &mut World, id: u64, input: impl FnOnce(&mut Job)) -> CheckOutcome {
+        let Some(job) = self.jobs.get_mut(&id) else { return Ok(()) };
+        input(job);
+        while let Some(output) = job.coordinator.poll_output() {
+            match output {
+                Output::Request { id: request, call } => {
+                    job.judge.check_request(&call)?;
+                    let asked = world.ask(job.host, Ask::of((*call).clone()));
+                    job.requests.insert(request, (asked, call.request));
+                    if asked.is_none() {
+                        self.timers.set(world, Duration::from_millis(5), Step::Refused(id, request));
+                    }
+                    if job.interrupt_after == Some(0) {
+                        self.timers.set(world, Duration::ZERO, Step::Interrupt(id));
+                    }
+                    job.interrupt_after = job.interrupt_after.and_then(|count| count.checked_sub(1));
+                }
+                Output::Cancel(request) => {
+                    if let Some((Some(call), _)) = job.requests.remove(&request) {
+                        world.forget(call);
+                    }
+                }
+                Output::Event(event) => {
+                    log_event!(world, event_log::Kind::Client, "job {id}: {event:?}");
+                    job.judge.check_event(&event)?;
+                    job.coordinator.told(world.now());
+                }
+            }
+        }
+        let Some(outcome) = job.coordinator.outcome() else {
+            let due = job.coordinator.poll_timeout().max(world.now());
+            if due < job.armed {
+                job.armed = due;
+                self.timers.set_at(world, due, Step::Wake(id));
+            }
+            return Ok(());
+        };
+        job.judge.check_outcome(outcome)?;
+        require!(
+            job.requests.is_empty(),
+            "rollouts/requests-cancelled",
+            [],
+            "job {id} ended with the open requests {:?}",
+            job.requests
+        );
+        self.jobs.remove(&id);
+        *match outcome {
+            Outcome::Success => &mut self.counts.succeeded,
+            Outcome::Unsuccessful => &mut self.counts.unsuccessful,
+            Outcome::Failed => &mut self.counts.failed,
+            Outcome::Interrupted => &mut self.counts.interrupted,
+        } += 1;
+        Ok(())
+    }
+
+    fn answer(&mut self, world: &mut World, id: u64, request: RequestId, answer: coordinator::Answer) -> CheckOutcome {
+        let now = world.now();
+        self.advance(world, id, |job| {
+            if let Some((_, asked)) = job.requests.remove(&request) {
+                job.judge.handle_answer(&asked, &answer);
+                job.coordinator.handle_answer(now, request, answer);
+            }
+        })
+    }
+
+    /// Checks that the agent on `host` may run a command. Returns the command's output and exit code.
+    fn check_start(&self, world: &World, host: usize, command: &CommandSpec) -> Result<(Vec<u8>, i32), String> {
+        let (config, mut jobs) = (&world.hosts[host].config, world.record.shared.lock::<AllJobs>());
+        let Some((spec, datacenter, started)) = jobs.0.iter_mut().find(|(spec, ..)| spec.command == *command) else {
+            return Err(violation!("rollouts/command-intact", [Host(host)], "no job has the command {command:?}"));
+        };
+        let tag = self.settings.tags.get(host).and_then(Option::as_ref);
+        require!(
+            config.exec.enabled
+                && *datacenter == config.datacenter
+                && spec.matches_name(&config.name)
+                && spec.matches_service(tag.map(std::slice::from_ref))
+                && started.insert(config.name.clone()),
+            "rollouts/runs-once-where-addressed",
+            [Host(host)],
+            "{} runs {spec:?}, which does not address it or has already run there",
+            name(host)
+        );
+        Ok(spec.result_on(&config.name))
+    }
+
+    fn schedule_child(&mut self, world: &mut World, host: usize, id: RunId) {
+        let step = Step::Child(host, world.hosts[host].generation, id);
+        self.timers.set(world, Duration::from_millis(self.rng.between(1, 150)), step);
+    }
+
+    fn continue_child(&mut self, world: &mut World, host: usize, id: RunId) {
+        let Some(child) = self.children.get_mut(&(host, id)) else { return };
+        if child.output.is_empty() || child.code.is_none() {
+            world.feed(host, Input::Child { id, event: ChildEvent::Ended(Ended::Exited { code: child.code }) });
+            self.children.remove(&(host, id));
+            return;
+        }
+        let length = (*self.rng.pick(&[1, 30, 10_000, 40_000])).min(child.output.len()).min(child.credit);
+        child.credit -= length;
+        if length > 0 {
+            world.feed(host, Input::Child { id, event: ChildEvent::Wrote(child.output.split_to(length)) });
+        }
+        self.schedule_child(world, host, id);
+    }
+}
+
+impl Workload for Users {
+    fn name(&self) -> &'static str {
+        "rollouts"
+    }
+
+    fn configure(&self, host: usize, config: &mut Config) {
+        config.exec.enabled = !self.settings.disabled.contains(&host);
+        // The coordinator reads these from the agent's description. In production, the daemon fills them in.
+        config.settings.node_name.clone_from(&config.name);
+        config.settings.datacenter.clone_from(&config.datacenter);
+        config.local.sync_interval = Duration::from_secs(5);
+        if let Some(Some(tag)) = self.settings.tags.get(host) {
+            let (id, name, tags) = (SERVICE.to_owned(), SERVICE.to_owned(), Some(vec![tag.clone()]));
+            config.local.definitions.services.push(ServiceDefinition {
+                id,
+                name,
+                tags,
+                ..ServiceDefinition::default()
+            });
+        }
+    }
+
+    fn begin(&mut self, world: &mut World) -> CheckOutcome {
+        self.rng = world.rng("rollouts", 0);
+        self.timers.set(world, Duration::from_secs(2), Step::Begin);
+        Ok(())
+    }
+
+    fn handle_timer(&mut self, world: &mut World, timer: u64) -> CheckOutcome {
+        let now = world.now();
+        match self.timers.take(timer) {
+            Step::Begin => self.begin_job(world)?,
+            Step::Wake(id) => self.advance(world, id, |job| {
+                if job.armed == now {
+                    job.armed = Instant::NEVER;
+                    job.coordinator.handle_timeout(now);
+                }
+            })?,
+            Step::Interrupt(id) => self.advance(world, id, |job| {
+                job.judge.handle_interrupt();
+                job.coordinator.interrupt(now);
+            })?,
+            Step::Refused(id, request) => {
+                let error = RequestError { text: "connection refused".to_owned(), is_transient: true };
+                self.answer(world, id, request, Err(error))?;
+            }
+            Step::Child(host, generation, id) if world.hosts[host].generation == generation => {
+                self.continue_child(world, host, id);
+            }
+            Step::Leave(host) if world.phase() == Phase::Faults => {
+                world.leave(host, Duration::from_secs(1), Return::Same);
+            }
+            Step::Child(..) | Step::Leave(_) => {}
+        }
+        Ok(())
+    }
+
+    fn handle_answer(&mut self, world: &mut World, call: CallId, _: OpenCall, answer: Answer) -> CheckOutcome {
+        let found = self.jobs.iter().find_map(|(id, job)| {
+            job.requests.iter().find(|(_, (asked, _))| *asked == Some(call)).map(|(request, _)| (*id, *request))
+        });
+        let Some((id, request)) = found else { return Ok(()) };
+        let Answer::Reply(reply) = answer else {
+            self.timers.set(world, Duration::from_millis(1), Step::Refused(id, request));
+            return Ok(());
+        };
+        let reply = reply.map_err(|error| RequestError { is_transient: is_transient(&error), text: error.to_string() });
+        self.answer(world, id, request, reply)
+    }
+
+    fn handle_child(&mut self, world: &mut World, host: usize, action: &Action) -> CheckOutcome {
+        match action {
+            Action::Start { id, order, credit } => {
+                let (output, code) = self.check_start(world, host, order)?;
+                self.counts.commands += 1;
+                self.children.insert((host, *id), Child { output: output.into(), code: Some(code), credit: *credit });
+                self.schedule_child(world, host, *id);
+                if Severity::of(&world.plan.faults) == Severity::Full && self.rng.one_in(15) {
+                    self.timers.set(world, Duration::from_millis(self.rng.below(50)), Step::Leave(host));
+                }
+            }
+            Action::Read { id, bytes } => {
+                self.children.entry((host, *id)).and_modify(|child| child.credit += bytes);
+            }
+            Action::Discard { id } => {
+                self.children.entry((host, *id)).and_modify(|child| child.output.clear());
+            }
+            Action::Signal { id, .. } => {
+                self.children.entry((host, *id)).and_modify(|child| child.code = None);
+            }
+        }
+        Ok(())
+    }
+
+    fn handle_host(&mut self, _: &mut World, host: usize, change: HostChange) -> CheckOutcome {
+        if change == HostChange::Stopped {
+            self.children.retain(|(other, _), _| *other != host);
+        }
+        Ok(())
+    }
+
+    fn handle_notice(&mut self, _: &mut World, host: usize, notice: &Notice) -> CheckOutcome {
+        require!(
+            !matches!(notice, Notice::Exec(JobEvent::Malformed { .. } | JobEvent::InvalidEvent { .. })),
+            "rollouts/command-intact",
+            [Host(host)],
+            "{} cannot read a valid job: {notice:?}",
+            name(host)
+        );
+        require!(
+            !matches!(notice, Notice::Left)
+                || self.children.iter().all(|((other, _), child)| *other != host || child.code.is_none()),
+            "rollouts/leave-terminates-commands",
+            [Host(host)],
+            "{} has left without terminating its commands",
+            name(host)
+        );
+        Ok(())
+    }
+
+    /// Returns the time for the last jobs to end, and for the sessions that they leave behind to expire.
+    fn time_to_finish(&self, world: &World) -> Duration {
+        world.time_to_see_all() + Duration::from_secs(120)
+    }
+
+    fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
+        require!(self.jobs.is_empty(), "rollouts/jobs-end", [], "the jobs {:?} have not ended", self.jobs.keys());
+        let left = world.record.model.key_under(DEFAULT_PREFIX.as_bytes());
+        require!(left.is_none(), "rollouts/keys-removed", [], "the key {left:?} was not deleted after its job ended");
+        Ok(())
+    }
+
+    fn time_to_converge(&self, world: &World) -> Duration {
+        self.time_to_finish(world)
+    }
+
+    fn counts(&self) -> Vec<(&'static str, Counts)> {
+        vec![("rollouts", self.counts.named())]
+    }
+}

@@ -1,0 +1,259 @@
+//! The keyrings of all gossip pools in all datacenters, and the rules for commands that change them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lictor_core::api::keyring::{Request, Ring};
+use lictor_core::gossip::{Gossip, Key};
+use lictor_core::id::CallId;
+use lictor_core::keyring::{format_key, parse_key};
+use lictor_core::time::{Duration, Instant};
+
+use crate::check::{CheckOutcome, Checker};
+use crate::kernel::World;
+use crate::kernel::abroad::datacenter_name;
+use crate::require;
+
+/// Time after which a command with an unknown outcome has no further effect.
+const LATE_EFFECT: Duration = Duration::from_secs(60);
+
+/// A gossip pool. The order is the one in which the first datacenter lists results.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Pool {
+    Wan,
+    /// The LAN pool of the datacenter with this name.
+    Lan(String),
+}
+
+impl Pool {
+    fn of(ring: &Ring) -> Self {
+        if ring.wan { Self::Wan } else { Self::Lan(ring.datacenter.clone()) }
+    }
+}
+
+/// The keyrings that one member of a pool has had.
+#[derive(Debug, Default)]
+struct History {
+    /// Each keyring with the time at which the member got it. The primary key comes first.
+    rings: Vec<(Instant, Vec<Key>)>,
+    is_running: bool,
+}
+
+impl History {
+    fn at(&self, time: Instant) -> &[Key] {
+        self.rings.iter().rev().find(|(since, _)| *since <= time).map_or(&[], |(_, ring)| ring)
+    }
+
+    fn current(&self) -> &[Key] {
+        self.at(Instant::NEVER)
+    }
+}
+
+/// A command of an operator.
+#[derive(Debug)]
+struct Command {
+    request: Request,
+    /// The time at which the operator's call ended.
+    end: Instant,
+    /// The results, unless the outcome is unknown.
+    rings: Option<Vec<Ring>>,
+}
+
+impl Command {
+    /// Returns whether the command may have changed a member's keyring at or after `since`.
+    fn may_affect(&self, since: Instant, pool: &Pool, member: &str) -> bool {
+        let is_unconfirmed = || self.rings.as_ref().is_none_or(|rings| reports(rings, pool, member));
+        self.end >= since || self.end + LATE_EFFECT >= since && is_unconfirmed()
+    }
+}
+
+/// Returns whether the results report an error for a member or for its whole pool.
+fn reports(rings: &[Ring], pool: &Pool, member: &str) -> bool {
+    rings.iter().any(|ring| Pool::of(ring) == *pool && (ring.refused.is_some() || ring.errors.contains_key(member)))
+}
+
+/// Returns whether a keyring is in the state that a request asks for.
+fn is_applied(request: &Request, ring: &[Key]) -> bool {
+    let has = |text: &str, keys: &[Key]| parse_key(text).is_ok_and(|key| keys.contains(&key));
+    match request {
+        Request::List => true,
+        Request::Install(key) => has(key, ring),
+        Request::Use(key) => has(key, &ring[..ring.len().min(1)]),
+        Request::Remove(key) => !has(key, ring),
+    }
+}
+
+/// The state that the operators and checkers of all datacenters share.
+#[derive(Debug, Default)]
+pub(super) struct Ledger {
+    pools: BTreeMap<Pool, BTreeMap<String, History>>,
+    /// All commands, by datacenter and call.
+    commands: BTreeMap<(usize, CallId), Command>,
+    /// The last time at which any keyring changed.
+    pub(super) last_change: Instant,
+    /// The last time at which any agent started or stopped.
+    last_restart: Instant,
+    /// The datacenters whose agents have stored all other members.
+    pub(super) ready: BTreeSet<usize>,
+    /// The datacenters whose operators have stopped.
+    pub(super) stopped: BTreeSet<usize>,
+}
+
+impl Ledger {
+    /// Records a member's keyring, and checks that the running members of its pool can decrypt each other's packets.
+    fn observe(&mut self, now: Instant, pool: Pool, gossip: &Gossip) -> CheckOutcome {
+        let (member, ours) = (gossip.name().as_str(), gossip.encryption().map_or(&[][..], |it| it.keyring.keys()));
+        let members = self.pools.entry(pool.clone()).or_default();
+        if members.get(member).is_some_and(|history| history.is_running && history.current() == ours) {
+            return Ok(());
+        }
+        let history = members.entry(member.to_owned()).or_default();
+        history.is_running = true;
+        history.rings.push((now, ours.to_vec()));
+        self.last_change = now;
+        for (other, history) in members.iter().filter(|(_, history)| history.is_running) {
+            let can_read = |sender: &[Key], receiver: &[Key]| sender.first().is_some_and(|key| receiver.contains(key));
+            require!(
+                can_read(ours, history.current()) && can_read(history.current(), ours),
+                "wan-keys/primary-key-installed",
+                [],
+                "{member} and {other} cannot decrypt each other's packets in the pool {pool:?}: they have {:?} and {:?}",
+                ours.iter().map(format_key).collect::<Vec<_>>(),
+                history.current().iter().map(format_key).collect::<Vec<_>>()
+            );
+        }
+        Ok(())
+    }
+
+    /// Records that the agent on a host has stopped.
+    pub(super) fn handle_stop(&mut self, world: &World, host: usize) {
+        let config = &world.hosts[host].config;
+        self.last_restart = world.now();
+        let lan = Pool::Lan(config.datacenter.clone());
+        for (pool, member) in [(lan, config.name.clone()), (Pool::Wan, config.wan_name(&config.name))] {
+            if let Some(history) = self.pools.get_mut(&pool).and_then(|members| members.get_mut(&member)) {
+                history.is_running = false;
+            }
+        }
+    }
+
+    /// Returns the next step of a rotation to `key`, or `None` if every keyring has only that key.
+    pub(super) fn next_step(&self, key: &str) -> Option<Request> {
+        let rings = || self.pools.values().flat_map(BTreeMap::values).map(History::current);
+        let steps = [Request::Install(key.to_owned()), Request::Use(key.to_owned())];
+        let step = steps.into_iter().find(|step| !rings().all(|ring| is_applied(step, ring)));
+        step.or_else(|| rings().flatten().map(format_key).find(|other| other != key).map(Request::Remove))
+    }
+
+    /// Records the start of a command.
+    pub(super) fn begin(&mut self, id: (usize, CallId), request: Request) {
+        self.commands.insert(id, Command { request, end: Instant::NEVER, rings: None });
+    }
+
+    /// Records the end of a command. `rings` is `None` if the outcome is unknown.
+    pub(super) fn end(&mut self, id: (usize, CallId), now: Instant, rings: Option<Vec<Ring>>) {
+        self.commands.entry(id).and_modify(|command| (command.end, command.rings) = (now, rings));
+    }
+
+    /// Returns whether any operator is waiting for a reply.
+    pub(super) fn has_open_command(&self) -> bool {
+        self.commands.values().any(|command| command.end == Instant::NEVER)
+    }
+
+    /// Returns the number of commands that a server may have been running at or after `since`.
+    pub(super) fn count_running(&self, since: Instant) -> usize {
+        let may_linger = |command: &Command| {
+            command.rings.as_ref().is_none_or(|rings| rings.iter().any(|ring| ring.refused.is_some()))
+        };
+        let is_running =
+            |command: &&Command| command.end >= since || may_linger(command) && command.end + LATE_EFFECT >= since;
+        self.commands.values().filter(is_running).count()
+    }
+
+    /// Checks that a successful command has reached every member of every pool.
+    pub(super) fn check_success(&self, begin: Instant, request: &Request, rings: &[Ring]) -> CheckOutcome {
+        let mut reached: Vec<(Pool, usize)> = rings.iter().map(|ring| (Pool::of(ring), ring.nodes)).collect();
+        reached.sort();
+        let all: Vec<(Pool, usize)> = self.pools.iter().map(|(pool, members)| (pool.clone(), members.len())).collect();
+        require!(
+            reached == all,
+            "wan-keys/done-in-all-pools",
+            [],
+            "{request:?} reported success for the pools and member counts {reached:?}, expected {all:?}"
+        );
+        for ring in rings {
+            let pool = Pool::of(ring);
+            let mut keys = BTreeMap::<String, usize>::new();
+            for (member, history) in &self.pools[&pool] {
+                let later = history.rings.iter().filter(|(since, _)| *since >= begin).map(|(_, ring)| &ring[..]);
+                require!(
+                    later.chain([history.at(begin)]).any(|ring| is_applied(request, ring)),
+                    "wan-keys/done-everywhere",
+                    [],
+                    "{request:?} reported success, but was not applied on {member} in the pool {pool:?}"
+                );
+                history.current().iter().for_each(|key| *keys.entry(format_key(key)).or_default() += 1);
+            }
+            require!(
+                *request != Request::List || self.last_change >= begin || ring.keys == keys,
+                "wan-keys/list-is-exact",
+                [],
+                "the pool {pool:?} listed the keys {:?}, but its members have {keys:?}",
+                ring.keys
+            );
+        }
+        Ok(())
+    }
+
+    /// Checks that a failed change was rolled back on every member for which it reports no error.
+    pub(super) fn check_failure(
+        &self,
+        id: (usize, CallId),
+        begin: Instant,
+        request: &Request,
+        rings: &[Ring],
+    ) -> CheckOutcome {
+        // An installed key stays, and an agent that stops cannot roll anything back.
+        if matches!(request, Request::List | Request::Install(_)) || self.last_restart >= begin {
+            return Ok(());
+        }
+        // Other datacenters roll back to the primary key of the requesting one, which may be the requested key.
+        let home = Pool::Lan(datacenter_name(id.0));
+        let restores_requested_key = matches!(request, Request::Use(_))
+            && self.pools[&home].values().any(|history| is_applied(request, history.at(begin)));
+        let has_same_effect =
+            |other: &Request| other == request || matches!((other, request), (Request::Use(_), Request::Use(_)));
+        let others = || self.commands.iter().filter(|(other, it)| **other != id && has_same_effect(&it.request));
+        for (pool, members) in &self.pools {
+            for (member, history) in members {
+                let is_excused = reports(rings, pool, member)
+                    || restores_requested_key && ![&home, &Pool::Wan].contains(&pool)
+                    || others().any(|(_, other)| other.may_affect(begin, pool, member));
+                require!(
+                    is_excused || is_applied(request, history.at(begin)) || !is_applied(request, history.current()),
+                    "wan-keys/failure-rolled-back",
+                    [],
+                    "{request:?} failed, but was not rolled back on {member} in the pool {pool:?}: {rings:?}"
+                );
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Reports the keyrings of one datacenter to the [`Ledger`].
+#[derive(Debug)]
+pub(super) struct AllKeyrings;
+
+impl Checker for AllKeyrings {
+    fn handle_start(&mut self, world: &mut World, host: usize) -> CheckOutcome {
+        world.record.shared.lock::<Ledger>().last_restart = world.now();
+        self.handle_step(world, host)
+    }
+
+    fn handle_step(&mut self, world: &mut World, host: usize) -> CheckOutcome {
+        let Some(agent) = world.agent(host) else { return Ok(()) };
+        let mut ledger = world.record.shared.lock::<Ledger>();
+        ledger.observe(world.now(), Pool::Lan(world.hosts[host].config.datacenter.clone()), agent.gossip())?;
+        agent.wan().map_or(Ok(()), |wan| ledger.observe(world.now(), Pool::Wan, wan))
+    }
+}
