@@ -6,6 +6,7 @@ mod dns;
 mod names;
 mod outage;
 mod pool;
+mod recovery;
 mod replication;
 
 use lictor_core::api::agent::{Member, MemberStatus, Request};

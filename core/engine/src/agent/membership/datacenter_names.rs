@@ -180,6 +180,11 @@ impl DatacenterNames {
         claimed_datacenter(member).filter(|_| !self.outsiders.contains(&member.name))
     }
 
+    /// Returns whether the previous run knew a datacenter none of whose servers we have met again.
+    pub(super) fn has_unmet(&self) -> bool {
+        self.unmet.iter().any(|name| self.bound.contains_key(name))
+    }
+
     /// Returns whether a member was reported as one that is not of the datacenter that it names.
     pub(super) fn is_reported(&self, member: &Member) -> bool {
         self.reported.contains_key(&member.name)

@@ -221,6 +221,25 @@ impl KeyOperations {
         }
     }
 
+    /// Adds the datacenters that have become known during the first phase of an operation, such as after a restart.
+    /// Call this before [`poll`](Self::poll). `known` returns the names of all datacenters.
+    pub(super) fn add_datacenters(&mut self, cx: &mut Context, known: impl Fn(&Config) -> Vec<String>) {
+        for (number, operation) in &mut self.open {
+            let is_first = matches!(operation.phase, KeyPhase::Everywhere | KeyPhase::Own);
+            // An operation for another datacenter's server concerns only our LAN pool.
+            if !is_first || !operation.awaited.is_empty() || !operation.queries.contains_key(&Part::Wan) {
+                continue;
+            }
+            let mut added = known(&cx.config);
+            added.retain(|name| *name != cx.config.datacenter && !operation.elsewhere.contains(name));
+            if operation.phase == KeyPhase::Everywhere {
+                let request = operation.request.clone();
+                ask_datacenters(cx, *number, operation, &added, &request);
+            }
+            operation.elsewhere.extend(added);
+        }
+    }
+
     /// Advances the operations whose phase is complete, and answers those that have ended.
     pub(super) fn poll(&mut self, cx: &mut Context, pools: &mut OwnPools<'_>) {
         while let Some(number) =

@@ -6,6 +6,7 @@
 //! | `join.rs` | joining others: for a client, or as the configuration says |
 //! | `rejoin.rs` | joining the members of the previous run |
 //! | `leave.rs` | leaving for good, step by step |
+//! | `leaving_members.rs` | other members that were leaving, but stay |
 //! | `persisted.rs` | the state that survives a restart |
 //! | `keyring.rs` | the keys that encrypt gossip |
 //! | `key_operations.rs` | their replacement in all pools at once |
@@ -25,6 +26,7 @@ mod join;
 pub(super) mod key_operations;
 mod keyring;
 mod leave;
+mod leaving_members;
 mod persisted;
 mod rejoin;
 pub(super) mod router;
@@ -44,6 +46,7 @@ use join::{JoinContext, Joins, Pool};
 use key_operations::{KeyOperations, OwnPools};
 use keyring::StoredKeyring;
 use leave::Leaving;
+use leaving_members::LeavingMembers;
 use persisted::PersistedPool;
 use rejoin::Rejoining;
 use router::ServerRouter;
@@ -122,6 +125,7 @@ pub(super) struct Membership {
     has_left: bool,
     /// Whether members have changed since [`take_changed`](Self::take_changed).
     is_changed: bool,
+    leaving_members: LeavingMembers,
     view: Arc<PoolView>,
     /// Members have come, gone or changed since the view was taken.
     is_view_outdated: bool,
@@ -168,6 +172,7 @@ impl Membership {
             leaving: None,
             has_left: false,
             is_changed: true,
+            leaving_members: LeavingMembers::default(),
             view: Arc::new(view::take(config, &gossip, wan.as_ref())),
             wan,
             own_datacenter: OwnDatacenter::default(),
@@ -253,6 +258,9 @@ impl Membership {
         self.advance_leaving(cx, raft);
         self.poll_lan(cx, raft);
         self.poll_wan(cx, raft);
+        if let Some(wan) = &self.wan {
+            self.key_operations.add_datacenters(cx, |config| wan.datacenters(config));
+        }
         let wan = self.wan.as_mut().map(|wan| &mut wan.gossip);
         self.key_operations.poll(cx, &mut OwnPools { lan: &mut self.gossip, wan });
         self.send_packets(cx);
@@ -496,7 +504,11 @@ impl Membership {
 
     /// Returns whether members have come, gone or changed since this was last asked.
     pub(super) fn take_changed(&mut self) -> bool {
-        std::mem::take(&mut self.is_changed)
+        let is_changed = std::mem::take(&mut self.is_changed) || self.leaving_members.any_stays(&self.gossip);
+        if is_changed {
+            self.leaving_members = LeavingMembers::of(&self.gossip);
+        }
+        is_changed
     }
 
     /// Returns the servers of our datacenter, whatever has become of them, ourselves included if we are one.

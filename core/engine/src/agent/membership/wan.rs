@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::datacenter_names::{DatacenterNames, claimed_datacenter};
 use super::join::{JoinContext, Joins, Pool};
 use super::keyring::StoredKeyring;
+use super::leaving_members::LeavingMembers;
 use super::router::ServerRouter;
 use super::{events, view};
 use crate::agent::action::Served;
@@ -75,6 +76,7 @@ pub(super) struct Wan {
     next_check: Instant,
     /// Servers have come, gone or changed since the routes were last drawn.
     is_changed: bool,
+    leaving_members: LeavingMembers,
     has_left: bool,
     /// Whether this server has lost a conflict over its name or ID. Its list of members is stale then.
     is_outside: bool,
@@ -100,6 +102,7 @@ impl Wan {
             written: WanFile::default(),
             next_check: now,
             is_changed: true,
+            leaving_members: LeavingMembers::default(),
             has_left: false,
             is_outside: false,
         })
@@ -185,10 +188,12 @@ impl Wan {
         self.former.retain(|address| address.to_string() != name);
     }
 
-    /// Joins servers of other datacenters that the previous run knew, as long as we see none.
+    /// Joins servers of other datacenters that the previous run knew, until we have met each of those datacenters.
     fn rejoin(&mut self, cx: &Context) {
         if !self.routes.is_empty() {
-            self.former.clear();
+            // The servers that we have met may have restarted too, and know nothing of a third datacenter yet.
+            let (is_incomplete, gossip) = (self.names.has_unmet(), &self.gossip);
+            self.former.retain(|address| is_incomplete && gossip.members().all(|member| member.address != *address));
         }
         let mut chosen = self.former.clone();
         while chosen.len() > REJOIN_AT_ONCE {
@@ -261,9 +266,10 @@ impl Wan {
     /// Draws the routes anew if servers have come, gone or changed. Returns those that are gone; `None` if nothing has
     /// changed.
     pub(super) fn update_routes(&mut self, cx: &mut Context, own: (&Gossip, Option<Uuid>)) -> Option<Vec<PeerId>> {
-        if !std::mem::take(&mut self.is_changed) {
+        if !std::mem::take(&mut self.is_changed) && !self.leaving_members.any_stays(&self.gossip) {
             return None;
         }
+        self.leaving_members = LeavingMembers::of(&self.gossip);
         self.update_names(cx, own);
         let mut live: BTreeMap<String, Vec<ServerInfo>> = BTreeMap::new();
         for member in self.pool().filter(|member| member.status() == Status::Alive) {
