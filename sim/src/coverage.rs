@@ -69,14 +69,22 @@ pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
         }
         "outages" => counts.push(("damage", vec![("all servers replaced", stats.damage.all_replaced)])),
         "dns" => counts.push(("resolvers", stats.group("resolvers"))),
+        "names" => counts.push(("names", stats.group("names"))),
+        "txn" => counts.extend(["transactions", "service watchers"].map(|group| (group, stats.group(group)))),
         "upgrade" => counts.push(("administrator", stats.group("administrator"))),
         "locks" => counts.extend(["locks", "guests", "recipes"].map(|group| (group, stats.group(group)))),
         "exec" => counts.push(("exec", stats.group("exec"))),
         "keyring" => counts.push(("keyring", stats.group("keyring"))),
+        "wan-keys" => counts.push(("wan keys", stats.group("wan keys"))),
+        "pools" => counts.extend(["pools", "peers file"].map(|group| (group, stats.group(group)))),
+        "rollouts" => counts.push(("rollouts", stats.group("rollouts"))),
         "api" => counts.extend(["users", "filters"].map(|group| (group, stats.group(group)))),
         "acl" => counts.extend(["tokens", "filters"].map(|group| (group, stats.group(group)))),
         "archives" => counts.push(("archives", stats.group("archives"))),
+        "imports" => counts.push(("imports", stats.group("imports"))),
+        "acl-admin" => counts.extend(["acl records", "agent tokens"].map(|group| (group, stats.group(group)))),
         "operations" => counts.push(("load", stats.group("load"))),
+        "checks" => counts.push(("checks", stats.group("checks"))),
         "wan" => {
             counts.push(("faults", faults(|needs| needs == Needs::Datacenters)));
             counts.push(("gossip", vec![("packets lost", stats.packets_lost)]));

@@ -4,6 +4,7 @@
 use std::str::FromStr;
 
 mod for_guests;
+mod table;
 
 use lictor_core::rng::Rng;
 use serde::{Deserialize, Deserializer};
@@ -15,8 +16,9 @@ use crate::plan::{
     ClientPlan, DatacenterPlan, HostPlan, KEYS, LimitsPlan, Mix, NetworkPlan, Plan, PoolPlan, SnapshotPlan,
     WITH_ACCESS_CONTROL, WanPlan,
 };
-use crate::workload::{Cluster, KINDS, access, recipes, resolvers};
+use crate::workload::{Cluster, KINDS, access, pools, recipes, resolvers, wan_keys};
 pub(crate) use for_guests::Shape;
+pub use table::SCENARIOS;
 
 /// What the plans of a scenario have in common.
 #[derive(Debug)]
@@ -49,11 +51,11 @@ pub struct Scenario {
 }
 
 impl Scenario {
-    /// Returns whether its plans can have [access control](access). `acl` has its own, the operator of `members`
-    /// replaces the agents' discovery, and `bench` must stay comparable.
+    /// Returns whether its plans can have [access control](access). `acl` and `acl-admin` have their own, `imports`
+    /// replaces all tokens, the operator of `members` replaces the agents' discovery, and `bench` must stay comparable.
     #[must_use]
     pub fn can_have_access_control(&self) -> bool {
-        !matches!(self.name, "acl" | "members" | "bench")
+        !matches!(self.name, "acl" | "acl-admin" | "imports" | "members" | "bench")
     }
 
     pub(crate) fn has_client_agents(&self) -> bool {
@@ -77,246 +79,6 @@ enum ClientAgents {
 
 /// The scenario that plans are drawn from by default.
 pub const DEFAULT: &str = "kv";
-
-const QUICK: &[u32] = &[1, 1, 1, 2, 3, 5];
-
-/// All scenarios.
-pub const SCENARIOS: [Scenario; 15] = [
-    Scenario {
-        name: "kv",
-        about: "key-value clients on a fixed set of servers, with host, network and disk faults",
-        servers: &[1, 2, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7],
-        datacenters: &[1],
-        client_agents: ClientAgents::None,
-        multipliers: QUICK,
-        clients: (2, 8),
-        deletes_trees: true,
-        fault_ms: (8_000, 40_000),
-        long_ms: None,
-        small_in: Some(3),
-        piece_bytes: 0,
-        workloads: &[],
-    },
-    Scenario {
-        name: "members",
-        about: "like `kv`, with frequent snapshots, while servers join, leave, change address, and lose or corrupt \
-                their disks",
-        servers: &[2, 3, 4, 4, 5, 5, 6, 7],
-        datacenters: &[1],
-        client_agents: ClientAgents::None,
-        multipliers: QUICK,
-        clients: (2, 5),
-        deletes_trees: true,
-        fault_ms: (8_000, 40_000),
-        long_ms: None,
-        small_in: Some(1),
-        piece_bytes: 0,
-        workloads: &["operator"],
-    },
-    Scenario {
-        name: "cluster",
-        about: "servers and client agents that discover each other by gossip, leave and return, while users register \
-                services and fire events",
-        servers: &[1, 2, 3, 3, 3, 5, 5],
-        datacenters: &[1],
-        client_agents: ClientAgents::Many,
-        multipliers: QUICK,
-        clients: (1, 6),
-        deletes_trees: true,
-        fault_ms: (10_000, 60_000),
-        long_ms: None,
-        small_in: Some(3),
-        piece_bytes: 0,
-        workloads: &["registrar", "copies"],
-    },
-    Scenario {
-        name: "outages",
-        about: "like `cluster`, but ten minutes long, with partitions and pauses that last for minutes",
-        servers: &[3, 3, 4, 5],
-        datacenters: &[1],
-        client_agents: ClientAgents::Many,
-        multipliers: &[5],
-        clients: (0, 1),
-        deletes_trees: false,
-        fault_ms: (300_000, 600_000),
-        long_ms: Some(300_000),
-        small_in: Some(3),
-        piece_bytes: 0,
-        workloads: &["registrar"],
-    },
-    Scenario {
-        name: "locks",
-        about: "clients that hold session locks and transfer money in transactions while they pause past their TTL, \
-                lose connections and fail health checks; also runs the client library's locks, semaphores and watches",
-        servers: &[1, 2, 3, 3, 3, 3, 4, 5],
-        datacenters: &[1],
-        client_agents: ClientAgents::None,
-        multipliers: &[1, 2, 3, 5, 5],
-        clients: (0, 2),
-        deletes_trees: false,
-        fault_ms: (30_000, 120_000),
-        long_ms: Some(45_000),
-        small_in: Some(3),
-        piece_bytes: 2_000,
-        workloads: &["lockers", "guests"],
-    },
-    Scenario {
-        name: "exec",
-        about: "remote execution on all agents, with commands that write output, hang or ignore signals, and users who \
-                disconnect",
-        servers: &[1, 2, 3, 3, 3, 5, 5],
-        datacenters: &[1],
-        client_agents: ClientAgents::Many,
-        multipliers: QUICK,
-        clients: (0, 2),
-        deletes_trees: false,
-        fault_ms: (20_000, 60_000),
-        long_ms: None,
-        small_in: Some(3),
-        piece_bytes: 32 << 10,
-        workloads: &["registrar", "exec"],
-    },
-    Scenario {
-        name: "acl",
-        about: "ACL tokens, policies and roles that are created, updated, deleted or expire while clients use them",
-        servers: &[1, 3, 3, 3, 3, 4, 5, 5],
-        datacenters: &[1],
-        client_agents: ClientAgents::Few,
-        multipliers: QUICK,
-        clients: (0, 2),
-        deletes_trees: true,
-        fault_ms: (8_000, 40_000),
-        long_ms: None,
-        small_in: Some(2),
-        piece_bytes: 2_000,
-        workloads: &["tokens", "filters"],
-    },
-    Scenario {
-        name: "wan",
-        about: "several datacenters with partitions between them, and clients that also send requests through remote \
-                agents",
-        servers: &[1, 2, 3, 3, 3, 5],
-        datacenters: &[2, 2, 3, 4],
-        client_agents: ClientAgents::Few,
-        multipliers: QUICK,
-        clients: (1, 4),
-        deletes_trees: true,
-        fault_ms: (10_000, 40_000),
-        long_ms: None,
-        small_in: Some(3),
-        piece_bytes: 0,
-        workloads: &["copies"],
-    },
-    Scenario {
-        name: "dns",
-        about: "DNS resolvers in several datacenters that follow aliases and prepared queries while one datacenter is \
-                paused",
-        servers: &[1, 1, 2, 3],
-        datacenters: &[3],
-        client_agents: ClientAgents::Few,
-        multipliers: &[5],
-        clients: (0, 0),
-        deletes_trees: false,
-        fault_ms: (10_000, 40_000),
-        long_ms: None,
-        small_in: Some(3),
-        piece_bytes: 2_000,
-        workloads: &["resolvers"],
-    },
-    Scenario {
-        name: "keyring",
-        about: "operators who rotate the gossip keys concurrently, through agents that crash in the middle of a \
-                command",
-        servers: &[1, 3, 3, 3, 5],
-        datacenters: &[1],
-        client_agents: ClientAgents::Few,
-        multipliers: QUICK,
-        clients: (0, 1),
-        deletes_trees: false,
-        fault_ms: (15_000, 60_000),
-        long_ms: Some(20_000),
-        small_in: None,
-        piece_bytes: 0,
-        workloads: &["keyring"],
-    },
-    Scenario {
-        name: "upgrade",
-        about: "a rolling upgrade with some rollbacks, while users send requests that need the new version",
-        servers: &[1, 2, 3, 3, 3, 5, 5],
-        datacenters: &[1],
-        client_agents: ClientAgents::Many,
-        multipliers: QUICK,
-        clients: (1, 4),
-        deletes_trees: true,
-        fault_ms: (20_000, 60_000),
-        long_ms: None,
-        small_in: Some(2),
-        piece_bytes: 0,
-        workloads: &["registrar", "upgrade", "administrator"],
-    },
-    Scenario {
-        name: "api",
-        about: "users of the whole API, who check each response about their services, sessions, queries and keys \
-                against earlier responses",
-        servers: &[1, 2, 3, 3, 3, 4, 5, 5],
-        datacenters: &[1],
-        client_agents: ClientAgents::Few,
-        multipliers: QUICK,
-        clients: (0, 1),
-        deletes_trees: false,
-        fault_ms: (10_000, 40_000),
-        long_ms: None,
-        small_in: Some(2),
-        piece_bytes: 2_000,
-        workloads: &["users", "filters"],
-    },
-    Scenario {
-        name: "archives",
-        about: "an operator who saves and restores snapshot archives between writes",
-        servers: &[1, 2, 3, 3, 3, 4, 5],
-        datacenters: &[1],
-        client_agents: ClientAgents::Few,
-        multipliers: QUICK,
-        clients: (0, 0),
-        deletes_trees: false,
-        fault_ms: (10_000, 60_000),
-        long_ms: None,
-        small_in: Some(2),
-        piece_bytes: 300,
-        workloads: &["archives"],
-    },
-    Scenario {
-        name: "operations",
-        about: "steady writes and idle client agents while the leader restarts, most disks fill up, or a follower \
-                catches up over a slow link",
-        servers: &[3, 3, 5],
-        datacenters: &[1],
-        client_agents: ClientAgents::Few,
-        multipliers: &[2, 5],
-        clients: (0, 0),
-        deletes_trees: false,
-        fault_ms: (70_000, 120_000),
-        long_ms: None,
-        small_in: None,
-        piece_bytes: 0,
-        workloads: &["load"],
-    },
-    Scenario {
-        name: "bench",
-        about: "a fixed setup of five servers and five clients, for benchmarking the simulator",
-        servers: &[5],
-        datacenters: &[1],
-        client_agents: ClientAgents::None,
-        multipliers: &[5],
-        clients: (5, 5),
-        deletes_trees: true,
-        fault_ms: (60_000, 60_000),
-        long_ms: None,
-        small_in: None,
-        piece_bytes: 0,
-        workloads: &[],
-    },
-];
 
 impl ScenarioName {
     /// Returns the scenario.
@@ -424,7 +186,10 @@ impl Plan {
             }
             fault::add_early_crashes(&mut rng, &mut plan.faults);
         }
-        fault::add_taken_name(&mut rng, plan.fault_ms, &mut plan.faults);
+        // A newcomer would lack the rotated keys, and may rightly take the name of a datacenter that has left.
+        if !plan.has(wan_keys::KIND.key) && !plan.has(pools::KIND.key) {
+            fault::add_taken_name(&mut rng, plan.fault_ms, &mut plan.faults);
+        }
         plan.wan = Some(Box::new(WanPlan::draw(&mut rng, plan.fault_ms, others)));
         if plan.has(resolvers::KIND.key) && rng.one_in(2) {
             resolvers::pause_a_datacenter(&mut rng, &mut plan);
@@ -492,7 +257,8 @@ impl Plan {
         };
         let mut rng = stream(seed, Stream::Strangers);
         if let Some(pool) = &mut plan.pool {
-            pool.encrypted = rng.one_in(2) || scenario.workloads.contains(&"keyring");
+            pool.encrypted =
+                rng.one_in(2) || scenario.workloads.iter().any(|key| ["keyring", wan_keys::KIND.key].contains(key));
             if pool.encrypted {
                 fault::add_strangers(&mut rng, frame, &mut plan.faults);
             }

@@ -45,14 +45,19 @@ impl Checker for Dns {
         if !self.steps.is_multiple_of(INTERVAL) || world.plan.pool.is_none() {
             return Ok(());
         }
+        // That workload registers IPv6 and tagged addresses, and has a complete model of its own.
+        if world.plan.has("names") {
+            return Ok(());
+        }
         let is_rare = self.steps.is_multiple_of(RARELY * INTERVAL);
         if !is_rare && world.plan.workloads.is_empty() {
             return Ok(());
         }
         let Some(agent) = world.agent(host).filter(|_| world.hosts[host].config.server) else { return Ok(()) };
         // A view cannot resolve a token that its store does not keep.
-        let token = agent.view().config().acl.master_token.as_ref();
-        if world.plan.is_secondary() || token.is_some_and(|token| agent.store().token(token).is_none()) {
+        let acl = &agent.view().config().acl;
+        let lacks_token = acl.master_token.as_ref().map_or(acl.is_on(), |token| agent.store().token(token).is_none());
+        if world.plan.is_secondary() || lacks_token {
             return Ok(());
         }
         // What the last batch has published, which may be older than the store.
@@ -114,7 +119,7 @@ impl Checker for Dns {
     }
 }
 
-/// Returns the addresses of all instances without a critical check, or of those whose checks all pass.
+/// Returns the IPv4 addresses of all instances without a critical check, or of those whose checks all pass.
 fn healthy(store: &Store, name: &str, only_passing: bool) -> BTreeSet<IpAddr> {
     let mut addresses = BTreeSet::new();
     for node in store.nodes() {
@@ -123,7 +128,7 @@ fn healthy(store: &Store, name: &str, only_passing: bool) -> BTreeSet<IpAddr> {
             let fails = |status: &str| status == CRITICAL || only_passing && status != PASSING;
             let is_down = store.checks_of(&node.name).any(|check| concerns(&check.service_id) && fails(&check.status));
             let address = if service.address.is_empty() { &node.address } else { &service.address };
-            addresses.extend(address.parse::<IpAddr>().ok().filter(|_| !is_down));
+            addresses.extend(address.parse::<IpAddr>().ok().filter(|address| address.is_ipv4() && !is_down));
         }
     }
     addresses

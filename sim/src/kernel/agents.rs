@@ -16,6 +16,7 @@ use super::aims::Moment;
 use super::fault::IMPOSTOR;
 use super::host::{Host, host_at, host_named};
 use super::trace::Mark;
+use super::workload::CheckRunEvent;
 use super::{Answer, CheckOutcome, Event, Packet, World};
 use crate::event_log;
 use crate::event_log::name;
@@ -113,8 +114,13 @@ impl World {
         }
         let rest = !target.inbox.is_empty();
         for input in &inputs {
-            if let Input::Call { id, .. } = input {
-                self.call_enters(*id)?;
+            match input {
+                Input::Call { id, .. } => self.call_enters(*id)?,
+                Input::CheckDone { id, finding } => {
+                    let event = CheckRunEvent::Finished(*id, finding);
+                    self.each_checker(|checker, world| checker.handle_check_run(world, host, event))?;
+                }
+                _ => {}
             }
         }
         let target = &mut self.hosts[host];
@@ -218,8 +224,10 @@ impl World {
             Output::Stream { to, bytes } => {
                 self.send_packet(host, to, Packet { is_stream: true, is_wan: false, bytes });
             }
-            // No operator writes such files.
-            Output::ReadFile { file, .. } => self.feed(host, Input::FileRead { file, bytes: Default::default() }),
+            Output::ReadFile { file, .. } => {
+                let bytes = self.hosts[host].disk.contents(&file).unwrap_or_default();
+                self.feed(host, Input::FileRead { file, bytes });
+            }
             Output::Resolve { name } => {
                 let named = host_named(&name).and_then(|host| self.hosts.get(host));
                 let here = named.map(|host| host.address().ip());
@@ -228,14 +236,19 @@ impl World {
             }
             // Connections between simulated hosts are not authenticated: what a stranger could send is a fault of its own.
             Output::Authenticate(_) => {}
-            // The simulated hosts run no health checks.
-            Output::RunCheck(_) | Output::CancelCheck(_) => {}
+            Output::RunCheck(run) => self.handle_check_run(host, CheckRunEvent::Started(&run))?,
+            Output::CancelCheck(run) => self.handle_check_run(host, CheckRunEvent::Cancelled(run))?,
             Output::Child(action) => {
                 self.each_workload(|workload, world| workload.handle_child(world, host, &action))?;
             }
             Output::Notice(notice) => self.handle_notice(host, &notice)?,
         }
         Ok(())
+    }
+
+    fn handle_check_run(&mut self, host: usize, event: CheckRunEvent<'_>) -> CheckOutcome {
+        self.each_checker(|checker, world| checker.handle_check_run(world, host, event))?;
+        self.each_workload(|workload, world| workload.handle_check_run(world, host, event))
     }
 
     fn send(&mut self, from: usize, to: SocketAddr, envelope: &Envelope) -> CheckOutcome {

@@ -5,28 +5,41 @@
 //! [`Simulation::workload`](crate::run::Simulation::workload).
 
 pub mod access;
+mod acl_records;
 pub mod administrator;
+mod agent_tokens;
 pub mod archives;
+mod cache_limits;
+mod checks;
 pub mod copies;
 pub mod exec;
 pub mod filters;
+mod imports;
 pub mod keyring;
 pub mod keys;
 mod load;
 pub mod locks;
+mod names;
+mod old_protocol;
 pub mod operator;
+mod peers_file;
+pub(crate) mod pools;
 pub(crate) mod recipes;
 pub mod registrations;
 pub mod resolvers;
+mod rollouts;
+mod service_watchers;
 mod timers;
 pub mod tokens;
+mod transactions;
 pub mod upgrade;
 pub mod users;
+pub(crate) mod wan_keys;
 
 use lictor_core::rng::Rng;
 use serde_json::Value;
 
-pub use crate::kernel::workload::{HostChange, Workload};
+pub use crate::kernel::workload::{CheckRunEvent, HostChange, Workload};
 use crate::plan::Plan;
 
 /// What the draw of a workload depends on.
@@ -54,7 +67,7 @@ pub struct Kind {
 }
 
 /// All kinds of workloads that can be drawn and read. Clients of the key-value store are part of every plan.
-pub const KINDS: [&Kind; 15] = [
+pub const KINDS: [&Kind; 28] = [
     &operator::KIND,
     &registrations::KIND,
     &locks::KIND,
@@ -62,14 +75,27 @@ pub const KINDS: [&Kind; 15] = [
     &tokens::KIND,
     &copies::KIND,
     &keyring::KIND,
+    &wan_keys::KIND,
+    &pools::KIND,
+    &peers_file::KIND,
+    &rollouts::KIND,
     &upgrade::KIND,
     &users::KIND,
     &archives::KIND,
+    &imports::KIND,
+    &old_protocol::KIND,
+    &acl_records::KIND,
+    &agent_tokens::KIND,
     &resolvers::KIND,
+    &names::KIND,
+    &transactions::KIND,
+    &service_watchers::KIND,
+    &cache_limits::KIND,
     &administrator::KIND,
     &load::KIND,
     &recipes::KIND,
     &filters::KIND,
+    &checks::KIND,
 ];
 
 /// Builds the workloads of a plan.

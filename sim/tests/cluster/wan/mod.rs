@@ -2,9 +2,11 @@
 
 mod acl;
 mod calls;
+mod dns;
 mod names;
 mod outage;
 mod pool;
+mod recovery;
 mod replication;
 
 use lictor_core::api::agent::{Member, MemberStatus, Request};
