@@ -286,7 +286,7 @@ impl Log {
 
     /// Truncates the suffix that begins at `index`.
     fn truncate(&mut self, index: Index) {
-        assert!(index > self.commit, "entry {index} is committed (up to {}) and cannot be truncated", self.commit);
+        assert!(index > self.commit, "cannot truncate committed entry {index}: the commit index is {}", self.commit);
         while let Some(entry) = self.entries.pop_back_if(|entry| entry.index >= index) {
             self.bytes -= entry.size();
         }

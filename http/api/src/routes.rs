@@ -47,51 +47,52 @@ pub(crate) static SUBJECTS: Table = &[
              operations are also supported."),
     ]),
     ("Sessions", &[
-        row("PUT", "session/create", session::create, "dc", "`session:write` (v8)", "guide/locks.md",
+        row("PUT", "session/create", session::create, "dc", "`session:write`†", "guide/locks.md",
             "Creates a session, which can lock keys, and returns its `ID`. Body: `{\"Name\": \"job\", \"TTL\": \
              \"30s\"}`. All fields are optional. The other fields are `LockDelay`, `Behavior` (`release` or `delete`), \
              `Node` and `Checks`."),
-        row("PUT", "session/renew/<ID>", session::renew, "dc", "`session:write` (v8)", "guide/locks.md#what-a-holder-should-do",
-            "Resets the session's TTL. Returns 404 if the session has ended."),
-        row("PUT", "session/destroy/<ID>", session::destroy, "dc", "`session:write` (v8)", "guide/locks.md#when-a-lock-is-lost",
-            "Destroys the session. Its keys are unlocked, or deleted if its `Behavior` is `delete`."),
-        row("GET", "session/info/<ID>", session::info, "reads", "`session:read` (v8)", "guide/locks.md",
+        row("PUT", "session/renew/<ID>", session::renew, "dc", "`session:write`†", "guide/locks.md#what-a-holder-should-do",
+            "Restarts the session's time to live (TTL). Returns 404 if the session has ended."),
+        row("PUT", "session/destroy/<ID>", session::destroy, "dc", "`session:write`†", "guide/locks.md#when-a-lock-is-lost",
+            "Destroys the session and releases its locks. If the session's `Behavior` is `delete`, the locked keys are \
+             deleted."),
+        row("GET", "session/info/<ID>", session::info, "reads", "`session:read`†", "guide/locks.md",
             "Returns the session as a one-element list, or an empty list if the session has ended."),
-        row("GET", "session/node/<node>", session::of_node, "reads", "`session:read` (v8)", "guide/locks.md",
+        row("GET", "session/node/<node>", session::of_node, "reads", "`session:read`†", "guide/locks.md",
             "Lists the sessions of a node."),
-        row("GET", "session/list", session::list, "reads", "`session:read` (v8)", "guide/locks.md",
+        row("GET", "session/list", session::list, "reads", "`session:read`†", "guide/locks.md",
             "Lists all sessions."),
     ]),
     ("Health", &[
-        row("GET", "health/service/<name>", health::service, "reads cached passing tag near node-meta filter", "`service:read`, `node:read` (v8)", "guide/services.md",
+        row("GET", "health/service/<name>", health::service, "reads cached passing tag near node-meta filter", "`service:read` and `node:read`†", "guide/services.md",
             "Lists the instances of a service, each with its node and checks. `?passing` omits unhealthy instances."),
-        row("GET", "health/checks/<service>", health::checks, "reads near node-meta filter", "`service:read`, `node:read` (v8)", "guide/services.md#checks",
+        row("GET", "health/checks/<service>", health::checks, "reads near node-meta filter", "`service:read` and `node:read`†", "guide/services.md#checks",
             "Lists the checks of a service."),
-        row("GET", "health/node/<node>", health::node, "reads filter", "`service:read`, `node:read` (v8)", "guide/services.md#checks",
+        row("GET", "health/node/<node>", health::node, "reads filter", "`service:read` and `node:read`†", "guide/services.md#checks",
             "Lists the checks of a node and of its services."),
-        row("GET", "health/state/<state>", health::state, "reads near node-meta filter", "`service:read`, `node:read` (v8)", "guide/services.md#checks",
+        row("GET", "health/state/<state>", health::state, "reads near node-meta filter", "`service:read` and `node:read`†", "guide/services.md#checks",
             "Lists the checks in the given state: `passing`, `warning` or `critical`. The state `any` lists all \
              checks."),
     ]),
     ("Catalog", &[
         row("GET", "catalog/services", catalog::services, "reads cached node-meta", "`service:read`", "guide/services.md",
             "Returns the names of all services, with their tags."),
-        row("GET", "catalog/service/<name>", catalog::instances_of, "reads cached tag near node-meta filter", "`service:read`, `node:read` (v8)", "guide/services.md",
+        row("GET", "catalog/service/<name>", catalog::instances_of, "reads cached tag near node-meta filter", "`service:read` and `node:read`†", "guide/services.md",
             "Lists the instances of a service, regardless of their health."),
-        row("GET", "catalog/nodes", catalog::all_nodes, "reads near node-meta filter", "`node:read` (v8)", "guide/services.md#members-become-nodes",
+        row("GET", "catalog/nodes", catalog::all_nodes, "reads near node-meta filter", "`node:read`†", "guide/services.md#members-become-nodes",
             "Lists all nodes."),
-        row("GET", "catalog/node/<node>", catalog::node, "reads filter", "`service:read`, `node:read` (v8)", "guide/services.md",
+        row("GET", "catalog/node/<node>", catalog::node, "reads filter", "`service:read` and `node:read`†", "guide/services.md",
             "Returns a node with its services, or `null` if the node does not exist."),
-        row("GET", "catalog/node-services/<node>", catalog::node_services, "reads filter", "`service:read`, `node:read` (v8)", "guide/services.md",
+        row("GET", "catalog/node-services/<node>", catalog::node_services, "reads filter", "`service:read` and `node:read`†", "guide/services.md",
             "Returns a node with its services. Unlike `/v1/catalog/node`, it returns the services as a list instead \
              of a map."),
         row("GET", "catalog/datacenters", catalog::datacenters, "cached", "", "guide/datacenters.md",
             "Lists the names of all datacenters: the local datacenter first, then the others by increasing round-trip \
              time."),
-        row("PUT", "catalog/register", catalog::register, "dc", "`service:write`, `node:write` (v8)", "guide/services.md",
+        row("PUT", "catalog/register", catalog::register, "dc", "`service:write` and `node:write`†", "guide/services.md",
             "Registers a node that has no agent, with a service and checks. Body: `{\"Node\": \"db1\", \"Address\": \"10.0.0.9\", \
              \"Service\": {\"Service\": \"db\", \"Port\": 5432}}`."),
-        row("PUT", "catalog/deregister", catalog::deregister, "dc", "`node:write` or `service:write` (v8)", "guide/services.md",
+        row("PUT", "catalog/deregister", catalog::deregister, "dc", "`node:write`†. To remove only a service or its check, `service:write` is also sufficient.", "guide/services.md",
             "Removes a node with its services and checks. Body: `{\"Node\": \"db1\"}`. If the body has a `ServiceID` \
              or `CheckID`, only that service or check is removed."),
     ]),
@@ -100,89 +101,93 @@ pub(crate) static SUBJECTS: Table = &[
             "Registers or updates a service on this agent. Body: `{\"Name\": \"web\", \"Port\": 80, \"Check\": \
              {\"HTTP\": \"http://localhost/\", \"Interval\": \"10s\"}}`. Optional fields include `ID`, `Tags`, \
              `Address`, `Meta` and `Checks`."),
-        row("PUT", "agent/service/deregister/<ID>", service::deregister, "", "`service:write` (v8)", "guide/services.md#registration",
+        row("PUT", "agent/service/deregister/<ID>", service::deregister, "", "`service:write`†", "guide/services.md#registration",
             "Removes a service and its checks. A service's ID is its name, unless it was registered with a different \
              `ID`."),
-        row("PUT", "agent/service/maintenance/<ID>", service::maintain, "enable reason", "`service:write` (v8)", "guide/services.md#checks",
+        row("PUT", "agent/service/maintenance/<ID>", service::maintain, "enable reason", "`service:write`†", "guide/services.md#checks",
             "`?enable=true` puts the service into maintenance mode by adding a critical check. `?enable=false` removes \
              that check."),
-        row("GET", "agent/service/<ID>", service::read, "hash wait", "`service:read` (v8)", "guide/services.md",
+        row("GET", "agent/service/<ID>", service::read, "hash wait", "`service:read`†", "guide/services.md",
             "Returns one service with its `ContentHash`. With `?hash`, blocks until the service's hash differs from \
              the given one."),
-        row("GET", "agent/health/service/id/<ID>", agent::health::by_id, "format", "`service:read` (v8)", "guide/services.md#checks",
+        row("GET", "agent/health/service/id/<ID>", agent::health::by_id, "format", "`service:read`†", "guide/services.md#checks",
             "Returns a service with its checks and the node's checks. The HTTP status is 200 for passing, 429 for \
              warning and 503 for critical. `?format=text` returns only the health status as one word."),
-        row("GET", "agent/health/service/name/<name>", agent::health::by_name, "format", "`service:read` (v8)", "guide/services.md#checks",
+        row("GET", "agent/health/service/name/<name>", agent::health::by_name, "format", "`service:read`†", "guide/services.md#checks",
             "Returns the health of all services with this name on the agent. The least healthy service determines the \
              HTTP status."),
-        row("GET", "agent/services", service::list, "filter", "`service:read` (v8)", "guide/services.md",
+        row("GET", "agent/services", service::list, "filter", "`service:read`†", "guide/services.md",
             "Returns the agent's services, keyed by ID."),
-        row("PUT", "agent/check/pass/<ID>", check::pass, "note", "`service:write` or `node:write` (v8)", "guide/services.md#checks",
-            "Sets a TTL check to `passing`. Repeat the request before the TTL expires."),
-        row("PUT", "agent/check/warn/<ID>", check::warn, "note", "`service:write` or `node:write` (v8)", "guide/services.md#checks",
+        row("PUT", "agent/check/pass/<ID>", check::pass, "note", "`service:write`† for a service check, `node:write`† for a node check", "guide/services.md#checks",
+            "Sets a TTL check to `passing`. A TTL check becomes `critical` unless it is updated within its time to \
+             live (TTL), so repeat the request regularly."),
+        row("PUT", "agent/check/warn/<ID>", check::warn, "note", "`service:write`† for a service check, `node:write`† for a node check", "guide/services.md#checks",
             "Sets a TTL check to `warning`."),
-        row("PUT", "agent/check/fail/<ID>", check::fail, "note", "`service:write` or `node:write` (v8)", "guide/services.md#checks",
+        row("PUT", "agent/check/fail/<ID>", check::fail, "note", "`service:write`† for a service check, `node:write`† for a node check", "guide/services.md#checks",
             "Sets a TTL check to `critical`."),
-        row("PUT", "agent/check/update/<ID>", check::update, "", "`service:write` or `node:write` (v8)", "guide/services.md#checks",
+        row("PUT", "agent/check/update/<ID>", check::update, "", "`service:write`† for a service check, `node:write`† for a node check", "guide/services.md#checks",
             "Sets the status and output of a TTL check. Body: `{\"Status\": \"passing\", \"Output\": \"all is well\"}`."),
-        row("PUT", "agent/check/register", check::register, "", "`service:write` or `node:write` (v8)", "guide/services.md#checks",
+        row("PUT", "agent/check/register", check::register, "", "`service:write`† for a service check, `node:write`† for a node check", "guide/services.md#checks",
             "Adds a check to the node, or to a service if the body has a `ServiceID`. Body: `{\"Name\": \"disk\", \
-             \"TTL\": \"1m\"}`. Instead of a `TTL`, a check can have an `Interval` and one of `HTTP`, `TCP`, `GRPC` or \
-             `Args`."),
-        row("PUT", "agent/check/deregister/<ID>", check::deregister, "", "`service:write` or `node:write` (v8)", "guide/services.md#checks",
+             \"TTL\": \"1m\"}`. For a check that the agent runs periodically, replace `TTL` with `Interval` and add \
+             one of `HTTP`, `TCP`, `GRPC` or `Args`."),
+        row("PUT", "agent/check/deregister/<ID>", check::deregister, "", "`service:write`† for a service check, `node:write`† for a node check", "guide/services.md#checks",
             "Removes a check."),
-        row("GET", "agent/checks", check::list, "filter", "`service:read`, `node:read` (v8)", "guide/services.md#checks",
+        row("GET", "agent/checks", check::list, "filter", "`service:read` and `node:read`†", "guide/services.md#checks",
             "Returns the agent's checks, keyed by ID."),
     ]),
     ("Agent", &[
-        row("GET", "agent/self", agent::own, "", "`agent:read` (v8)", "guide/monitoring.md",
+        row("GET", "agent/self", agent::own, "", "`agent:read`†", "guide/monitoring.md",
             "Returns the agent's configuration and statistics."),
-        row("GET", "agent/metrics", server_tasks::metrics, "format", "`agent:read` (v8)", "guide/monitoring.md",
+        row("GET", "agent/metrics", server_tasks::metrics, "format", "`agent:read`†", "guide/monitoring.md",
             "Returns the agent's metrics as JSON, or in the Prometheus text format with `?format=prometheus`."),
         row("GET", "agent/host", server_tasks::host, "", "`operator:read`", "guide/operating.md",
             "Returns information about the machine's memory, CPUs and disk."),
-        row("GET", "agent/version", agent::version, "", "`agent:read` (v8)", "guide/upgrading.md",
+        row("GET", "agent/version", agent::version, "", "`agent:read`†", "guide/upgrading.md",
             "Returns the agent's version as `HumanVersion` and its commit as `SHA`. Fields that were not set at build \
              time are empty strings."),
-        row("GET", "agent/members", agent::members, "wan all-tags", "`node:read` (v8)", "internals/gossip.md",
-            "Lists the members of the gossip pool. `Status` is 1 for alive, 3 for left and 4 for failed."),
-        row("PUT", "agent/join/<address>", agent::join, "wan", "`agent:write` (v8)", "guide/operating.md#starting-a-cluster",
+        row("GET", "agent/members", agent::members, "wan all-tags", "`node:read`†", "internals/gossip.md",
+            "Lists the members of the gossip pool, which are the agents of this datacenter. `Status` is 1 for alive, 3 \
+             for left and 4 for failed."),
+        row("PUT", "agent/join/<address>", agent::join, "wan", "`agent:write`†", "guide/operating.md#starting-a-cluster",
             "Joins the cluster of the agent at this address."),
-        row("PUT", "agent/force-leave/<node>", agent::force_leave, "prune", "`operator:write`; `agent:write` (v8) if ACLs are enabled only through `acl_datacenter`", "guide/operating.md#stopping-an-agent",
+        row("PUT", "agent/force-leave/<node>", agent::force_leave, "prune", "`operator:write` if `acl.enabled` is set to `true`, otherwise `agent:write`†", "guide/operating.md#stopping-an-agent",
             "Marks a failed agent as having left, which removes its node from the catalog."),
-        row("PUT", "agent/leave", agent::leave, "", "`agent:write` (v8)", "guide/operating.md#stopping-an-agent",
+        row("PUT", "agent/leave", agent::leave, "", "`agent:write`†", "guide/operating.md#stopping-an-agent",
             "Leaves the cluster and stops the agent."),
-        row("PUT", "agent/reload", server_tasks::reload, "", "`agent:write` (v8)", "guide/operating.md#configuration",
-            "Reloads the agent's configuration files. Returns `RestartRequired` if changed settings need a restart."),
-        row("PUT", "agent/maintenance", agent::maintain, "enable reason", "`node:write` (v8)", "guide/services.md#checks",
+        row("PUT", "agent/reload", server_tasks::reload, "", "`agent:write`†", "guide/operating.md#configuration",
+            "Reloads the agent's configuration files. If some changed settings take effect only after a restart, the \
+             response lists them in `RestartRequired`."),
+        row("PUT", "agent/maintenance", agent::maintain, "enable reason", "`node:write`†", "guide/services.md#checks",
             "`?enable=true` puts the node and all its services into maintenance mode by adding a critical check. \
              `?enable=false` removes that check."),
-        row("GET", "agent/monitor", server_tasks::monitor, "loglevel logjson", "`agent:read` (v8)", "guide/monitoring.md",
+        row("GET", "agent/monitor", server_tasks::monitor, "loglevel logjson", "`agent:read`†", "guide/monitoring.md",
             "Streams the agent's log as text until the client closes the connection."),
     ]),
     ("Events", &[
         row("PUT", "event/fire/<name>", event::fire, "dc node service tag", "`event:write`", "guide/exec.md#user-events",
             "Sends an event to all agents, or to the agents that match the parameters. The body is the event's \
              payload."),
-        row("GET", "event/list", event::latest, "name node service tag index wait", "`event:read` (v8)", "guide/exec.md#user-events",
+        row("GET", "event/list", event::latest, "name node service tag index wait", "`event:read`†", "guide/exec.md#user-events",
             "Lists the most recent events that the agent has received, up to 256."),
     ]),
     ("Remote execution", &[
         row("GET", "exec", server_tasks::list_jobs, "", "`exec:read`", "guide/exec.md#get-v1exec",
-            "Lists up to 64 jobs that have finished on this agent."),
-        row("PUT", "exec", server_tasks::start_job, "dc stale", "`exec:write`; `key:write` and `event:write` for `_rexec`", "guide/exec.md#put-v1exec",
+            "Lists up to 64 jobs that have finished on this agent. A job is one run of a command on a set of nodes."),
+        row("PUT", "exec", server_tasks::start_job, "dc stale", "`exec:write`, `key:write` for the prefix `_rexec`, and `event:write` for the event `_rexec`", "guide/exec.md#put-v1exec",
             "Runs a command on many nodes as a job. The nodes' agents must set `\"disable_remote_exec\": false`. Body: \
              `{\"Command\": \"uptime\", \"Node\": \"^web\"}`. Streams one JSON object for each progress event and each \
              line of output."),
         row("DELETE", "exec/output/<session>", exec::output::close, "prefix", "`key:write`", "internals/exec.md#the-direct-stream",
             "Closes the stream on which a job's nodes send their output to this agent. The three `exec/output` \
-             requests are meant for programs such as `lictor exec`."),
+             endpoints are meant for programs such as `lictor exec`."),
         row("POST", "exec/output/<session>", exec::output::collect, "prefix wait", "`key:write`", "internals/exec.md#the-direct-stream",
             "Acknowledges the output received so far and waits for more. Body: `{\"Nodes\": [{\"Node\": \"web1\", \
-             \"Taken\": 20, \"Have\": 25}]}`. `Taken` is the number of the first chunk that the client has not \
-             processed, and `Have` is the first that it has not received."),
+             \"Taken\": 20, \"Have\": 25}]}`. Each node sends its output in numbered chunks. `Taken` is the first \
+             chunk that the client has not yet processed. `Have` is the first chunk that the client has not yet \
+             received."),
         row("PUT", "exec/output/<session>", exec::output::open, "prefix", "`key:write`", "internals/exec.md#the-direct-stream",
-            "Opens an output stream and returns the address to which the job's nodes send their output."),
+            "Opens a stream for a job's output. Returns the address to which the job's nodes must send their output."),
     ]),
     ("Prepared queries", &[
         row("GET", "query", query::list, "reads", "`query:read`", "guide/services.md#prepared-queries",
@@ -190,10 +195,11 @@ pub(crate) static SUBJECTS: Table = &[
         row("POST", "query", query::create, "dc", "`query:write`", "guide/services.md#prepared-queries",
             "Creates a prepared query (a stored service lookup) and returns its `ID`. Body: `{\"Name\": \"db\", \
              \"Service\": {\"Service\": \"db\", \"OnlyPassing\": true, \"Failover\": {\"NearestN\": 2}}}`."),
-        row("GET", "query/<name>/execute", query::execute, "dc stale consistent cached limit near", "`service:read`, `node:read` (v8)", "guide/services.md#prepared-queries",
+        row("GET", "query/<name>/execute", query::execute, "dc stale consistent cached limit near", "`service:read` and `node:read`†", "guide/services.md#prepared-queries",
             "Executes the query with this name or ID and returns the matching service instances."),
         row("GET", "query/<name>/explain", query::explain, "dc stale consistent", "`query:read`", "guide/services.md#prepared-queries",
-            "Returns the query that this name resolves to. If the query is a template, its variables are filled in."),
+            "Returns the definition of the prepared query that matches this name. If the query is a template, its \
+             variables are filled in."),
         row("GET", "query/<ID>", query::read, "reads", "`query:read`", "guide/services.md#prepared-queries",
             "Returns the query as a one-element list, or 404 if it does not exist."),
         row("PUT", "query/<ID>", query::update, "dc", "`query:write`", "guide/services.md#prepared-queries",
@@ -205,11 +211,11 @@ pub(crate) static SUBJECTS: Table = &[
         row("GET", "coordinate/datacenters", coordinate::of_datacenters, "", "", "internals/gossip.md#how-it-works",
             "Returns the network coordinates of the servers in all datacenters. The distance between two coordinates \
              estimates the round-trip time in seconds."),
-        row("GET", "coordinate/node/<node>", coordinate::of_node, "reads", "`node:read` (v8)", "internals/gossip.md",
+        row("GET", "coordinate/node/<node>", coordinate::of_node, "reads", "`node:read`†", "internals/gossip.md",
             "Returns the node's coordinate as a one-element list, or 404 if the node has no coordinate."),
-        row("PUT", "coordinate/update", coordinate::update, "dc", "`node:write` (v8)", "internals/gossip.md",
+        row("PUT", "coordinate/update", coordinate::update, "dc", "`node:write`†", "internals/gossip.md",
             "Sets the coordinate of a node that has no agent. Body: `{\"Node\": \"db1\", \"Coord\": {\"Vec\": […]}}`."),
-        row("GET", "coordinate/nodes", coordinate::of_nodes, "reads", "`node:read` (v8)", "internals/gossip.md#how-it-works",
+        row("GET", "coordinate/nodes", coordinate::of_nodes, "reads", "`node:read`†", "internals/gossip.md#how-it-works",
             "Returns the coordinates of all nodes."),
     ]),
     ("Servers", &[
@@ -242,8 +248,8 @@ pub(crate) static SUBJECTS: Table = &[
         row("POST", "operator/keyring", keyring::parse, "", "`keyring:write`", "guide/security.md#replacing-a-key",
             "Installs a gossip encryption key on all nodes. Body: `{\"Key\": \"3lg9DxVfKNzI8O+IQ5Ek+Q==\"}`."),
         row("PUT", "operator/keyring", keyring::parse, "", "`keyring:write`", "guide/security.md#replacing-a-key",
-            "Makes an installed key the primary key, which all nodes then use to encrypt. The body is the same as for \
-             `POST`."),
+            "Makes an installed key the primary key, which all nodes then use to encrypt messages. The body is the \
+             same as for `POST`."),
         row("DELETE", "operator/keyring", keyring::parse, "", "`keyring:write`", "guide/security.md#replacing-a-key",
             "Removes a key from all nodes. The body is the same as for `POST`."),
         row("GET", "snapshot", server_tasks::save_snapshot, "dc stale consistent", "`acl:write`", "guide/operating.md#backup-and-restore",
@@ -261,13 +267,13 @@ pub(crate) static SUBJECTS: Table = &[
         row("GET", "acl/token/self", records::own_token, "stale consistent index wait", "", "guide/acl.md#tokens",
             "Returns the token that was sent with the request."),
         row("GET", "acl/token/<accessor>", records::read_token, "stale consistent index wait", "`acl:read`", "guide/acl.md#tokens",
-            "Returns a token, or 403 if it does not exist. The secret is only shown to callers with the `acl:write` \
-             permission."),
+            "Returns a token, or 403 if it does not exist. `<accessor>` is the token's public `AccessorID`. The \
+             response includes the token's secret only if the caller has the `acl:write` permission."),
         row("PUT", "acl/token/<accessor>/clone", records::clone_token, "", "`acl:write`", "guide/acl.md#tokens",
             "Creates a token with the same permissions as the given token. The body may contain a `Description`."),
         row("PUT", "acl/token/<accessor>", records::update_token, "", "`acl:write`", "guide/acl.md#tokens",
-            "Replaces a token's description, policies, roles and identities. Also replaces any rules that are stored \
-             in the token itself."),
+            "Replaces a token's description, policies, roles and identities. Also replaces the token's inline rules, \
+             which are stored in the token instead of in a policy."),
         row("DELETE", "acl/token/<accessor>", records::delete_token, "", "`acl:write`", "guide/acl.md#tokens",
             "Deletes a token."),
         row("GET", "acl/tokens", records::tokens, "stale consistent index wait policy role", "`acl:read`", "guide/acl.md#tokens",
@@ -299,28 +305,29 @@ pub(crate) static SUBJECTS: Table = &[
         row("GET", "acl/roles", records::roles, "stale consistent index wait policy", "`acl:read`", "guide/acl.md#policies-roles-and-identities",
             "Lists all roles."),
         row("PUT", "agent/token/<which>", agent::set_token, "", "`agent:write`", "guide/acl.md#the-tokens-of-an-agent",
-            "Sets one of the agent's tokens: `default`, `agent`, `agent_recovery`, `replication`, `dns` or \
-             `config_file_service_registration`. Body: `{\"Token\": \"…\"}`."),
+            "Sets one of the agent's tokens. `<which>` is `default`, `agent`, `agent_recovery`, `replication`, `dns` \
+             or `config_file_service_registration`. Body: `{\"Token\": \"…\"}`."),
         row("POST", "acl/rules/translate", records::translate, "", "`acl:read`", "guide/acl.md#tokens-of-consul-07",
-            "Translates the legacy token rules in the body into policy rules."),
+            "Translates the rules in the body from the syntax of legacy (Consul 0.7) tokens into the syntax of \
+             policies."),
         row("GET", "acl/rules/translate/<accessor>", records::translate_token, "stale consistent index wait", "`acl:read`", "guide/acl.md#tokens-of-consul-07",
-            "Translates the rules that are stored in a legacy token into policy rules."),
+            "Returns the inline rules of a legacy token, translated into the syntax of policies."),
         row("GET", "acl/auth-methods", login::list, "stale consistent index wait", "`acl:read`", "guide/acl.md",
             "Returns an empty list, because Lictor has no auth methods."),
         row("PUT", "acl/auth-method", login::one, "", "`acl:write`", "guide/acl.md",
             "Always fails, because Lictor has no auth methods."),
-        row("GET, PUT, DELETE", "acl/auth-method/<name>", login::one, "", "`acl:read` or `acl:write`", "guide/acl.md",
+        row("GET, PUT, DELETE", "acl/auth-method/<name>", login::one, "", "`acl:read` for `GET`, otherwise `acl:write`", "guide/acl.md",
             "Lictor has no auth methods, so `GET` returns 404, `PUT` fails and `DELETE` has no effect."),
         row("GET", "acl/binding-rules", login::list, "stale consistent index wait", "`acl:read`", "guide/acl.md",
             "Returns an empty list, because Lictor has no binding rules."),
         row("PUT", "acl/binding-rule", login::one, "", "`acl:write`", "guide/acl.md",
             "Always fails, because Lictor has no binding rules."),
-        row("GET, PUT, DELETE", "acl/binding-rule/<name>", login::one, "", "`acl:read` or `acl:write`", "guide/acl.md",
+        row("GET, PUT, DELETE", "acl/binding-rule/<name>", login::one, "", "`acl:read` for `GET`, otherwise `acl:write`", "guide/acl.md",
             "Lictor has no binding rules, so `GET` returns 404, `PUT` fails and `DELETE` has no effect."),
         row("POST", "acl/login", login::login, "", "", "guide/acl.md",
             "Always fails, because Lictor has no auth methods."),
         row("POST", "acl/logout", login::logout, "", "", "guide/acl.md",
-            "Always fails, because Lictor has no auth methods, so no token comes from a login."),
+            "Always fails, because Lictor has no auth methods."),
     ]),
     ("Legacy tokens (Consul 0.7)", &[
         row("PUT", "acl/create", acl::create, "", "`acl:write`", "guide/acl.md#tokens-of-consul-07",
@@ -351,7 +358,7 @@ pub(crate) static SUBJECTS: Table = &[
         row("PUT", "config", mesh::mesh, "", "", "guide/consul.md#missing",
             "Always fails, because Lictor has no service mesh."),
         row("GET, PUT, DELETE", "config/<kind>", mesh::mesh_configuration, "reads", "", "guide/consul.md#missing",
-            "Reads find nothing and writes fail, because Lictor has no configuration entries."),
+            "Lictor has no configuration entries, so reads return no entries and writes fail."),
         row("GET, PUT, POST, DELETE", "connect/<any>", mesh::mesh, "", "", "guide/consul.md#missing",
             "Always fails, because Lictor has no service mesh."),
         row("GET, PUT, POST, DELETE", "agent/connect/<any>", mesh::mesh, "", "", "guide/consul.md#missing",

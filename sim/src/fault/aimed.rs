@@ -42,7 +42,8 @@ pub enum Blow {
 }
 
 fault! {
-    /// The simulator waits until an agent performs the action in `moment`, and then injects the fault in `blow`.
+    /// The simulator waits until an agent performs the action that the `moment` field names. It then injects the fault
+    /// that the `blow` field names.
     Aimed("aimed", "aimed strike", Nothing) {
         /// Action that triggers the fault.
         moment: Moment = Moment::Leads,

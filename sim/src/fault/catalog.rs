@@ -62,8 +62,8 @@ const CHOICES: [(&str, &[(&str, &str)]); 8] = [
         &[
             (r#""campaigns""#, "an agent requests votes"),
             (r#""leads""#, "an agent has become the leader"),
-            (r#""writes""#, "an agent submits a log write to its disk"),
-            (r#""confirms""#, "an agent has acknowledged a write to a client"),
+            (r#""writes""#, "an agent starts writing to its raft log"),
+            (r#""confirms""#, "an agent has acknowledged a client's write request"),
             (r#""writes_file""#, "an agent writes a file other than the log, such as a snapshot or a keyring"),
             (r#""sends_snapshot""#, "an agent starts sending a snapshot"),
             (r#""installed_snapshot""#, "an agent has installed a snapshot"),
@@ -94,8 +94,8 @@ Each fault specifies its own duration, so a plan needs no separate entry to end 
 
 A workload is a simulated user of the cluster. Some faults require a workload that helps the cluster
 recover. The `operator` workload ("the operator" below) adds and removes servers through the API.
-The `registrar` workload registers services. In plans that use it, the agents discover each other by
-gossip.
+The `registrar` workload registers services. The agents discover each other by gossip in plans that
+use the `registrar` workload.
 "#;
 
 /// Returns the list for a terminal.

@@ -54,7 +54,7 @@ impl Fault for SlowDisk {
 }
 
 fault! {
-    /// File tasks (disk writes outside the raft log, such as saving a snapshot) take longer on one host.
+    /// On one host, writing files other than the raft log takes longer. Saving a snapshot is an example.
     SlowFileTasks("slow_jobs", "slow file tasks", Nothing) {
         /// Affected host.
         target: Target = Target::Leader,
@@ -321,8 +321,8 @@ impl Fault for LostFiles {
 
 fault! {
     /// A host loses power, and the tail of its log is overwritten with zeros. File sizes do not change. The server must
-    /// detect the loss, except for writes that were synced immediately before the fault. Skipped if the cluster could
-    /// lose its quorum.
+    /// detect the loss, unless only data that was synced immediately before the fault is lost. Skipped if the cluster
+    /// could lose its quorum.
     ZeroedLog("zeroed_log", "zeroed log", Members) {
         /// Affected host.
         target: Target = Target::Leader,
@@ -351,8 +351,8 @@ impl Fault for ZeroedLog {
 fault! {
     /// All hosts lose power, and every server loses the tail of its log. A server with a damaged log may not vote, so
     /// no leader can be elected. The operator uses `raft/peers.json` to recover the cluster from the server with the
-    /// most up-to-date log. The simulator leaves all committed entries in that server's log, so the recovery must not
-    /// lose any. Skipped unless all servers agree on the raft configuration.
+    /// most up-to-date log. The simulator never removes committed entries from that server's log. The run fails if the
+    /// recovery loses a committed entry. Skipped unless all servers agree on the raft configuration.
     LostEnds("lost_ends", "lost ends", Recovery) {
         /// Part of the log that is lost on every server except the one used for recovery.
         end: LogPart = LogPart::Tenth,

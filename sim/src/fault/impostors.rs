@@ -30,9 +30,9 @@ pub enum Likeness {
 }
 
 fault! {
-    /// A fake agent announces itself to all agents by gossip and then never responds. It copies either the node ID of
-    /// an existing member (as a cloned data directory would) or that member's name in uppercase. Skipped if the cluster
-    /// could not tolerate losing that member.
+    /// A fake agent announces itself to all agents by gossip and then never responds. The fake agent uses either the
+    /// node ID of an existing member or that member's name in uppercase. In practice, a cloned data directory causes
+    /// such a duplicate ID. Skipped if the cluster could not tolerate losing that member.
     Impostor("impostor", "impostor", Pool) {
         /// Member to impersonate.
         target: Target = Target::Leader,

@@ -127,8 +127,8 @@ impl Fault for Pause {
 }
 
 fault! {
-    /// The thread that runs an agent's state machine stalls, while other threads keep serving reads from the state that
-    /// it last published.
+    /// The thread that runs an agent's state machine stalls, but the agent's other threads keep serving reads from the
+    /// most recently published state.
     Stall("stall", "stall", Nothing) {
         /// Affected host.
         target: Target = Target::Leader,

@@ -11,8 +11,8 @@ use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_fault};
 
 fault! {
-    /// A host goes down and restarts at a different address. Skipped if too few servers would remain at their known
-    /// addresses to form a quorum.
+    /// A host goes down and restarts at a different address. Skipped unless a quorum of servers keeps its known
+    /// addresses.
     Move("move", "move", Members) {
         /// Affected host.
         target: Target = Target::Leader,

@@ -179,8 +179,8 @@ impl Fault for Partition {
 }
 
 fault! {
-    /// The network is partitioned, but messages are buffered instead of lost, as on a TCP connection. They arrive when
-    /// the partition heals, so hosts receive outdated messages.
+    /// The network is partitioned, but messages are buffered instead of lost, as on a TCP connection. The buffered
+    /// messages arrive late, when the partition heals.
     Backlog("backlog", "backlog", Nothing) {
         /// Shape of the partition.
         cut: Cut = Cut::Alone(Target::Leader),

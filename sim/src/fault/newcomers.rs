@@ -9,7 +9,7 @@ use crate::kernel::{World, log_fault};
 
 fault! {
     /// A new server forms a separate cluster under the name of an existing datacenter, and joins the WAN gossip pool.
-    /// The new server runs until the end of the run. The run fails if another server sends it a request.
+    /// The new server is never stopped. The run fails if another server sends it a request.
     TakenName("taken_name", "taken name", Datacenters) {
         /// Index of the datacenter whose name the new server uses, counted from 0.
         datacenter: usize = 0,

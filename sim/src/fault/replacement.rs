@@ -15,8 +15,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 fault! {
     /// The client agents are cut off from the servers. Meanwhile, the operator removes the client agents from the
     /// servers' member lists. The operator also replaces the servers one at a time, without losing the quorum. Each new
-    /// server has an empty disk and a new address. When the partition heals, the client agents know no current server
-    /// address, so they must resolve the host names in their configuration.
+    /// server has an empty disk and a new address. When the partition heals, all server addresses that the client
+    /// agents know are outdated, so they must resolve the host names in their configuration.
     Replacement("replacement", "replacement of all servers", Pool) {
         /// Time after which the partition heals, even if some servers have not been replaced.
         ms: u64 = 60_000,

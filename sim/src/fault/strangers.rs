@@ -24,8 +24,8 @@ const NOWHERE: ([u8; 4], u16) = ([192, 0, 2, 1], 8301);
 
 fault! {
     /// An attacker without the gossip encryption key sends forged gossip to a host, claiming that all other members
-    /// have left. That host also receives invalid messages from a real member: a request to leave, raft terms close to
-    /// the maximum value, and a log entry that is not a valid command.
+    /// have left. In addition, a real member sends that host three kinds of invalid messages: a request to leave, raft
+    /// messages with terms close to the maximum value, and a log entry that is not a valid command.
     Stranger("stranger", "stranger", Encryption) {
         /// Affected host.
         target: Target = Target::Leader,

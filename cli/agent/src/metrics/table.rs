@@ -65,7 +65,8 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Gauge, "consul.autopilot.failure_tolerance", "", |r| maybe(r.agent.health.as_ref().map(|health| health.failure_tolerance)),
             "Number of voters that can fail without stopping writes. Reported only by the leader."),
         row(Gauge, "lictor.raft.follower.healthy", "follower id", |r| followers(r, |follower, _| follower.healthy),
-            "1 if autopilot considers the follower healthy, otherwise 0. Reported only by the leader."),
+            "1 if autopilot, the leader's monitor of server health, considers the follower healthy, otherwise 0. \
+             Reported only by the leader."),
         row(Gauge, "lictor.raft.follower.lag_entries", "follower id", |r| followers(r, |follower, last| last.saturating_sub(follower.last_index.0)),
             "Number of entries in the leader's log that the follower has not yet written to disk. Reported only by the \
              leader."),
@@ -93,7 +94,7 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Summary, "consul.raft.rpc.appendEntries", "", |r| of_server(r, r.agent.activity.appends.clone()),
             "Time that this follower took to reply to an append request."),
         row(Summary, "consul.raft.rpc.appendEntries.storeLogs", "", |r| of_server(r, r.agent.activity.storing.clone()),
-            "Time that this follower took to make a log write durable."),
+            "Time that this follower took to write a batch of log entries and sync it to disk."),
         row(Summary, "consul.raft.rpc.appendEntries.processLogs", "", |r| of_server(r, r.agent.activity.applying.clone()),
             "Time that this follower took to apply a batch of entries."),
         row(Summary, "consul.raft.rpc.processHeartbeat", "", |r| of_server(r, r.agent.activity.heartbeats.clone()),
@@ -113,9 +114,10 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Histogram, "lictor.raft.commit_duration_seconds", "", |r| of_server(r, r.agent.commits.clone()),
             "Time from proposing an entry to committing it, on the leader."),
         row(Summary, "consul.raft.leader.dispatchLog", "", |r| of_server(r, r.agent.writes.clone()),
-            "Time to make a log write durable, on leaders and followers. Only one write is measured at a time."),
+            "Time to write a batch of log entries and sync it to disk, on leaders and followers. Only one write is \
+             measured at a time."),
         row(Histogram, "lictor.disk.write_duration_seconds", "", |r| of_server(r, r.agent.writes.clone()),
-            "Time to make a log write durable."),
+            "Time to write a batch of log entries and sync it to disk."),
         row(Counter, "lictor.raft.snapshots_total", "event", snapshots,
             "Number of raft snapshots that this server has `taken`, `sent` to a follower, or `installed` from a \
              leader."),
@@ -142,9 +144,10 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Gauge, "lictor.catalog.checks", "state", |r| by(CHECK_STATES, r.catalog.iter().flat_map(|all| all.checks)),
             "Number of health checks in the catalog, by state: `passing`, `warning` or `critical`."),
         row(Gauge, "consul.state.kv_entries", "datacenter", |r| of_datacenter(r, r.catalog.map(|all| all.keys)),
-            "Number of keys in the key/value store."),
+            "Number of keys in the key-value store."),
         row(Gauge, "lictor.store.tombstones", "", |r| maybe(r.catalog.map(|all| all.tombstones)),
-            "Number of tombstones. A tombstone records a deletion, so that the index of a query never goes backwards."),
+            "Number of tombstones. A tombstone records a deletion, so that the `X-Consul-Index` of a query never \
+             decreases."),
         row(Gauge, "lictor.store.sessions", "", |r| maybe(r.catalog.map(|all| all.sessions)),
             "Number of sessions."),
         row(Gauge, "consul.session_ttl.active", "", |r| maybe(r.agent.health.as_ref().and(r.catalog).map(|all| all.sessions_with_ttl)),
@@ -181,8 +184,8 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Counter, "consul.serf.events", "", |r| one(r.agent.totals.user_events),
             "Number of user events that this agent has received."),
         row(Gauge, "consul.memberlist.health.score", "", |r| one(u64::from(r.agent.lan.health)),
-            "Local health score of this agent. 0 is healthy. A higher score means that this agent, rather than the \
-             members that it probes, appears to be slow or to have network problems."),
+            "Local health score of this agent. 0 is healthy. A higher score means that this agent appears to be slow \
+             or to have network problems."),
         row(Counter, "lictor.gossip.refutations_total", "", |r| one(r.agent.totals.refutations),
             "Number of times that another member reported this agent as failed and this agent refuted the report."),
         row(Counter, "lictor.gossip.failed_probes_total", "pool", |r| pools(r, |pool| one(pool.counters.probes_failed)),
@@ -191,23 +194,24 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
             "Number of user events and join or leave announcements that are queued for broadcast."),
         row(Counter, "lictor.gossip.dropped_total", "pool reason", |r| pools(r, dropped),
             "Number of dropped gossip messages, by reason: `malformed`, `version` (different protocol version), `pool` \
-             (different pool), `key` (wrong or missing encryption key), `unexpected`, or `limit` (a limit was \
-             exceeded)."),
+             (meant for a different gossip pool), `key` (wrong or missing encryption key), `unexpected`, or `limit` (a \
+             limit was exceeded)."),
         row(Counter, "lictor.rpc.dropped_total", "", |r| one(r.agent.totals.dropped_messages),
             "Number of messages from other agents that were dropped because they were corrupt, used a different \
              protocol version, or came from a different cluster."),
     ]),
     ("HTTP", &[
         row(Counter, "lictor.http.requests_total", "method path status", |r| each(r.requests.responses.clone()),
-            "Number of completed requests. `path` is the route, such as `v1_kv_`, or `other` for the web UI and \
-             unknown paths."),
+            "Number of completed requests. The `path` label names the endpoint, such as `v1_kv_` for `/v1/kv/<key>`. \
+             It is `other` for the web UI and for unknown paths."),
         row(Summary, "consul.api.http", "method path", |r| each(r.requests.durations.clone()),
             "Time until the response headers are ready, including the time that blocking queries wait."),
         row(Histogram, "lictor.http.request_duration_seconds", "method path", |r| each(r.requests.durations.clone()),
             "Time until the response headers are ready, including the time that blocking queries wait."),
         row(Counter, "lictor.http.refusals_total", "reason", refusals,
             "Number of rejected requests, by reason: `denied`, `unknown_token`, `too_large`, `overloaded`, \
-             `no_leader`, `disk_full`, `not_upgraded`, or `connections` (too many open connections)."),
+             `no_leader`, `disk_full`, `not_upgraded` (a feature requires newer servers), or `connections` (too many \
+             open connections)."),
         row(Gauge, "lictor.http.connections", "", |r| maybe(r.connections.map(Connections::open)),
             "Number of open HTTP connections."),
         row(Gauge, "lictor.http.max_connections", "", |r| maybe(r.connections.map(Connections::limit)),
@@ -237,18 +241,20 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
     ("ACL tokens and RPCs to servers", &[
         row(Summary, "consul.acl.ResolveToken", "", |r| one(r.agent.activity.token_resolutions.clone()),
             "Time that a request waited for its ACL token to be resolved. The time is 0 if this agent already had the \
-             token. Reads that a server answers immediately are not counted."),
+             token. Reads that a server answers directly from memory are not counted."),
         row(Counter, "consul.acl.token.cache_hit", "", |r| count(r, Operation::TokenKnown),
             "Number of ACL token lookups that were answered from this agent's state store or cache."),
         row(Counter, "consul.acl.token.cache_miss", "", |r| count(r, Operation::TokenFetched),
             "Number of ACL token lookups for which this agent had to ask a server."),
         row(Counter, "consul.client.rpc", "", |r| count(r, Operation::Rpc),
-            "Number of RPCs that this agent has sent to a server, for itself or on behalf of its clients."),
+            "Number of RPCs that this agent has sent to a server, including the requests that it forwards for API \
+             clients."),
         row(Counter, "consul.client.rpc.failed", "", |r| count(r, Operation::RpcFailed),
             "Number of RPCs that failed because no server or leader responded, or because the leader could not \
              commit."),
         row(Counter, "consul.client.rpc.exceeded", "", |r| count(r, Operation::RpcExceeded),
-            "Number of RPCs that were rejected because of the limit on requests in progress or on uncommitted data."),
+            "Number of RPCs that were rejected because too many requests were in progress or too much log data was \
+             uncommitted."),
     ]),
     ("DNS", &[
         row(Counter, "lictor.dns.questions_total", "kind code", |r| each(r.dns.all().into_iter().map(|(kind, code, count)| ([kind, code], count))),

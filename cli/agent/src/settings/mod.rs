@@ -156,8 +156,8 @@ settings! {
         server_port as "ports.server": i32 = 8300, in 0..=65535, "-server-port=<port>";
         /// Port for gossip within the datacenter (TCP and UDP).
         serf_lan_port as "ports.serf_lan": i32 = 8301, in 0..=65535, "-serf-lan-port=<port>";
-        /// Port on which a server listens for gossip between datacenters (TCP and UDP). -1 disables it, and the server
-        /// then cannot join remote datacenters.
+        /// Port on which a server listens for gossip between datacenters (TCP and UDP). -1 disables it. Without this
+        /// port, the server cannot join remote datacenters.
         serf_wan_port as "ports.serf_wan": i32 = 8302, in ..=65535, "-serf-wan-port=<port>";
     }
     "HTTP" {
@@ -213,16 +213,17 @@ settings! {
         checks | "check": Vec<CheckDefinition>, on reload;
         /// Handlers that the agent runs when a key, a service or another watched object changes.
         watches: Vec<watch::Definition>, on reload;
-        /// Allows script checks (checks that run a command) both in configuration files and through the HTTP API. If
-        /// neither this setting nor `enable_local_script_checks` is set, configuration files may define script checks,
-        /// and registering a script check through the API requires the `agent:write` permission.
+        /// Allows script checks (checks that run a command) both in configuration files and through the HTTP API. By
+        /// default, configuration files may define script checks, but registering one through the API requires the
+        /// `agent:write` permission. The default applies only if `enable_local_script_checks` is not set either.
         enable_script_checks: bool, default "not set", "-enable-script-checks";
         /// Allows script checks in configuration files only. Has no effect if `enable_script_checks` is true.
         enable_local_script_checks: bool, default "not set", "-enable-local-script-checks";
-        /// Delay before a check's new output is sent to the servers, if the check's status has not changed.
+        /// Delay before the agent sends a check's new output to the servers. The delay applies only if the check's
+        /// status has not changed.
         check_update_interval: Duration = Duration::from_mins(5);
-        /// Interval at which the agent deregisters services whose check has been critical for longer than the check's
-        /// `deregister_critical_service_after`.
+        /// Interval at which the agent looks for services to deregister. A service is deregistered if one of its checks
+        /// has been critical for longer than that check's `deregister_critical_service_after`.
         check_reap_interval: Duration = Duration::from_secs(15), in ABOVE_ZERO;
         /// Prevents `lictor exec` from running commands on this node.
         disable_remote_exec: bool, default "true, or false with `-dev`";
@@ -232,15 +233,16 @@ settings! {
     "Access control" {
         /// Enables access control, and names the datacenter whose servers store the ACL tokens.
         acl_datacenter: String;
-        /// Enables access control, with the ACL tokens stored in `primary_datacenter`. If access control is disabled, a
-        /// server rejects the default policy `deny` as a mistake unless this setting is explicitly false.
+        /// Enables access control, with the ACL tokens stored in `primary_datacenter`. A server refuses to start if
+        /// `acl_default_policy` is `deny` while access control is disabled. To allow that combination, set
+        /// `acl.enabled` to false explicitly.
         acl_enabled as "acl.enabled": bool, default "true if `acl_datacenter` is set, otherwise false";
         /// Datacenter whose servers store the ACL tokens when `acl.enabled` is true.
         primary_datacenter: String, default "`datacenter`";
         /// Policy for requests that match none of the token's rules: `allow` or `deny`.
         acl_default_policy | "acl.default_policy": String = "allow".into();
-        /// Policy that applies while no server is available to resolve a token: `allow`, `deny`, or `extend-cache`,
-        /// which keeps using cached permissions.
+        /// Policy that applies while no server is available to look up a token: `allow`, `deny` or `extend-cache`. With
+        /// `extend-cache`, the agent keeps using cached permissions after they expire.
         acl_down_policy | "acl.down_policy": String = "extend-cache".into();
         /// Secret of the initial management token, which has all permissions. The leader creates the token. Choose a
         /// long secret, and set it only on servers.
@@ -268,8 +270,8 @@ settings! {
         /// Saves the agent's tokens to the data directory when they are set with `lictor acl set-agent-token`. Saved
         /// tokens override the tokens in the configuration.
         acl_enable_token_persistence as "acl.enable_token_persistence": bool = false;
-        /// Extends ACL enforcement to nodes, agents and sessions. Without this setting, any client can run commands by
-        /// registering a check.
+        /// Extends ACL enforcement to nodes, agents and sessions. If this setting is false, anyone who can reach the
+        /// HTTP API can run commands by registering a script check.
         acl_enforce_version_8: bool, default "true if `acl.enabled` is true, otherwise false";
         /// Requires the `key:list` permission, instead of `key:read`, to list the keys under a prefix.
         acl_enable_key_list_policy | "acl.enable_key_list_policy": bool = false;
@@ -296,8 +298,8 @@ settings! {
         /// Accepts an agent as a server only if its certificate is valid for `server.<datacenter>.<domain>`. Implies
         /// `verify_outgoing`.
         verify_server_hostname | "tls.defaults.verify_server_hostname" | "tls.internal_rpc.verify_server_hostname": bool = false, on reload;
-        /// In Consul, requests a certificate from the servers. Lictor's servers do not issue certificates, so an agent
-        /// with this setting also needs `cert_file` and `key_file`.
+        /// In Consul, this setting makes the agent request a certificate from the servers. Lictor's servers do not
+        /// issue certificates, so an agent with this setting also needs `cert_file` and `key_file`.
         auto_encrypt_tls as "auto_encrypt.tls": bool = false;
     }
     "Certificates for HTTPS only" {
@@ -311,7 +313,8 @@ settings! {
         https_key_file as "tls.https.key_file": String, default "`key_file`", on reload;
         /// Overrides `tls_min_version` for HTTPS clients.
         https_min_version as "tls.https.tls_min_version": String, default "`tls_min_version`", on reload;
-        /// Requires a certificate from HTTPS clients. Set it to false to exempt them from `verify_incoming`.
+        /// Requires a certificate from HTTPS clients. If set to false, it overrides the top-level `verify_incoming` for
+        /// these connections.
         https_verify_incoming as "tls.https.verify_incoming": bool, default "`verify_incoming_https`", on reload;
     }
     "Certificates for connections between agents only" {
@@ -325,7 +328,8 @@ settings! {
         rpc_key_file as "tls.internal_rpc.key_file": String, default "`key_file`", on reload;
         /// Overrides `tls_min_version` for connections between agents.
         rpc_min_version as "tls.internal_rpc.tls_min_version": String, default "`tls_min_version`", on reload;
-        /// Requires a certificate from other agents. Set it to false to exempt them from `verify_incoming`.
+        /// Requires a certificate from other agents. If set to false, it overrides the top-level `verify_incoming` for
+        /// these connections.
         rpc_verify_incoming as "tls.internal_rpc.verify_incoming": bool, default "`verify_incoming_rpc`", on reload;
     }
     "Gossip" {
@@ -342,8 +346,8 @@ settings! {
         lan_probe_interval as "gossip_lan.probe_interval": Duration = Duration::from_secs(1), in ABOVE_ZERO;
         /// Timeout for the response to a probe. It must not exceed `gossip_lan.probe_interval`.
         lan_probe_timeout as "gossip_lan.probe_timeout": Duration = Duration::from_millis(500), in ABOVE_ZERO;
-        /// Multiplier for the time that a suspected member has to refute the suspicion before it is marked as failed.
-        /// Higher values mean fewer false alarms but slower failure detection.
+        /// Multiplier for the suspicion timeout. A member that misses a probe is marked as failed unless it responds
+        /// within this timeout. Higher values mean fewer false alarms but slower failure detection.
         lan_suspicion_mult as "gossip_lan.suspicion_mult": u32 = 4, in 1..;
         /// Interval between rounds of gossip.
         lan_gossip_interval as "gossip_lan.gossip_interval": Duration = Duration::from_millis(200), in ABOVE_ZERO;
@@ -374,7 +378,8 @@ settings! {
         advertise_serf_wan as "advertise_addrs.serf_wan": String, default "`advertise_addr_wan` and `ports.serf_wan`";
         /// IP address on which a server listens for gossip between datacenters.
         serf_wan_bind as "serf_wan" | "serf_wan_bind": AddressTemplate, default "`bind_addr`", "-serf-wan-bind=<address>";
-        /// Returns each node's `advertise_addr_wan` as its address in responses about a remote datacenter.
+        /// Makes responses about a remote datacenter show each node's `advertise_addr_wan` instead of its local
+        /// address.
         translate_wan_addrs: bool = false;
         /// ID of this datacenter. Set it only if you rebuild a lost datacenter under the same name. Use the ID of the
         /// lost datacenter, which appears in the logs of the remote datacenters.
@@ -403,8 +408,9 @@ settings! {
             connection limit", on reload;
         /// Consul protocol version, accepted for compatibility. Lictor behaves the same with 2 and 3.
         protocol: i64, default "2", in PROTOCOLS, "-protocol=<number>";
-        /// Highest version of Lictor's agent-to-agent protocol that this agent uses. A version becomes active only when
-        /// all servers use it, so setting the previous version on one server keeps a downgrade possible.
+        /// Highest version of Lictor's agent-to-agent protocol that this agent uses. The cluster switches to a new
+        /// version only when all servers allow it. To keep a downgrade possible during an upgrade, set this to the
+        /// previous version on one server.
         max_protocol: u16 = Protocol::NEWEST.0, default "the newest supported version", in Protocol::default().0.., "-max-protocol=<number>";
     }
     "Initial autopilot settings" {

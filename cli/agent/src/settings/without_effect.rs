@@ -65,7 +65,7 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
         "non_voting_server", "read_replica",
     ], &["non-voting-server", "read-replica"]),
     because("raft pre-vote is always enabled", &["raft_prevote_disabled"], &[]),
-    because("a server can rejoin however long it was offline", &["server_rejoin_age_max"], &[]),
+    because("a server can rejoin no matter how long it was offline", &["server_rejoin_age_max"], &[]),
     because("Lictor has no network segments or admin partitions", &["partition", "segment", "segments"], &["segment="]),
     because("this is a Consul Enterprise setting", &["acl.tokens.managed_service_provider"], &[]),
     because("setting acl_replication_token is enough to enable ACL replication", &[

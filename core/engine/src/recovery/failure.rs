@@ -62,9 +62,9 @@ pub enum Failure<E> {
     NoLog,
     /// The log is shorter than its mark records.
     #[error(
-        "the raft log has lost its most recent entries: {} was {} bytes long and the log reached write {}, but it now ends at write \
-         {}, with entry {} of term {}. Entries that this server acknowledged may be lost. Nothing was changed. If \
-         files were moved out of the data directory, put them back and start again. {ADVICE} {}",
+        "the raft log has lost its most recent entries: {} was {} bytes long and the log reached frame {}, but the \
+         log now ends with frame {} (entry {} of term {}). Entries that this server acknowledged may be lost. Nothing \
+         was changed. If files were moved out of the data directory, put them back and start again. {ADVICE} {}",
         segment_name(.mark.extent.segment), .mark.extent.bytes, .mark.extent.seq, .found.seq, .last.index, .last.term,
         go_on(.mark.has_peers)
     )]

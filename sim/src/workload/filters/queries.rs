@@ -188,6 +188,11 @@ pub(super) fn decode(route: Route, response: &http::Response<bytes::Bytes>) -> R
         })
     };
     shown().ok_or_else(|| {
-        violation!("filter/exact-result", [], "the result contains records that belong to other workloads: {body}")
+        violation!(
+            "filter/exact-result",
+            [],
+            "the response is not a list of records that this workload registered, or it lacks a valid \
+             X-Consul-Index or X-Consul-LastContact header: {body}"
+        )
     })
 }

@@ -35,13 +35,13 @@ pub enum Problem {
     #[error("the file contains segment {0}, which does not match its name")]
     Renamed(u64),
     /// The header of a frame is invalid.
-    #[error("the header of a write is damaged")]
+    #[error("the header of a log frame is damaged")]
     FrameHeader,
     /// The checksum of a frame's body does not match.
-    #[error("the checksum of write {0} does not match its data")]
+    #[error("the checksum of log frame {0} does not match its data")]
     Checksum(WriteSeq),
     /// A write is out of order.
-    #[error("expected write {expected}, but found write {found}")]
+    #[error("log frames are out of sequence: expected frame {expected}, but found frame {found}")]
     Sequence {
         /// The expected write.
         expected: WriteSeq,
@@ -49,7 +49,7 @@ pub enum Problem {
         found: WriteSeq,
     },
     /// A write that had been durable is lost.
-    #[error("write {missing} is missing, although {file}, byte {offset}, records that it was synced to disk")]
+    #[error("log frame {missing} is missing, but the data at byte {offset} of {file} shows that it was synced to disk")]
     Lost {
         /// The lost write.
         missing: WriteSeq,
@@ -59,7 +59,7 @@ pub enum Problem {
         offset: u64,
     },
     /// The log ends although a later segment exists, which is only created once the log has continued.
-    #[error("write {missing} is missing, although the later segment {later} exists")]
+    #[error("log frame {missing} is missing, although the later segment {later} exists")]
     EndsEarly {
         /// The lost write.
         missing: WriteSeq,
@@ -67,7 +67,7 @@ pub enum Problem {
         later: FileName,
     },
     /// A body has a valid checksum but is no record.
-    #[error("write {0} has a valid checksum but cannot be decoded")]
+    #[error("log frame {0} has a valid checksum but cannot be decoded")]
     Record(WriteSeq),
     /// The index of an entry does not follow the previous one.
     #[error("an entry with index {found} follows the entry with index {last}")]
@@ -97,7 +97,7 @@ pub enum Problem {
     },
     /// The first write of the oldest segment is incomplete, although it alone has the state of the removed segments.
     #[error(
-        "the first write of the oldest segment is damaged, and it held the only copy of the raft state that was \
+        "the first frame of the oldest log segment is damaged, and it held the only copy of the raft state that was \
          carried over from deleted segments"
     )]
     FirstWrite,

@@ -112,7 +112,7 @@ impl FrameHeader {
     /// # Panics
     /// Panics if the body has 4 GiB or more, which the limit on uncommitted bytes prevents by far.
     pub(super) fn new(seq: WriteSeq, stable: WriteSeq, body: &[u8]) -> Self {
-        let body_bytes = u32::try_from(body.len()).expect("a write is smaller than 4 GiB");
+        let body_bytes = u32::try_from(body.len()).expect("a log frame is smaller than 4 GiB");
         Self { body_bytes, seq, stable, body_checksum: crc32c::crc32c(body) }
     }
 

@@ -496,7 +496,8 @@ mod tests {
         files.get_mut(&segment_name(1)).unwrap()[places[1].1 + 100] ^= 4;
         let text = problem(&files).to_string();
         let place = format!("raft/wal-00000000000000000001, byte {}", places[1].1);
-        for part in [place.as_str(), "checksum of write 2", "Nothing was changed", "move the whole data directory away"]
+        for part in
+            [place.as_str(), "checksum of log frame 2", "Nothing was changed", "move the whole data directory away"]
         {
             assert!(text.contains(part), "{part:?} is not in {text:?}");
         }

@@ -135,7 +135,7 @@ impl Writer {
     ) -> Write {
         assert!(
             stable <= self.last_seq,
-            "write {stable} was reported as durable, but the last write issued was {}",
+            "log frame {stable} was reported as durable, but the last frame sent to the disk was {}",
             self.last_seq
         );
         self.stable = self.stable.max(stable);
