@@ -85,6 +85,7 @@ pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
         "acl-admin" => counts.extend(["acl records", "agent tokens"].map(|group| (group, stats.group(group)))),
         "operations" => counts.push(("load", stats.group("load"))),
         "checks" => counts.push(("checks", stats.group("checks"))),
+        "text" => counts.push(("text", stats.group("text"))),
         "wan" => {
             counts.push(("faults", faults(|needs| needs == Needs::Datacenters)));
             counts.push(("gossip", vec![("packets lost", stats.packets_lost)]));

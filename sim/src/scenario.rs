@@ -51,11 +51,11 @@ pub struct Scenario {
 }
 
 impl Scenario {
-    /// Returns whether its plans can have [access control](access). `acl` and `acl-admin` have their own, `imports`
+    /// Returns whether its plans can have [access control](access). `acl`, `acl-admin` and `text` have their own, `imports`
     /// replaces all tokens, the operator of `members` replaces the agents' discovery, and `bench` must stay comparable.
     #[must_use]
     pub fn can_have_access_control(&self) -> bool {
-        !matches!(self.name, "acl" | "acl-admin" | "imports" | "members" | "bench")
+        !matches!(self.name, "acl" | "acl-admin" | "imports" | "text" | "members" | "bench")
     }
 
     pub(crate) fn has_client_agents(&self) -> bool {

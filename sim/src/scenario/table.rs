@@ -5,7 +5,7 @@ use super::{ClientAgents, Scenario};
 const QUICK: &[u32] = &[1, 1, 1, 2, 3, 5];
 
 /// All scenarios.
-pub const SCENARIOS: [Scenario; 24] = [
+pub const SCENARIOS: [Scenario; 25] = [
     Scenario {
         name: "kv",
         about: "key-value clients on a fixed set of servers, with host, network and disk faults",
@@ -362,6 +362,22 @@ pub const SCENARIOS: [Scenario; 24] = [
         small_in: Some(3),
         piece_bytes: 8 << 10,
         workloads: &["checks"],
+    },
+    Scenario {
+        name: "text",
+        about: "users who send regular expressions, filters, ACL rules, durations and definitions in every spelling, \
+                valid or not",
+        servers: &[1, 1, 2, 3, 3],
+        datacenters: &[1],
+        client_agents: ClientAgents::Few,
+        multipliers: &[2, 5],
+        clients: (0, 0),
+        deletes_trees: false,
+        fault_ms: (8_000, 20_000),
+        long_ms: None,
+        small_in: Some(4),
+        piece_bytes: 8 << 10,
+        workloads: &["text"],
     },
     Scenario {
         name: "bench",

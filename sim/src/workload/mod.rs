@@ -29,6 +29,7 @@ pub mod registrations;
 pub mod resolvers;
 mod rollouts;
 mod service_watchers;
+mod text;
 mod timers;
 pub mod tokens;
 mod transactions;
@@ -67,7 +68,7 @@ pub struct Kind {
 }
 
 /// All kinds of workloads that can be drawn and read. Clients of the key-value store are part of every plan.
-pub const KINDS: [&Kind; 28] = [
+pub const KINDS: [&Kind; 29] = [
     &operator::KIND,
     &registrations::KIND,
     &locks::KIND,
@@ -96,6 +97,7 @@ pub const KINDS: [&Kind; 28] = [
     &recipes::KIND,
     &filters::KIND,
     &checks::KIND,
+    &text::KIND,
 ];
 
 /// Builds the workloads of a plan.

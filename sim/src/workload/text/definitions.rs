@@ -1,0 +1,186 @@
+//! Definitions of services and checks in JSON, with keys that are misspelled, unknown or unsupported.
+
+use lictor_core::rng::Rng;
+use serde_json::{Value, json};
+
+use super::step::{Step, same};
+use crate::kernel::rng::RngExt as _;
+
+/// Unknown keys of services, with the key that a warning suggests.
+const SERVICE_TYPOS: [(&str, Option<&str>); 5] = [
+    ("Adress", Some("address")),
+    ("Prot", Some("port")),
+    ("wieghts_", Some("weights")),
+    ("Pool", None),
+    ("Owner", None),
+];
+
+/// Unknown keys of checks, with the key that a warning suggests.
+const CHECK_TYPOS: [(&str, Option<&str>); 5] = [
+    ("Intervall", Some("interval")),
+    ("time_uot", Some("timeout")),
+    ("Intxrvxl", Some("interval")),
+    ("Inxxrvxl", None),
+    ("Owner", None),
+];
+
+/// The most keys of one object that get a warning.
+const MAX_WARNINGS: usize = 20;
+
+/// An object with the warnings that it must cause.
+struct Object {
+    /// The name of the object in warnings.
+    what: &'static str,
+    value: Value,
+    warnings: Vec<String>,
+}
+
+impl Object {
+    fn new(what: &'static str) -> Self {
+        Self { what, value: json!({}), warnings: Vec::new() }
+    }
+
+    /// Sets a field under one of the spellings of its key, whose words are separated by underscores.
+    fn set(&mut self, rng: &mut Rng, key: &str, value: Value) {
+        let spellings = [key.replace('_', ""), key.to_lowercase(), key.replace('_', "").to_uppercase()];
+        self.value[rng.pick(&spellings)] = value;
+    }
+
+    fn add_unknown(&mut self, (key, suggestion): (&str, Option<&str>)) {
+        self.value[key] = json!("a");
+        let suggestion = suggestion.map(|near| format!(", did you mean {near}?")).unwrap_or_default();
+        self.warnings.push(format!("unknown key {key:.64} of the {}{suggestion}", self.what));
+    }
+
+    /// Adds keys that have no effect. `ignored` are keys that Consul knows, which get a warning only if they are set.
+    fn add_extras(&mut self, rng: &mut Rng, typos: &[(&str, Option<&str>)], ignored: &[&str]) {
+        for typo in typos {
+            if rng.one_in(5) {
+                self.add_unknown(*typo);
+            }
+        }
+        if rng.one_in(10) {
+            self.add_unknown((&"x".repeat(70), None));
+        }
+        for key in ignored {
+            let is_set = rng.one_in(4);
+            self.value[*key] = draw_value(rng, is_set);
+            self.warnings.extend(is_set.then(|| format!("no effect in this release: {key} of the {}", self.what)));
+        }
+    }
+
+    fn draw_check(rng: &mut Rng, what: &'static str) -> Self {
+        let mut check = Self::new(what);
+        check.set(rng, "TTL", json!("24h"));
+        check.set(rng, "Notes", json!("kept"));
+        check.add_extras(rng, &CHECK_TYPOS, &["ExposedPort", "Type"]);
+        check
+    }
+}
+
+/// Draws a value that requests a feature, or one that requests nothing.
+fn draw_value(rng: &mut Rng, is_set: bool) -> Value {
+    let values = match is_set {
+        true => [
+            json!(true),
+            json!(0.5),
+            json!("a"),
+            json!([0, 1]),
+            json!({"A": 0, "B": 1}),
+            json!({"sidecar_service": {}}),
+        ],
+        false => [json!(false), json!(0), json!(""), json!([null]), json!({"A": {}}), json!({"SidecarService": null})],
+    };
+    rng.pick(&values).clone()
+}
+
+/// Registers a service or a check with extra keys. The agent must warn about exactly those keys, and keep the other fields.
+pub(super) fn valid(rng: &mut Rng, number: u64) -> Vec<Step> {
+    let name = format!("d{number}");
+    let (kind, mut object, checks) = if rng.one_in(3) {
+        ("check", Object::draw_check(rng, "check"), vec![name.clone()])
+    } else {
+        let mut service = Object::new("service");
+        service.set(rng, "Enable_Tag_Override", json!(true));
+        service.add_extras(rng, &SERVICE_TYPOS, &["Locality"]);
+        service.value[*rng.pick(&["Connect", "Proxy", "socket_path"])] = draw_value(rng, false);
+        if rng.one_in(3) {
+            let kind = *rng.pick(&["", "typical", "database"]);
+            service.value["Kind"] = json!(kind);
+            service
+                .warnings
+                .extend((kind == "database").then(|| "no effect in this release: Kind of the service".into()));
+        }
+        let [listed, single] = [(); 2].map(|()| Object::draw_check(rng, "service's check"));
+        service.set(rng, "Checks", json!([null, listed.value]));
+        service.set(rng, "Check", single.value);
+        service.warnings.extend(listed.warnings.into_iter().chain(single.warnings));
+        ("service", service, vec![format!("service:{name}:1"), format!("service:{name}:2")])
+    };
+    object.set(rng, "Name", json!(name));
+    let is_flooded = kind == "check" && rng.one_in(8);
+    if is_flooded {
+        (0..=MAX_WARNINGS).for_each(|key| object.add_unknown((&format!("unknown-{key}"), None)));
+    }
+    let read = Step::new("GET", "agent/checks").accepted("text/definition-kept", move |seen, _| {
+        let all = seen.json();
+        same(&checks.join(" "), &checks.iter().all(|id| all[id]["Notes"] == "kept"), &true)
+    });
+    let mut expected: Vec<String> = object.warnings.iter().map(|warning| format!("'{name}': {warning}")).collect();
+    expected.sort();
+    let register = Step::new("PUT", &format!("agent/{kind}/register")).body(&object.value);
+    let register = register.accepted("text/definition-warnings", move |seen, _| {
+        let mut actual = seen.warnings.clone();
+        actual.sort();
+        if is_flooded {
+            same("the number of warnings", &actual.len(), &MAX_WARNINGS)?;
+            expected.retain(|warning| actual.contains(warning));
+        }
+        same("the definition", &actual, &expected).map(|_| vec![read])
+    });
+    vec![register, Step::new("PUT", &format!("agent/{kind}/deregister/{name}"))]
+}
+
+/// Sends a definition that must be refused.
+pub(super) fn invalid(rng: &mut Rng) -> Step {
+    let mut service = json!({"Name": "web", "ID": rng.pick(&["", "web-1"])});
+    let id = if service["ID"] == "" { "web" } else { "web-1" };
+    let mut check = Object::new("service's check");
+    let reason = match rng.below(6) {
+        0 => {
+            let key = *rng.pick(&["Connect", "proxy", "Ports", "socket_path"]);
+            service[key] = draw_value(rng, true);
+            format!("{key} is not supported in this release")
+        }
+        1 => {
+            service["Kind"] = rng.pick(&[json!("connect-proxy"), json!("mesh-gateway"), json!(1)]).clone();
+            "Kind is not supported in this release".to_owned()
+        }
+        2 => {
+            service["Address"] = json!(rng.pick(&["0.0.0.0", "::", "[::]"]));
+            "Invalid service address".to_owned()
+        }
+        3 => {
+            check.add_unknown(("HTPT", Some("http")));
+            match rng.one_in(2) {
+                true => service["check"] = check.value,
+                false => service["Checks"] = json!([null, {"TTL": "1h"}, check.value]),
+            }
+            format!("a check does not specify what to run ({})", check.warnings[0])
+        }
+        4 => {
+            check.add_unknown(CHECK_TYPOS[0]);
+            check.set(rng, "TCP", json!("localhost:1"));
+            service["Check"] = check.value;
+            format!("a check that the agent runs needs an interval ({})", check.warnings[0])
+        }
+        _ => {
+            let check = json!({"ID": "c", "Name": "disk", "TTL": "1h", "Status": "fine"});
+            let step = Step::new("PUT", "agent/check/register").body(check);
+            return step.refused("Failed to register check 'c': Bad check status");
+        }
+    };
+    Step::new("PUT", "agent/service/register")
+        .body(service)
+        .refused(format!("Failed to register service '{id}': {reason}"))
+}
