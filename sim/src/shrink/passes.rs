@@ -60,7 +60,7 @@ impl Pass {
         for (number, other) in plan.wan.iter().flat_map(|wan| wan.others.iter().enumerate()) {
             let put_back = |other| {
                 with(plan, |plan| {
-                    plan.wan.as_mut().expect("the plan should have other datacenters").others[number] = other
+                    plan.wan.as_mut().expect("the plan should have other datacenters").others[number] = other;
                 })
             };
             plans.extend(propose(other).into_iter().map(put_back));
@@ -143,7 +143,7 @@ fn fewer_workloads(plan: &Plan, _: u64) -> Vec<Plan> {
         let mut set = |field: &str, value: Value| {
             plans.push(with(plan, |plan| {
                 plan.workloads.get_mut(key).expect("the copy should have the same structure as the original plan")
-                    [field] = value
+                    [field] = value;
             }));
         };
         if let Some(clients) = settings["clients"].as_array() {

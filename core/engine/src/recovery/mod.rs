@@ -212,7 +212,7 @@ fn recover_from<F: Files>(files: &mut F, id: Option<PeerId>) -> Result<Recovered
         match read_state_file(files, &name).map_err(Failure::Files)? {
             Some(bytes) => drop(recovered.files.insert(name, bytes)),
             None => {
-                recovered.warnings.push(format!("ignoring {name}: it is too large to be a state file of this agent"))
+                recovered.warnings.push(format!("ignoring {name}: it is too large to be a state file of this agent"));
             }
         }
     }

@@ -172,7 +172,7 @@ impl Network {
             gossip
                 .fire(now, event)
                 .map(drop)
-                .expect("firing should succeed, because the event is small and no member is leaving")
+                .expect("firing should succeed, because the event is small and no member is leaving");
         });
     }
 

@@ -93,6 +93,7 @@ counts! {
 
 /// The expectation for the reply to an open call.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "only a few calls are open at a time")]
 enum Expected {
     /// The outcome of a version from the position `first` on. `has_reset_file` is set for the only bootstrap of its round, if every
     /// server has a valid reset file.

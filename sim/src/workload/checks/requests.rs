@@ -111,8 +111,7 @@ impl Requests<'_> {
     fn service(&mut self, id: &str) -> ServiceDefinition {
         let count = self.rng.below(3) as usize;
         let weights = Weights { passing: *self.rng.pick(&[1, 7, 65_535]), warning: *self.rng.pick(&[0, 1, 65_535]) };
-        let mut details = ServiceDetails::default();
-        details.weights = weights;
+        let details = ServiceDetails { weights, ..ServiceDetails::default() };
         ServiceDefinition {
             id: id.to_owned(),
             name: (*self.rng.pick(&["checked", "checked", id])).to_owned(),

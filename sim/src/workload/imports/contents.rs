@@ -161,7 +161,13 @@ impl Generator<'_> {
 
     /// Draws a row for some of the names.
     fn some<T>(&mut self, names: &[&str], mut row: impl FnMut(&mut Self, &str) -> T) -> Vec<T> {
-        names.iter().filter_map(|name| self.rng.percent(60).then(|| row(self, name))).collect()
+        let mut rows = Vec::new();
+        for name in names {
+            if self.rng.percent(60) {
+                rows.push(row(self, name));
+            }
+        }
+        rows
     }
 
     fn flag(&mut self) -> bool {

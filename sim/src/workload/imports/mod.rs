@@ -150,7 +150,7 @@ impl Imports {
                 Some(self.begin_restore(model, &image, Ok(state)))
             }
             8..11 => Some(Task::Save { id: self.rng.uuid(), number: 0, bytes: Vec::new() }),
-            11..13 => Some(Task::Read { service: *self.rng.pick(&contents::SERVICES) }),
+            11..13 => Some(Task::Read { service: self.rng.pick::<&str>(&contents::SERVICES) }),
             13..15 => (rows.sessions.get(row))
                 .map(|session| Task::Write(session::Request::Destroy { id: session.id.to_string() }.into())),
             15..17 => rows.nodes.get(row).map(|node| {

@@ -80,9 +80,13 @@ impl Draw<'_> {
 
     /// Returns each key with a probability of one in `n`, with one of its values.
     fn meta(&mut self, of: &[(&str, &[&str])], n: u64) -> Meta {
-        of.iter()
-            .filter_map(|(key, values)| self.rng.one_in(n).then(|| ((*key).to_owned(), self.text(values))))
-            .collect()
+        let mut meta = Meta::new();
+        for (key, values) in of {
+            if self.rng.one_in(n) {
+                meta.insert((*key).to_owned(), self.text(values));
+            }
+        }
+        meta
     }
 
     fn address(&mut self) -> String {

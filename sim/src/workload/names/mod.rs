@@ -254,7 +254,7 @@ impl Workload for Names {
             (Open::Read(client), _) => self.judge_read(world, &call, client, reply),
             (Open::Dns(open), _) => {
                 let (resolution, query) = *open;
-                self.handle_dns_reply(world, resolution, query, &reply)
+                self.handle_dns_reply(world, resolution, &query, &reply)
             }
         }
     }

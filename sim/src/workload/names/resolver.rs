@@ -83,7 +83,7 @@ impl Names {
             resolution.reads
         );
         if let Some(reply) = self.execute_on_view(world, host, &resolution.asked, &call)? {
-            return self.handle_dns_reply(world, resolution, query, &reply);
+            return self.handle_dns_reply(world, resolution, &query, &reply);
         }
         let id = world.ask(host, Ask::of(call).within(TIMEOUT));
         self.open.extend(id.map(|id| (id, Open::Dns(Box::new((resolution, query))))));
@@ -131,7 +131,7 @@ impl Names {
         &mut self,
         world: &mut World,
         mut resolution: Resolution,
-        query: Query,
+        query: &Query,
         reply: &Reply,
     ) -> CheckOutcome {
         let Resolution { host, asked, since, is_stale, reads } = &resolution;

@@ -100,7 +100,7 @@ pub(super) struct Ledger {
 
 impl Ledger {
     /// Records a member's keyring, and checks that the running members of its pool can decrypt each other's packets.
-    fn observe(&mut self, now: Instant, pool: Pool, gossip: &Gossip) -> CheckOutcome {
+    fn observe(&mut self, now: Instant, pool: &Pool, gossip: &Gossip) -> CheckOutcome {
         let (member, ours) = (gossip.name().as_str(), gossip.encryption().map_or(&[][..], |it| it.keyring.keys()));
         let members = self.pools.entry(pool.clone()).or_default();
         if members.get(member).is_some_and(|history| history.is_running && history.current() == ours) {
@@ -253,7 +253,7 @@ impl Checker for AllKeyrings {
     fn handle_step(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         let Some(agent) = world.agent(host) else { return Ok(()) };
         let mut ledger = world.record.shared.lock::<Ledger>();
-        ledger.observe(world.now(), Pool::Lan(world.hosts[host].config.datacenter.clone()), agent.gossip())?;
-        agent.wan().map_or(Ok(()), |wan| ledger.observe(world.now(), Pool::Wan, wan))
+        ledger.observe(world.now(), &Pool::Lan(world.hosts[host].config.datacenter.clone()), agent.gossip())?;
+        agent.wan().map_or(Ok(()), |wan| ledger.observe(world.now(), &Pool::Wan, wan))
     }
 }

@@ -32,8 +32,8 @@ impl Syntax {
     pub const CONSUL_TOKEN: Self = Self(1);
     /// That of policies. `key` is for one name. Of several rules for the same, a denial counts, and else the widest.
     pub const POLICY: Self = Self(2);
-    /// Like [`POLICY`](Self::POLICY), with two more rules of Consul's: the last of several `acl`, `exec`, `keyring` or
-    /// `operator` rules applies, and an access may have capital letters.
+    /// Like [`POLICY`](Self::POLICY), with three more rules of Consul's: the last of several `acl`, `exec`, `keyring` or
+    /// `operator` rules applies, an access may have capital letters, and rules for one name are also merged within a block or list.
     pub const POLICY_LAST_WINS: Self = Self(3);
 
     /// Returns the version for the rules of a new policy. It is the older one unless that gives them another meaning, so that
@@ -120,9 +120,12 @@ impl Policy {
             }
             let replaces = syntax == Syntax::POLICY_LAST_WINS && matches!(rule, Tree::Text(_));
             if syntax.is_of_policy() && !replaces {
-                let mut one = Self::default();
-                one.add(&name, rule, is_later)?;
-                policy.merge(one);
+                let is_grouped = syntax == Syntax::POLICY_LAST_WINS && policy.prefixes(kind_of(&name)).is_some();
+                for rule in if is_grouped { ungroup(rule) } else { vec![rule] } {
+                    let mut one = Self::default();
+                    one.add(&name, rule, is_later)?;
+                    policy.merge(one);
+                }
             } else {
                 policy.add(&name, rule, is_later)?;
             }
@@ -190,6 +193,27 @@ pub(super) fn tree_of(rules: &str, syntax: Syntax) -> Result<Tree, BadRules> {
         hcl::read_policy(rules).map_err(|error| error.to_string())
     };
     tree.map_err(|error| BadRules(format!("Failed to parse ACL rules: {error}")))
+}
+
+fn kind_of(name: &str) -> &str {
+    name.strip_suffix(PREFIX).unwrap_or(name)
+}
+
+/// Splits a block or a list of rules into single rules, so that two rules for one name are merged wherever they appear.
+fn ungroup(rules: Tree) -> Vec<Tree> {
+    match rules {
+        Tree::List(items) => items.into_iter().flat_map(ungroup).collect(),
+        Tree::Fields(fields) => fields
+            .into_iter()
+            .flat_map(|(name, body)| match body {
+                Tree::List(bodies) => {
+                    ungroup(Tree::Fields(bodies.into_iter().map(|body| (name.clone(), body)).collect()))
+                }
+                body => vec![Tree::Fields(vec![(name, body)])],
+            })
+            .collect(),
+        other => vec![other],
+    }
 }
 
 /// Converts the values in a rule to lowercase. Names and prefixes are keys, and do not change.

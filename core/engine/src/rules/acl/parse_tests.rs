@@ -311,3 +311,16 @@ fn new_policies_follow_consul_and_stored_ones_keep_their_meaning() {
         assert_eq!(Syntax::for_policy(plain), Syntax::POLICY, "older agents can read {plain}");
     }
 }
+
+#[test]
+fn deny_wins_within_a_block_or_list_in_the_newest_syntax() {
+    for rules in [
+        r#"key_prefix { "a" { policy = "deny" } "a" { policy = "write" } }"#,
+        r#"{"key_prefix": [{"a": {"policy": "deny"}}, {"a": {"policy": "write"}}]}"#,
+        r#"{"key_prefix": {"a": [{"policy": "deny"}, {"policy": "write"}]}}"#,
+    ] {
+        let access = |syntax| Policy::parse_as(rules, syntax).unwrap().keys.of(b"a/b");
+        assert_eq!(access(Syntax::for_policy(rules)), Some(Access::Deny), "{rules}");
+        assert_eq!(access(Syntax::POLICY), Some(Access::Write), "stored rules keep their meaning: {rules}");
+    }
+}
