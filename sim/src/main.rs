@@ -188,7 +188,7 @@ fn execute(command: Command) -> Result<ExitCode, String> {
         }
         Command::Scenarios => {
             for scenario in scenario::SCENARIOS {
-                say!("{:<10} {}", scenario.name, scenario.about);
+                say!("{:<12} {}", scenario.name, scenario.about);
             }
         }
         Command::Faults { markdown } => show!("{}", if markdown { catalog::markdown() } else { catalog::text() }),

@@ -56,7 +56,8 @@ pub(super) fn in_output(rng: &mut Rng, number: u64) -> Vec<Step> {
     let id = format!("s{number}");
     let update = |status: &str| {
         let phrases: Vec<&str> = (0..4).map(|_| *rng.pick(&PHRASES)).collect();
-        let output = phrases.join(" ").replace("PASSWORD", *rng.pick(&PASSWORDS)).replace("TOKEN", TOKEN_IN_OUTPUT);
+        let output =
+            phrases.join(" ").replace("PASSWORD", rng.pick::<&str>(&PASSWORDS)).replace("TOKEN", TOKEN_IN_OUTPUT);
         Step::new("PUT", &format!("agent/check/update/{id}")).body(json!({"Status": status, "Output": output}))
     };
     let updates = ["warning", "critical", "warning"].into_iter().map(update).collect();
