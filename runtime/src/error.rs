@@ -44,7 +44,7 @@ pub enum StartError {
         path: PathBuf,
     },
     /// The directory belongs to a server with another ID.
-    #[error("the data directory {} belongs to the server {found}, not to {wanted}", path.display())]
+    #[error("the data directory {} belongs to the server with the node ID {found}, not to {wanted}", path.display())]
     OtherNodeId {
         /// The data directory.
         path: PathBuf,

@@ -168,8 +168,8 @@ fn log_raft(event: &Event) {
                 StepDown::LostQuorum => "it could not reach a quorum of servers",
                 StepDown::Removed => "it is no longer a voter",
                 StepDown::LogRefused => {
-                    "the followers have no disk space for its log entries, so one of them must become leader to \
-                     serve reads"
+                    "the followers have no disk space for this server's log entries, so a follower must become \
+                     leader to serve reads"
                 }
             };
             let line = format!("this server stepped down as leader of term {term}: {why}");

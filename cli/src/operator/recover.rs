@@ -65,7 +65,7 @@ pub(super) fn run(Args { data_dir, servers }: Args) -> Result<(), String> {
 fn survivors(known: &Configuration, own: PeerId, addresses: &[SocketAddr]) -> Result<Vec<PeerId>, String> {
     let Some(this) = known.servers.get(&own) else {
         return Err(format!(
-            "this server ({own}) is not in the raft configuration stored in its log: recover from another server"
+            "this server ({own}) is not in the raft configuration stored in its log: run this command on another server"
         ));
     };
     if !addresses.is_empty() && !addresses.contains(&this.address) {

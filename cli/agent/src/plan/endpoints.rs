@@ -48,7 +48,7 @@ fn https_addresses(
     }
     if !https.is_empty() && !has_certificate {
         if config.http_port.is_some_and(|port| port < 0) {
-            return Err("no client could reach this agent: ports.http is disabled, and ports.https needs cert_file \
+            return Err("the HTTP API would be unreachable: ports.http is disabled, and ports.https needs cert_file \
                         and key_file"
                 .to_owned());
         }

@@ -117,7 +117,9 @@ fn http_handler(value: &Value) -> Result<HandlerKind, String> {
     let (method, timeout) = (fields.text("method")?, fields.text("timeout")?);
     let timeout = match timeout.is_empty() {
         true => HTTP_TIMEOUT,
-        false => duration::parse_positive(&timeout).flatten().ok_or("the timeout must be a duration such as 10s")?,
+        false => duration::parse_positive(&timeout)
+            .flatten()
+            .ok_or("http_handler_config.timeout must be a duration such as 10s")?,
     };
     let mut header = BTreeMap::new();
     for (name, values) in fields.get("header").and_then(Value::as_object).into_iter().flatten() {
