@@ -9,7 +9,7 @@ use crate::raft::Position;
 use crate::state::snapshot::Damaged;
 
 const ADVICE: &str = "If the other servers are healthy, move the whole data directory away and let this server rejoin \
-    and replicate their data. A single server must be restored from a backup.";
+    and replicate their data. If this is the cluster's only server, restore it from a backup.";
 
 /// Returns instructions that tell the operator how to make a server continue with the remainder of its log.
 fn go_on(has_peers: bool) -> &'static str {
@@ -44,7 +44,7 @@ pub enum Failure<E> {
     /// No snapshot reaches the start of the log.
     #[error(
         "snapshot {}, which the log depends on, is missing or damaged. Nothing was changed. If files were moved out of \
-         the data directory, put them back and start again. {ADVICE}",
+         the data directory, put them back and restart the agent. {ADVICE}",
         .file.clone().unwrap_or_else(|| format!("at index {up_to} or later"))
     )]
     SnapshotMissing {
@@ -56,15 +56,15 @@ pub enum Failure<E> {
     /// There are snapshots but no log.
     #[error(
         "the raft log is missing: there are snapshots but no log segments (raft/wal-…), which record how this server \
-         voted. Nothing was changed. If files were moved out of the data directory, put them back and start again. \
-         {ADVICE}"
+         voted. Nothing was changed. If files were moved out of the data directory, put them back and restart the \
+         agent. {ADVICE}"
     )]
     NoLog,
     /// The log is shorter than its mark records.
     #[error(
         "the raft log has lost its most recent entries: {} was {} bytes long and the log reached frame {}, but the \
          log now ends with frame {} (entry {} of term {}). Entries that this server acknowledged may be lost. Nothing \
-         was changed. If files were moved out of the data directory, put them back and start again. {ADVICE} {}",
+         was changed. If files were moved out of the data directory, put them back and restart the agent. {ADVICE} {}",
         segment_name(.mark.extent.segment), .mark.extent.bytes, .mark.extent.seq, .found.seq, .last.index, .last.term,
         go_on(.mark.has_peers)
     )]
@@ -93,11 +93,11 @@ pub enum Failure<E> {
     /// The keyring that encrypts gossip is invalid.
     #[error(
         "serf/local.keyring: {0}. Nothing was changed. Correct the file, or remove it to use the key from the \
-         configuration, and start again."
+         configuration, and restart the agent."
     )]
     Keyring(String),
     /// `raft/peers.json` is invalid.
-    #[error("raft/peers.json: {0}. Nothing was changed. Correct the file, or remove it, and start again.")]
+    #[error("raft/peers.json: {0}. Nothing was changed. Correct the file, or remove it, and restart the agent.")]
     Peers(String),
 }
 
@@ -127,6 +127,6 @@ pub enum SnapshotProblem {
     #[error(transparent)]
     Damaged(#[from] Damaged),
     /// The file is a complete snapshot, but of a different log position than its name says.
-    #[error("the file contains snapshot {0}, which does not match its name")]
+    #[error("the file's content does not match its name: the file contains snapshot {0}")]
     Renamed(FileName),
 }

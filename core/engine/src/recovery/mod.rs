@@ -146,7 +146,8 @@ impl Recovered {
             None => "does not list this server".to_owned(),
         };
         Err(format!(
-            "{PEERS} {problem}, but this server's node-id is {own}. Correct the file, or remove it, and start again"
+            "{PEERS} {problem}, but this server's node-id is {own}. Correct the file, or remove it, and restart the \
+             agent"
         ))
     }
 

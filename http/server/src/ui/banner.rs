@@ -59,7 +59,7 @@ impl<'b> Banner<'b> {
         self.has_stopped = false;
         let (finding, consequence) = match reader.leader().await {
             Err(_) if !self.visitor.is_local() => {
-                ("This datacenter is unreachable.", "It may still be working for its own agents.")
+                ("This datacenter is unreachable.", "It may still be serving requests from its own agents.")
             }
             Err(_) => ("No server is responding.", "Reads and writes are failing."),
             Ok(None) => ("There is no leader.", "Writes are failing, and this page may be out of date."),

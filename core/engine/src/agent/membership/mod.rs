@@ -527,7 +527,11 @@ impl Membership {
             _ => None,
         });
         let behind: Vec<String> = behind.collect();
-        if behind.is_empty() { vec!["the last server is still being added; try again".to_owned()] } else { behind }
+        if behind.is_empty() {
+            vec!["the newest server is still being added to the cluster; try again".to_owned()]
+        } else {
+            behind
+        }
     }
 
     /// Advances the bootstrap, if there is no cluster yet.

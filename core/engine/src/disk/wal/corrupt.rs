@@ -32,7 +32,7 @@ pub enum Problem {
     #[error("the segment has format version {0}, which this version of Lictor cannot read")]
     Version(u32),
     /// The header belongs to another segment.
-    #[error("the file contains segment {0}, which does not match its name")]
+    #[error("the segment header has segment number {0}, but the file name has a different number")]
     Renamed(u64),
     /// The header of a frame is invalid.
     #[error("the header of a log frame is damaged")]
@@ -116,16 +116,16 @@ impl Problem {
         match self {
             Self::Version(_) => "Start the version of Lictor that wrote the log, or a newer version.",
             Self::Name | Self::Renamed(_) => {
-                "If files in the data directory were renamed or copied, put them back and start again."
+                "If files in the data directory were renamed or copied, undo those changes and restart the agent."
             }
             Self::Missing(_) | Self::EndsEarly { .. } => {
-                "If files were moved out of the data directory, put them back and start again. Otherwise, if the other \
-                 servers are healthy, move the whole data directory away and let this server rejoin and replicate \
-                 their data. A single server must be restored from a backup."
+                "If files were moved out of the data directory, put them back and restart the agent. Otherwise, if the \
+                 other servers are healthy, move the whole data directory away and let this server rejoin and \
+                 replicate their data. If this is the cluster's only server, restore it from a backup."
             }
             _ => {
                 "If the other servers are healthy, move the whole data directory away and let this server rejoin and \
-                 replicate their data. A single server must be restored from a backup. Check the disk."
+                 replicate their data. If this is the cluster's only server, restore it from a backup. Check the disk."
             }
         }
     }

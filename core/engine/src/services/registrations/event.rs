@@ -140,7 +140,7 @@ impl fmt::Display for RegistrationEvent {
                 write!(f, "the servers refused {what}: {error}; retrying in {}s", retry_in.as_secs())
             }
             Self::ServersUnreachable { error } => {
-                write!(f, "anti-entropy (syncing with the catalog) failed and will retry: {error}")
+                write!(f, "anti-entropy (syncing with the catalog) failed and will be retried: {error}")
             }
             Self::ServersReachable => f.write_str("anti-entropy has recovered"),
         }
