@@ -81,7 +81,7 @@ const MALFORMED: [(&str, &str); 15] = [
     ("Node == ^\"x", "a closing quote for the string that starts"),
     ("Node == ^\"\\d\"", "a string with valid escapes (write a backslash as \\\\)"),
     ("1^ == Node", "`in` or `not in`"),
-    ("a in \"b\"^", "a field name instead of the value that ends"),
+    ("a in \"b\"^", "a field name after `in`, but found a value that ends"),
     ("Node == ^1e3", "a number"),
     ("Meta.^1 == a", "a name"),
     ("Meta[^a] == a", "a string"),
