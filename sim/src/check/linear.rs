@@ -150,23 +150,23 @@ fn indexes(history: &[Op], key: &Bytes) -> Result<BTreeMap<OpId, (Index, Index)>
             let writer = writer_of(&entry.value).filter(|writer| *writer < history.len());
             let Some(writer) = writer else {
                 return wrong(format!(
-                    "operation #{id} read a value that no operation wrote, from key {key:?}: {:?}",
+                    "operation #{id} read key {key:?} and got a value that no operation wrote: {:?}",
                     entry.value
                 ));
             };
             let request = &history[writer].request;
             if !matches!(request, Request::Put { value, key: own, .. } if *value == entry.value && *own == entry.key) {
                 return wrong(format!(
-                    "operation #{id} read the value #{writer} from key {key:?}, but that value was never written to \
-                     this key"
+                    "operation #{id} read key {key:?} and got a value labeled as written by operation #{writer}, but \
+                     that operation did not write this value to this key"
                 ));
             }
             let indexes = (entry.create_index, entry.modify_index);
             if *observed.entry(writer).or_insert(indexes) != indexes {
                 let other = observed[&writer];
                 return wrong(format!(
-                    "the value #{writer} of key {key:?} was first read with the create and modify indexes {other:?}, \
-                     but operation #{id} read it with {indexes:?}"
+                    "the value that operation #{writer} wrote to key {key:?} was first read with the create and modify \
+                     indexes {other:?}, but operation #{id} read it with {indexes:?}"
                 ));
             }
         }

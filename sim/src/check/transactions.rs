@@ -72,7 +72,8 @@ pub(crate) fn check(versions: &[Arc<Store>], request: &Request, outcome: &Outcom
         is_explained,
         "txn/matches-model",
         [],
-        "no state during the call explains the outcome of {:?}\n    outcome: {outcome:?}\n    expected: {:?}",
+        "the outcome of {:?} matches no state that existed during the call\n    outcome: {outcome:?}\n    \
+         expected: {:?}",
         request.ops,
         run(&versions[usize::from(!skips_log).min(versions.len() - 1)], versions[0].visible_index(), &request.ops)
     );

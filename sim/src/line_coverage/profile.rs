@@ -25,7 +25,7 @@ impl Profiler {
         let profiler = Self { folder, llvm };
         for tool in ["llvm-profdata", "llvm-cov"] {
             output(profiler.tool(tool).arg("--help")).map_err(|why| {
-                format!("{why}; install the LLVM tools of the version that `rustc -vV` prints, and see --llvm")
+                format!("{why}; install the LLVM tools for the LLVM version that `rustc -vV` prints (see also --llvm)")
             })?;
         }
         let wrapper = profiler.folder.join("rustc");

@@ -52,11 +52,12 @@ fn read(path: PathBuf) -> Result<Mutant, String> {
 fn parse(text: &str) -> Result<(String, Finder), String> {
     let head = || text.lines().take_while(|line| !line.starts_with("diff "));
     let field = |key: &str| head().find_map(|line| line.strip_prefix(key)).map(str::trim);
-    let bug = field("Bug:").ok_or("no line `Bug: …` before the diff")?;
+    let bug = field("Bug:").ok_or("there is no `Bug: …` line before the diff")?;
     let finder = match (field("Scenario:"), field("Test:")) {
         (Some(scenario), None) => Finder::Scenario(scenario.parse()?),
         (None, Some(test)) => {
-            let arguments = test.strip_prefix("cargo test ").ok_or("the line `Test:` must begin with `cargo test`")?;
+            let arguments =
+                test.strip_prefix("cargo test ").ok_or("the command after `Test:` must begin with `cargo test`")?;
             Finder::Test(arguments.split_whitespace().map(str::to_owned).collect())
         }
         _ => return Err("exactly one of `Scenario: …` and `Test: …` must precede the diff".to_owned()),

@@ -137,8 +137,8 @@ pub(crate) fn run(args: &Args) -> Result<(), String> {
 fn draw(tree: &Tree, seed: u64, count: usize) -> Result<Vec<Mutation>, String> {
     let listing = workspace::output(&mut list_command(tree.path()))
         .map_err(|why| format!("{why}\nThis command needs cargo-mutants: cargo install --locked cargo-mutants"))?;
-    let mut all: Vec<Mutation> =
-        serde_json::from_str(&listing).map_err(|why| format!("cannot parse the list of cargo-mutants: {why}"))?;
+    let mut all: Vec<Mutation> = serde_json::from_str(&listing)
+        .map_err(|why| format!("cannot parse the list of mutants that cargo-mutants printed: {why}"))?;
     let mut rng = Rng::seeded(seed);
     let pick = || (!all.is_empty()).then(|| all.swap_remove(rng.below(all.len() as u64) as usize));
     let is_measured = |mutation: &Mutation| {

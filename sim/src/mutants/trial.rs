@@ -63,7 +63,7 @@ impl Trial {
     pub(super) fn test(&self, test: Command, bug: Option<usize>) -> Result<Found, String> {
         let begin = Instant::now();
         let failure = first(limited(&with(test, bug)), Source::Output, failed_test, self.timeout)?;
-        let found_by = failure.ok_or("the test does not find it")?;
+        let found_by = failure.ok_or("the test does not detect the bug")?;
         Ok(Found { seed: None, seconds: begin.elapsed().as_secs_f64(), found_by, what: String::new() })
     }
 }

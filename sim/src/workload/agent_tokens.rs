@@ -235,7 +235,7 @@ impl AgentTokens {
             *reply == Ok(Response::Done(is_complete)),
             "agent-token/reload-reported",
             [Host(host)],
-            "{} answered a reload with {reply:?}, expected {is_complete}",
+            "{} answered a reload with {reply:?}, expected Ok(Done({is_complete}))",
             name(host)
         );
         self.counts.reloads += 1;

@@ -192,7 +192,7 @@ impl Rehearsals {
             recovered.forced == forced && is_kept == forced.is_some(),
             "peers-file/applied",
             [Host(host)],
-            "{case} and forces {:?} (file kept: {is_kept}), expected {forced:?}",
+            "{case} and forced the configuration {:?} (file kept: {is_kept}), expected {forced:?}",
             recovered.forced
         );
         require!(
@@ -206,7 +206,7 @@ impl Rehearsals {
             verdict.is_ok() == forced.as_ref().is_none_or(|members| members.is_member(config.id)),
             "peers-file/lists-this-server",
             [Host(host)],
-            "{case}, and the check before the start returned {verdict:?}"
+            "{case}, but the startup check wrongly returned {verdict:?}"
         );
         self.counts.forced += u64::from(is_kept);
         self.counts.removed += u64::from(!is_kept);

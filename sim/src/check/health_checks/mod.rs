@@ -72,7 +72,7 @@ impl Host {
             self.open.len() <= limit,
             "checks/run-limit",
             [],
-            "runs {} checks, and may run {limit}",
+            "is running {} checks at once, but the limit is {limit}",
             self.open.len()
         );
         self.adopt_definitions(agent, &step, now)?;
@@ -84,7 +84,7 @@ impl Host {
             follow_runs(model, check, &step, now)
                 .and_then(|()| is_on_time(model, has_free_slot, now, wakes_at))
                 .and_then(|()| is_reaped_on_time(model, &check.service_id, config, now))
-                .map_err(|why| violation!("", [Subject::name(id)], "has the check {id}: {why}"))?;
+                .map_err(|why| violation!("", [Subject::name(id)], "mishandles the check {id}: {why}"))?;
         }
         for (id, model) in &self.checks {
             let expected = match &model.spec.source {
@@ -112,7 +112,7 @@ impl Host {
                         !is_fresh || [spec.initial_status(), CRITICAL].contains(&check.status.as_str()),
                         "checks/initial-status",
                         [Subject::name(&check.id)],
-                        "starts the check {} as {}, which its definition does not ask for",
+                        "gives the check {} the initial status {}, which the check's definition does not specify",
                         check.id,
                         check.status
                     );
@@ -149,11 +149,16 @@ fn follow_runs(model: &mut Model, check: &lictor_core::api::catalog::Check, step
         } else if let Some(result) = step.results.get(&run) {
             model.finish_run(result, check, now)?;
         } else {
-            require!(now < since + timeout + RESULT_GRACE, "checks/run-times-out", [], "its run has not timed out");
+            require!(
+                now < since + timeout + RESULT_GRACE,
+                "checks/run-times-out",
+                [],
+                "its run is still in progress after the timeout"
+            );
         }
     }
     for run in step.started.iter().filter(|run| run.question == kind) {
-        require!(model.run.is_none(), "checks/no-overlap", [], "a second run starts while the first is open");
+        require!(model.run.is_none(), "checks/no-overlap", [], "a second run starts before the first has ended");
         require!(now >= model.due.0, "checks/not-early", [], "it runs {:?} too early", model.due.0.since(now));
         require!(
             run.timeout == timeout,
@@ -182,7 +187,7 @@ fn is_on_time(model: &Model, has_free_slot: bool, now: Instant, wakes_at: Instan
         waits || wakes_at <= due,
         "checks/on-time",
         [],
-        "it is due at {due}, and the agent sleeps until {wakes_at}"
+        "it is due at {due}, but the agent sleeps until {wakes_at}"
     );
     Ok(())
 }
@@ -194,7 +199,7 @@ fn is_reaped_on_time(model: &Model, service: &str, config: &Config, now: Instant
         now.since(since) <= after + config.local.reap_interval,
         "checks/reaped-on-time",
         [],
-        "it has been critical for {:?}, and its service should have been deregistered after {after:?}",
+        "it has been critical for {:?}, but its service should have been deregistered after {after:?}",
         now.since(since)
     );
     Ok(())
@@ -206,7 +211,7 @@ fn has_status(agent: &Agent, id: &str, expected: Option<&str>, model: &Model) ->
         check.status == expected,
         "checks/status",
         [Subject::name(id)],
-        "reports the check {id} as {} ({:?}), but it should be {expected}; it is {:?}",
+        "reports the check {id} as {} (output {:?}), but the status should be {expected}; the check's type is {:?}",
         check.status,
         check.output.chars().take(100).collect::<String>(),
         model.spec.source
@@ -257,7 +262,8 @@ impl Checker for HealthChecks {
             after.is_some() && critical_for >= after,
             "checks/not-reaped-early",
             [Host(host), Subject::name(service)],
-            "{} deregisters {service} after its check was critical for {critical_for:?}; the limit is {after:?}",
+            "{} deregisters {service} too early: its check was critical for {critical_for:?}, but the required time is \
+             {after:?}",
             name(host)
         );
         Ok(())

@@ -72,7 +72,7 @@ impl Model {
             check.output.contains(&excerpt) && check.output.len() as u64 <= limit + ADDED_BYTES,
             "checks/output",
             [],
-            "its output should contain {excerpt:?} and keep to a limit of {limit} bytes, but is {:?}",
+            "its output should contain {excerpt:?} and be limited to {limit} bytes, but the output is {:?}",
             check.output
         );
         Ok(())

@@ -134,7 +134,8 @@ impl Judge<'_> {
             is_accepted,
             "dns/exact-answer",
             [],
-            "no state during the lookup explains the answer to {:?}\n    answer: {:?}\n    expected now: {newest:?}",
+            "the answer to {:?} matches no state that existed during the lookup\n    answer: {:?}\n    expected now: \
+         {newest:?}",
             self.asked,
             self.answer
         );

@@ -111,7 +111,8 @@ impl Execution<'_> {
             states.iter().any(explains),
             "query/exact-result",
             [],
-            "no state during the call explains the reply to {self:?}\n    latest query: {:?}\n    reply: {reply:?}",
+            "the reply to {self:?} matches no state that existed during the call\n    latest query: {:?}\n    reply: \
+             {reply:?}",
             resolve(&states[0].store, self.name)
         );
         Ok(())
@@ -235,7 +236,8 @@ pub(crate) fn check_write(window: Window<'_>, request: &Request, flaw: Option<&s
         is_explained,
         "query/write-matches-model",
         [],
-        "no state during the call explains the reply {reply:?} to a write with the flaw {flaw:?}: {request:?}"
+        "the reply {reply:?} matches no state that existed during the call\n    deliberate error in the request: \
+         {flaw:?}\n    request: {request:?}"
     );
     Ok(())
 }

@@ -55,7 +55,9 @@ impl History {
                 self.check_logged(index, &change, stamp)?;
                 cause = Some(((*change).clone(), tables.apply(index, *change, stamp)));
             }
-            other => return Err(violation!("acl/only-valid-logged", [Entry(index)], "{other:?} entered the log")),
+            other => {
+                return Err(violation!("acl/only-valid-logged", [Entry(index)], "unexpected log entry: {other:?}"));
+            }
         }
         self.versions.push(Version { index, tables, cause });
         Ok(())
@@ -81,7 +83,7 @@ impl History {
                 (stamp.time + LIFETIME.0..=stamp.time + LIFETIME.1).contains(expires),
                 "acl/lifetime-limited",
                 [Entry(index)],
-                "entry {index} creates a token at {:?} that expires at {expires:?}",
+                "entry {index} creates a token whose lifetime is out of range: created at {:?}, expires at {expires:?}",
                 stamp.time
             );
         }

@@ -213,7 +213,7 @@ impl Administrators {
     fn send_bootstraps(&mut self, world: &mut World, reset_index: Index) -> CheckOutcome {
         if let Some(host) = self.used_file.take().filter(|_| world.is_calm_since(self.last_bootstrap)) {
             let is_removed = world.hosts[host].disk.contents(RESET_FILE).is_none();
-            require!(is_removed, "acl/reset-file-removed", [Host(host)], "{} keeps a used reset file", name(host));
+            require!(is_removed, "acl/reset-file-removed", [Host(host)], "{} kept a reset file after use", name(host));
         }
         self.last_bootstrap = world.now();
         let written = *self.rng.pick(&[None, Some(reset_index), Some(reset_index), Some(Index(1))]);
@@ -252,7 +252,8 @@ impl Administrators {
             position.is_some(),
             "acl/reply-matches-model",
             [],
-            "{change:?} returned {reply:?}; its flaws are {flaws:?}, and its outcomes in the log are {:?}",
+            "{change:?} returned {reply:?}, but the outcomes of that change in the log are {:?} (deliberate errors in \
+             the request: {flaws:?})",
             (history.versions[first..].iter().filter_map(|version| version.cause.as_ref()))
                 .filter_map(|(cause, outcome)| (*cause == logged).then_some(outcome))
                 .collect::<Vec<_>>()
@@ -276,7 +277,7 @@ impl Administrators {
             // The reset file has another index.
             _ => !history.reset_indexes.is_empty(),
         };
-        require!(is_justified, "acl/bootstrap-allowed", [], "a bootstrap failed without a reason: {error}");
+        require!(is_justified, "acl/bootstrap-allowed", [], "a bootstrap was wrongly rejected: {error}");
         self.counts.late_bootstraps += 1;
         Ok(())
     }

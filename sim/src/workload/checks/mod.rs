@@ -196,7 +196,8 @@ impl Checks {
                 possible.contains(&actual) || is_reaped,
                 "checks/definition-kept",
                 [Host(host), Subject::name(id)],
-                "{} has the definition {actual:?} of the check {id}, but confirmed one of {possible:?}",
+                "{} has the definition {actual:?} for the check {id}, but its acknowledged requests allow only \
+                 {possible:?}",
                 name(host)
             );
         }
@@ -215,7 +216,13 @@ fn keeps_to_the_limit(world: &World, host: usize, drawn: &Drawn, reply: &Reply) 
         Ok(_) if matches!(drawn.request, Request::Redefine(_)) => count <= limit,
         _ => true,
     };
-    require!(is_right, "checks/limit", [Host(host)], "{} replies {reply:?} with {count} of {limit} checks", name(host));
+    require!(
+        is_right,
+        "checks/limit",
+        [Host(host)],
+        "{} wrongly replied {reply:?} while it has {count} checks and a limit of {limit}",
+        name(host)
+    );
     Ok(())
 }
 

@@ -204,7 +204,12 @@ impl Imports {
         match reply {
             Err(Error::MalformedImage(why)) => {
                 let is_expected = error.is_some_and(|part| why.contains(part));
-                require!(is_expected, "import/error-names-damage", [], "a restore failed: {why}; expected {error:?}");
+                require!(
+                    is_expected,
+                    "import/error-names-damage",
+                    [],
+                    "wrong restore error: {why}; expected {error:?}"
+                );
                 self.counts.damaged += 1;
                 return Ok(None);
             }
@@ -223,7 +228,12 @@ impl Imports {
             return Ok(None);
         }
         if is_last {
-            require!(error.is_none(), "import/damage-detected", [], "a damaged image was restored: expected {error:?}");
+            require!(
+                error.is_none(),
+                "import/damage-detected",
+                [],
+                "a damaged snapshot was restored, but the restore should have failed with {error:?}"
+            );
             self.confirmed = model.completed.get(&id).copied().unwrap_or(self.confirmed);
             self.counts.restored += 1;
             return Ok(None);

@@ -219,8 +219,9 @@ impl Checker for ImportedRows {
     fn handle_step(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         let mut model = world.record.shared.lock::<Model>();
         while let Some((index, bytes)) = world.record.commands().get(model.applied) {
-            let command = Command::decode(bytes, Protocol::NEWEST)
-                .map_err(|why| violation!("log/decodable-entry", [Entry(*index)], "cannot decode {index}: {why}"))?;
+            let command = Command::decode(bytes, Protocol::NEWEST).map_err(|why| {
+                violation!("log/decodable-entry", [Entry(*index)], "cannot decode entry {index}: {why}")
+            })?;
             model.apply(*index, command);
             model.applied += 1;
         }

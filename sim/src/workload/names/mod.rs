@@ -175,7 +175,8 @@ impl Names {
                     && !response.is_long(),
                 "catalog/response-cost",
                 [Host(call.host)],
-                "a view's response with {} rows counts as long, or as a copy of the store's rows",
+                "a response with {} rows from a read-only view is classified as long, or does not share the store's \
+                 rows",
                 rows.len()
             );
         }

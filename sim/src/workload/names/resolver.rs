@@ -41,7 +41,7 @@ impl Names {
             class == expected,
             "dns/class",
             [],
-            "{} is counted as {class}, expected {expected}",
+            "the lookup of {} is classified as {class}, expected {expected}",
             asked.question.name
         );
         let resolution = Resolution { host, asked, since: world.now(), reads: 0, is_stale: self.options.allow_stale };
@@ -79,7 +79,8 @@ impl Names {
                 && call.token == Some(token.unwrap_or_default()),
             "dns/expected-read",
             [],
-            "read {} for {name} is {call:?}, expected the DNS token and the consistency {consistency:?}",
+            "read number {} of the lookup of {name} is {call:?}, expected at most {MOST_READS} reads, each with the \
+             DNS token and the consistency {consistency:?}",
             resolution.reads
         );
         if let Some(reply) = self.execute_on_view(world, host, &resolution.asked, &call)? {
@@ -121,7 +122,7 @@ impl Names {
             !matches!(&reply, Some(Ok(Response::Executed(read))) if read.value.instances.is_empty()),
             "query/view-leaves-failover",
             [Host(host)],
-            "the view answered {call:?} without instances, although only the agent can fail over"
+            "the read-only view answered {call:?} with no instances instead of leaving the failover to the agent"
         );
         self.counts.on_view += u64::from(reply.is_some());
         Ok(reply)
@@ -201,7 +202,8 @@ fn check_following(question: &Question, answer: Answer) -> CheckOutcome {
         open.is_empty() && actual == expected,
         "dns/external-hosts",
         [],
-        "following the answer to {question:?} left the questions {open:?} and gave {actual:?}, expected {expected:?}"
+        "following the aliases in the answer to {question:?} gave {actual:?} and left the questions {open:?} \
+         unanswered, expected {expected:?} and no unanswered questions"
     );
     Ok(())
 }

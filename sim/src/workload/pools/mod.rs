@@ -350,7 +350,7 @@ impl Workload for Operator {
                 matches!(reply, Ok(Response::Done(true))),
                 "pools/leave-succeeds",
                 [Host(host)],
-                "{} answered {reply:?} to a leave",
+                "{} answered a leave request with {reply:?}",
                 name(host)
             ),
             Pending::Keyring => require!(

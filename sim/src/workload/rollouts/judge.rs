@@ -103,7 +103,8 @@ impl Judge {
                 && self.fired.len() + batch.len() == admitted.min(slots),
             "rollouts/batch",
             [],
-            "the rollout to {:?} starts {batch:?} after it has started {:?} and seen the exit codes {:?}",
+            "the rollout to the nodes {:?} wrongly starts the batch {batch:?} (nodes already started: {:?}, exit codes \
+             so far: {:?})",
             self.expected,
             self.fired,
             self.codes
@@ -165,7 +166,7 @@ impl Judge {
                     nodes.iter().eq(&self.expected) && !(*certain && (self.is_remote || self.lookup_failed)),
                     "rollouts/expected-nodes",
                     [],
-                    "the coordinator expects {nodes:?} (certain: {certain}), but the replies show {:?}",
+                    "the coordinator expects the nodes {nodes:?} (certain: {certain}), but the replies imply {:?}",
                     self.expected
                 );
             }
@@ -173,7 +174,7 @@ impl Judge {
                 self.is_remote && self.spec.options.datacenter.as_ref() == Some(datacenter),
                 "rollouts/datacenter",
                 [],
-                "the session is bound to a server in {datacenter}"
+                "the job's session is wrongly bound to a server in {datacenter}"
             ),
             CoordinatorEvent::Acknowledged(node) => drop(self.shown.insert(node.clone(), Vec::new())),
             CoordinatorEvent::Wrote { node, output } => {
@@ -185,7 +186,7 @@ impl Judge {
                 self.fired.contains(node) && self.codes.get(node) != Some(&0) && self.fired != self.expected,
                 "rollouts/stops-with-reason",
                 [],
-                "the rollout stopped because of {node} after it started {:?} of {:?}",
+                "the rollout wrongly stopped because of {node} (nodes started: {:?}, nodes expected: {:?})",
                 self.fired,
                 self.expected
             ),
@@ -218,7 +219,8 @@ impl Judge {
             code == KILLED || code == own_code && *shown == lines_of(&output),
             "rollouts/lines",
             [],
-            "{node} showed lines of the lengths {:?} and the exit code {code}, expected {:?} and {own_code}",
+            "{node} reported output lines with the lengths {:?} and the exit code {code}, expected the lengths {:?} \
+             and the exit code {own_code}",
             lengths(shown),
             lengths(&lines_of(&output))
         );

@@ -182,7 +182,7 @@ impl Users {
             Canary::parse(canary).is_none(),
             "rollouts/invalid-job-rejected",
             [],
-            "{canary} is accepted as a canary"
+            "the invalid canary size `{canary}` was accepted"
         );
         Ok(())
     }
@@ -268,7 +268,7 @@ impl Users {
                 && started.insert(config.name.clone()),
             "rollouts/runs-once-where-addressed",
             [Host(host)],
-            "{} runs {spec:?}, which does not address it or has already run there",
+            "{} runs the job {spec:?}, although the job does not target that node or has already run there",
             name(host)
         );
         Ok(spec.result_on(&config.name))

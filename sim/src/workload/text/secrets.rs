@@ -74,7 +74,7 @@ pub(super) fn check_notice(host: usize, notice: &Notice) -> Result<bool, String>
         !text.contains(TOKEN_START),
         "text/no-secret-logged",
         [Host(host)],
-        "{} reports a token: {text}",
+        "{} leaks a token in a notice: {text}",
         name(host)
     );
     let Notice::Local(event @ RegistrationEvent::Changed { check, status, output }) = notice else { return Ok(false) };

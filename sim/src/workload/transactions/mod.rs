@@ -159,7 +159,7 @@ impl Transactions {
                 versions().iter().any(|store| folded(&Rows::of(store), separator) == read.value),
                 "kv/folded-keys",
                 [Host(call.host)],
-                "no state during the call has the keys {:?} for the separator {separator:?}",
+                "the keys {:?} listed with the separator {separator:?} match no state that existed during the call",
                 read.value
             ),
             _ => require!(
