@@ -307,7 +307,8 @@ impl Workload for Users {
         config.settings.datacenter.clone_from(&config.datacenter);
         config.local.sync_interval = Duration::from_secs(5);
         if let Some(Some(tag)) = self.settings.tags.get(host) {
-            let (id, name, tags) = (SERVICE.to_owned(), SERVICE.to_owned(), Some(vec![tag.clone()]));
+            // With access control, the token for services from files may write only names with this prefix.
+            let (id, name, tags) = (SERVICE.to_owned(), format!("many-{SERVICE}"), Some(vec![tag.clone()]));
             config.local.definitions.services.push(ServiceDefinition {
                 id,
                 name,

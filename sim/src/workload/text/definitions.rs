@@ -172,7 +172,7 @@ pub(super) fn invalid(rng: &mut Rng) -> Step {
             check.add_unknown(CHECK_TYPOS[0]);
             check.set(rng, "TCP", json!("localhost:1"));
             service["Check"] = check.value;
-            format!("a check that the agent runs needs an interval ({})", check.warnings[0])
+            format!("the check has no interval: set Interval, for example to \"10s\" ({})", check.warnings[0])
         }
         _ => {
             let check = json!({"ID": "c", "Name": "disk", "TTL": "1h", "Status": "fine"});
