@@ -153,7 +153,11 @@ impl Agent {
             Remedy::Switch => {
                 router.deprioritize(to);
                 let next = router.first();
-                self.abandon(to, ticket);
+                // A server finishes a keyring change even if its call is cancelled. Keep the call open, or the resend
+                // would start a second change on that server, which fails while the first one takes effect.
+                if next != Some(to) || !changes_keyring(&call.request) {
+                    self.abandon(to, ticket);
+                }
                 match next {
                     Some(next) => self.forward_until(ticket, next, None, give_up),
                     None => self.advance(ticket),
