@@ -174,6 +174,10 @@ impl Reconcile {
             }
             if command.is_none() && change.is_none() {
                 self.reaped.remove(&name);
+                // Gossip reports no event when a leaving member becomes alive again, and raft may then have to add it.
+                if cx.gossip.member(&name).is_some_and(|member| member.status() == Status::Leaving) {
+                    self.due.insert(name);
+                }
                 continue;
             }
             // The next pass verifies the result, and continues beyond this one's limit.
