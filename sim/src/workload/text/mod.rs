@@ -21,6 +21,7 @@ use lictor_core::api::Error;
 use lictor_core::config::{self, Config};
 use lictor_core::id::CallId;
 use lictor_core::io::Notice;
+use lictor_core::protocol::Protocol;
 use lictor_core::rng::Rng;
 use lictor_core::time::Duration;
 use serde::{Deserialize, Serialize};
@@ -196,6 +197,11 @@ impl Workload for Text {
 
     fn handle_timer(&mut self, world: &mut World, timer: u64) -> CheckOutcome {
         if !world.has_clients() {
+            return Ok(());
+        }
+        // Some of the drawn rules are valid only in the newest protocol version, which needs every server to have started.
+        if !world.agents().any(|(_, agent)| agent.store().protocol() == Protocol::NEWEST) {
+            self.pause(world, timer as usize);
             return Ok(());
         }
         let user = &mut self.users[timer as usize];
