@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "is committed")]
+    #[should_panic(expected = "cannot truncate committed entry")]
     fn committed_entry_is_never_truncated() {
         let mut log = log(&[1, 1]);
         log.advance_commit(Index(2));
