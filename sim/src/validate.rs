@@ -78,7 +78,7 @@ impl Plan {
         }
         let mut available = Vec::new();
         available.extend(self.has("operator").then_some(Needs::Operator));
-        available.extend(self.has("registrar").then_some(Needs::Pool));
+        available.extend((self.has("registrar") || self.has("checks")).then_some(Needs::Pool));
         available.extend(self.pool.as_ref().is_some_and(|pool| pool.encrypted).then_some(Needs::Encryption));
         available.extend(self.datacenter.as_ref().map(|_| Needs::Datacenters));
         self.faults.iter().try_for_each(|fault| fault.check(self.hosts.len(), &available))

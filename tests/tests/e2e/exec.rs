@@ -248,12 +248,19 @@ fn who_does_not_answer_is_named(agent: &Agent, hanging: &Agent) {
     for text in [&out(&json), http.text()] {
         let events: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
         let finished = events.iter().find(|event| event["Event"] == "finished").expect("it ends");
-        assert_eq!(finished["Silent"], serde_json::json!(["c1"]));
+        // Gossip does not guarantee that an event reaches every running agent in time, so others may be silent too.
+        assert!(finished["Silent"].as_array().unwrap().contains(&"c1".into()), "{finished}");
         assert_eq!(events.last().unwrap()["Outcome"], "unsuccessful");
     }
     assert_eq!(output.status.code(), Some(2), "{output:?}");
-    assert!(out(&output).ends_with("4 / 4 node(s) completed / acknowledged\n"), "{output:?}");
-    assert_eq!(String::from_utf8_lossy(&output.stderr), "! never acknowledged: c1\n");
+    let errors = String::from_utf8_lossy(&output.stderr);
+    let silent: Vec<&str> = errors.strip_prefix("! never acknowledged: ").expect(&errors).split(',').collect();
+    assert!(silent.iter().any(|name| name.trim() == "c1"), "{output:?}");
+    let answered = NAMES.len() - silent.len();
+    assert!(
+        out(&output).ends_with(&format!("{answered} / {answered} node(s) completed / acknowledged\n")),
+        "{output:?}"
+    );
 }
 
 #[test]
