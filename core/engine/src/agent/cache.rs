@@ -31,6 +31,12 @@ const MAX_COPIES: usize = 4096;
 /// The longest wait of the blocking query that refreshes a copy.
 const WATCH_WAIT: Duration = Duration::from_secs(30);
 
+/// The wait of that query while a blocked client has a newer index than the copy.
+///
+/// The query ignores changes that its filter or token hides, and compares results with the copy only. It therefore does not return if
+/// the client's result differs from the copy and the current result does not. The timeout brings the current index in that case.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
+
 /// The shortest time between two blocking queries for one copy, which coalesces bursts of changes.
 const WATCH_PAUSE: Duration = Duration::from_millis(50);
 
@@ -101,6 +107,8 @@ struct Entry {
     is_failing: bool,
     /// Whether the permissions have changed since the last answer. The next answer may then differ under the same index.
     has_new_rules: bool,
+    /// Whether a call has blocked at a newer index than that of the copy. The refresh then uses [`CATCH_UP_WAIT`].
+    is_behind_client: bool,
     /// The time of the last lookup.
     used: Instant,
     /// The calls that wait for the next answer.
@@ -153,7 +161,8 @@ impl Entry {
     fn ask(&mut self, cx: &mut Context, id: u64, index: Index) {
         let mut call = self.call.clone();
         if let Some(read) = call.request.read_options_mut() {
-            *read = ReadOptions { consistency: Consistency::Stale, index, wait: Some(WATCH_WAIT) };
+            let wait = if self.is_behind_client { CATCH_UP_WAIT } else { WATCH_WAIT };
+            *read = ReadOptions { consistency: Consistency::Stale, index, wait: Some(wait) };
         }
         (self.asked, self.is_fetching) = (cx.now, index == Index(0));
         cx.act(Action::Call(InternalCall::Cache(id), call));
@@ -207,7 +216,22 @@ impl ReadCache {
         if matches!(outcome, Outcome::Wait) || !is_followed && !entry.is_failing {
             self.fetch(cx, id, false);
         }
+        if matches!(outcome, Outcome::Block) {
+            self.catch_up(cx, id, known);
+        }
         outcome
+    }
+
+    /// Shortens the wait of an entry's refresh if its copy is older than `known`, the index at which a call has blocked.
+    fn catch_up(&mut self, cx: &mut Context, id: u64, known: Index) {
+        let Some(entry) = self.entries.get_mut(&id).filter(|entry| !entry.is_behind_client) else { return };
+        let Some(index) = entry.copy.as_ref().map(|copy| copy.index).filter(|index| *index < known) else { return };
+        entry.is_behind_client = true;
+        let has_blocking_query = !entry.is_fetching && self.due.get(&id).is_none();
+        if has_blocking_query {
+            cx.act(Action::Cancel(InternalCall::Cache(id)));
+            entry.ask(cx, id, index);
+        }
     }
 
     /// Returns the ID of the entry for a call, which is made and filled if there is none.
@@ -226,6 +250,7 @@ impl ReadCache {
             is_fetching: false,
             is_failing: false,
             has_new_rules: false,
+            is_behind_client: false,
             used: cx.now,
             waiting: Vec::new(),
             blocked: BTreeMap::new(),
@@ -292,6 +317,7 @@ impl ReadCache {
         let has_room = self.make_room(cx, bytes);
 
         let entry = self.entries.get_mut(&id).expect("only entries that hold a response are evicted");
+        entry.is_behind_client = entry.blocked.values().any(|known| *known > index);
         let mut outcomes: Vec<_> = entry.waiting.drain(..).map(|(ticket, _)| (ticket, miss())).collect();
         let has_new_rules = std::mem::take(&mut entry.has_new_rules);
         // A change that the filter hides moves the index too. Clients that hold this very result stay blocked.

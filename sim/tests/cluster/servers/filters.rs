@@ -5,7 +5,7 @@ use lictor_core::api::{Consistency, ReadOptions, Request, Response, cached, cata
 use lictor_core::config::DownPolicy;
 use lictor_sim::Cluster;
 
-use super::guarded::{CLIENT, ROOT, blocking, guarded, health_of, instance, nodes_in, register};
+use super::guarded::{CLIENT, READ_ALL, ROOT, blocking, guarded, health_of, instance, nodes_in, register, set_token};
 use crate::support::SECOND;
 
 /// Returns a read of the instances of `db` whose node's name begins with `x`.
@@ -78,6 +78,56 @@ fn lagging_server_does_not_take_an_equal_result_for_the_clients() {
     cluster.run(SECOND * 10);
     assert!(cluster.has_reply(call), "the client still lists x2");
     assert_eq!(nodes_in(&cluster.wait_for_reply(call)).0, ["x1"]);
+}
+
+#[test]
+fn lagging_server_wakes_cached_queries_and_those_of_restricted_tokens() {
+    let unfiltered: fn(ReadOptions) -> Request = |read| health_of("db", read).into();
+    let mut cluster = guarded(4, DownPolicy::ExtendCache);
+    set_token(&mut cluster, "t", READ_ALL);
+    register(&mut cluster, "x1", "db");
+    let leader = cluster.run_until_leader();
+    let follower = leader % 3 + 1;
+    cluster.isolate(follower);
+    cluster.ask_as(leader, ROOT, instance("x2", "db", "db")).unwrap();
+    let (nodes, index) = nodes_in(&cluster.ask_as(leader, ROOT, passing(ReadOptions::default())));
+    assert_eq!(nodes, ["x1", "x2"]);
+    let stale = || ReadOptions { consistency: Consistency::Stale, ..blocking(index) };
+    let calls = [
+        cluster.call_as(follower, "t", unfiltered(stale())),
+        cluster.call_as(follower, "t", cached::Request::new(unfiltered(blocking(index)))),
+        cluster.call_as(follower, ROOT, cached::Request::new(passing(blocking(index)))),
+    ];
+    let gone = catalog::Deregistration { node: "x2".to_owned(), ..Default::default() };
+    cluster.ask_as(leader, ROOT, catalog::Request::Deregister(gone)).unwrap();
+    cluster.run(SECOND);
+
+    cluster.heal();
+    cluster.run(SECOND * 10);
+    assert_eq!(calls.iter().position(|call| !cluster.has_reply(*call)), None, "a client still lists x2");
+    for call in calls {
+        assert_eq!(nodes_in(&cluster.wait_for_reply(call)).0, ["x1"]);
+    }
+}
+
+#[test]
+fn cached_query_with_a_newer_index_than_the_copy_follows_hidden_changes() {
+    let mut cluster = guarded(5, DownPolicy::ExtendCache);
+    register(&mut cluster, "x1", "db");
+    let leader = cluster.run_until_leader();
+    cluster.ask_as(leader, ROOT, cached::Request::new(passing(ReadOptions::default()))).unwrap();
+    cluster.run(SECOND);
+    register_hidden(&mut cluster, "y1");
+    let (_, index) = nodes_in(&cluster.ask_as(leader, ROOT, passing(ReadOptions::default())));
+
+    // The copy catches up with the client, so the next hidden change does not wake the query.
+    let call = cluster.call_as(leader, ROOT, cached::Request::new(passing(blocking(index))));
+    cluster.run(SECOND * 3);
+    register_hidden(&mut cluster, "y2");
+    cluster.run(SECOND * 45);
+    assert!(!cluster.has_reply(call));
+    register(&mut cluster, "x2", "db");
+    assert_eq!(nodes_in(&cluster.wait_for_reply(call)).0, ["x1", "x2"]);
 }
 
 #[test]

@@ -250,7 +250,7 @@ pub(crate) fn rules_index(store: &Store, secret: &str, request: &Request) -> Ind
 }
 
 /// Returns whether the caller may read the key, service or node that a request names. True if it names none.
-fn may_read_target(authority: &Authority, request: &Request) -> bool {
+pub(crate) fn may_read_target(authority: &Authority, request: &Request) -> bool {
     match request {
         Request::Kv(kv::Request::Get { key, .. }) => authority.may_read_key(key),
         Request::Catalog(catalog::Request::Service { name, .. })

@@ -18,7 +18,8 @@ mod txn;
 use std::sync::Arc;
 
 pub(crate) use filter::{
-    filter, filter_local, fingerprint, may_read_instance, redact_outcome, rules_index, show_query, visible_change,
+    filter, filter_local, fingerprint, may_read_instance, may_read_target, redact_outcome, rules_index, show_query,
+    visible_change,
 };
 pub(crate) use need::{Need, rule};
 pub(crate) use txn::{denied_ops, merge};

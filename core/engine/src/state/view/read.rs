@@ -74,7 +74,7 @@ pub(crate) fn evaluate(
     // A change that a token or a filter hides must not wake the caller, so its part of the result is compared with the one it saw.
     let fingerprint = || {
         // A lagging server has not had the result that the client holds. An equal hash later would not prove that the client is current.
-        let is_behind = is_filtered && store.visible_index() < read.index;
+        let is_behind = store.visible_index() < read.index && authorize::may_read_target(authority, request);
         authorize::fingerprint(authority, store, request, refinement, &result).wrapping_add(u64::from(is_behind))
     };
     let visible = || (!sees_all).then(fingerprint);
