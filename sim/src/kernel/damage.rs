@@ -4,6 +4,7 @@
 //! What a damaged disk may lead to is known exactly, as the simulator knows which bytes were hit and what they meant:
 //!
 //! - Bytes that nothing depends on change nothing. The server starts, and has the same state.
+//! - The older snapshot and the log replace a damaged snapshot, unless the damaged snapshot came from a leader.
 //! - In the last writes of the log, damage looks like a write that a power loss tore. These may be lost, if neither a
 //!   later write nor the [mark of the log](lictor_core::recovery) says that they were durable; everything before them
 //!   must be there.
@@ -463,6 +464,31 @@ impl World {
     }
 }
 
+impl Host {
+    /// Records whether the snapshots to which `ops` give their final names came from a leader.
+    pub(super) fn note_snapshot_origins(&mut self, ops: &[FileOp]) {
+        for op in ops {
+            let FileOp::Rename { file, to } = op else { continue };
+            if file == snapshot::RECEIVED {
+                self.received_snapshots.insert(to.clone());
+            } else {
+                self.received_snapshots.remove(to);
+            }
+        }
+    }
+
+    /// Returns whether `file` is a snapshot that the server must be able to start without. `before` is the state of the intact disk.
+    fn has_spare_for(&self, file: &str, before: &Recovered) -> bool {
+        // Each server keeps two snapshots, and the log from the older one on.
+        let (Some(damaged), [(newest, _), _, ..]) = (snapshot::position_of(file), &before.kept[..]) else {
+            return false;
+        };
+        // A leader's snapshot contains entries that the log never had. An older snapshot remains next to it only after a crash.
+        let is_only_copy = damaged == *newest && self.received_snapshots.contains(file);
+        !is_only_copy && !self.is_scarred
+    }
+}
+
 /// Judges damage of a file from a byte on. `before` is the state that the intact disk has.
 fn judge(host: &mut Host, intact: &Disk, before: &Recovered, file: &str, offset: u64) -> Result<Verdict, String> {
     let is_log = wal::segment_number(file).is_some();
@@ -473,8 +499,7 @@ fn judge(host: &mut Host, intact: &Disk, before: &Recovered, file: &str, offset:
         rest.delete(&mark_file());
     }
     let without = recover(&mut rest).ok().map(|left| State::of(&left));
-    // Each server keeps two snapshots, and the log from the older one on.
-    let has_spare = snapshot::position_of(file).is_some() && before.kept.len() > 1 && !host.is_scarred;
+    let has_spare = host.has_spare_for(file, before);
     let before = State::of(before);
     let mark = mark_of(&mut intact.clone());
     // The mark tells how long the log's last file must be, with the space that is set aside in it.

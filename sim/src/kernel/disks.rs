@@ -120,6 +120,7 @@ impl World {
         log_event!(self, Kind::Detail, "{} starts file task {}: {}", name(host), job.id, describe(&job.ops));
         self.hosts[host].work.file_tasks += u64::from(!is_piece(&job));
         self.hosts[host].log_marks.begin(&job)?;
+        self.hosts[host].note_snapshot_origins(&job.ops);
         if self.hosts[host].disk.submit_job(job) {
             self.begin_file_task(host);
         }

@@ -1,5 +1,6 @@
 //! A host: an agent, its clock, its disk, and its pending inputs.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 
@@ -76,6 +77,8 @@ pub(crate) struct Host {
     pub(crate) refuses: bool,
     /// Whether the disk has damage that does no harm.
     pub(super) is_scarred: bool,
+    /// Names of the snapshot files that the server received from a leader instead of taking them itself.
+    pub(super) received_snapshots: BTreeSet<FileName>,
     /// What the agent warned of when it last read its disk.
     pub(super) warnings: Vec<String>,
     /// Downtime, and how the agent returns, if it was asked to leave.
@@ -204,6 +207,7 @@ impl Host {
             job_factor: 1,
             refuses: false,
             is_scarred: false,
+            received_snapshots: BTreeSet::new(),
             warnings: Vec::new(),
             leaving: None,
             has_left: false,
