@@ -171,6 +171,8 @@ fn owner(check: &Check, verb: &str, state: &Contents) -> Need {
 pub(super) struct LocalRow {
     kind: &'static str,
     id: String,
+    /// The ID of the owning service; empty for a check of the node.
+    service_id: String,
     /// The name of the owning service; empty for a check of the node.
     service: String,
     text: String,
@@ -181,16 +183,23 @@ pub(super) fn local_rows(local: &Registrations) -> Vec<LocalRow> {
     let services = local.services().map(|row| LocalRow {
         kind: "service",
         id: row.id.clone(),
+        service_id: row.id.clone(),
         service: row.name.clone(),
         text: format!("{} {:?}", row.port, row.meta),
     });
     let checks = local.checks().map(|row| LocalRow {
         kind: "check",
         id: row.id.clone(),
+        service_id: row.service_id.clone(),
         service: row.service_name.clone(),
         text: format!("{} {} {}", row.service_id, row.notes, row.output.starts_with(LOCAL_MARK)),
     });
     services.chain(checks).collect()
+}
+
+/// Removes from `before` the rows that disappeared because the agent reaped the service with the ID `service`.
+pub(super) fn forget_reaped(before: &mut Vec<LocalRow>, after: &[LocalRow], service: &str) {
+    before.retain(|row| row.service_id != service || after.iter().any(|is| (is.kind, &is.id) == (row.kind, &row.id)));
 }
 
 /// Returns the permissions that a change of the rows of the agent `node` needs.
@@ -220,6 +229,24 @@ mod tests {
         let check = Check { id: check.to_owned(), service_id: service.to_owned(), ..Check::default() };
         let service = Service { id: service.to_owned(), name: service.to_owned(), ..Service::default() };
         Command::Register(Box::new(Registration { node, service: Some(service), checks: vec![check] }))
+    }
+
+    #[test]
+    fn reaping_excuses_only_the_removed_rows_of_its_service() {
+        let row = |kind, id: &str, service: &str| LocalRow {
+            kind,
+            id: id.to_owned(),
+            service_id: service.to_owned(),
+            service: "shared".to_owned(),
+            text: String::new(),
+        };
+        let all = vec![row("service", "a", "a"), row("check", "a/up", "a"), row("service", "b", "b")];
+        let needs = |after: &[LocalRow]| {
+            let mut before = all.clone();
+            forget_reaped(&mut before, after, "a");
+            of_local_change("n", &before, after).len()
+        };
+        assert_eq!([needs(&all), needs(&all[2..]), needs(&[])], [0, 0, 1]);
     }
 
     #[test]

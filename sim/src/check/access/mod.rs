@@ -24,7 +24,9 @@ use lictor_core::api::health::SERF_CHECK_ID;
 use lictor_core::api::snapshot::Step;
 use lictor_core::api::{Consistency, Error, Reply, Request, Response, acl, catalog, event, kv, prepared, session};
 use lictor_core::id::{CallId, Index, SessionId};
+use lictor_core::io::Notice;
 use lictor_core::protocol::Protocol;
+use lictor_core::registrations::RegistrationEvent;
 use lictor_core::store::{self, Command, Store};
 use lictor_core::time::{Duration, Instant};
 
@@ -77,6 +79,34 @@ struct Deletion {
     settled: Option<Instant>,
 }
 
+/// A change of an agent's rows while a hostile client's write was the only one open on that agent.
+#[derive(Debug)]
+struct LocalChange {
+    host: usize,
+    before: Vec<LocalRow>,
+    after: Vec<LocalRow>,
+    request: Request,
+    token: String,
+    /// The rights that may have counted for `token`.
+    rights: Vec<Rights>,
+}
+
+impl LocalChange {
+    /// Checks that the token allows the change.
+    fn judge(self, world: &World) -> CheckOutcome {
+        let Self { host, before, after, request, token, rights } = self;
+        let needs = effects::of_local_change(&world.hosts[host].config.name, &before, &after);
+        any_allows(&rights, &needs).map_err(|why| {
+            violation!(
+                "access/authorized",
+                [Host(host), Subject::token(&token)],
+                "{why}\n    request sent {}: {request:?}",
+                holder(&token)
+            )
+        })
+    }
+}
+
 /// Checks the calls of the hostile client of one datacenter.
 #[derive(Debug)]
 pub(crate) struct AccessControl {
@@ -88,6 +118,8 @@ pub(crate) struct AccessControl {
     query_tokens: BTreeMap<String, String>,
     /// The rows of each agent that has an open write of a hostile client.
     watched: BTreeMap<usize, Vec<LocalRow>>,
+    /// The changes of the current step. They are judged after its outputs, which name the services that the agent reaped by itself.
+    local_changes: Vec<LocalChange>,
     /// The run of each agent in which a client gave up a write to it. That write may take effect at any time.
     abandoned: BTreeMap<usize, u64>,
 }
@@ -100,6 +132,7 @@ impl AccessControl {
             deletions: BTreeMap::new(),
             query_tokens: BTreeMap::new(),
             watched: BTreeMap::new(),
+            local_changes: Vec::new(),
             abandoned: BTreeMap::new(),
         }
     }
@@ -257,34 +290,27 @@ impl AccessControl {
         any_allows(&rights, &shown.needs)
     }
 
-    /// Judges a change of an agent's rows, if only a hostile client can have caused it.
-    fn follow_agent(&mut self, world: &World, host: usize) -> CheckOutcome {
-        let (Some(before), Some(agent)) = (self.watched.remove(&host), world.agent(host)) else { return Ok(()) };
+    /// Records a change of an agent's rows, if no client but a hostile one can have caused it.
+    fn follow_agent(&mut self, world: &World, host: usize) {
+        let (Some(before), Some(agent)) = (self.watched.remove(&host), world.agent(host)) else { return };
         let after = effects::local_rows(agent.local());
         let writes: Vec<&OpenCall> =
             world.open_calls().map(|(_, call)| call).filter(|call| call.host == host && is_local_write(call)).collect();
         let target = &world.hosts[host];
         if let [call] = writes[..]
             && call.is_hostile
+            && before != after
             && self.abandoned.get(&host) != Some(&target.generation)
         {
             let attempt = world.record.shared.lock::<Ledger>().attempts[call.client].clone();
             let source = source_of(&call.call.request, world.is_primary(), target.config.server);
             let rights = self.candidates(world, &attempt.token, source, attempt.invoked);
-            any_allows(&rights, &effects::of_local_change(&target.config.name, &before, &after)).map_err(|why| {
-                violation!(
-                    "access/authorized",
-                    [Host(host), Subject::token(&attempt.token)],
-                    "{why}\n    request sent {}: {:?}",
-                    holder(&attempt.token),
-                    call.call.request
-                )
-            })?;
+            let (request, token) = (call.call.request.clone(), attempt.token);
+            self.local_changes.push(LocalChange { host, before, after: after.clone(), request, token, rights });
         }
         if writes.iter().any(|call| call.is_hostile) {
             self.watched.insert(host, after);
         }
-        Ok(())
     }
 
     /// Records what bounds the age of an agent's knowledge about tokens: its clock, its pauses and the lag of servers.
@@ -318,12 +344,23 @@ impl Checker for AccessControl {
     fn handle_step(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         Self::observe(world, host);
         self.follow_log(world)?;
-        self.follow_agent(world, host)
+        self.follow_agent(world, host);
+        Ok(())
+    }
+
+    fn handle_notice(&mut self, _: &mut World, host: usize, notice: &Notice) -> CheckOutcome {
+        // `HealthChecks` verifies that the service was due.
+        if let Notice::Local(RegistrationEvent::Reaped { service, .. }) = notice {
+            for change in self.local_changes.iter_mut().filter(|change| change.host == host) {
+                effects::forget_reaped(&mut change.before, &change.after, service);
+            }
+        }
+        Ok(())
     }
 
     fn handle_outputs(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         Self::observe(world, host);
-        Ok(())
+        self.local_changes.drain(..).try_for_each(|change| change.judge(world))
     }
 
     fn handle_call(&mut self, world: &mut World, id: CallId, call: &OpenCall) -> CheckOutcome {
