@@ -118,10 +118,20 @@ impl Agent {
     }
 
     /// Handles a call that another agent forwards for its client.
-    fn handle_forward(&mut self, (from, address): (PeerId, SocketAddr), caller: Caller, forward: Forward) {
+    fn handle_forward(&mut self, (from, address): (PeerId, SocketAddr), caller: Caller, mut forward: Forward) {
         // A resend of a call that is still open.
         if self.calls.by_caller(&caller).is_some() {
             return;
+        }
+        if forward.call.request.changes_keyring() {
+            if let Some(reply) = self.calls.seen.key_reply(caller) {
+                lictor_base::reached!("a resent keyring change gets the stored reply");
+                return self.calls.reply_to(caller, reply);
+            }
+            // Agents of release 0.2.0 and earlier send a keyring change without asking for the server's run.
+            if forward.run == 0 {
+                forward.run = self.calls.run_id;
+            }
         }
         let term = Some(forward.term).filter(|term| *term != ANY_SERVER);
         let is_idempotent = forward.call.request.is_idempotent();

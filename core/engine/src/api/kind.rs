@@ -18,6 +18,9 @@ pub(crate) enum Kind<R> {
     Datacenters,
     /// An idempotent request that any server carries out without the log.
     AnyServer,
+    /// A change of the gossip keys, which any server carries out without the log. It is not idempotent: a second
+    /// operation would conflict with the first one, or undo a later change.
+    KeyChange,
     /// A read of replicated data.
     Read(Source, R),
     /// The renewal of a session, which the leader grants without writing anything.
@@ -47,6 +50,7 @@ macro_rules! kind_of {
         use super::coordinate::Request as Coordinate;
         use super::event::Request as Event;
         use super::health::Request as Health;
+        use super::keyring::Request as Keyring;
         use super::kv::Request as Kv;
         use super::operator::Request as Operator;
         use super::prepared::Request as Prepared;
@@ -59,7 +63,8 @@ macro_rules! kind_of {
             }
             Request::Refined(refined) => refined.request.$inner(),
             Request::Event(Event::Fire(_)) => Kind::Fire,
-            Request::Status(_) | Request::Keyring(_) => Kind::AnyServer,
+            Request::Status(_) | Request::Keyring(Keyring::List) => Kind::AnyServer,
+            Request::Keyring(Keyring::Install(_) | Keyring::Use(_) | Keyring::Remove(_)) => Kind::KeyChange,
             Request::Kv(request) => match request {
                 Kv::Get { read, .. } | Kv::List { read, .. } | Kv::Keys { read, .. } => Kind::Read(Source::Table, read),
                 Kv::Put { .. } | Kv::Delete { .. } | Kv::DeleteTree { .. } => Kind::Write,
@@ -158,6 +163,11 @@ impl Request {
     /// Returns whether it does no harm to carry the request out twice.
     pub(crate) fn is_idempotent(&self) -> bool {
         matches!(self.kind(), Kind::Datacenters | Kind::AnyServer | Kind::Read(..) | Kind::Renewal)
+    }
+
+    /// Returns whether the request changes the gossip keys of all agents.
+    pub(crate) fn changes_keyring(&self) -> bool {
+        matches!(self.kind(), Kind::KeyChange)
     }
 
     /// Leaves out what only describes and has no effect, where this version has no place for it. Else the request would be refused until all

@@ -10,6 +10,10 @@ use crate::form::{Form, Parsing, Shape};
 use crate::response::{self, Refusal};
 use crate::types::KeyringJson;
 
+/// The error text for a keyring change whose server did not report a result.
+const OUTCOME_UNKNOWN: &str = "rpc error: lost contact with the server; the keyring change may or may not have taken \
+                               place: repeat the command";
+
 /// Parses a keyring request. As in Consul, the request applies to all datacenters, regardless of `?dc`.
 pub(crate) fn parse(form: Form<'_>) -> Parsing {
     form.check_method()?;
@@ -50,6 +54,8 @@ fn refusal(request_reads: bool, error: &Error) -> Refusal {
     let text = match error {
         Error::PermissionDenied => denied.to_owned(),
         Error::Lacks { token, rule } => format!("{denied}: {token} lacks {rule}"),
+        // The general text names the leader, but any server can run a keyring change.
+        Error::LeaderUnreachable if !request_reads => OUTCOME_UNKNOWN.to_owned(),
         error => return Refusal::of(error),
     };
     Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, text)
@@ -101,6 +107,12 @@ mod tests {
             let refusal = request(&Method::PUT, wrong.as_bytes()).unwrap_err();
             assert!(refusal.status == 400 && refusal.text.starts_with("Request decode failed: "), "{wrong}");
         }
+    }
+
+    #[test]
+    fn change_without_a_result_is_reported_as_unknown() {
+        let refusal = refusal(false, &Error::LeaderUnreachable);
+        assert_eq!((refusal.status.as_u16(), &*refusal.text), (500, OUTCOME_UNKNOWN));
     }
 
     #[test]

@@ -4,17 +4,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use lictor_core::api::keyring::{Request, Ring};
-use lictor_core::api::{Consistency, Response, agent};
+use lictor_core::api::{Call, Consistency, Response, agent};
 use lictor_core::config::Config;
 use lictor_core::gossip::message::{Message, PushPull, Record};
 use lictor_core::gossip::packet::{self, Malformed};
 use lictor_core::gossip::{Name, Profile, State, Status, Tags};
-use lictor_core::id::{Incarnation, LamportTime};
+use lictor_core::id::{CallId, Incarnation, LamportTime, Term};
 use lictor_core::io::{Input, Notice, PoolEvent};
 use lictor_core::keyring::{LOCAL, REMOTE, parse_key};
+use lictor_core::protocol::Protocol;
+use lictor_core::rpc::{Body, Envelope, Forward};
 use lictor_core::time::Duration;
+use lictor_core::wire::cluster_tag;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::{client, expecting_server, gossip_address, server};
+use lictor_sim::cluster::{address, client, expecting_server, gossip_address, peer_id, server};
 
 use crate::support::{ClusterExt as _, DONE, SECOND, get, three_servers, value};
 
@@ -288,4 +291,87 @@ fn key_that_never_worked_can_be_corrected_in_the_configuration() {
     cluster.start(encrypted(client(2), OLD));
     cluster.join(2, 1);
     cluster.wait_for("they meet again", SECOND * 20, |cluster| cluster.agent(2).gossip().live() == 2);
+}
+
+/// Starts one server and the client agents 2 and 3, and installs the new key. Each packet then takes 10 ms.
+fn start_single_server(seed: u64) -> Cluster {
+    let mut cluster = Cluster::new(seed);
+    cluster.start(encrypted(expecting_server(1, 1), OLD));
+    for n in [2, 3] {
+        cluster.start(encrypted(client(n), OLD));
+        cluster.join(n, 1);
+    }
+    cluster.wait_for("all know each other", SECOND * 20, |cluster| {
+        cluster.leader().is_some() && cluster.agents().all(|(_, agent)| agent.gossip().live() == 3)
+    });
+    assert_eq!(cluster.operate(1, Request::Install(NEW.to_owned())).1.error(), None);
+    cluster.run(SECOND * 2);
+    cluster.set_latency(Duration::from_millis(10)..Duration::from_millis(11));
+    cluster
+}
+
+#[track_caller]
+fn assert_succeeds(cluster: &mut Cluster, call: CallId) {
+    let reply = cluster.wait_for_reply(call);
+    let Ok(Response::Keyrings(rings)) = reply else { panic!("{reply:?}") };
+    assert!(rings.iter().all(|ring| ring.error().is_none()), "{rings:?}");
+}
+
+#[test]
+fn change_that_is_resent_while_it_runs_is_not_started_again() {
+    let mut cluster = start_single_server(9);
+    cluster.record_messages();
+    let call = cluster.call(2, Request::Use(NEW.to_owned()));
+    // The server has confirmed its run by now. The change then waits for agent 2, whose probe gets no answer.
+    cluster.run(Duration::from_millis(25));
+    cluster.cut(1, 2);
+    cluster.run(SECOND * 2);
+    cluster.heal();
+    assert_succeeds(&mut cluster, call);
+    assert_eq!(users(&cluster, NEW), 3);
+
+    let mut copies = Vec::new();
+    let messages = cluster.take_messages();
+    for (_, envelope) in messages.iter().filter(|(_, envelope)| envelope.from == peer_id(2)) {
+        match &envelope.body {
+            Body::Forward(forward) if forward.call.request == Request::Use(NEW.to_owned()).into() => {
+                copies.push(forward.id);
+            }
+            Body::CancelForward { id, .. } => assert!(!copies.contains(id), "the change was cancelled"),
+            _ => {}
+        }
+    }
+    assert!(copies.len() >= 2, "the change was not resent");
+}
+
+#[test]
+fn change_that_is_resent_after_a_lost_reply_does_not_undo_a_later_change() {
+    let mut cluster = start_single_server(10);
+    let call = cluster.call(2, Request::Use(NEW.to_owned()));
+    assert!(cluster.run_until(SECOND, |cluster| users(cluster, NEW) == 3));
+    cluster.cut(1, 2);
+    cluster.run(Duration::from_millis(50));
+    cluster.heal();
+    assert_eq!(cluster.operate(1, Request::Use(OLD.to_owned())).1.error(), None);
+    assert!(!cluster.has_reply(call), "the reply was lost, and the resend is not due yet");
+    assert_succeeds(&mut cluster, call);
+    assert_eq!(users(&cluster, OLD), 3);
+}
+
+#[test]
+fn change_from_an_older_agent_need_not_name_the_run() {
+    let mut cluster = start_single_server(11);
+    let call = Call::new(Request::Use(NEW.to_owned()));
+    let envelope = Envelope {
+        from: peer_id(2),
+        to: peer_id(1),
+        address: address(2),
+        cluster: cluster_tag("dc1"),
+        body: Body::Forward(Forward { id: CallId(1), origin: 1, term: Term(0), run: 0, call }),
+        knows: Protocol::V9,
+        reads: Protocol::V9,
+    };
+    cluster.input(1, Input::Message(envelope));
+    cluster.run(SECOND);
+    assert_eq!(users(&cluster, NEW), 3);
 }

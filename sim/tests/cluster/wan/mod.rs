@@ -3,6 +3,7 @@
 mod acl;
 mod calls;
 mod dns;
+mod keyring;
 mod names;
 mod outage;
 mod pool;

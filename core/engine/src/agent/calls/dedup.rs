@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::ANY_SERVER;
+use super::{ANY_SERVER, Caller};
 use crate::agent::raft_view::RaftView;
+use crate::api::Reply;
 use crate::id::{CallId, PeerId, Term};
 use crate::peers::rpc::Forward;
 
@@ -13,6 +14,8 @@ pub(crate) struct Deduplication {
     writes: SeenWrites,
     /// Calls that name no term.
     to_any_server: SeenCalls,
+    /// The replies to the latest forwarded keyring changes, oldest first.
+    key_replies: VecDeque<(Caller, Reply)>,
 }
 
 impl Deduplication {
@@ -29,7 +32,23 @@ impl Deduplication {
         }
         forward.term == self.writes.term && self.writes.is_new((from, forward.origin), forward.id, leads)
     }
+
+    /// Stores the reply to a forwarded keyring change. The caller resends the change if the reply is lost.
+    pub(in crate::agent) fn store_key_reply(&mut self, caller: Caller, reply: Reply) {
+        if self.key_replies.len() == MAX_KEY_REPLIES {
+            self.key_replies.pop_front();
+        }
+        self.key_replies.push_back((caller, reply));
+    }
+
+    /// Returns the stored reply to a keyring change that has finished.
+    pub(in crate::agent) fn key_reply(&self, caller: Caller) -> Option<Reply> {
+        self.key_replies.iter().find(|(known, _)| *known == caller).map(|(_, reply)| reply.clone())
+    }
 }
+
+/// The most replies to keyring changes that are stored. A resend of an earlier change gets no reply.
+const MAX_KEY_REPLIES: usize = 64;
 
 /// The most writes that are remembered of one agent.
 const MAX_REMEMBERED: usize = 1 << 16;

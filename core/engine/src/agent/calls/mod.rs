@@ -437,6 +437,9 @@ impl Calls {
             if let Some(refinement) = &open.refinement {
                 reply = refinement.finish(reply);
             }
+            if open.caller.is_agent() && open.call.request.changes_keyring() {
+                self.seen.store_key_reply(open.caller, reply.clone());
+            }
             self.replies.push((open.caller, reply));
         }
     }

@@ -36,7 +36,7 @@ pub(crate) struct Attempt {
     pub(crate) is_inquiry: bool,
     /// The run that the message names; 0 if it names none.
     pub(crate) run: u64,
-    /// The address to which the message went; `None` if it went to several.
+    /// The address to which the message went; `None` if several copies were sent.
     pub(crate) address: Option<SocketAddr>,
 }
 

@@ -5,7 +5,7 @@ use crate::agent::action::InternalCall;
 use crate::agent::calls::resend::{Attempt, RESEND_AFTER, RESEND_REMOTE_AFTER};
 use crate::agent::calls::{ANY_SERVER, Caller, OpenCall, Stage};
 use crate::agent::membership::key_operations;
-use crate::api::{Call, Error, Request, keyring};
+use crate::api::{Call, Error, operator};
 use crate::id::{CallId, PeerId, Term, Ticket};
 use crate::peers::layout;
 use crate::peers::rpc::{Body, Forward, ForwardOutcome};
@@ -18,7 +18,7 @@ impl Agent {
         let blocks_until = self.block_until(ticket).unwrap_or(self.cx.now);
         let Some(OpenCall { call, .. }) = self.calls.get(ticket) else { return };
         let config = &self.cx.config;
-        let wait = match (changes_keyring(&call.request), config.server) {
+        let wait = match (call.request.changes_keyring(), config.server) {
             (false, _) => config.limits.forward_wait,
             // This leaves time to roll back what another datacenter has not confirmed.
             (true, true) => key_operations::LONGEST / 3,
@@ -33,7 +33,7 @@ impl Agent {
     pub(super) fn forward_until(&mut self, ticket: Ticket, to: PeerId, term: Option<Term>, give_up: Instant) {
         let Some(OpenCall { call, .. }) = self.calls.get(ticket) else { return };
         // A write is never resent, but a client agent has no other way to notice that the leader is gone.
-        let has_timeout = call.request.is_idempotent() || !self.cx.config.server;
+        let has_timeout = call.request.is_idempotent() || call.request.changes_keyring() || !self.cx.config.server;
         let resend = self.first_resend(call);
         let due = if has_timeout { give_up.min(self.cx.now + resend) } else { give_up };
         self.calls.enter(
@@ -64,13 +64,24 @@ impl Agent {
         // Without a term, only the server's run keeps a late copy from taking effect again after a restart.
         let needs_run = attempt.term.is_none() && !call.request.is_idempotent();
         let router = self.membership.router_for(&self.cx.config, call.datacenter.as_deref());
-        let run = router.filter(|_| needs_run).map_or(0, |router| router.run(self.cx.now, to));
-        (attempt.is_inquiry, attempt.run) = (needs_run && run == 0, run);
+        // A resend names the same run as the first copy, because only that run can recognize it.
+        let is_resend = attempt.run != 0;
+        if !is_resend {
+            attempt.run = router.filter(|_| needs_run).map_or(0, |router| router.run(self.cx.now, to));
+        }
+        let run = attempt.run;
+        attempt.is_inquiry = needs_run && run == 0;
+        if attempt.is_inquiry && call.request.changes_keyring() {
+            // A server starts a keyring change that names no run, as older agents expect. Servers of every release
+            // answer this request with their run instead.
+            call.request = operator::Request::AutopilotHealth.into();
+        }
         let term = attempt.term.unwrap_or(ANY_SERVER);
         let forward = Forward { id: CallId(ticket.0), origin: self.calls.run_id, term, run, call };
         let address = self.send(to, Body::Forward(forward));
         if let Some(OpenCall { stage: Stage::Forwarded(attempt), .. }) = self.calls.get_mut(ticket) {
-            attempt.address = address;
+            // If a resend stays unsent, the first copy may still have arrived: see `handle_disconnected`.
+            attempt.address = address.filter(|_| !is_resend);
         }
     }
 
@@ -178,9 +189,4 @@ impl Agent {
             None => Error::LeaderUnreachable,
         }
     }
-}
-
-/// Returns whether a request has all agents change their gossip keys.
-pub(super) const fn changes_keyring(request: &Request) -> bool {
-    matches!(request, Request::Keyring(request) if !matches!(request, keyring::Request::List))
 }

@@ -1,10 +1,12 @@
 //! The outcome of a forwarded call: its server answers, refuses, stays silent or is gone.
 //!
 //! A call goes to a second server only if it is idempotent, or the first one is known to have done nothing.
+//!
+//! A keyring change can take a minute, so its sender cannot tell a lost message from a slow operation. The sender resends
+//! the change to the same run of the same server, which starts the change once and repeats its reply.
 
 use std::net::SocketAddr;
 
-use super::forward::changes_keyring;
 use crate::agent::Agent;
 use crate::agent::calls::resend::{Attempt, LONGEST_RESEND, Remedy, Silence};
 use crate::agent::calls::target::Target;
@@ -12,6 +14,7 @@ use crate::agent::calls::{ANY_SERVER, OpenCall, Stage};
 use crate::api::{Error, Request, Response, prepared};
 use crate::id::{CallId, PeerId, Ticket};
 use crate::peers::rpc::{Body, ForwardOutcome, LeaderInfo, SentCall};
+use crate::protocol::Protocol;
 
 impl Agent {
     /// Handles the answer to a forwarded call.
@@ -124,11 +127,13 @@ impl Agent {
             return self.fail_forwarded(ticket, to, error);
         }
         let may_repeat = attempt.is_inquiry || call.request.is_idempotent();
+        // An older server would start a finished keyring change again.
+        let may_resend = may_repeat || call.request.changes_keyring() && self.cx.reads(to) >= Protocol::V10;
         let is_first = attempt.resend == self.first_resend(call);
         let remote = self.remote_datacenter(call);
         let Some(router) = self.membership.router_for(config, remote) else {
             // Raft tells a server when its leader is gone.
-            return self.back_off(ticket, attempt, may_repeat);
+            return self.back_off(ticket, attempt, may_resend);
         };
         let is_relayed = !config.server && (remote.is_some() || Target::of(config, &call.request) == Target::Leader);
         let silent_after = open.leader_deadline.max(router.last_heard() + config.limits.leader_wait);
@@ -141,23 +146,19 @@ impl Agent {
             is_datacenter_silent: config.server && now >= silent_after,
         };
         match silence.remedy() {
-            Remedy::Wait => self.back_off(ticket, attempt, may_repeat),
+            Remedy::Wait => self.back_off(ticket, attempt, may_resend),
             Remedy::Probe => {
                 self.send(to, Body::LeaderQuery);
-                self.back_off(ticket, attempt, may_repeat);
+                self.back_off(ticket, attempt, may_resend);
             }
             Remedy::Deprioritize => {
                 router.deprioritize(to);
-                self.back_off(ticket, attempt, may_repeat);
+                self.back_off(ticket, attempt, may_resend);
             }
             Remedy::Switch => {
                 router.deprioritize(to);
                 let next = router.first();
-                // A server finishes a keyring change even if its call is cancelled. Keep the call open, or the resend
-                // would start a second change on that server, which fails while the first one takes effect.
-                if next != Some(to) || !changes_keyring(&call.request) {
-                    self.abandon(to, ticket);
-                }
+                self.abandon(to, ticket);
                 match next {
                     Some(next) => self.forward_until(ticket, next, None, give_up),
                     None => self.advance(ticket),
@@ -171,12 +172,12 @@ impl Agent {
         }
     }
 
-    /// Doubles the timeout of an attempt, and sends the call again if it `may_repeat`.
-    fn back_off(&mut self, ticket: Ticket, attempt: Attempt, may_repeat: bool) {
+    /// Doubles the timeout of an attempt, and sends the call to the same server again if `may_resend` is set.
+    fn back_off(&mut self, ticket: Ticket, attempt: Attempt, may_resend: bool) {
         let resend = (attempt.resend * 2).min(LONGEST_RESEND);
         let due = attempt.give_up.min(self.cx.now + resend);
         self.calls.enter(ticket, Stage::Forwarded(Attempt { resend, ..attempt }), Some(due));
-        if may_repeat {
+        if may_resend {
             self.send_forward(ticket);
         }
     }
@@ -258,5 +259,5 @@ impl Agent {
 /// datacenters.
 fn is_slow(request: &Request) -> bool {
     let may_fail_over = matches!(request, Request::Prepared(prepared::Request::Execute { .. }));
-    request.is_blocking() || changes_keyring(request) || may_fail_over
+    request.is_blocking() || request.changes_keyring() || may_fail_over
 }
