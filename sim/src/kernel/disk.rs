@@ -211,6 +211,14 @@ impl Disk {
         left
     }
 
+    /// Makes the creation, renaming and removal of every file durable. The contents of the files are not synced.
+    pub(crate) fn sync_directories(&mut self) {
+        if !self.lies {
+            self.renames.clear();
+            self.files.retain(|_, file| file.sync_entry());
+        }
+    }
+
     /// Applies the repairs that recovery requests. Only renames are durable at once.
     pub(crate) fn repair(&mut self, repairs: &[FileOp]) {
         for op in repairs {
@@ -221,7 +229,7 @@ impl Disk {
         }
     }
 
-    /// Syncs only what the repairs touched. What recovery trusts without a repair stays as uncertain as it was.
+    /// Syncs only what the repairs touched. Content that recovery trusts without a repair may still be lost.
     pub(crate) fn sync_repairs(&mut self, repairs: &[FileOp]) {
         for op in repairs {
             self.sync(op);

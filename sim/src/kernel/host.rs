@@ -302,6 +302,9 @@ impl Host {
 
     /// Starts a process on the disk. Sometimes the power fails while it repairs its log. The repairs are durable before
     /// the agent starts.
+    ///
+    /// Like the production driver, this syncs the directories before the first repair. Recovery relies on the files that
+    /// it lists, and a killed process may have renamed one of them without a sync.
     pub(crate) fn start(&mut self, now: Instant) -> Result<(), Refusal> {
         let mut recovered = match self.recovered.take() {
             Some(recovered) => recovered,
@@ -309,6 +312,9 @@ impl Host {
         };
         if self.disk_rng.one_in(8) {
             let done = self.disk_rng.below(recovered.repairs.len() as u64 + 1) as usize;
+            if done > 0 {
+                self.disk.sync_directories();
+            }
             self.disk.repair(&recovered.repairs[..done]);
             self.disk.lose_power(&mut self.disk_rng);
             recovered = self.read_log()?;
@@ -316,6 +322,7 @@ impl Host {
         // An earlier build refuses what it does not know, and its operator starts the new one.
         self.config.protocol = self.config.protocol.max(recovered.protocol());
         self.has_known = self.has_known.max(self.config.protocol);
+        self.disk.sync_directories();
         self.disk.repair(&recovered.repairs);
         self.disk.sync_repairs(&recovered.repairs);
         self.is_setting_log_aside = false;

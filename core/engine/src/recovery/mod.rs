@@ -1,5 +1,6 @@
 //! Recovers a server's state from its files. This module performs no I/O: the owner lists and reads the files, and applies the
-//! repairs before the agent starts.
+//! repairs before the agent starts. The owner must first sync the directories that it listed, even if there is nothing to
+//! repair: a killed process may not have synced the name of a file on which the recovered state depends.
 //!
 //! | path in the data directory | content |
 //! |---|---|

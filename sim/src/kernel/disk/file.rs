@@ -130,6 +130,11 @@ impl File {
         for change in self.pending.drain(..) {
             self.durable.apply(&change);
         }
+        self.sync_entry()
+    }
+
+    /// Makes the directory entry durable, but not the content. Returns false if the file is removed.
+    pub(super) fn sync_entry(&mut self) -> bool {
         self.linked = true;
         !self.removed
     }

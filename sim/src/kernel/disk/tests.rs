@@ -201,6 +201,27 @@ fn completed_file_task_survives_power_loss() {
 }
 
 #[test]
+fn directory_sync_makes_names_durable_but_not_contents() {
+    let mut disk = Disk::default();
+    do_job(&mut disk, job(1, vec![put("old", b"old"), put("tmp", b"new")]));
+    for op in [rename("tmp", "snap"), FileOp::Remove { file: "old".into() }, put(LOG, b"unsynced")] {
+        disk.apply(&op);
+    }
+    assert_eq!(disk.durable().list(), ["old", "tmp"]);
+
+    let mut lying = disk.clone();
+    lying.lie();
+    lying.sync_directories();
+    assert_eq!(lying.durable().list(), ["old", "tmp"]);
+
+    disk.sync_directories();
+    let mut left = disk.durable();
+    assert_eq!(left.list(), [LOG, "snap"]);
+    assert_eq!(left.contents("snap").unwrap().as_ref(), b"new");
+    assert!(contents(&mut left).unwrap().is_empty());
+}
+
+#[test]
 fn interrupted_file_task_is_applied_in_part() {
     let mut lengths = std::collections::BTreeSet::new();
     for seed in 0..100 {
