@@ -308,6 +308,9 @@ impl Coordinator {
             }
             (Purpose::FireEvent(nodes), Response::Fired(event)) => {
                 self.quiet_since = now;
+                if let Some(rollout) = &mut self.rollout {
+                    rollout.handle_fired(&nodes, now);
+                }
                 self.notify(CoordinatorEvent::Fired { event: event.id, nodes });
             }
             (Purpose::ListKeys, Response::KvKeys(read)) => self.handle_listing(now, read.meta.index, &read.value),

@@ -62,6 +62,15 @@ impl Rollout {
         names
     }
 
+    /// Records that the event for these nodes was fired at `now`. The nodes could not respond before that.
+    pub(super) fn handle_fired(&mut self, names: &[String], now: Instant) {
+        for name in names {
+            if let Some(started_at) = self.running.get_mut(name) {
+                *started_at = now;
+            }
+        }
+    }
+
     /// Returns the running nodes with the time when they were started.
     pub(super) fn running(&self) -> impl Iterator<Item = (&String, Instant)> {
         self.running.iter().map(|(name, started_at)| (name, *started_at))

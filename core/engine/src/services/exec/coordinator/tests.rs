@@ -65,6 +65,9 @@ struct World {
     /// Whether listings lack their index.
     no_index: bool,
     listings: usize,
+    /// Whether the next request to fire an event goes to `held` instead of being answered.
+    holds_event: bool,
+    held: Option<(RequestId, Call)>,
 }
 
 const SESSION: SessionId = SessionId(Uuid::from_u128(77));
@@ -104,6 +107,8 @@ impl World {
             undelivered: 0,
             no_index: false,
             listings: 0,
+            holds_event: false,
+            held: None,
         }
     }
 
@@ -275,6 +280,10 @@ impl World {
             Request::Kv(Kv::DeleteTree { prefix }) => {
                 assert!(prefix.starts_with(format!("_rexec/{SESSION}/").as_bytes()));
                 Response::Done(true)
+            }
+            Request::Event(_) if self.holds_event => {
+                (self.holds_event, self.held) = (false, Some((id, call.clone())));
+                return;
             }
             Request::Event(event::Request::Fire(event)) => self.fire(event),
             Request::Exec(Exec::Open { .. }) => Response::Inbox(INBOX),
@@ -636,6 +645,19 @@ fn silent_node_fails_a_rollout() {
     let late = [(2500, Action::Acknowledge), (2600, Action::Exit(0))];
     let world = World::new("uptime", options()).plain("a", 3000, 0).node("b", &late).run();
     assert_eq!((world.summary().completed, world.summary().silent), (2, Vec::<String>::new()));
+    assert_eq!(world.coordinator.outcome(), Some(Outcome::Success));
+}
+
+#[test]
+fn slow_event_request_does_not_stop_a_rollout() {
+    let options = Options { max_parallel: Some(1), ..Options::default() };
+    let mut world = World::new("uptime", options).plain("a", 500, 0).plain("b", 300, 0);
+    world.holds_event = true;
+    world.run_until(Instant::from_millis(3_000));
+    let (id, call) = world.held.take().unwrap();
+    world.answer(id, &call);
+    let world = world.run();
+    assert_eq!(world.summary().completed, 2);
     assert_eq!(world.coordinator.outcome(), Some(Outcome::Success));
 }
 
