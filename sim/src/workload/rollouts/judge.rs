@@ -9,6 +9,7 @@ use lictor_core::config::EXEC_TAG;
 use lictor_core::exec::coordinator::{Answer, CoordinatorEvent, Lines, Outcome, Summary};
 use lictor_core::exec::layout::KILLED;
 use lictor_core::id::SessionId;
+use lictor_core::time::Instant;
 
 use super::spec::{SERVICE, Spec, UNKNOWN_DATACENTER, lines_of};
 use crate::check::CheckOutcome;
@@ -42,6 +43,10 @@ pub(super) struct Judge {
     expected: Names,
     /// The nodes that the rollout has started.
     fired: Names,
+    /// The time at which each node's event was fired or the node last responded, whichever is later.
+    silent_since: BTreeMap<String, Instant>,
+    /// Whether the user was told that the rollout has stopped.
+    is_stopped: bool,
     session: Session,
     /// The lines of each node that has acknowledged the job.
     shown: BTreeMap<String, Vec<Vec<u8>>>,
@@ -61,6 +66,8 @@ impl Judge {
             disabled: Names::new(),
             expected: Names::new(),
             fired: Names::new(),
+            silent_since: BTreeMap::new(),
+            is_stopped: false,
             session: Session::Absent,
             shown: BTreeMap::new(),
             lines: Lines::default(),
@@ -98,16 +105,18 @@ impl Judge {
         let admitted = if self.codes.len() < canaries { canaries } else { self.expected.len() };
         let slots = self.spec.options.max_parallel.map_or(usize::MAX, |parallel| self.codes.len() + parallel);
         require!(
-            self.codes.values().all(|code| *code == 0)
+            !self.is_stopped
+                && self.codes.values().all(|code| *code == 0)
                 && batch.is_subset(&(&self.expected - &self.fired))
                 && self.fired.len() + batch.len() == admitted.min(slots),
             "rollouts/batch",
             [],
             "the rollout to the nodes {:?} wrongly starts the batch {batch:?} (nodes already started: {:?}, exit codes \
-             so far: {:?})",
+             so far: {:?}, stopped: {})",
             self.expected,
             self.fired,
-            self.codes
+            self.codes,
+            self.is_stopped
         );
         self.fired.extend(batch.iter().cloned());
         Ok(())
@@ -158,7 +167,7 @@ impl Judge {
     }
 
     /// Checks an event of the coordinator.
-    pub(super) fn check_event(&mut self, event: &CoordinatorEvent) -> CheckOutcome {
+    pub(super) fn check_event(&mut self, now: Instant, event: &CoordinatorEvent) -> CheckOutcome {
         match event {
             CoordinatorEvent::Expected { nodes, certain } => {
                 self.expected = &self.matching - &self.disabled;
@@ -176,20 +185,23 @@ impl Judge {
                 [],
                 "the job's session is wrongly bound to a server in {datacenter}"
             ),
-            CoordinatorEvent::Acknowledged(node) => drop(self.shown.insert(node.clone(), Vec::new())),
+            CoordinatorEvent::Fired { nodes, .. } => {
+                self.silent_since.extend(nodes.iter().map(|node| (node.clone(), now)));
+            }
+            CoordinatorEvent::Acknowledged(node) => {
+                self.silent_since.insert(node.clone(), now);
+                self.shown.insert(node.clone(), Vec::new());
+            }
+            CoordinatorEvent::Heartbeat(node) => {
+                self.silent_since.insert(node.clone(), now);
+            }
             CoordinatorEvent::Wrote { node, output } => {
+                self.silent_since.insert(node.clone(), now);
                 let shown = self.shown.entry(node.clone()).or_default();
                 self.lines.push(node, output, |line| shown.push(line.to_vec()));
             }
             CoordinatorEvent::Ended { node, code } => self.check_exit(node, *code)?,
-            CoordinatorEvent::Stopped { node } => require!(
-                self.fired.contains(node) && self.codes.get(node) != Some(&0) && self.fired != self.expected,
-                "rollouts/stops-with-reason",
-                [],
-                "the rollout wrongly stopped because of {node} (nodes started: {:?}, nodes expected: {:?})",
-                self.fired,
-                self.expected
-            ),
+            CoordinatorEvent::Stopped { node } => self.check_stop(now, node)?,
             CoordinatorEvent::Finished(summary) => self.check_summary(summary)?,
             CoordinatorEvent::Failed(why) => {
                 require!(
@@ -201,11 +213,31 @@ impl Judge {
                 self.outcome.get_or_insert(Outcome::Failed);
             }
             CoordinatorEvent::LeftBehind(_) => self.session = Session::Settled,
-            CoordinatorEvent::Session(_)
-            | CoordinatorEvent::JobWritten
-            | CoordinatorEvent::Fired { .. }
-            | CoordinatorEvent::Heartbeat(_) => {}
+            CoordinatorEvent::Session(_) | CoordinatorEvent::JobWritten => {}
         }
+        Ok(())
+    }
+
+    /// Checks that a rollout stops only because the command failed on `node`, or because `node` was silent for too long.
+    fn check_stop(&mut self, now: Instant, node: &str) -> CheckOutcome {
+        let wait = self.spec.options.wait;
+        let timeout = if self.shown.contains_key(node) { 2 * wait } else { wait };
+        let silence = self.silent_since.get(node).map(|since| now.since(*since));
+        let code = self.codes.get(node);
+        let has_failed = match code {
+            Some(code) => *code != 0,
+            None => silence.is_some_and(|silence| silence >= timeout),
+        };
+        require!(
+            has_failed && self.fired.contains(node) && self.fired != self.expected,
+            "rollouts/stops-with-reason",
+            [],
+            "the rollout wrongly stopped because of {node} (exit code: {code:?}, silent for: {silence:?}, timeout: \
+             {timeout:?}, nodes started: {:?}, nodes expected: {:?})",
+            self.fired,
+            self.expected
+        );
+        self.is_stopped = true;
         Ok(())
     }
 
@@ -244,12 +276,13 @@ impl Judge {
         require!(*summary == expected, "rollouts/summary", [], "the summary is {summary:?}, expected {expected:?}");
         // The catalog of another datacenter does not say which nodes have remote execution enabled.
         let has_answers = expected.silent.is_empty() || self.is_remote && !self.spec.is_rolling();
-        let is_success = has_answers && expected.failed == 0 && expected.unfinished.is_empty();
+        // A rollout stays stopped even if the node that timed out reports success later.
+        let is_success = has_answers && expected.failed == 0 && expected.unfinished.is_empty() && !self.is_stopped;
         require!(
-            !is_success || expected.not_started.is_empty(),
+            self.is_stopped || expected.not_started.is_empty(),
             "rollouts/stops-with-reason",
             [],
-            "the rollout did not start {:?}, although the command succeeded on all other nodes",
+            "the rollout did not start {:?}, although no node had stopped it",
             expected.not_started
         );
         self.outcome.get_or_insert(if is_success { Outcome::Success } else { Outcome::Unsuccessful });

@@ -212,7 +212,7 @@ impl Users {
                 }
                 Output::Event(event) => {
                     log_event!(world, event_log::Kind::Client, "job {id}: {event:?}");
-                    job.judge.check_event(&event)?;
+                    job.judge.check_event(world.now(), &event)?;
                     job.coordinator.told(world.now());
                 }
             }
