@@ -8,6 +8,7 @@ mod client_agents;
 mod commits;
 mod exec;
 mod filters;
+mod full_disks;
 mod guarded;
 mod linearizability;
 mod operator;

@@ -96,6 +96,8 @@ impl Storage {
         entries: &[Entry],
     ) {
         self.batch_bytes = 0;
+        // A batch without a write must report this too, or a writer that has run out of space never reserves more.
+        self.writer.handle_persisted(persisted);
         let Some(unstable) = unstable else { return };
         let seq = self.last_seq().next();
         self.writer.raise(needed(entries));

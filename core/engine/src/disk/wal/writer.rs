@@ -114,6 +114,22 @@ impl Writer {
         &self.old
     }
 
+    /// Records that all writes up to `stable` are durable.
+    ///
+    /// Call this method even if there is nothing to write. The writer reserves the next segment only after a write in
+    /// the current segment is durable, and the next write may be waiting for that [space](Self::has_room).
+    ///
+    /// # Panics
+    /// Panics if `stable` was never written.
+    pub fn handle_persisted(&mut self, stable: WriteSeq) {
+        assert!(
+            stable <= self.last_seq,
+            "log frame {stable} was reported as durable, but the last frame sent to the disk was {}",
+            self.last_seq
+        );
+        self.stable = self.stable.max(stable);
+    }
+
     /// Returns the next write: a new hard state, a snapshot that replaces the log up to `base`, entries that replace
     /// all from the first one's index on, or several of these, in this order. `stable` is the highest write that is
     /// known to be durable.
@@ -133,12 +149,7 @@ impl Writer {
         base: Option<Position>,
         entries: &[Entry],
     ) -> Write {
-        assert!(
-            stable <= self.last_seq,
-            "log frame {stable} was reported as durable, but the last frame sent to the disk was {}",
-            self.last_seq
-        );
-        self.stable = self.stable.max(stable);
+        self.handle_persisted(stable);
         self.last_seq = self.last_seq.next();
         let (first, later) = self.record(hard_state, base, entries);
 
@@ -276,7 +287,8 @@ impl Writer {
     }
 
     /// Returns a file and the size up to which to reserve space for it now. At most one request is open. To be called
-    /// after every write, every answer, and when [`poll_timeout`](Self::poll_timeout) says.
+    /// after every write, every answer, every call of [`handle_persisted`](Self::handle_persisted), and when
+    /// [`poll_timeout`](Self::poll_timeout) says.
     pub fn poll_reserve(&mut self, now: Instant) -> Option<(FileName, u64)> {
         if !self.may_reserve() {
             return None;

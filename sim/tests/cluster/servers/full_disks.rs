@@ -1,0 +1,65 @@
+//! A server accepts log entries again after its full disk has free space.
+
+use lictor_core::api::Error;
+use lictor_core::io::Notice;
+use lictor_core::wal;
+use lictor_sim::Cluster;
+
+use crate::support::{ClusterExt as _, SECOND};
+
+const SEGMENT_BYTES: usize = 64 << 10;
+
+/// The size of a value that leaves about 5 KiB of a segment free.
+const LARGE_BYTES: usize = SEGMENT_BYTES - (5 << 10);
+
+/// The size of a value that does not fit into the same segment as a value of `LARGE_BYTES`.
+const MEDIUM_BYTES: usize = 10 << 10;
+
+fn servers_with_small_segments(count: u32) -> Cluster {
+    Cluster::servers_with(1, count, |config| {
+        config.wal = wal::Options {
+            segment_bytes: SEGMENT_BYTES as u64,
+            first_quantum: 16 << 10,
+            min_quantum: 4 << 10,
+            emergency_bytes: 2 << 10,
+            ..wal::Options::default()
+        };
+    })
+}
+
+/// Fills the disk of `host`, and writes an entry that starts a new segment and almost fills it. The server then needs
+/// space in the next segment, which it may reserve only after that write is durable.
+fn run_out_of_space_in_new_segment(cluster: &mut Cluster, host: u64) {
+    cluster.put("first", &"a".repeat(MEDIUM_BYTES)).unwrap();
+    cluster.run(SECOND);
+    cluster.fill_disk(host, true);
+    cluster.put("second", &"b".repeat(LARGE_BYTES)).unwrap();
+    let is_full = |cluster: &Cluster| cluster.notices().contains(&(host, Notice::DiskFull));
+    assert!(cluster.run_until(SECOND, is_full), "the server did not report its full disk");
+}
+
+#[test]
+fn follower_catches_up_after_its_disk_was_full_in_a_new_segment() {
+    let mut cluster = servers_with_small_segments(3);
+    let follower = cluster.follower();
+    run_out_of_space_in_new_segment(&mut cluster, follower);
+    cluster.put("third", &"c".repeat(MEDIUM_BYTES)).unwrap();
+    cluster.run(SECOND * 3);
+    let last = cluster.last_index();
+    let has_caught_up = |cluster: &Cluster| cluster.agent(follower).raft().log().last().index >= last;
+    assert!(!has_caught_up(&cluster), "the follower accepted an entry while its disk was full");
+
+    cluster.fill_disk(follower, false);
+    assert!(cluster.run_until(SECOND * 5, has_caught_up), "the follower did not catch up");
+}
+
+#[test]
+fn leader_accepts_writes_after_its_disk_was_full_in_a_new_segment() {
+    let mut cluster = servers_with_small_segments(1);
+    run_out_of_space_in_new_segment(&mut cluster, 1);
+    assert_eq!(cluster.put("third", &"c".repeat(MEDIUM_BYTES)), Err(Error::DiskFull));
+
+    cluster.fill_disk(1, false);
+    cluster.run(SECOND * 2);
+    assert_eq!(cluster.put("fourth", &"d".repeat(MEDIUM_BYTES)), Ok(()));
+}
