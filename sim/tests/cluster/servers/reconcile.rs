@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use lictor_core::api::agent::{self, ServiceDefinition};
 use lictor_core::api::catalog::{self, Node, Registration};
 use lictor_core::config::Config;
+use lictor_core::gossip::{Member, Status};
 use lictor_core::io::ServerEvent;
 use lictor_core::rng::Rng;
 use lictor_sim::Cluster;
@@ -109,6 +110,33 @@ fn renamed_server_takes_over_its_address() {
     assert!(cluster.run_until(SECOND * 40, |cluster| cluster.leader().is_some() && cluster.members().0 == want));
 }
 
+/// A pruned server rejoins with the status leaving, because the leader remembers the prune intent. Gossip reports no event
+/// when the server refutes the intent. The leader must still add the server long before the next full reconciliation.
+#[test]
+fn pruned_server_is_added_again_after_a_restart() {
+    let mut rejoined_as_leaving = 0;
+    for seed in 0..4 {
+        let mut cluster = three_servers(seed);
+        let (leader, pruned) = (cluster.leader().unwrap(), cluster.follower());
+        let name = format!("n{pruned}");
+        let status = |cluster: &Cluster| cluster.agent(leader).gossip().member(&name).map(Member::status);
+        let is_in_raft = |cluster: &Cluster| cluster.agent(leader).raft().members().is_member(peer_id(pruned));
+
+        cluster.power_off(pruned);
+        cluster.wait_for("the server has failed", SECOND * 40, |cluster| status(cluster) == Some(Status::Failed));
+        assert_eq!(cluster.ask(leader, agent::Request::ForceLeave { node: name.clone(), prune: true }), DONE);
+        cluster.run(SECOND * 5);
+        assert_eq!((status(&cluster), is_in_raft(&cluster)), (None, false), "seed {seed}");
+
+        cluster.power_on(pruned);
+        cluster.join(pruned, leader);
+        assert!(cluster.run_until(SECOND * 5, |cluster| status(cluster).is_some()), "seed {seed}: no rejoin");
+        rejoined_as_leaving += u32::from(status(&cluster) == Some(Status::Leaving));
+        assert!(cluster.run_until(SECOND * 5, is_in_raft), "seed {seed}: the server was not added to raft");
+    }
+    assert!(rejoined_as_leaving > 0, "the server never rejoined with the status leaving");
+}
+
 /// After any sequence of joins and failures, the catalog matches the pool and the log stops growing.
 #[test]
 fn catalog_converges_and_is_then_silent() {
@@ -137,11 +165,7 @@ fn catalog_converges_and_is_then_silent() {
         cluster.heal();
         cluster.run(SECOND * 120);
         let leader = cluster.leader().expect("there is a leader");
-        let pool = cluster
-            .agent(leader)
-            .gossip()
-            .members()
-            .filter(|member| member.status() != lictor_core::gossip::Status::Left);
+        let pool = cluster.agent(leader).gossip().members().filter(|member| member.status() != Status::Left);
         let want: BTreeMap<String, (String, bool)> = pool
             .map(|member| {
                 let state = if member.status().is_live() { "passing" } else { "critical" };
