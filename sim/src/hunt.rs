@@ -1,14 +1,12 @@
-//! The commands for one plan: `run`, `shrink` and `explain`, and how a failure is reported.
+//! The commands for one plan: `plan`, `run`, `shrink` and `explain`, and how a failure is reported.
 
-use std::fs::File;
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::{ArgAction, Args};
 use indicatif::{ProgressBar, ProgressStyle};
-use lictor_core::{text_file, time};
+use lictor_core::time;
 use lictor_sim::event_log::{Filter, HostName, Level};
 use lictor_sim::explain::Explanation;
 use lictor_sim::run::Failure;
@@ -16,10 +14,7 @@ use lictor_sim::scenario::{self, ScenarioName, Size};
 use lictor_sim::shrink::{self, Shrunk};
 use lictor_sim::{Plan, Simulation, swarm};
 
-use crate::{AccessArgs, SizeArgs, plan_text, processors};
-
-/// Most bytes of a plan that are read. What is longer ends too early, and is no plan.
-const LONGEST_PLAN: u64 = 16 << 20;
+use crate::workspace::processors;
 
 /// Most characters of an event in the log, except at its highest level.
 const WIDTH: usize = 200;
@@ -30,13 +25,42 @@ const LAST_EVENTS: usize = 12;
 /// Seconds after which shrinking ends by default.
 pub(crate) const SHRINK_SECONDS: u64 = 50;
 
+#[derive(Debug, Args)]
+pub(crate) struct SizeArgs {
+    /// Number of client agents per cluster [default: derived from the seed]
+    #[arg(long)]
+    agents: Option<usize>,
+    /// Number of services that each agent defines in its configuration files
+    #[arg(long, default_value_t = 0)]
+    services: usize,
+}
+
+impl SizeArgs {
+    pub(crate) const fn get(&self) -> Size {
+        Size { agents: self.agents, services: self.services }
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AccessArgs {
+    /// Enable ACLs in every plan, like `--scenario NAME+acl` [default: derived from the seed]
+    #[arg(long)]
+    acl: bool,
+}
+
+impl AccessArgs {
+    pub(crate) fn apply(&self, scenario: ScenarioName) -> Result<ScenarioName, String> {
+        if self.acl { scenario.with_access_control() } else { Ok(scenario) }
+    }
+}
+
 /// Source of a plan.
 #[derive(Debug, Args)]
-struct PlanArgs {
-    /// Seed to run
+pub(crate) struct PlanArgs {
+    /// Seed from which to generate the plan
     #[arg(long, required_unless_present = "plan", conflicts_with = "plan")]
     seed: Option<u64>,
-    /// Plan file to run, in the JSON format that `lictor-sim plan` prints
+    /// Plan file in JSON, written by hand (see docs/guide/plans.md) or by `lictor-sim plan`
     #[arg(long)]
     plan: Option<PathBuf>,
     /// Scenario to use (see `lictor-sim scenarios`)
@@ -211,6 +235,11 @@ impl Case {
     }
 }
 
+pub(crate) fn print_plan(args: &PlanArgs) -> Result<(), String> {
+    say!("{}", plan_text(&args.case()?.plan));
+    Ok(())
+}
+
 pub(crate) fn run(args: &RunArgs) -> Result<ExitCode, String> {
     let case = args.source.case()?;
     let filter = args.filter(&case.plan)?;
@@ -306,16 +335,15 @@ fn parse_time(text: &str) -> Result<time::Instant, String> {
 }
 
 fn read_plan(path: &Path) -> Result<Plan, String> {
-    let mut bytes = Vec::new();
-    let text = File::open(path)
-        .and_then(|file| file.take(LONGEST_PLAN).read_to_end(&mut bytes))
-        .map_err(|why| why.to_string())
-        .and_then(|_| text_file::decode(&bytes))
-        .map_err(|why| format!("cannot read {}: {why}", path.display()))?;
-    let plan: Plan =
-        serde_json::from_str(&text).map_err(|why| format!("{} is not a valid plan: {why}", path.display()))?;
-    plan.check().map_err(|why| format!("{}: {why}", path.display()))?;
+    let plan = Plan::load(path)?;
+    for warning in plan.warnings() {
+        complain!("warning: {}: {warning}", path.display());
+    }
     Ok(plan)
+}
+
+fn plan_text(plan: &Plan) -> String {
+    serde_json::to_string_pretty(plan).expect("a plan should serialize to JSON")
 }
 
 /// Writes a file, and says what is in it.

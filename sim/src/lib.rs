@@ -50,6 +50,7 @@ pub mod fault;
 pub mod guest;
 mod kernel;
 mod newcomer;
+mod plan_file;
 mod rest;
 pub mod run;
 pub mod scenario;

@@ -3,6 +3,7 @@
 
 use std::str::FromStr;
 
+mod defaults;
 mod for_guests;
 mod table;
 
@@ -17,6 +18,7 @@ use crate::plan::{
     WITH_ACCESS_CONTROL, WanPlan,
 };
 use crate::workload::{Cluster, KINDS, access, pools, recipes, resolvers, wan_keys};
+pub(crate) use defaults::Outline;
 pub(crate) use for_guests::Shape;
 pub use table::SCENARIOS;
 

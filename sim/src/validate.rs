@@ -76,12 +76,18 @@ impl Plan {
                 host.drift_ppm
             ));
         }
+        let available = self.available();
+        self.faults.iter().try_for_each(|fault| fault.check(self.hosts.len(), &available))
+    }
+
+    /// Returns the means that the cluster has to recover from faults.
+    pub(crate) fn available(&self) -> Vec<Needs> {
         let mut available = Vec::new();
         available.extend(self.has("operator").then_some(Needs::Operator));
         available.extend((self.has("registrar") || self.has("checks")).then_some(Needs::Pool));
         available.extend(self.pool.as_ref().is_some_and(|pool| pool.encrypted).then_some(Needs::Encryption));
         available.extend(self.datacenter.as_ref().map(|_| Needs::Datacenters));
-        self.faults.iter().try_for_each(|fault| fault.check(self.hosts.len(), &available))
+        available
     }
 }
 

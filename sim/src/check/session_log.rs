@@ -24,7 +24,11 @@ impl SessionLog {
             return Ok(());
         }
         for (index, event) in world.record.model.take_session_events() {
-            log_event!(world, Kind::Session, "at index {index}, {}", describe(&world.record.model, index, &event));
+            if world.records(Kind::Session.level())
+                && let Some(text) = describe(&world.record.model, index, &event)
+            {
+                log_event!(world, Kind::Session, "at index {index}, {text}");
+            }
             let (counts, record) = (&mut world.stats.sessions, &mut world.record);
             let at = record.committed_at(index);
             match event {
@@ -54,10 +58,10 @@ impl SessionLog {
     }
 }
 
-/// Describes what the entry of this index has done.
-fn describe(model: &Model, index: Index, event: &SessionEvent) -> String {
+/// Describes what the entry of this index has done. Returns `None` for a new lock, which the kernel records.
+fn describe(model: &Model, index: Index, event: &SessionEvent) -> Option<String> {
     let text = String::from_utf8_lossy;
-    match event {
+    Some(match event {
         SessionEvent::Created(id) => {
             let ttl = model.sessions.record(*id).and_then(|created| created.session.ttl.duration());
             format!(
@@ -76,9 +80,9 @@ fn describe(model: &Model, index: Index, event: &SessionEvent) -> String {
                 delays.map(|(key, delay)| format!("; a lock delay of {:?} begins for {:?}", delay.length, text(key)));
             format!("session {id} {how}{}", delays.collect::<String>())
         }
-        SessionEvent::Locked(key, _) => format!("{:?} is locked", text(key)),
+        SessionEvent::Locked(..) => return None,
         SessionEvent::Freed(key, _) => format!("the lock delay of {:?} ends", text(key)),
-    }
+    })
 }
 
 impl Checker for SessionLog {

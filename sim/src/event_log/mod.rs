@@ -3,7 +3,10 @@
 //!
 //! Recording draws no random numbers and schedules nothing, so a run is the same with and without it.
 
+pub(crate) mod request;
+pub(crate) mod response;
 pub(crate) mod text;
+mod values;
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,6 +16,10 @@ use lictor_core::raft::Status;
 use lictor_core::time::{Duration, Instant};
 
 pub use text::{Name, name};
+pub(crate) use values::writer_of;
+
+/// The text between the quoted key and the holder in an event of [`Kind::Lock`].
+pub(crate) const HELD_BY: &str = " is held by ";
 
 /// Returns the name of a datacenter, given its number from 0.
 pub(crate) fn datacenter_name(number: usize) -> String {
@@ -97,12 +104,27 @@ pub enum Kind {
     },
     /// A client does or concludes something between its calls.
     Client,
-    /// The committed log creates or ends a session, a lock or a lock delay.
+    /// The committed log creates or ends a session or a lock delay.
     Session,
     /// A write of the log is handed to a disk, or has reached it.
     Disk,
     /// Anything else.
     Detail,
+    /// A leader gets a lease, and renews it without a gap.
+    Lease {
+        /// The end of the last renewal, on the world's clock. It may lie after the end of the run.
+        until: Instant,
+    },
+    /// A session acquires a lock, according to the committed log.
+    Lock {
+        /// When the session released or lost the lock, or [`Instant::NEVER`] if it holds the lock at the end of the run.
+        until: Instant,
+    },
+    /// A fault changes the rate of a host's clock.
+    Clock {
+        /// The gain of the clock from now on, in parts per million.
+        drift_ppm: i32,
+    },
 }
 
 /// Role of a server.
@@ -207,7 +229,7 @@ impl Kind {
             | Self::Log { change: LogChange::Truncated, .. }
             | Self::Message { .. }
             | Self::Call { .. } => Level::Messages,
-            Self::Log { .. } | Self::Disk | Self::Detail => Level::All,
+            Self::Log { .. } | Self::Disk | Self::Detail | Self::Lease { .. } | Self::Clock { .. } => Level::All,
             Self::Fault { .. }
             | Self::Action
             | Self::Up
@@ -217,6 +239,7 @@ impl Kind {
             | Self::Members
             | Self::Answer { .. }
             | Self::Session
+            | Self::Lock { .. }
             | Self::Client => Level::Cluster,
         }
     }
@@ -243,7 +266,9 @@ impl Kind {
             Self::Client => "client",
             Self::Session => "session",
             Self::Disk => "disk",
-            Self::Detail => "detail",
+            Self::Detail | Self::Clock { .. } => "detail",
+            Self::Lease { .. } => "lease",
+            Self::Lock { .. } => "lock",
         }
     }
 }
@@ -255,7 +280,19 @@ impl Event {
     /// Returns the description with the fate of a message and the datacenter. The description has at most `width` characters.
     #[must_use]
     pub fn sentence(&self, width: usize) -> String {
-        let mut sentence = text::shorten(&self.text, width).into_owned();
+        let mut sentence = match (self.kind, self.text.split_once(" -> ")) {
+            // A long request must leave room for its response.
+            (Kind::Answer { .. }, Some((request, response))) => {
+                let room = width.saturating_sub(response.chars().count() + 4).max(width / 3 * 2);
+                text::shorten(&format!("{} -> {response}", text::shorten(request, room)), width).into_owned()
+            }
+            _ => text::shorten(&self.text, width).into_owned(),
+        };
+        if let Kind::Lease { until } | Kind::Lock { until } = self.kind
+            && until < Instant::NEVER
+        {
+            sentence += &format!(", until {} s", text::seconds(until));
+        }
         if let Kind::Message { to: Some(_), arrivals, .. } = self.kind {
             let after = |arrival: Instant| text::span(arrival.since(self.at));
             match arrivals {
@@ -273,6 +310,12 @@ impl Event {
             sentence += &format!("  [{}]", datacenter_name(datacenter));
         }
         sentence
+    }
+
+    /// Returns the quoted key and the holder, if the event is a [lock](Kind::Lock).
+    pub(crate) fn lock(&self) -> Option<(&str, &str)> {
+        let Kind::Lock { .. } = self.kind else { return None };
+        self.text.rsplit_once(HELD_BY)
     }
 
     /// Returns when it began: for the end of a call, that is the call's beginning.

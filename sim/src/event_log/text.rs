@@ -9,7 +9,7 @@ use lictor_core::time::{Duration, Instant};
 use super::HostName;
 
 /// Most bytes of a value that are shown.
-const VALUE_BYTES: usize = 16;
+pub(super) const VALUE_BYTES: usize = 16;
 
 /// Name of a host or a server in all that the simulator prints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,7 +124,7 @@ fn measure(literal: &str) -> Option<(usize, usize, usize)> {
     }
 }
 
-fn size(bytes: usize) -> String {
+pub(super) fn size(bytes: usize) -> String {
     if bytes < 1024 { format!("{bytes} B") } else { format!("{:.1} KiB", bytes as f64 / 1024.0) }
 }
 

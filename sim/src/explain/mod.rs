@@ -3,6 +3,7 @@
 //! | file | subject |
 //! |---|---|
 //! | `story.rs` | which events matter to a violation |
+//! | `cause.rs` | which assumption the plan breaks, if that explains the violation |
 //! | `scene.rs` | what stands where: events as shapes on lanes, with times in the place of horizontal coordinates |
 //! | `svg.rs` | the first view of the scene |
 //! | `page.html`, `page.js` | any view of it, in a browser |
@@ -17,6 +18,7 @@
 //! assert!(explanation.picture().starts_with("<svg"));
 //! ```
 
+mod cause;
 mod scene;
 mod story;
 mod svg;
@@ -42,19 +44,29 @@ impl Explanation {
     /// Carries out a run, and records all of it.
     #[must_use]
     pub fn of(simulation: Simulation) -> Self {
-        let plan = simulation.plan().summary();
+        let plan = simulation.plan().clone();
         let mut report = simulation.recording(Level::All).run();
         if let Some(failure) = &report.failure {
             story::insert_lines(&mut report.recording, &failure.violation());
         }
-        let story = Story::new(&report.recording, report.failure.as_ref());
-        Self { plan, report, story }
+        let mut story = Story::new(&report.recording, report.failure.as_ref());
+        if let (Some(failure), Some(moment)) = (&report.failure, story.moment) {
+            story.cause = cause::find(&plan, &report.recording, &failure.violation(), moment);
+        }
+        Self { plan: plan.summary(), report, story }
     }
 
     /// Returns the report of the run.
     #[must_use]
     pub const fn report(&self) -> &Report {
         &self.report
+    }
+
+    /// Returns the cause of the failure in one sentence, if the plan breaks an assumption that the violated rule rests on,
+    /// such as the limit on clock drift. Such a failure is not a bug in Lictor.
+    #[must_use]
+    pub fn cause(&self) -> Option<&str> {
+        self.story.cause.as_deref()
     }
 
     /// Returns the violation, the few events that have led to it, and the state of the servers then.

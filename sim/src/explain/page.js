@@ -7,8 +7,8 @@
  *   label?: [string, number]}} Shape
  * @typedef {{at: number, group: string, tag: string, text: string, lanes: number[], number?: number,
  *   is_violation?: boolean, shapes?: Shape[]}} Item
- * @typedef {{name: string, above: number, below: number, state: [string, string]}} Lane
- * @typedef {{headline: string, details: string[], plan: string, notes: string[], moment: number | null,
+ * @typedef {{name: string, is_lock: boolean, above: number, below: number, state: [string, string]}} Lane
+ * @typedef {{headline: string, details: string[], cause: string | null, plan: string, notes: string[], moment: number | null,
  *   view: [number, number], end: number, states: string, most_arrows: number, legend: [string, string][], hint: string,
  *   lanes: Lane[], items: Item[]}} Scene
  */
@@ -288,24 +288,28 @@ function move(pixels) {
 }
 
 /**
- * Adds a checkbox that takes a value out of a set of hidden ones.
+ * Adds a checkbox that takes values out of a set of hidden ones.
  * @template T
- * @param {string} id @param {string} text @param {Set<T>} hidden @param {T} value
+ * @param {string} id @param {string} text @param {Set<T>} hidden @param {T[]} values
  */
-function addFilter(id, text, hidden, value) {
+function addFilter(id, text, hidden, ...values) {
   const label = append(byId(id), "label");
-  const box = Object.assign(append(label, "input"), { type: "checkbox", name: text, checked: !hidden.has(value) });
+  const box = Object.assign(append(label, "input"), { type: "checkbox", name: text, checked: !hidden.has(values[0]) });
   label.append(text);
   box.onchange = () => {
-    if (box.checked) hidden.delete(value);
-    else hidden.add(value);
+    for (const value of values) {
+      if (box.checked) hidden.delete(value);
+      else hidden.add(value);
+    }
     redraw();
   };
 }
 
 function connect() {
   for (const [group, text] of GROUPS) addFilter("groups", text, state.hiddenGroups, group);
-  scene.lanes.forEach((lane, number) => addFilter("hosts", lane.name, state.hiddenLanes, number));
+  scene.lanes.forEach((lane, number) => void (lane.is_lock || addFilter("hosts", lane.name, state.hiddenLanes, number)));
+  const locks = scene.lanes.flatMap((lane, number) => (lane.is_lock ? [number] : []));
+  if (locks.length > 0) addFilter("hosts", "locks", state.hiddenLanes, ...locks);
   const search = /** @type {HTMLInputElement} */ (byId("search"));
   search.oninput = () => {
     state.search = search.value.toLowerCase();
@@ -336,6 +340,8 @@ function connect() {
 document.title = scene.headline;
 byId("headline").textContent = scene.headline;
 byId("headline").classList.toggle("passed", scene.moment === null);
+byId("cause").hidden = scene.cause === null;
+byId("cause").textContent = scene.cause === null ? "" : `Cause: ${scene.cause}.`;
 byId("about").textContent = [...scene.details, `${scene.plan}. Replay: ${replay}`].join("\n");
 byId("hint").textContent = scene.hint;
 for (const [name, meaning] of scene.legend) {

@@ -1,6 +1,7 @@
 //! The scene: a list of events, each with its shapes on the lanes of hosts. It fixes all that does not depend on the view, so that the
 //! picture and the page only project it. Times are microseconds, heights are pixels below a lane's line.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use lictor_core::time::Instant;
@@ -8,12 +9,18 @@ use serde::Serialize;
 
 use super::story::{Story, WIDTH};
 use crate::event_log::text::{seconds, shorten};
-use crate::event_log::{Ending, Event, Kind, Recording, Role};
+use crate::event_log::{Ending, Event, Kind, Recording, Role, datacenter_name};
 
 /// Most lanes. Client agents beyond them appear only in the list.
 const MOST_LANES: usize = 24;
 
-/// Height of a row of faults.
+/// Most lanes of locks. The other locks appear only in the list.
+const MOST_LOCKS: usize = 8;
+
+/// Most characters in a line of the column with the states.
+const STATE_WIDTH: usize = 34;
+
+/// Height of a row of faults or leases.
 const FAULT_ROW: i32 = 15;
 
 /// Number of colours for terms.
@@ -38,7 +45,7 @@ pub(super) enum Group {
 
 /// Bytes that each group may take in a page, 2.8 MB together. Its events nearest to the violation are kept.
 const BUDGETS: [(Group, &str, usize); 5] = [
-    (Group::Cluster, "Roles and faults", 500_000),
+    (Group::Cluster, "Roles, leases, locks and faults", 500_000),
     (Group::Clients, "Calls", 900_000),
     (Group::Elections, "Election messages", 150_000),
     (Group::Messages, "Other messages", 900_000),
@@ -46,11 +53,13 @@ const BUDGETS: [(Group, &str, usize); 5] = [
 ];
 
 /// Classes of shapes, with their meanings.
-pub(super) const LEGEND: [(&str, &str); 9] = [
+pub(super) const LEGEND: [(&str, &str); 11] = [
     ("leader t2", "leader (one colour per term)"),
     ("follower t2", "follower"),
     ("candidate t2", "candidate"),
     ("down", "down"),
+    ("lease", "lease"),
+    ("lock", "lock held"),
     ("fault", "fault"),
     ("read", "read"),
     ("done", "successful write"),
@@ -59,7 +68,7 @@ pub(super) const LEGEND: [(&str, &str); 9] = [
 ];
 
 /// What the legend does not say.
-pub(super) const HINT: &str = "Faults are drawn above a host's line, and calls to the host below it. Lines between \
+pub(super) const HINT: &str = "Leases and faults are drawn above a host's line, and calls to the host below it. Lines between \
                                hosts are messages (blue for elections) and end in a dot if delivered or a cross if \
                                lost. 46@2 means log entry 46 from term 2. #7 means the value written by operation 7.";
 
@@ -67,6 +76,7 @@ pub(super) const HINT: &str = "Faults are drawn above a host's line, and calls t
 pub(super) struct Scene {
     pub(super) headline: String,
     pub(super) details: Vec<String>,
+    pub(super) cause: Option<String>,
     /// Summary of the plan.
     pub(super) plan: String,
     /// What is left out.
@@ -81,16 +91,18 @@ pub(super) struct Scene {
     pub(super) states: String,
     /// Most messages of one group that a view shows. More would hide all else.
     pub(super) most_arrows: usize,
-    legend: [(&'static str, &'static str); 9],
+    legend: [(&'static str, &'static str); 11],
     hint: &'static str,
     pub(super) lanes: Vec<Lane>,
     pub(super) items: Vec<Item>,
 }
 
-/// The line of a host, or that for faults of the whole cluster.
+/// The line of a host, of a lock, or of the faults of the whole cluster.
 #[derive(Debug, Serialize)]
 pub(super) struct Lane {
     pub(super) name: String,
+    /// Whether it belongs to a lock. The page shows or hides all locks together.
+    is_lock: bool,
     /// Height above its line, …
     pub(super) above: i32,
     /// … and below.
@@ -166,6 +178,10 @@ impl Scene {
         }
         let unseen = recording.hosts.len() - stage.lane_of.len();
         notes.extend((unseen > 0).then(|| format!("{unseen} hosts are not shown.")));
+        let unseen = stage.hidden_locks;
+        notes.extend(
+            (unseen > 0).then(|| format!("{unseen} locks have no line and appear only in the list of events.")),
+        );
         let states = match story.moment {
             Some(_) if story.ends_at_moment => "at the violation",
             _ => "at the end of the run",
@@ -173,6 +189,7 @@ impl Scene {
         Self {
             headline: shorten(&story.headline, 1_000).into_owned(),
             details: story.details.iter().take(20).map(|line| shorten(line, 1_000).into()).collect(),
+            cause: story.cause.clone(),
             plan: plan.to_owned(),
             notes,
             moment,
@@ -208,7 +225,26 @@ fn first_view(events: &[Event], story: &Story, moment: u64) -> (u64, u64) {
     let reach = evidence.map_or(u64::MAX, |age| REACH.max(age * 2));
     let width = [fault, election].into_iter().flatten().filter(|age| *age <= reach).chain(evidence).max();
     let width = width.unwrap_or(moment).max(NARROWEST);
-    (moment.saturating_sub(width + width / 8), moment + width / 16)
+    // The rest of a lease in the story is what the violation is about.
+    let rest = |place: &usize| match events[*place].kind {
+        Kind::Lease { until } => micros(until).saturating_sub(moment),
+        _ => 0,
+    };
+    let rest = story.events.iter().map(rest).max().unwrap_or(0).min(width * 2);
+    (moment.saturating_sub(width + width / 8), moment + rest + width / 16)
+}
+
+/// Returns whether a lock's key contains the ID of its session, as the keys of a semaphore's contenders do. Nobody competes for
+/// such a lock.
+fn is_private(event: &Event) -> bool {
+    let session = event.text.rsplit_once("session ").and_then(|(_, rest)| rest.split(' ').next());
+    event.lock().zip(session).is_some_and(|((key, _), session)| key.contains(session))
+}
+
+/// Returns the client in the description of a lock's holder, or the session if the client is unknown.
+fn short_holder(holder: &str) -> &str {
+    let holder = holder.rsplit_once(" from index ").map_or(holder, |(holder, _)| holder);
+    holder.rsplit_once(" with session ").map_or(holder, |(client, _)| client)
 }
 
 fn micros(at: Instant) -> u64 {
@@ -223,6 +259,10 @@ struct Stage<'a> {
     lanes: Vec<Lane>,
     /// Lanes of hosts, by datacenter and number.
     lane_of: BTreeMap<(Option<usize>, usize), usize>,
+    /// Lanes of locks, by datacenter and quoted key.
+    lane_of_lock: BTreeMap<(Option<usize>, &'a str), usize>,
+    /// Number of locks without a lane.
+    hidden_locks: usize,
     /// Bars that end with a later event, by the places of the events with which they begin.
     bars: BTreeMap<usize, Vec<Shape>>,
     /// Places of the calls that never end.
@@ -244,15 +284,24 @@ impl<'a> Stage<'a> {
         });
         hosts.truncate(MOST_LANES);
         hosts.sort_by_key(|host| (host.datacenter, host.host));
-        let lane = |name: String, below, state| Lane { name, above: 16, below, state };
-        let mut lanes: Vec<Lane> =
-            hosts.iter().map(|host| lane(host.name().to_string(), 30, host.describe())).collect();
+        let lane = |name: String, below, state| Lane { name, is_lock: false, above: 16, below, state };
+        let mut stage = Self {
+            events,
+            story,
+            end,
+            lanes: hosts.iter().map(|host| lane(host.name().to_string(), 30, host.describe())).collect(),
+            lane_of: hosts.iter().enumerate().map(|(lane, host)| ((host.datacenter, host.host), lane)).collect(),
+            lane_of_lock: BTreeMap::new(),
+            hidden_locks: 0,
+            bars: BTreeMap::new(),
+            unanswered: BTreeSet::new(),
+        };
+        stage.lay_out_locks();
         if events.iter().any(|event| matches!(event.kind, Kind::Fault { .. }) && event.hosts.is_empty()) {
-            lanes.push(lane("all".to_owned(), 0, Default::default()));
+            stage.lanes.push(lane("all".to_owned(), 0, Default::default()));
         }
-        let lane_of = hosts.iter().enumerate().map(|(lane, host)| ((host.datacenter, host.host), lane)).collect();
-        let mut stage = Self { events, story, end, lanes, lane_of, bars: BTreeMap::new(), unanswered: BTreeSet::new() };
         stage.lay_out_roles();
+        stage.lay_out_leases();
         stage.lay_out_faults();
         let mut open = BTreeMap::new();
         for (place, event) in events.iter().enumerate() {
@@ -266,7 +315,10 @@ impl<'a> Stage<'a> {
         stage
     }
 
-    fn lanes_of(&self, event: &Event) -> Vec<usize> {
+    fn lanes_of(&self, event: &'a Event) -> Vec<usize> {
+        if let Some((key, _)) = event.lock() {
+            return self.lane_of_lock.get(&(event.datacenter, key)).copied().into_iter().collect();
+        }
         if event.hosts.is_empty() && matches!(event.kind, Kind::Fault { .. }) {
             return vec![self.lanes.len() - 1];
         }
@@ -309,6 +361,58 @@ impl<'a> Stage<'a> {
         }
     }
 
+    /// Makes a bar of each lease, in the first row above its host's line.
+    fn lay_out_leases(&mut self) {
+        let mut lanes = BTreeSet::new();
+        for (place, event) in self.events.iter().enumerate() {
+            let (Kind::Lease { until }, Some(lane)) = (event.kind, self.lane(event)) else { continue };
+            if lanes.insert(lane) {
+                self.lanes[lane].above += FAULT_ROW;
+            }
+            let (from, to, bar) = (micros(event.at), micros(until), Some((-24, FAULT_ROW - 2)));
+            let label = Some((format!("lease until {} s", seconds(until)), to));
+            self.bars
+                .insert(place, vec![Shape { class: "lease".to_owned(), lane, from, to, bar, label, target: None }]);
+        }
+    }
+
+    /// Adds a lane for each lock, with a bar for each holder. If there are too many locks, those of the story come first,
+    /// and then those that changed hands most often.
+    fn lay_out_locks(&mut self) {
+        let events = self.events;
+        let mut holds: BTreeMap<_, Vec<(usize, &str, Instant)>> = BTreeMap::new();
+        for (place, event) in events.iter().enumerate() {
+            if let (Kind::Lock { until }, Some((key, holder))) = (event.kind, event.lock()) {
+                holds.entry((event.datacenter, key)).or_default().push((place, short_holder(holder), until));
+            }
+        }
+        let mut locks: Vec<_> = holds.into_iter().collect();
+        let count = locks.len();
+        let is_told =
+            |holds: &[(usize, &str, Instant)]| holds.iter().any(|(place, ..)| self.story.events.contains(place));
+        locks.retain(|(_, holds)| is_told(holds) || !is_private(&events[holds[0].0]));
+        locks.sort_by_key(|(_, holds)| Reverse((is_told(holds), holds.len())));
+        locks.truncate(MOST_LOCKS);
+        self.hidden_locks = count - locks.len();
+        locks.sort_by_key(|(lock, _)| *lock);
+        for ((datacenter, key), holds) in locks {
+            let lane = self.lanes.len();
+            let holder = holds.last().filter(|(.., until)| *until == Instant::NEVER);
+            let holder = holder.map_or_else(|| "free".to_owned(), |(_, holder, _)| format!("held by {holder}"));
+            let title =
+                datacenter.map_or_else(|| key.to_owned(), |number| format!("{}: {key}", datacenter_name(number)));
+            let state = [title, holder].map(|line| shorten(&line, STATE_WIDTH).into_owned());
+            self.lanes.push(Lane { name: "lock".to_owned(), is_lock: true, above: 13, below: 19, state });
+            self.lane_of_lock.insert((datacenter, key), lane);
+            for (place, holder, until) in holds {
+                let (from, to) = (micros(events[place].at), micros(until).min(self.end * 2));
+                let (class, bar) = ("lock".to_owned(), Some((-8, 16)));
+                let label = Some((shorten(holder, WIDTH).into_owned(), to));
+                self.bars.insert(place, vec![Shape { class, lane, from, to, bar, label, target: None }]);
+            }
+        }
+    }
+
     /// Makes a band of each fault on each of its lanes, in the lowest row above the line that is free.
     fn lay_out_faults(&mut self) {
         /// Time after a band in which its row stays free for its label, in microseconds.
@@ -318,6 +422,8 @@ impl<'a> Stage<'a> {
         // The last band of each row of each lane, as the place of its event and its place among that event's shapes.
         let mut rows: Vec<Vec<(usize, usize)>> = vec![Vec::new(); self.lanes.len()];
         let mut drifts = BTreeMap::new();
+        // The faults of a lane are above its leases.
+        let bottoms: Vec<i32> = self.lanes.iter().map(|lane| -9 - lane.above).collect();
         for (place, event) in self.events.iter().enumerate() {
             let Kind::Fault { until } = event.kind else { continue };
             let (from, to) = (micros(event.at), micros(until).min(self.end * 2));
@@ -342,7 +448,7 @@ impl<'a> Stage<'a> {
                     self.lanes[lane].above += FAULT_ROW;
                 }
                 let class = if stays { "fault lasting" } else { "fault" }.to_owned();
-                let bar = Some((-25 - FAULT_ROW * row as i32, FAULT_ROW - 1));
+                let bar = Some((bottoms[lane] - FAULT_ROW * row as i32, FAULT_ROW - 1));
                 let label = Some((event.sentence(WIDTH), self.end * 4));
                 self.bars.entry(place).or_default().push(Shape { class, lane, from, to, bar, label, target: None });
             }
@@ -362,7 +468,7 @@ impl<'a> Stage<'a> {
             Kind::Call { .. } | Kind::Answer { .. } | Kind::Client | Kind::Session => Group::Clients,
             Kind::Message { is_election: true, .. } => Group::Elections,
             Kind::Message { .. } => Group::Messages,
-            Kind::Log { .. } | Kind::Snapshot | Kind::Disk | Kind::Detail => Group::Details,
+            Kind::Log { .. } | Kind::Snapshot | Kind::Disk | Kind::Detail | Kind::Clock { .. } => Group::Details,
             _ => Group::Cluster,
         })
     }

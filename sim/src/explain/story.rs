@@ -9,6 +9,7 @@ use std::fmt::Write as _;
 use lictor_core::id::{Index, Term};
 use lictor_core::time::Instant;
 
+use crate::event_log::request::escape;
 use crate::event_log::text::seconds;
 use crate::event_log::{Event, Kind, LogChange, Part, Recording, Role};
 use crate::run::Failure;
@@ -32,6 +33,8 @@ pub(super) struct Story {
     pub(super) headline: String,
     /// What the checker says beyond that, unless events say it.
     pub(super) details: Vec<String>,
+    /// The assumption that the plan breaks, if that explains the violation.
+    pub(super) cause: Option<String>,
     /// Time of the violation. A checker may have found it later.
     pub(super) moment: Option<Instant>,
     /// Whether the run ended at that time, so that the hosts are as they were then.
@@ -114,14 +117,14 @@ impl Past<'_> {
     }
 
     /// Returns the first and the last things that clients did with a session, a token or a key.
-    fn mentions(self, word: &str) -> Vec<usize> {
-        let told =
-            |event: &Event| matches!(event.kind, Kind::Answer { .. } | Kind::Client) && event.text.contains(word);
+    fn mentions(self, is_in: impl Fn(&str) -> bool) -> Vec<usize> {
+        let told = |event: &Event| matches!(event.kind, Kind::Answer { .. } | Kind::Client) && is_in(&event.text);
         let first = self.all(told).next();
-        let decided = self.last(3, |event| event.kind == Kind::Session && event.text.contains(word));
+        let decided =
+            self.last(3, |event| matches!(event.kind, Kind::Session | Kind::Lock { .. }) && is_in(&event.text));
         [
             Vec::from_iter(first.filter(|_| decided.is_empty())),
-            self.last(1, |event| told(event) && event.text.contains("Renew")),
+            self.last(1, |event| told(event) && event.text.contains("/v1/session/renew/")),
             self.last(2, told),
             decided,
         ]
@@ -130,7 +133,7 @@ impl Past<'_> {
 
     /// Returns the call that writes the value with this number, the messages that carry it, and its answer.
     fn way_of_write(self, number: u64) -> Vec<usize> {
-        let value = format!("= #{number}");
+        let value = format!("#{number}");
         let carries =
             |text: &str| text.split(&value).skip(1).any(|rest| !rest.starts_with(|c: char| c.is_ascii_digit()));
         self.last(6, |event| carries(&event.text))
@@ -159,16 +162,30 @@ impl Past<'_> {
 
     /// Returns the events that mention the sessions, tokens, keys and writes among `subjects`.
     fn named(self, subjects: &[Subject]) -> Vec<usize> {
-        let identifiers = subjects.iter().filter_map(|subject| match subject {
-            Subject::Session(id) | Subject::Token(id) if !id.is_empty() => Some(id.clone()),
-            Subject::Key(name) | Subject::Name(name) => Some(format!("{name:?}")),
+        // A name is quoted in bodies and responses, and is the end of the path in a URL.
+        let mentions = |name: &str, route: &str| {
+            let (quoted, path) = (format!("{name:?}"), format!("{route}{}", escape(name.as_bytes())));
+            let ends_path = |rest: &str| rest.is_empty() || rest.starts_with(['?', ' ', '`']);
+            self.mentions(|text| text.contains(&quoted) || text.split(&path).skip(1).any(ends_path))
+        };
+        let objects = subjects.iter().filter_map(|subject| match subject {
+            Subject::Session(id) | Subject::Token(id) if !id.is_empty() => {
+                Some(self.mentions(|text| text.contains(id)))
+            }
+            Subject::Key(key) => Some(mentions(key, "/v1/kv/")),
+            Subject::Name(name) => Some(mentions(name, "/")),
             _ => None,
         });
         let writes = subjects.iter().flat_map(|subject| match subject {
             Subject::Write(number) => self.way_of_write(*number),
             _ => Vec::new(),
         });
-        identifiers.take(MOST_NAMED).flat_map(|identifier| self.mentions(&identifier)).chain(writes).collect()
+        objects.take(MOST_NAMED).flatten().chain(writes).collect()
+    }
+
+    /// Returns the leases that last beyond `moment`.
+    fn leases(self, moment: Instant) -> Vec<usize> {
+        self.all(|event| matches!(event.kind, Kind::Lease { until } if until > moment)).collect()
     }
 
     /// Returns the answer to each call among `subjects`, or its start if it has no answer.
@@ -201,6 +218,7 @@ impl Story {
             return Self {
                 headline: format!("passed after {} s", seconds(end)),
                 details: Vec::new(),
+                cause: None,
                 moment: None,
                 ends_at_moment: true,
                 events: BTreeSet::new(),
@@ -251,12 +269,14 @@ impl Story {
         };
         let is_told = |line: &str| marked.is_some() && subjects.iter().any(|subject| is_about(line, subject));
         let rule = (rule != failure.found_by).then(|| format!("rule: {rule}"));
+        let leases = if found.rule.starts_with("lease/") { past.leases(moment) } else { Vec::new() };
         Self {
             headline: format!("FAILED at {} s, found by {}: {sentence}", seconds(moment), failure.found_by),
             details: lines.map(str::trim).filter(|line| !is_told(line)).map(str::to_owned).chain(rule).collect(),
+            cause: None,
             moment: Some(moment),
             ends_at_moment: moment == failure.at,
-            events: past.setting(moment).into_iter().chain(evidence.iter().copied()).collect(),
+            events: past.setting(moment).into_iter().chain(leases).chain(evidence.iter().copied()).collect(),
             evidence: evidence.into_iter().collect(),
             violation,
             suspects,
@@ -268,6 +288,9 @@ impl Story {
         let mut text = self.headline.clone();
         for line in &self.details {
             let _ = write!(text, "\n    {line}");
+        }
+        if let Some(cause) = &self.cause {
+            let _ = write!(text, "\n    cause: {cause}");
         }
         for place in &self.events {
             let event = &recording.events[*place];
@@ -327,6 +350,14 @@ mod tests {
         let violation = Violation::new("counter", "it decreased").about([Subject::key("a")]);
         let told = tell(&events, violation.with_line(Instant::from_millis(3), "worker 1 writes 41"));
         assert_eq!(told, ["put \"a\"", "worker 1 writes 41", "get \"a\"  <- violation"]);
+    }
+
+    #[test]
+    fn key_is_found_in_paths_but_not_as_a_prefix() {
+        let lines = ["PUT /v1/kv/a?cas=1", "PUT /v1/kv/a/1", "GET /v1/kv/a -> []", "GET /v1/kv/b/a"];
+        let events: Vec<_> = (1..).zip(lines).map(|(ms, line)| (ms, Kind::Client, line)).collect();
+        let told = tell(&events, Violation::new("counter", "it decreased").about([Subject::key("a")]));
+        assert_eq!(told, [lines[0], lines[2]]);
     }
 
     #[test]

@@ -48,6 +48,9 @@ impl Canvas<'_> {
     fn heading(&mut self) {
         let scene = self.scene;
         self.paragraph(if scene.moment.is_some() { "headline" } else { "headline passed" }, 12.0, 140, &scene.headline);
+        if let Some(cause) = &scene.cause {
+            self.paragraph("cause", 12.0, 160, &format!("Cause: {cause}."));
+        }
         for line in scene.details.iter().chain([&scene.plan]) {
             self.paragraph("faint", 12.0, 200, line);
         }

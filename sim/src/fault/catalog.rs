@@ -85,6 +85,10 @@ const INTRODUCTION: &str = r#"A plan is the JSON description of one simulated ru
 
     { "at_ms": 3231, "fault": { "power_cut": { "target": { "host": 1 }, "down_ms": 400 } } }
 
+A hand-written plan can list the same fault under `faults` in a short form (see docs/guide/plans.md):
+
+    { "at": "3.231s", "power_cut": "n2", "for": "400ms" }
+
 A host is a simulated machine that runs one agent, which is either a server or a client agent.
 
 An omitted field takes its default value. Fields named `ms` or ending in `_ms` are in milliseconds.

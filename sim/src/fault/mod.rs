@@ -296,7 +296,7 @@ impl Kind {
 }
 
 impl Needs {
-    fn are_met(self, available: &[Self]) -> bool {
+    pub(crate) fn are_met(self, available: &[Self]) -> bool {
         match self {
             Self::Nothing => true,
             Self::Members => available.contains(&Self::Operator) || available.contains(&Self::Pool),

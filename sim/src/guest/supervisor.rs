@@ -451,6 +451,9 @@ impl Workload for Supervisor {
             }
         };
         self.started = Some(Started { runtime: Some(runtime), gateway: Gateway::new(world) });
+        for (guest, member) in self.guests.iter().enumerate() {
+            world.name_client(guest, &member.program.name);
+        }
         (0..self.guests.len()).for_each(|guest| self.start(world, guest));
         for fault in GuestFault::of(&world.plan)? {
             if fault.at_ms < world.plan.fault_ms {

@@ -185,6 +185,7 @@ impl World {
         let Host { agent: Some(agent), server, .. } = &self.hosts[host] else { return Ok(()) };
         self.record.observe(self.now, *server, agent, false)?;
         self.log_members(host);
+        self.log_locks();
         self.each_checker(|checker, world| checker.handle_step(world, host))
     }
 

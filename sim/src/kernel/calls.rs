@@ -17,7 +17,7 @@ use super::abroad::{Destination, Parcel, datacenter_name};
 use super::history::{self, Op, OpId, Outcome};
 use super::trace::Mark;
 use super::{CheckOutcome, Event, World, log_event};
-use crate::event_log::{Ending, Kind, Level, Part, name, text};
+use crate::event_log::{Ending, Kind, Level, Part, name, request, text};
 use crate::violation::{Subject, Violation};
 
 /// A call to be sent.
@@ -280,29 +280,42 @@ impl World {
         Some(id)
     }
 
-    /// Says who asks whom for what.
-    fn describe_call(&self, open: &OpenCall) -> String {
-        let OpenCall { caller, client, host, call, abroad, .. } = open;
-        let who = match caller {
+    /// Returns the name of a call's sender.
+    fn describe_caller(&self, OpenCall { caller, client, .. }: &OpenCall) -> String {
+        match caller {
             // Every plan has the clients of the key-value store, and has them first.
             Caller::Workload(0) => format!("client {client}"),
-            Caller::Workload(number) => format!("{} client {client}", self.names[*number]),
+            Caller::Workload(number) => {
+                let name = self.recorder.as_ref().and_then(|recorder| recorder.clients.get(&(*number, *client)));
+                name.cloned().unwrap_or_else(|| format!("{} client {client}", self.names[*number]))
+            }
             Caller::Probe => "the liveness probe".to_owned(),
             Caller::Nobody => "the simulator".to_owned(),
-        };
+        }
+    }
+
+    /// Says who asks whom for what.
+    fn describe_call(&self, open: &OpenCall) -> String {
+        let (who, OpenCall { host, call, abroad, .. }) = (self.describe_caller(open), open);
         let through = abroad.map(|there| format!(", through {}", datacenter_name(there))).unwrap_or_default();
         let token = match &call.token {
             token if *token == self.hosts[*host].config.acl.master_token => String::new(),
             Some(token) => format!(", with the token {token}"),
             None => ", without a token".to_owned(),
         };
-        format!("{who} at {}{through}{token}: {}", name(*host), describe(&call.request))
+        format!("{who} at {}{through}{token}: {}", name(*host), request::call(call))
     }
 
     /// Adds the end of a call to the event log, with all that its client was told.
     fn log_answer(&mut self, id: CallId, open: &OpenCall, answer: &Answer) {
         if !self.records(Level::Cluster) {
             return;
+        }
+        if let Answer::Reply(Ok(Response::SessionCreated(session))) = answer {
+            let owner = self.describe_caller(open);
+            if let Some(recorder) = &mut self.recorder {
+                recorder.holders.owners.insert(*session, owner);
+            }
         }
         let outcome = answer.clone().outcome();
         let ending = match outcome {
@@ -464,7 +477,7 @@ fn with_call(why: &str, id: CallId, open: &OpenCall, answer: &Answer) -> String 
     let text = format!(
         "{why}\n    call {id} by client {client} at {}{token}, started at {invoked}, after index {floor}: {} -> {}",
         name(*host),
-        describe(&call.request),
+        request::call(call),
         describe_answer(answer)
     );
     let subjects = [Subject::Host(*host), Subject::Call(id)].into_iter().chain(subjects_of(&call.request));
@@ -485,13 +498,6 @@ fn subjects_of(request: &Request) -> Vec<Subject> {
             vec![Subject::session(id)]
         }
         _ => Vec::new(),
-    }
-}
-
-pub(super) fn describe(request: &Request) -> String {
-    match request {
-        Request::Kv(request) => history::describe(request),
-        other => format!("{other:?}"),
     }
 }
 

@@ -7,6 +7,9 @@ use lictor_core::api::{Consistency, Error, Response};
 use lictor_core::id::Index;
 use lictor_core::time::{Duration, Instant};
 
+pub(crate) use crate::event_log::request::of_keys as describe;
+use crate::event_log::response::response;
+pub(crate) use crate::event_log::writer_of;
 use crate::stats::Stats;
 
 /// Index of an operation in the history. It is also the beginning of the value that it writes. So values are unique, and
@@ -97,9 +100,6 @@ pub(crate) fn outcome_of_error(error: Error) -> Outcome {
     }
 }
 
-/// Limit of the numbers of writers. Eight characters of text are a greater number.
-const MOST_WRITERS: OpId = 1 << 56;
-
 /// Returns a value that only this operation writes, padded to a size.
 pub(crate) fn value_of(op: OpId, size: usize) -> Bytes {
     let mut value = BytesMut::with_capacity(size.max(8));
@@ -107,12 +107,6 @@ pub(crate) fn value_of(op: OpId, size: usize) -> Bytes {
     let padding = (op % 251) as u8;
     value.resize(size.max(8), padding);
     value.freeze()
-}
-
-/// Returns the operation that wrote a value, unless a workload has written something of its own, such as text.
-pub(crate) fn writer_of(value: &[u8]) -> Option<OpId> {
-    let number = u64::from_le_bytes(*value.first_chunk::<8>()?);
-    usize::try_from(number).ok().filter(|writer| *writer < MOST_WRITERS)
 }
 
 /// Returns the entries in the response to a read.
@@ -131,64 +125,10 @@ pub(crate) fn index_of(response: &Response) -> Option<Index> {
     }
 }
 
-/// Describes a request in one line of the event log.
-pub(crate) fn describe(request: &Request) -> String {
-    let text = String::from_utf8_lossy;
-    match request {
-        Request::Get { key, read } => format!("get {:?}{}", text(key), describe_read(read)),
-        Request::List { prefix, read } => format!("list {:?}{}", text(prefix), describe_read(read)),
-        Request::Keys { prefix, read, .. } => format!("keys {:?}{}", text(prefix), describe_read(read)),
-        Request::Put { key, value, mode, .. } => {
-            let value = describe_value(value);
-            match mode {
-                kv::PutMode::Cas(index) => format!("put {:?} = {value} cas={index}", text(key)),
-                kv::PutMode::Acquire(session) => format!("put {:?} = {value} acquire={session}", text(key)),
-                kv::PutMode::Release(session) => format!("put {:?} = {value} release={session}", text(key)),
-                kv::PutMode::Set => format!("put {:?} = {value}", text(key)),
-            }
-        }
-        Request::Delete { key, cas: None } => format!("delete {:?}", text(key)),
-        Request::Delete { key, cas: Some(index) } => format!("delete {:?} cas={index}", text(key)),
-        Request::DeleteTree { prefix } => format!("delete tree {:?}", text(prefix)),
-    }
-}
-
-/// Describes a value by the number of its write, or else by its content.
-fn describe_value(value: &Bytes) -> String {
-    writer_of(value).map_or_else(|| format!("{value:?}"), |writer| format!("#{writer}"))
-}
-
-fn describe_read(read: &lictor_core::api::ReadOptions) -> String {
-    let mode = match read.consistency {
-        lictor_core::api::Consistency::Default => "",
-        lictor_core::api::Consistency::Consistent => " consistent",
-        lictor_core::api::Consistency::Stale => " stale",
-    };
-    match read.wait {
-        Some(wait) if read.index > Index(0) => format!("{mode} index={} wait={wait:?}", read.index),
-        _ => mode.to_owned(),
-    }
-}
-
 /// Describes an outcome in one line of the event log.
 pub(crate) fn describe_outcome(outcome: &Outcome) -> String {
     match outcome {
-        Outcome::Answer(Response::Done(done)) => format!("{done}"),
-        Outcome::Answer(Response::KvEntries(read)) => {
-            let entries: Vec<String> = read
-                .value
-                .iter()
-                .map(|entry| {
-                    let value = describe_value(&entry.value);
-                    let key = String::from_utf8_lossy(&entry.key);
-                    let (created, modified) = (entry.create_index, entry.modify_index);
-                    let held = entry.session.map(|holder| format!(" locked={} by {holder}", entry.lock_index));
-                    format!("{key:?} = {value} created={created} modified={modified}{}", held.unwrap_or_default())
-                })
-                .collect();
-            format!("[{}] index={}", entries.join(", "), read.meta.index)
-        }
-        Outcome::Answer(other) => format!("{other:?}"),
+        Outcome::Answer(answer) => response(answer),
         Outcome::Refused(error) => format!("refused: {error}"),
         Outcome::Unknown(why) => format!("unknown: {why}"),
     }

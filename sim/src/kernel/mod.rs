@@ -17,6 +17,7 @@ pub(crate) mod disk;
 mod disks;
 pub(crate) mod fault;
 pub(crate) mod history;
+mod holders;
 pub(crate) mod host;
 mod log_marks;
 mod lost_ends;

@@ -14,7 +14,10 @@ use serde_json::Value;
 use super::fault::ScheduledFault;
 
 /// Plan of a run.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+///
+/// A plan is [drawn](Self::draw) from a seed, or read from JSON with [`Plan::load`], [`str::parse`] or serde. In JSON, every
+/// field has a default, and faults have a short form: see docs/guide/plans.md.
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Plan {
     /// Seed of all random numbers.
     pub seed: u64,
@@ -37,25 +40,22 @@ pub struct Plan {
     #[serde(rename = "calm_ms")]
     pub liveness_ms: u64,
     /// When the servers' logs are compacted, or as in an agent by default.
-    #[serde(default)]
     pub snapshots: Option<SnapshotPlan>,
     /// How the agents find each other. Without it they do not.
-    #[serde(default)]
     pub pool: Option<PoolPlan>,
     /// Limits of the agents that a seed has drawn, or the defaults.
-    #[serde(default)]
     pub limits: Option<LimitsPlan>,
     /// Whether agents now and then do what is allowed at any time and hardly ever happens.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub rare_choices: bool,
     /// Faults, by start time.
     #[serde(rename = "troubles")]
     pub faults: Vec<ScheduledFault>,
     /// The place among other datacenters, if there are any.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub datacenter: Option<DatacenterPlan>,
     /// The other datacenters, in the plan of the first.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub wan: Option<Box<WanPlan>>,
     /// Settings of all other workloads, by their keys in [`workload::KINDS`](crate::workload::KINDS).
     #[serde(flatten)]

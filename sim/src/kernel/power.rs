@@ -107,6 +107,7 @@ impl World {
     /// Breaks the connections of a process that has stopped.
     pub(super) fn went_down(&mut self, host: usize) -> CheckOutcome {
         log_event!(self, Kind::Down, "{} is down", name(host));
+        self.log_lease(host);
         self.disturb();
         self.follow_leadership(host);
         self.break_connections(host);
@@ -223,6 +224,7 @@ impl World {
         );
         let now = self.now;
         self.hosts[host].clock.set_drift(now, ppm);
+        self.log_clock(host, ppm);
         // The next timeout comes at another time now.
         self.hosts[host].armed = Instant::NEVER;
         self.arm_timer(host);

@@ -13,11 +13,12 @@ use lictor_core::rpc::{Body, Forward, ForwardOutcome};
 use lictor_core::time::{Duration, Instant};
 
 use super::abroad::datacenter_at;
-use super::calls::{describe, describe_answer};
+use super::calls::describe_answer;
 use super::history::{Op, OpId, Outcome, entries_of, read_options, writer_of};
+use super::holders::Holders;
 use super::plan::KEYS;
 use super::{Answer, World};
-use crate::event_log::{Event, HostState, Kind, Level, LogChange, Part, Recording, Role, name, text};
+use crate::event_log::{Event, HostState, Kind, Level, LogChange, Part, Recording, Role, name, request, text};
 
 /// Duration of a fault that stays, in milliseconds.
 pub(crate) const FOR_GOOD: u64 = u64::MAX;
@@ -26,7 +27,10 @@ pub(crate) const FOR_GOOD: u64 = u64::MAX;
 #[derive(Debug)]
 pub(super) struct Recorder {
     level: Level,
-    events: Vec<Event>,
+    pub(super) events: Vec<Event>,
+    pub(super) holders: Holders,
+    /// Names that workloads have given their clients, by the numbers of the workload and the client.
+    pub(super) clients: BTreeMap<(usize, usize), String>,
     /// State of each running server after its last step.
     statuses: BTreeMap<usize, Status>,
     /// Index of the last committed configuration.
@@ -40,10 +44,12 @@ pub(super) struct Recorder {
 }
 
 impl Recorder {
-    pub(super) const fn new(level: Level) -> Self {
+    pub(super) fn new(level: Level) -> Self {
         Self {
             level,
             events: Vec::new(),
+            holders: Holders::default(),
+            clients: BTreeMap::new(),
             statuses: BTreeMap::new(),
             members: Index(0),
             is_gone: BTreeMap::new(),
@@ -89,6 +95,13 @@ impl World {
         self.mark_call(call, Part::Evidence);
     }
 
+    /// Sets the name under which the event log shows the calls and the locks of a client of the running workload.
+    pub fn name_client(&mut self, client: usize, name: &str) {
+        if let (Some(recorder), Some(workload)) = (&mut self.recorder, self.running) {
+            recorder.clients.insert((workload, client), name.to_owned());
+        }
+    }
+
     /// Returns whether events of this level are recorded.
     pub(crate) fn records(&self, level: Level) -> bool {
         self.recorder.as_ref().is_some_and(|recorder| recorder.level >= level)
@@ -124,7 +137,7 @@ impl World {
         self.push(Kind::Fault { until }, hosts.to_vec(), text);
     }
 
-    fn push(&mut self, kind: Kind, hosts: Vec<usize>, text: String) {
+    pub(super) fn push(&mut self, kind: Kind, hosts: Vec<usize>, text: String) {
         let (at, datacenter) = (self.now, self.datacenter());
         if let Some(recorder) = &mut self.recorder {
             recorder.events.push(Event { at, datacenter, hosts, kind, part: Part::None, text });
@@ -184,6 +197,7 @@ impl World {
             );
         }
         self.log_entries(host, &before, &now);
+        self.log_lease(host);
     }
 
     fn log_entries(&mut self, host: usize, before: &Status, now: &Status) {
@@ -284,10 +298,17 @@ impl World {
                     MessageKind::Vote { .. } | MessageKind::VoteReply { .. } | MessageKind::TimeoutNow
                 ),
             ),
-            Body::Forward(Forward { id, call, .. }) => (format!("Forward id={id} {}", describe(&call.request)), false),
+            Body::Forward(Forward { id, call, .. }) => (format!("Forward id={id} {}", request::call(call)), false),
             Body::ForwardReply { id, outcome: ForwardOutcome::Reply(reply), .. } => {
                 (format!("ForwardReply id={id} {}", describe_answer(&Answer::Reply(reply.clone()))), false)
             }
+            Body::ForwardReply { id, outcome: ForwardOutcome::NotLeader { term, .. }, .. } => {
+                (format!("ForwardReply id={id} not the leader in term {term}"), false)
+            }
+            Body::LeaderReply(Some(leader)) => {
+                (format!("LeaderReply leader={} term={}", leader.id, leader.term), false)
+            }
+            Body::LeaderReply(None) => ("LeaderReply no leader".to_owned(), false),
             other => (format!("{other:?}"), false),
         };
         let receiver = match to {

@@ -318,9 +318,7 @@ impl Test {
 
     fn with_environment(self) -> Result<Self, String> {
         if let Some(path) = env::var_os(PLAN_VARIABLE).map(PathBuf::from) {
-            let invalid = |why: String| format!("{PLAN_VARIABLE}: cannot read the plan {}: {why}", path.display());
-            let text = fs::read_to_string(&path).map_err(|why| invalid(why.to_string()))?;
-            return Ok(self.replay(serde_json::from_str(&text).map_err(|why| invalid(why.to_string()))?));
+            return Ok(self.replay(Plan::load(path).map_err(|why| format!("{PLAN_VARIABLE}: {why}"))?));
         }
         let Some(text) = env::var_os(SEED_VARIABLE) else { return Ok(self) };
         match text.to_str().and_then(|text| text.parse::<u64>().ok()).filter(|seed| *seed < u64::MAX) {

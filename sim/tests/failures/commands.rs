@@ -7,7 +7,7 @@ use std::process::Command;
 use crate::document;
 
 /// Runs the simulator in a folder. Returns its exit status, and all that it printed.
-fn lictor_sim(folder: &Path, arguments: &str) -> (i32, String) {
+pub(crate) fn lictor_sim(folder: &Path, arguments: &str) -> (i32, String) {
     let mut shell = Command::new("sh");
     shell.args(["-c", &format!("\"$0\" {arguments} 2>&1"), env!("CARGO_BIN_EXE_lictor-sim")]);
     let output = shell.current_dir(folder).output().expect("the binary runs");
@@ -96,6 +96,14 @@ fn mistakes_are_named() {
         let (status, printed) = lictor_sim(folder.path(), arguments);
         assert!(status == 2 && printed.contains(expected), "{arguments}: {status}, {printed}");
     }
+}
+
+#[test]
+fn swarm_prints_its_verdict_first_and_its_counters_on_request() {
+    let folder = checkout();
+    assert_eq!(lictor_sim(folder.path(), "swarm --seeds 3..4"), (0, "passed\n".to_owned()));
+    let (status, printed) = lictor_sim(folder.path(), "swarm --seeds 3..4 --all-exercised -v");
+    assert!(status == 1 && printed.starts_with("not exercised: ") && printed.contains("\nraft "), "{printed}");
 }
 
 #[test]

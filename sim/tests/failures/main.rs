@@ -2,6 +2,7 @@
 
 mod commands;
 mod page;
+mod plans;
 mod shrink;
 
 use std::path::{Path, PathBuf};

@@ -1,14 +1,16 @@
 //! The story, the picture, and the page in a browser without a network.
 
-use lictor_core::api::kv::Request as Kv;
-use lictor_core::api::{Request, Response};
+use lictor_core::api::kv::{PutMode, Request as Kv};
+use lictor_core::api::{Request, Response, session};
 use lictor_core::id::CallId;
-use lictor_core::time::Duration;
+use lictor_core::time::{Duration, Instant};
+use lictor_sim::event_log::{Event, Kind};
 use lictor_sim::explain::Explanation;
-use lictor_sim::{Answer, CheckOutcome, Checker, OpenCall, Simulation, World};
+use lictor_sim::{Answer, Ask, CheckOutcome, Checker, OpenCall, Simulation, Workload, World};
 use lictor_tests::browser::{Browser, Tab};
 use serde_json::json;
 
+use crate::plans::{LOCKS, explain};
 use crate::slow_clock;
 
 /// Text that would end the page's data and run a script, if it were taken for markup.
@@ -54,7 +56,7 @@ fn wait_until(tab: &Tab<'_>, condition: &str) {
 #[test]
 fn story_has_the_call_that_fails_and_the_one_that_is_cited() {
     let story = talk(0).story();
-    let puts: Vec<&str> = story.lines().filter(|line| line.contains(": put ")).collect();
+    let puts: Vec<&str> = story.lines().filter(|line| line.contains(": PUT /v1/kv/")).collect();
     assert!(puts.len() == 2 && !puts[0].ends_with("<- violation") && puts[1].ends_with("<- violation"), "{story}");
 }
 
@@ -81,6 +83,8 @@ fn page_opens_at_the_failure_and_can_be_zoomed_and_filtered() {
     let tab = open(&browser, &Explanation::of(Simulation::new(slow_clock())));
     tab.wait_for_text("h1", "found by Leases");
     tab.wait_for_text("#picture .label", "is cut off from all others");
+    tab.wait_for_text("#cause", "beyond the 5 % drift that leases tolerate");
+    tab.wait_for_text("#picture .on-lease", "lease until");
     tab.wait_for_text("#story .violation", "becomes leader in term");
     wait_until(&tab, "#picture circle.violation");
     tab.assert_sound();
@@ -116,5 +120,82 @@ fn text_of_a_run_stays_text_in_the_page_and_the_picture() {
     assert_eq!(tab.evaluate("document.images.length"), 0);
     let parsed = format!("new DOMParser().parseFromString({}, 'image/svg+xml')", json!(explanation.picture()));
     assert_eq!(tab.evaluate(&format!("{parsed}.querySelectorAll('parsererror, img, script').length")), 0);
+    tab.assert_sound();
+}
+
+#[test]
+fn lease_outlasts_a_partition_briefly_and_ends_with_a_crash() {
+    let plan =
+        r#"{ "clients": 0, "faults": [{ "at": "2s", "isolate": "leader" }, { "at": "5s", "crash": "leader" }] }"#;
+    let explanation = explain(plan);
+    let end = |event: &Event| if let Kind::Lease { until } = event.kind { Some(until) } else { None };
+    let ends: Vec<Instant> = explanation.report().recording.events.iter().filter_map(end).collect();
+    assert!((Instant::from_millis(2_150)..=Instant::from_millis(2_180)).contains(&ends[0]), "{ends:?}");
+    assert_eq!((ends[1], ends.len()), (Instant::from_millis(5_000), 3));
+}
+
+#[test]
+fn page_shows_who_holds_each_lock() {
+    let explanation = explain(LOCKS);
+    let events = &explanation.report().recording.events;
+    let holds = events.iter().filter(|event| event.text.starts_with("\"lock/a\" is held by lock client"));
+    let holds: Vec<_> = holds.map(|event| (event.at, event.kind)).collect();
+    assert!(holds.len() > 1);
+    assert!(holds.windows(2).all(|two| matches!(two[0].1, Kind::Lock { until } if until <= two[1].0)), "{holds:?}");
+
+    let Some(browser) = Browser::start() else { return };
+    let tab = open(&browser, &explanation);
+    tab.wait_for_text("#picture .state", "\"lock/a\"");
+    wait_until(&tab, "#picture rect.lock");
+    assert_eq!(tab.evaluate("document.getElementById('cause').hidden"), true);
+    tab.click("input[name=locks]");
+    wait_until(&tab, "#picture:not(:has(rect.lock))");
+    tab.assert_sound();
+}
+
+/// Acquires a lock. The client's name, the key and the value are all markup.
+#[derive(Debug)]
+struct MarkupLocker;
+
+impl Workload for MarkupLocker {
+    fn name(&self) -> &'static str {
+        "markup"
+    }
+
+    fn begin(&mut self, world: &mut World) -> CheckOutcome {
+        world.name_client(0, "<img src=x>");
+        world.set_timer(Duration::from_secs(1), 0);
+        Ok(())
+    }
+
+    fn handle_timer(&mut self, world: &mut World, _: u64) -> CheckOutcome {
+        let new = session::NewSession { checks: Some(Vec::new()), ..Default::default() };
+        world.ask(0, Ask::new(session::Request::Create(new)));
+        Ok(())
+    }
+
+    fn handle_answer(&mut self, world: &mut World, _: CallId, _: OpenCall, answer: Answer) -> CheckOutcome {
+        match answer {
+            Answer::Reply(Ok(Response::SessionCreated(id))) => {
+                let mode = PutMode::Acquire(id.to_string());
+                world.ask(0, Ask::new(Kv::Put { key: MARKUP.into(), value: MARKUP.into(), flags: 0, mode }));
+                Ok(())
+            }
+            other => Err(format!("the test ends with {other:?}")),
+        }
+    }
+}
+
+#[test]
+fn keys_and_holders_stay_text() {
+    let plan = r#"{ "clients": 0 }"#.parse().unwrap();
+    let explanation = Explanation::of(Simulation::new(plan).workload(MarkupLocker));
+    let picture = explanation.picture();
+    assert!(picture.contains("held by &lt;img src=x&gt;") && !picture.contains("<img"), "{}", explanation.story());
+
+    let Some(browser) = Browser::start() else { return };
+    let tab = open(&browser, &explanation);
+    tab.wait_for_text("#picture .state", "</script>");
+    assert_eq!(tab.evaluate("document.images.length"), 0);
     tab.assert_sound();
 }

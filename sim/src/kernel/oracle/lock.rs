@@ -2,6 +2,7 @@
 //! delays.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use bytes::Bytes;
 use lictor_core::api::kv::Entry;
@@ -32,6 +33,12 @@ impl Token {
     /// Returns a token with this create index and lock index.
     pub(crate) fn new(created: Index, locked: u64) -> Self {
         Self { created, locked }
+    }
+}
+
+impl fmt::Display for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "(created={} locked={})", self.created, self.locked)
     }
 }
 

@@ -340,7 +340,13 @@ impl Executors {
             return Ok(());
         }
         let job = self.jobs.create();
-        log_event!(world, event_log::Kind::Client, "a user starts job {job} on {}: {options:?}", name(host));
+        log_event!(
+            world,
+            event_log::Kind::Client,
+            "a user starts job {job} on {}: {}",
+            name(host),
+            event_log::request::job(&options)
+        );
         let machine = Coordinator::new(command_of(job), options)
             .map_err(|why| violation!("exec/job-accepted", [], "job {job} was rejected: {why}"))?;
         let is_slow = self.rng.one_in(4);

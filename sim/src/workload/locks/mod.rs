@@ -613,7 +613,8 @@ impl LockClients {
                     log_event!(
                         world,
                         event_log::Kind::Client,
-                        "lock client {n} holds {key:?} with the fencing token {token:?}"
+                        "lock client {n} holds {:?} with the fencing token {token}",
+                        String::from_utf8_lossy(&key)
                     );
                     self.check_acquired(world, n, &key, token, holder, floor)?;
                 }

@@ -153,7 +153,13 @@ impl Users {
             return Ok(());
         }
         let (id, host) = (spec.id, self.rng.below(world.host_count() as u64) as usize);
-        log_event!(world, event_log::Kind::Client, "a user starts a job on {}: {spec:?}", name(host));
+        log_event!(
+            world,
+            event_log::Kind::Client,
+            "a user starts job {id} on {}: {}",
+            name(host),
+            event_log::request::job(&spec.options)
+        );
         let coordinator = Coordinator::new(spec.command.clone(), spec.options.clone())
             .map_err(|why| violation!("rollouts/job-accepted", [], "{spec:?} was rejected: {why}"))?;
         let here = datacenter_name(world.datacenter_number());

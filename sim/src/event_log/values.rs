@@ -1,0 +1,186 @@
+//! Values and JSON bodies in the event log.
+
+use std::fmt::Write as _;
+
+use lictor_core::api::catalog::{Check, Node, Service};
+use lictor_core::duration;
+use lictor_core::time::Duration;
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+
+use super::text::{VALUE_BYTES, size};
+
+/// Limit of the numbers of writers. Eight characters of text are a greater number.
+const MOST_WRITERS: usize = 1 << 56;
+
+/// Most characters of a text value that are shown.
+const TEXT_CHARACTERS: usize = 64;
+
+/// The only key of an object that stands for text which is already formatted.
+const FORMATTED: &str = "\0";
+
+/// Fields that come first in an object, because a long line is cut at its end.
+const FIRST: [&str; 8] = ["Verb", "Key", "Value", "ID", "CheckID", "Name", "Node", "Service"];
+
+/// Fields of the engine's types whose keys come from users.
+const USER_MAPS: [&str; 8] =
+    ["meta", "node_meta", "service_meta", "tagged_addresses", "header", "tags", "keys", "errors"];
+
+/// Returns the operation that wrote a value, unless a workload has written something of its own, such as text.
+pub(crate) fn writer_of(value: &[u8]) -> Option<usize> {
+    let number = u64::from_le_bytes(*value.first_chunk::<8>()?);
+    usize::try_from(number).ok().filter(|writer| *writer < MOST_WRITERS)
+}
+
+/// Formats a value: text in quotes, the numbered value of an operation as `#7`, and other bytes in hexadecimal.
+pub(super) fn value(bytes: &[u8]) -> String {
+    if let Some(writer) = writer_of(bytes) {
+        return format!("#{writer}");
+    }
+    let Ok(text) = std::str::from_utf8(bytes) else {
+        let mut hex = "0x".to_owned();
+        for byte in bytes.iter().take(VALUE_BYTES) {
+            let _ = write!(hex, "{byte:02x}");
+        }
+        return if bytes.len() > VALUE_BYTES { format!("{hex}… ({})", size(bytes.len())) } else { hex };
+    };
+    match text.char_indices().nth(TEXT_CHARACTERS) {
+        Some((end, _)) => format!("{} ({})", quote(&format!("{}…", &text[..end])), size(bytes.len())),
+        None => quote(text),
+    }
+}
+
+/// Quotes text. Text with double quotes, such as JSON, gets single quotes so that it needs no escapes.
+fn quote(text: &str) -> String {
+    let is_plain = !text.contains(|c: char| c == '\'' || c.is_control());
+    if text.contains('"') && is_plain { format!("'{text}'") } else { format!("{text:?}") }
+}
+
+/// Returns a [`value`] as a field of a body. The HTTP API would encode it in Base64.
+pub(super) fn field(bytes: &[u8]) -> Value {
+    if bytes.is_empty() { Value::Null } else { json!({ FORMATTED: value(bytes) }) }
+}
+
+/// Returns a duration as the HTTP API writes it, or null for zero.
+pub(super) fn time(time: Duration) -> Value {
+    if time.is_zero() { Value::Null } else { duration::format(time).into() }
+}
+
+/// Converts a type of the engine to JSON in the style of the HTTP API: keys in `PascalCase`, and durations as strings.
+pub(super) fn record(record: &impl Serialize) -> Value {
+    restyle(serde_json::to_value(record).unwrap_or_else(|_| "…".into()))
+}
+
+fn restyle(value: Value) -> Value {
+    match value {
+        Value::Array(items) => items.into_iter().map(restyle).collect(),
+        Value::Object(fields) => match ["secs", "nanos"].map(|key| fields.get(key).and_then(Value::as_u64)) {
+            [Some(seconds), Some(nanos)] => time(Duration::new(seconds, nanos as u32)),
+            _ => {
+                let field = |(key, value): (String, Value)| {
+                    (pascal_case(&key), if USER_MAPS.contains(&key.as_str()) { value } else { restyle(value) })
+                };
+                Value::Object(fields.into_iter().map(field).collect())
+            }
+        },
+        other => other,
+    }
+}
+
+fn pascal_case(key: &str) -> String {
+    let word = |word: &str| match word {
+        "id" | "ttl" | "http" | "tcp" | "tls" | "dns" | "grpc" => word.to_uppercase(),
+        _ => word.chars().take(1).flat_map(char::to_uppercase).chain(word.chars().skip(1)).collect(),
+    };
+    key.split('_').map(word).collect()
+}
+
+pub(super) fn node(node: &Node) -> Value {
+    json!({
+        "ID": node.id,
+        "Node": node.name,
+        "Address": node.address,
+        "TaggedAddresses": node.tagged_addresses,
+        "Meta": node.meta,
+        "CreateIndex": node.create_index,
+        "ModifyIndex": node.modify_index,
+    })
+}
+
+pub(super) fn service(service: &Service) -> Value {
+    let fields = json!({
+        "ID": service.id,
+        "Node": service.node,
+        "Service": service.name,
+        "Tags": service.tags,
+        "Address": service.address,
+        "Port": service.port,
+        "Meta": service.meta,
+        "EnableTagOverride": service.enable_tag_override,
+        "CreateIndex": service.create_index,
+        "ModifyIndex": service.modify_index,
+    });
+    extended(fields, record(&service.details))
+}
+
+pub(super) fn check(check: &Check) -> Value {
+    extended(record(check), json!({ "ID": null, "CheckID": check.id, "Kind": null, "Type": check.kind }))
+}
+
+/// Returns an object with the fields of `more` added or replaced.
+pub(super) fn extended(mut object: Value, more: Value) -> Value {
+    if let (Value::Object(fields), Value::Object(more)) = (&mut object, more) {
+        fields.extend(more);
+    }
+    object
+}
+
+/// Formats JSON on one line, without the fields that are empty, zero or false.
+pub(super) fn compact(value: &Value) -> String {
+    match value {
+        Value::Array(items) => format!("[{}]", items.iter().map(compact).collect::<Vec<_>>().join(",")),
+        Value::Object(fields) => match fields.get(FORMATTED).and_then(Value::as_str) {
+            Some(text) => text.to_owned(),
+            None => compact_object(fields),
+        },
+        other => other.to_string(),
+    }
+}
+
+fn compact_object(fields: &Map<String, Value>) -> String {
+    let is_empty = |text: &str| {
+        ["null", "false", "0", "\"\"", "[]", "{}", "\"00000000-0000-0000-0000-000000000000\""].contains(&text)
+    };
+    let mut fields: Vec<_> =
+        fields.iter().map(|(key, value)| (key, compact(value))).filter(|(_, text)| !is_empty(text)).collect();
+    fields.sort_by_key(|(key, _)| FIRST.iter().position(|first| first == key).unwrap_or(FIRST.len()));
+    format!("{{{}}}", fields.iter().map(|(key, text)| format!("{key:?}:{text}")).collect::<Vec<_>>().join(","))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_shown_as_they_are() {
+        assert_eq!(value(b"3"), r#""3""#);
+        assert_eq!(value(b""), r#""""#);
+        assert_eq!(value("gr\u{fc}n\n".as_bytes()), "\"gr\u{fc}n\\n\"");
+        assert_eq!(value(br#"{"a": 1}"#), r#"'{"a": 1}'"#);
+        assert_eq!(value(&7_u64.to_le_bytes()), "#7");
+        assert_eq!(value(b"\xff\x00"), "0xff00");
+    }
+
+    #[test]
+    fn long_values_are_cut() {
+        let text = "\u{e9}".repeat(1024);
+        assert_eq!(value(text.as_bytes()), format!("\"{}…\" (2.0 KiB)", "\u{e9}".repeat(64)));
+        assert_eq!(value(&[0xff; 17]), format!("0x{}… (17 B)", "ff".repeat(16)));
+    }
+
+    #[test]
+    fn records_keep_the_keys_of_users() {
+        let fields = json!({ "check_id": "c", "meta": { "my_key": "v" }, "port": 0, "ttl": Duration::from_secs(90) });
+        assert_eq!(compact(&record(&fields)), r#"{"CheckID":"c","Meta":{"my_key":"v"},"TTL":"1m30s"}"#);
+    }
+}

@@ -1,0 +1,182 @@
+//! Names the cause of a violation if the plan breaks an assumption that the violated rule rests on.
+//!
+//! A wrong excuse would hide a real bug. Each assumption therefore explains only the rules that depend on it: no clock
+//! explains two leaders in one term, for example.
+
+use std::collections::BTreeMap;
+
+use lictor_core::raft::Options;
+use lictor_core::time::{Duration, Instant};
+
+use crate::event_log::text::{percent, span};
+use crate::event_log::{HostName, Kind, Recording};
+use crate::kernel::oracle::session::DRIFT_PERCENT;
+use crate::plan::Plan;
+use crate::violation::Violation;
+
+/// Rules that a timer breaks if it runs out early. So does every rule that ends in [`EARLY_WAKE_UP`].
+const EARLY_TIMERS: [&str; 3] = ["session/no-early-expiry", "lock/lock-delay", "filter/no-hidden-wake-up"];
+
+const EARLY_WAKE_UP: &str = "/no-spurious-wake-up";
+
+/// Rules that a timer breaks if it runs out late.
+const LATE_TIMERS: [&str; 4] = ["session/expires", "lock/sessions-expire", "lock/delays-end", "watch/read-answered"];
+
+/// Rules that need a stable leader.
+const NEED_LEADER: [&str; 2] = ["liveness/accepts-writes", "recipes/progress"];
+
+/// Rules that hold only if one agent answers another before that agent's timeout.
+const NEED_ANSWERS: [&str; 2] = ["fast-path/no-false-failure", "fast-path/no-error-with-leader"];
+
+/// Loss on all links from which on timeouts are to be expected, per million. Seeds draw at most a tenth of it.
+const HEAVY_LOSS_PPM: u32 = 100_000;
+
+/// Time within which the hosts that are down restart after the fault phase.
+const RESTART_MS: u64 = 100;
+
+/// A clock at a constant rate.
+#[derive(Clone, Copy, Debug)]
+struct Clock {
+    host: HostName,
+    drift_ppm: i32,
+}
+
+impl Clock {
+    fn speed(self) -> f64 {
+        1.0 + f64::from(self.drift_ppm) / 1e6
+    }
+
+    /// Says that the clock drifts more than `what` tolerate.
+    fn exceeds(self, limit_percent: u32, what: &str) -> String {
+        let (host, speed) = (self.host, percent(1e6 + f64::from(self.drift_ppm)));
+        format!("the clock of {host} runs at {speed} of normal speed, beyond the {limit_percent} % drift that {what}")
+    }
+}
+
+/// Returns the cause of a violation at `moment` in one sentence, if it is known.
+pub(super) fn find(plan: &Plan, recording: &Recording, violation: &Violation, moment: Instant) -> Option<String> {
+    let datacenter = violation.datacenter();
+    let others = plan.wan.iter().flat_map(|wan| &wan.others);
+    let plan = [plan].into_iter().chain(others).nth(datacenter.unwrap_or(0))?;
+    let options = Options::with_multiplier(plan.raft_multiplier);
+    let clocks = |window| clocks(plan, recording, moment, window);
+    let tolerated = |clock: &Clock, percent: u32| clock.drift_ppm.unsigned_abs() <= percent * 10_000;
+    // Finds the clock that drifts most in the direction of `sign`.
+    let timers = |sign: i32| {
+        let clocks = clocks(Duration::from_secs(60)).into_iter().filter(|clock| !tolerated(clock, DRIFT_PERCENT));
+        let clock = clocks.filter(|clock| clock.drift_ppm * sign > 0).max_by_key(|clock| clock.drift_ppm * sign)?;
+        let second = Duration::from_secs(1).div_f64(clock.speed());
+        let start = clock.exceeds(DRIFT_PERCENT, "the checkers allow for timers");
+        Some(format!("{start}, so each second of its TTLs, lock delays and timeouts lasts {}", span(second)))
+    };
+    match violation.rule.as_str() {
+        "lease/no-overlap" => {
+            // The slowest clock stretches a lease to ten times its length.
+            let mut clocks = clocks(options.lease() * 10);
+            clocks.retain(|clock| clock.host.host < plan.servers() && !tolerated(clock, options.clock_drift_percent));
+            lease(&clocks, violation.hosts().nth(1)?, &options)
+        }
+        rule if EARLY_TIMERS.contains(&rule) || rule.ends_with(EARLY_WAKE_UP) => timers(1),
+        rule if LATE_TIMERS.contains(&rule) => timers(-1),
+        rule if NEED_ANSWERS.contains(&rule) => match plan.network.loss_ppm.saturating_add(plan.network.damage_ppm) {
+            lost @ HEAVY_LOSS_PPM.. => Some(format!(
+                "the plan's `network` loses {} of all messages, but this rule assumes a reliable network unless a fault \
+                 such as `weather` is active",
+                percent(lost)
+            )),
+            _ => timers(1).or_else(|| timers(-1)),
+        },
+        "liveness/servers-run" if plan.liveness_ms < RESTART_MS => Some(format!(
+            "the plan allows {} ms for recovery, but hosts take up to {RESTART_MS} ms to restart after the faults end",
+            plan.liveness_ms
+        )),
+        rule if NEED_LEADER.contains(&rule) => slow_cluster(plan, &options),
+        _ => None,
+    }
+}
+
+/// Returns the rates that the clocks of a datacenter had at any time in the `window` before `moment`.
+fn clocks(plan: &Plan, recording: &Recording, moment: Instant, window: Duration) -> Vec<Clock> {
+    let datacenter = plan.datacenter.as_ref().map(|place| place.number);
+    let mut current: BTreeMap<usize, i32> = plan.hosts.iter().map(|host| host.drift_ppm).enumerate().collect();
+    let mut earlier = Vec::new();
+    for event in recording.events.iter().filter(|event| event.datacenter == datacenter && event.at <= moment) {
+        if let (Kind::Clock { drift_ppm }, Some(host)) = (event.kind, event.hosts.first()) {
+            let replaced = current.insert(*host, drift_ppm).filter(|_| moment.since(event.at) <= window);
+            earlier.extend(replaced.map(|drift_ppm| (*host, drift_ppm)));
+        }
+    }
+    let clock = |(host, drift_ppm)| Clock { host: HostName { host, datacenter }, drift_ppm };
+    earlier.into_iter().chain(current).map(clock).collect()
+}
+
+/// Explains an election during the lease of `holder`, by a slow clock of the holder or a fast clock of a voter. All of
+/// `clocks` drift too much.
+fn lease(clocks: &[Clock], holder: usize, options: &Options) -> Option<String> {
+    let is_harmful = |clock: &&Clock| (clock.host.host == holder) == (clock.drift_ppm < 0);
+    let clock = clocks.iter().filter(is_harmful).max_by_key(|clock| clock.drift_ppm.unsigned_abs())?;
+    let start = clock.exceeds(options.clock_drift_percent, "leases tolerate");
+    let (lease, timeout) = (options.lease(), options.election_timeout);
+    Some(if clock.drift_ppm < 0 {
+        format!("{start}, so its {} lease lasts {}", span(lease), span(lease.div_f64(clock.speed())))
+    } else {
+        let (waits, lease) = (span(timeout.div_f64(clock.speed())), span(lease));
+        format!("{start}, so it votes again after {waits}, before the leader's {lease} lease has ended")
+    })
+}
+
+/// Explains a cluster without a stable leader, by a network or by machines that stay too slow after the faults end.
+fn slow_cluster(plan: &Plan, options: &Options) -> Option<String> {
+    let servers = &plan.hosts[..plan.servers()];
+    // An election needs a quorum, so the slowest server of the fastest quorum decides.
+    let of_quorum = |micros: &dyn Fn(usize) -> u64| {
+        let mut all: Vec<u64> = (0..servers.len()).map(micros).collect();
+        all.sort_unstable();
+        all[servers.len() / 2]
+    };
+    let (low, high) = plan.network.latency_us;
+    let delays = [
+        ("a round trip on the network", low + high + plan.network.jitter_us),
+        ("a disk sync", of_quorum(&|host| servers[host].sync_us.0.midpoint(servers[host].sync_us.1))),
+        ("a processing step", of_quorum(&|host| servers[host].step_us.0.midpoint(servers[host].step_us.1))),
+    ];
+    let (what, delay) = delays.into_iter().max_by_key(|(_, micros)| *micros)?;
+    let delay = Duration::from_micros(delay);
+    (servers.len() > 1 && delay >= options.election_timeout).then(|| {
+        format!(
+            "{what} takes about {} even without faults, but raft can keep a leader only if that is well below the \
+             election timeout of {}",
+            span(delay),
+            span(options.election_timeout)
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::violation::Subject;
+
+    /// Returns the cause of a violation of `rule` by n1 against n2, in a plan whose clocks drift from the start.
+    fn cause(rule: &str, drifts: [i32; 3]) -> Option<String> {
+        let mut plan: Plan = "{}".parse().unwrap();
+        plan.hosts.iter_mut().zip(drifts).for_each(|(host, drift)| host.drift_ppm = drift);
+        let violation = Violation::new(rule, "").about([Subject::Host(0), Subject::Host(1)]);
+        find(&plan, &Recording::default(), &violation, Instant::from_millis(5_000))
+    }
+
+    #[test]
+    fn slow_holder_and_fast_voter_explain_overlapping_leases() {
+        assert!(cause("lease/no-overlap", [0, -700_000, 0]).unwrap().ends_with("its 180 ms lease lasts 600 ms"));
+        assert!(cause("lease/no-overlap", [0, 0, 600_000]).unwrap().contains("n3 runs at 160 %"));
+    }
+
+    #[test]
+    fn harmless_drift_explains_nothing() {
+        assert_eq!(cause("lease/no-overlap", [50_000, -50_000, 50_000]), None);
+        assert_eq!(cause("lease/no-overlap", [-700_000, 700_000, 0]), None);
+        assert_eq!(cause("session/no-early-expiry", [-700_000, 20_000, 0]), None);
+        assert_eq!(cause("raft/one-vote-per-term", [700_000, -700_000, 0]), None);
+        assert_eq!(cause("liveness/accepts-writes", [0; 3]), None);
+    }
+}

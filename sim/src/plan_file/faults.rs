@@ -1,0 +1,295 @@
+//! Reads the faults of a hand-written plan, such as `{ "at": "2s", "crash": "leader", "for": "5s" }`.
+
+use serde::Deserialize as _;
+use serde_json::{Map, Value, json};
+
+use super::node::{Node, nearest, short, suggest, with_suggestion};
+use super::overlay::{datacenter_number, host_name, resolve, scalar, spellings};
+use super::{datacenters, effect, fields_of};
+use crate::fault::network::Partition;
+use crate::fault::{KINDS, Kind, ScheduledFault};
+use crate::plan::{Cut, Plan};
+
+/// Start of a fault without `at`. A cluster has its first leader by then.
+const DEFAULT_AT_MS: u64 = 2_000;
+
+/// Short for a `partition` that cuts hosts or a datacenter off from all others.
+const ISOLATE: &str = "isolate";
+
+/// The keys that every fault may have.
+const COMMON: [&str; 5] = ["at", "at_ms", "for", "in", "comment"];
+
+/// The fields that `for` can set. It sets the first of them that a fault has.
+const DURATIONS: [&str; 3] = ["ms", "down_ms", "wipe_ms"];
+
+/// The fields that the value of a fault's own key can set. It sets the first of them that the fault has.
+const SUBJECTS: [&str; 4] = ["target", "cut", "moment", "datacenter"];
+
+const ROLES: [&str; 2] = ["leader", "follower"];
+
+/// The shapes of a partition that name no hosts.
+const PLAIN_CUTS: [&str; 2] = ["ring", "clients"];
+
+/// The shapes of a partition that name hosts.
+const HOST_CUTS: [&str; 6] = ["halves", "one_way", "alone", "mute", "deaf", "bridge"];
+
+/// An item of the list of faults.
+pub(super) enum Entry {
+    /// A fault within a datacenter.
+    Fault { datacenter: usize, fault: ScheduledFault },
+    /// The isolation of a datacenter.
+    Cuts(Vec<Cut>),
+}
+
+/// Reads a fault in the short form, or in the form `{ "at_ms": …, "fault": { … } }` of a complete plan.
+pub(super) fn read(entry: &Node<'_>, plan: &Plan) -> Result<Entry, String> {
+    if !entry.value.is_object() {
+        return Err(entry.expected(r#"a fault, such as {"at": "2s", "crash": "leader"}"#));
+    }
+    let plans = datacenters(plan);
+    let mut fields = entry.fields()?;
+    let wrapper = entry.get("fault").filter(|wrapper| wrapper.value.is_object());
+    if let Some(wrapper) = &wrapper {
+        fields.retain(|(key, _)| *key != "fault");
+        fields.extend(wrapper.fields()?);
+    }
+    let (key, subject) = take_kind(entry, &mut fields)?;
+    let kind = KINDS.iter().copied().find(|kind| kind.key == key).unwrap_or(&Partition::KIND);
+    let mut reader = Reader {
+        kind,
+        sizes: plans.iter().map(|plan| plan.hosts.len()).collect(),
+        datacenter: None,
+        settings: settings_of(&build(kind, 0, &Map::new())?),
+        given: Vec::new(),
+    };
+    if let Some(node) = entry.get("in") {
+        reader.datacenter = Some(reader.datacenter_of(&node)?);
+    }
+    let at_ms = read_start(entry)?;
+    let isolated = subject.value.as_str().filter(|text| key == ISOLATE && text.starts_with("dc"));
+    if isolated.is_none() {
+        reader.subject(&subject)?;
+    }
+    for (key, node) in fields.iter().filter(|(key, _)| *key == "for" || !COMMON.contains(key)) {
+        reader.field(entry, key, node)?;
+    }
+    let never = |why: String| entry.error(format!("the fault can never fire: {why}"));
+    let fault = build(kind, at_ms, &reader.settings).map_err(|why| entry.error(why))?;
+    if isolated.is_some() {
+        let (isolated, ms) = (reader.datacenter_of(&subject)?, end_ms(&fault) - at_ms);
+        let others = (0..plans.len()).filter(|other| *other != isolated);
+        let links = others.flat_map(|other| [(isolated, other), (other, isolated)]);
+        let cuts: Vec<Cut> = links.map(|(from, to)| Cut { at_ms, ms, from, to }).collect();
+        let first = cuts.first().ok_or_else(|| never("the plan has only one datacenter".to_owned()))?;
+        effect::of_wan_cut(first, plans.len()).map_err(|why| entry.error(why))?;
+        return Ok(Entry::Cuts(cuts));
+    }
+    let datacenter = reader.datacenter.unwrap_or(0);
+    effect::check_needs(kind, plans[datacenter]).map_err(|why| entry.error(why))?;
+    // The simulator itself writes the long form, and some of the faults that it draws have no effect.
+    if wrapper.is_none() {
+        effect::check(kind, &reader.settings, plans[datacenter]).map_err(never)?;
+    }
+    Ok(Entry::Fault { datacenter, fault })
+}
+
+/// Returns the time by which a fault has ended, in milliseconds.
+pub(super) fn end_ms(fault: &ScheduledFault) -> u64 {
+    let settings = settings_of(fault);
+    let get = |key: &str| settings.get(key).and_then(Value::as_u64).unwrap_or(0);
+    fault.at_ms + get("after_us").div_ceil(1_000) + get("ms").max(get("down_ms")) + get("wipe_ms")
+}
+
+fn build(kind: &Kind, at_ms: u64, settings: &Map<String, Value>) -> Result<ScheduledFault, String> {
+    ScheduledFault::deserialize(json!({ "at_ms": at_ms, "fault": { kind.key: settings } })).map_err(|why| {
+        let why = why.to_string();
+        with_suggestion(why.strip_prefix(&format!("{}: ", kind.key)).unwrap_or(&why))
+    })
+}
+
+fn settings_of(fault: &ScheduledFault) -> Map<String, Value> {
+    fields_of(fault.fault.to_json()).into_values().next().map(fields_of).unwrap_or_default()
+}
+
+fn read_start(entry: &Node<'_>) -> Result<u64, String> {
+    let node = match (entry.get("at"), entry.get("at_ms")) {
+        (None, None) => return Ok(DEFAULT_AT_MS),
+        (Some(node), Some(_)) => return Err(node.error("`at_ms` is the same field: remove one of the two")),
+        (Some(node), None) => node.nanos().map(|_| node)?,
+        (None, Some(node)) => node,
+    };
+    Ok(scalar(&json!(0), "at_ms", &node)?.as_u64().unwrap_or_default())
+}
+
+/// Removes the field that names the kind of the fault from `fields`, and returns it.
+fn take_kind<'a>(entry: &Node<'_>, fields: &mut Vec<(&'a str, Node<'a>)>) -> Result<(&'a str, Node<'a>), String> {
+    let kinds: Vec<&str> = [ISOLATE].into_iter().chain(KINDS.iter().map(|kind| kind.key)).collect();
+    let places: Vec<usize> = (0..fields.len()).filter(|place| kinds.contains(&fields[*place].0)).collect();
+    match places[..] {
+        [place] => Ok(fields.remove(place)),
+        [first, second, ..] => Err(entry.error(format!(
+            "`{}` and `{}` are two faults: give each its own entry",
+            fields[first].0, fields[second].0
+        ))),
+        [] => {
+            let mut keys = fields.iter().map(|(key, _)| *key).filter(|key| !COMMON.contains(key));
+            let hint = keys.find_map(|key| Some(format!("unknown fault `{}`: {}", short(key), nearest(key, &kinds)?)));
+            let all =
+                || format!(r#"the entry names no fault: add a key as in "crash": "n1", one of {}"#, kinds.join(", "));
+            Err(entry.error(hint.unwrap_or_else(all)))
+        }
+    }
+}
+
+/// Collects the settings of one fault.
+struct Reader {
+    kind: &'static Kind,
+    /// Number of hosts in each datacenter.
+    sizes: Vec<usize>,
+    /// The datacenter that the entry has named so far.
+    datacenter: Option<usize>,
+    /// All fields of the fault, as a complete plan has them.
+    settings: Map<String, Value>,
+    /// The keys of the fields that the entry has set.
+    given: Vec<String>,
+}
+
+impl Reader {
+    /// Reads the value of the fault's own key: what the fault hits, an object with fields, or `true` for the defaults.
+    fn subject(&mut self, node: &Node<'_>) -> Result<(), String> {
+        let key = SUBJECTS.into_iter().find(|key| self.settings.contains_key(*key));
+        let is_subject = |inner: &String| match key {
+            Some("target") => inner == "host",
+            Some("cut") => !spellings(&self.settings).contains(&inner.as_str()),
+            _ => false,
+        };
+        match (node.value, key) {
+            (Value::Bool(true), _) => Ok(()),
+            (Value::Object(fields), _) if fields.len() != 1 || !fields.keys().any(is_subject) => {
+                node.fields()?.iter().try_for_each(|(key, field)| self.field(node, key, field))
+            }
+            (_, Some(key)) => self.set(key, node),
+            (Value::String(text), None) if text == "all" => Ok(()),
+            (_, None) => Err(node.expected("true, because this fault does not hit a single host")),
+        }
+    }
+
+    /// Reads the field that `object` has under the key `written`.
+    fn field(&mut self, object: &Node<'_>, written: &str, node: &Node<'_>) -> Result<(), String> {
+        if written == "for" {
+            let Some(key) = DURATIONS.into_iter().find(|key| self.settings.contains_key(*key)) else {
+                return Err(node.error(format!("the fault `{}` has no duration: remove `for`", self.kind.key)));
+            };
+            if node.nanos()? == 0 {
+                let hint = if key == "down_ms" { r#". For an immediate restart, write "down": "0s""# } else { "" };
+                return Err(node.error(format!("the fault can never fire: its duration is zero{hint}")));
+            }
+            return self.set(key, node);
+        }
+        let Some(key) = resolve(&self.settings, written, node)? else {
+            let mut known = spellings(&self.settings);
+            known.retain(|key| !COMMON.contains(key));
+            return Err(object.unknown_key(written, &[&COMMON[..], &known].concat()));
+        };
+        self.set(&key, node)
+    }
+
+    fn set(&mut self, key: &str, node: &Node<'_>) -> Result<(), String> {
+        if self.given.iter().any(|given| given == key) {
+            return Err(node.error(format!("the entry sets `{key}` twice: remove one of the two")));
+        }
+        let value = match key {
+            "target" => self.target(node, &ROLES)?,
+            "cut" => self.cut(node)?,
+            "datacenter" => json!(self.datacenter_of(node)?),
+            _ => scalar(&self.settings[key], key, node)?,
+        };
+        self.given.push(key.to_owned());
+        self.settings.insert(key.to_owned(), value);
+        build(self.kind, 0, &self.settings).map(drop).map_err(|why| node.error(why))
+    }
+
+    fn datacenter_of(&self, node: &Node<'_>) -> Result<usize, String> {
+        if node.value.is_number() {
+            return Ok(node.integer(0, self.sizes.len() as i128 - 1)? as usize);
+        }
+        let text = node.string("a datacenter, such as \"dc2\"")?;
+        datacenter_number(text, self.sizes.len()).map_err(|why| node.error(why))
+    }
+
+    /// Records the datacenter of a host that the fault hits.
+    fn enter(&mut self, datacenter: Option<usize>, node: &Node<'_>) -> Result<(), String> {
+        match datacenter {
+            Some(number) if *self.datacenter.get_or_insert(number) != number => Err(node.error(
+                r#"all hosts of a fault must be in the same datacenter. To cut off a datacenter, write "isolate": "dc2""#,
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Reads a host by its name, or by its number as in a complete plan. `words` are the alternatives, for the error.
+    fn host(&mut self, node: &Node<'_>, words: &[&str]) -> Result<usize, String> {
+        let home = self.datacenter.unwrap_or(0);
+        if node.value.is_number() {
+            return Ok(node.integer(0, self.sizes[home] as i128 - 1)? as usize);
+        }
+        let text = node.string("a host, such as \"n2\"")?;
+        if ROLES.contains(&text) {
+            return Err(node.expected("a host name such as \"n2\", because a role is not possible here"));
+        }
+        let name = host_name(text, &self.sizes, home, words).map_err(|why| node.error(why))?;
+        self.enter(name.datacenter, node)?;
+        Ok(name.host)
+    }
+
+    fn hosts(&mut self, node: &Node<'_>) -> Result<Vec<usize>, String> {
+        let items = if node.value.is_string() { vec![node.clone()] } else { node.items("a list of hosts")? };
+        if items.iter().any(|item| item.value.is_array()) {
+            return Err(node.expected(r#"only the hosts on one side of the partition, such as ["n1", "n2"]"#));
+        }
+        let hosts = items.iter().map(|item| self.host(item, &[])).collect::<Result<Vec<_>, _>>()?;
+        // A later name may have selected a smaller datacenter.
+        let size = self.sizes[self.datacenter.unwrap_or(0)];
+        if hosts.iter().any(|host| *host >= size) { Err(node.expected("hosts of one datacenter")) } else { Ok(hosts) }
+    }
+
+    /// Reads a host or a role.
+    fn target(&mut self, node: &Node<'_>, words: &[&str]) -> Result<Value, String> {
+        if let Some(host) = node.get("host") {
+            return Ok(json!({ "host": self.host(&host, &[])? }));
+        }
+        let text = node.string(r#"a host, such as "n2", "leader" or "follower""#)?;
+        let (role, datacenter) = text.split_once('.').map_or((text, None), |(role, rest)| (role, Some(rest)));
+        if !ROLES.contains(&role) {
+            return Ok(json!({ "host": self.host(node, words)? }));
+        }
+        let datacenter = datacenter.map(|name| datacenter_number(name, self.sizes.len())).transpose();
+        self.enter(datacenter.map_err(|why| node.error(why))?, node)?;
+        Ok(json!(role))
+    }
+
+    /// Reads the shape of a partition.
+    fn cut(&mut self, node: &Node<'_>) -> Result<Value, String> {
+        match node.value {
+            Value::String(text) if PLAIN_CUTS.contains(&text.as_str()) => Ok(json!(text)),
+            Value::Array(items) if items.len() == 1 && ROLES.iter().any(|role| items[0] == *role) => {
+                Ok(json!({ "alone": items[0] }))
+            }
+            Value::Array(_) => Ok(json!({ "halves": self.hosts(node)? })),
+            Value::Object(fields) if fields.len() == 1 => {
+                let (shape, inner) = node.fields()?.remove(0);
+                let value = match shape {
+                    "halves" | "one_way" => json!(self.hosts(&inner)?),
+                    "alone" | "mute" | "deaf" => self.target(&inner, &ROLES)?,
+                    "bridge" => json!(self.host(&inner, &[])?),
+                    _ => {
+                        let hint = suggest(shape, &HOST_CUTS);
+                        return Err(node.error(format!("unknown shape `{}`: {hint}", short(shape))));
+                    }
+                };
+                Ok(json!({ shape: value }))
+            }
+            _ => Ok(json!({ "alone": self.target(node, &[ROLES, PLAIN_CUTS].concat())? })),
+        }
+    }
+}

@@ -1,0 +1,351 @@
+//! Reads plans from JSON. docs/guide/plans.md describes the format.
+//!
+//! A *complete* plan has every required field, in the form in which the simulator writes plans. It is read as it is, so
+//! that every saved plan keeps its trace. Any other plan is *hand-written*: its fields are laid over defaults, and a
+//! fault that can never fire is an error.
+//!
+//! | file | subject |
+//! |---|---|
+//! | `node.rs` | JSON values that know their place in the file, and the errors about them |
+//! | `overlay.rs` | laying fields over their defaults |
+//! | `faults.rs` | the short form of faults |
+//! | `effect.rs` | whether a fault can fire |
+
+mod effect;
+mod faults;
+mod node;
+mod overlay;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read as _;
+use std::path::Path;
+use std::str::FromStr;
+
+use lictor_core::text_file;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer};
+use serde_json::{Map, Value, json};
+
+use crate::fault::ScheduledFault;
+use crate::guest::GuestFault;
+use crate::plan::{
+    ACCESS_KEY, ClientPlan, DatacenterPlan, HostPlan, LimitsPlan, MAX_HOSTS, NetworkPlan, Plan, PoolPlan, ScenarioName,
+    SnapshotPlan, WITH_ACCESS_CONTROL, WanPlan,
+};
+use crate::scenario::{self, Outline, SCENARIOS};
+use crate::workload;
+use node::{Document, Node, duration, suggest};
+use overlay::Overlay;
+
+/// Size of the largest plan file, in bytes.
+const MAX_BYTES: u64 = 16 << 20;
+
+/// Time from the end of the last fault to the end of the fault phase, in a plan without a duration.
+const MARGIN_MS: u64 = 2_000;
+
+/// The fields that make a plan complete.
+const REQUIRED: [&str; 10] =
+    ["seed", "scenario", "raft_multiplier", "hosts", "network", "clients", "keys", "trouble_ms", "calm_ms", "troubles"];
+
+/// The other fields of a complete plan, except for the workloads.
+const OPTIONAL: [&str; 6] = ["snapshots", "pool", "limits", "rare_choices", "datacenter", "wan"];
+
+/// The fields that only hand-written plans have.
+const SHORT: [&str; 7] = ["servers", "client_agents", "datacenters", "duration", "recovery", "faults", "comment"];
+
+/// The JSON form of a complete [`Plan`].
+#[derive(Deserialize)]
+#[serde(remote = "Plan")]
+struct Complete {
+    seed: u64,
+    scenario: ScenarioName,
+    raft_multiplier: u32,
+    hosts: Vec<HostPlan>,
+    network: NetworkPlan,
+    clients: Vec<ClientPlan>,
+    keys: usize,
+    #[serde(rename = "trouble_ms")]
+    fault_ms: u64,
+    #[serde(rename = "calm_ms")]
+    liveness_ms: u64,
+    #[serde(default)]
+    snapshots: Option<SnapshotPlan>,
+    #[serde(default)]
+    pool: Option<PoolPlan>,
+    #[serde(default)]
+    limits: Option<LimitsPlan>,
+    #[serde(default)]
+    rare_choices: bool,
+    #[serde(rename = "troubles")]
+    faults: Vec<ScheduledFault>,
+    #[serde(default)]
+    datacenter: Option<DatacenterPlan>,
+    #[serde(default)]
+    wan: Option<Box<WanPlan>>,
+    #[serde(flatten)]
+    workloads: BTreeMap<String, Value>,
+}
+
+/// Reads a complete or a hand-written plan.
+impl<'de> Deserialize<'de> for Plan {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let Document(value) = Document::deserialize(deserializer)?;
+        read(&Node::root(&value)).map_err(D::Error::custom)
+    }
+}
+
+/// Reads a complete or a hand-written plan, and [checks](Plan::check) it. A byte-order mark is ignored.
+///
+/// ```
+/// use lictor_sim::Plan;
+///
+/// let plan: Plan = r#"{ "servers": 5, "faults": [{ "at": "2s", "crash": "leader", "for": "5s" }] }"#.parse()?;
+/// assert_eq!((plan.servers(), plan.faults[0].at_ms), (5, 2_000));
+/// # Ok::<(), String>(())
+/// ```
+impl FromStr for Plan {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+        if text.trim().is_empty() {
+            return Err("the plan is empty: the smallest plan is {}".to_owned());
+        }
+        let Document(value) = serde_json::from_str(text).map_err(|why| format!("invalid JSON: {why}"))?;
+        let root = Node::root(&value);
+        let plan = read(&root)?;
+        check_keys(&root, true)?;
+        plan.check()?;
+        Ok(plan)
+    }
+}
+
+impl Plan {
+    /// Reads a plan from a file in UTF-8 or UTF-16, as [`str::parse`] reads it from a string.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read or the plan is invalid. The error names the file and the place in it.
+    pub fn load(path: impl AsRef<Path>) -> Result<Self, String> {
+        let (path, mut bytes) = (path.as_ref(), Vec::new());
+        let text = match File::open(path).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes)) {
+            Ok(size) if size as u64 > MAX_BYTES => Err(format!("the file is larger than {} MiB", MAX_BYTES >> 20)),
+            Ok(_) => text_file::decode(&bytes),
+            Err(why) => Err(why.to_string()),
+        };
+        let text = text.map_err(|why| format!("cannot read {}: {why}", path.display()))?;
+        text.parse().map_err(|why| format!("{} is not a valid plan: {why}", path.display()))
+    }
+
+    /// Returns a warning for each fault that starts after the fault phase and is therefore skipped. Only complete plans
+    /// can have such faults: earlier releases accepted them, so they are not errors.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (datacenter, plan) in datacenters(self).into_iter().enumerate() {
+            let prefix = datacenter.checked_sub(1).map(|other| format!("wan.others[{other}].")).unwrap_or_default();
+            for (number, fault) in plan.faults.iter().enumerate().filter(|(_, fault)| fault.at_ms > plan.fault_ms) {
+                warnings.push(format!("{prefix}troubles[{number}]: {}", too_late(fault.at_ms, plan, "trouble_ms")));
+            }
+        }
+        warnings
+    }
+}
+
+/// Returns the plans of all datacenters.
+fn datacenters(plan: &Plan) -> Vec<&Plan> {
+    [plan].into_iter().chain(plan.wan.iter().flat_map(|wan| &wan.others)).collect()
+}
+
+fn datacenter_mut(plan: &mut Plan, number: usize) -> &mut Plan {
+    match number.checked_sub(1) {
+        None => plan,
+        Some(other) => &mut plan.wan.as_mut().expect("the plan should have this datacenter").others[other],
+    }
+}
+
+fn workload_keys() -> impl Iterator<Item = &'static str> {
+    workload::KINDS.iter().map(|kind| kind.key).chain([ACCESS_KEY])
+}
+
+fn read(root: &Node<'_>) -> Result<Plan, String> {
+    let fields = root.object()?;
+    let is_complete = REQUIRED.iter().all(|key| fields.contains_key(*key));
+    // A complete plan that fails here may contain short forms. If not, the code below reports the error with its place.
+    if is_complete
+        && !SHORT.iter().any(|key| fields.contains_key(*key))
+        && let Ok(plan) = Complete::deserialize(root.value)
+    {
+        return Ok(plan);
+    }
+    check_keys(root, is_complete)?;
+    let outline = read_outline(root, is_complete)?;
+    let document = Overlay::new(&outline).plan(root, is_complete)?;
+    let mut plan = Complete::deserialize(&document).map_err(|why| node::with_suggestion(&why.to_string()))?;
+    check(&plan)?;
+    add_faults(root, &mut plan, is_complete)?;
+    Ok(plan)
+}
+
+/// Rejects unknown keys at the top level. A complete plan may have any key with the value `null`, as in earlier releases.
+fn check_keys(root: &Node<'_>, is_complete: bool) -> Result<(), String> {
+    let fields = || SHORT.into_iter().chain(REQUIRED).chain(OPTIONAL);
+    let known: Vec<&str> = fields().chain(workload_keys()).collect();
+    match root.object()?.iter().find(|(key, value)| !(is_complete && value.is_null() || known.contains(&key.as_str())))
+    {
+        Some((key, _)) => {
+            let all = || format!("expected a workload or one of {}", fields().collect::<Vec<_>>().join(", "));
+            Err(format!("unknown key `{}`: {}", node::short(key), node::nearest(key, &known).unwrap_or_else(all)))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Checks the plans of all datacenters.
+fn check(plan: &Plan) -> Result<(), String> {
+    for (number, plan) in datacenters(plan).into_iter().enumerate() {
+        let prefix = number.checked_sub(1).map(|other| format!("wan.others[{other}]: ")).unwrap_or_default();
+        plan.check().map_err(|why| prefix + &node::with_suggestion(&why))?;
+    }
+    Ok(())
+}
+
+/// Reads the fields that the defaults of other fields depend on.
+fn read_outline(root: &Node<'_>, is_complete: bool) -> Result<Outline, String> {
+    let count = |key: &str, low: usize, high: usize| {
+        root.get(key).map(|node| node.integer(low as i128, high as i128).map(|count| count as usize)).transpose()
+    };
+    let others = root.value["wan"]["others"].as_array().map(|others| others.len() + 1);
+    let datacenters = count("datacenters", 1, MAX_HOSTS)?;
+    let mut outline = Outline::of(match root.get("scenario") {
+        Some(node) => read_scenario(&node)?,
+        None if datacenters.or(others).is_some_and(|count| count > 1) => "wan".parse()?,
+        None => scenario::DEFAULT.parse()?,
+    });
+    if let Some(node) = root.get("seed") {
+        outline.seed = node.integer(0, u64::MAX.into())? as u64;
+    }
+    if let Some(multiplier) = count("raft_multiplier", 1, 10)? {
+        outline.raft_multiplier = multiplier as u32;
+    }
+    let (servers, client_agents) = (count("servers", 1, 7)?, count("client_agents", 0, MAX_HOSTS - 7)?);
+    outline.servers = servers.unwrap_or(outline.servers);
+    outline.client_agents = client_agents.unwrap_or(outline.client_agents);
+    if let Some(hosts) = root.value["hosts"].as_array() {
+        let clients = hosts.iter().filter(|host| host["client"] == true).count();
+        (outline.servers, outline.client_agents) = (hosts.len() - clients, clients);
+        if !(1..=7).contains(&outline.servers) || hosts.len() > MAX_HOSTS {
+            return Err(format!("hosts: the list must have 1 to 7 servers and at most {MAX_HOSTS} hosts"));
+        }
+        if servers.is_some_and(|count| count != outline.servers) || client_agents.is_some_and(|count| count != clients)
+        {
+            return Err(format!(
+                "hosts: the list contradicts `servers` or `client_agents`. To change single hosts, name them: {}",
+                json!({ "hosts": { "n1": { "drift": "1%" } } })
+            ));
+        }
+    }
+    if root.value["clients"].is_number() {
+        outline.clients = count("clients", 0, 1_000)?.unwrap_or_default();
+    }
+    let listed = if is_complete { others.or(Some(1)) } else { others };
+    if datacenters.zip(listed).is_some_and(|(count, listed)| count != listed) {
+        return Err("datacenters: `wan.others` must list every datacenter except the first".to_owned());
+    }
+    if is_complete {
+        // The plan brings its own workloads and datacenters.
+        outline.datacenters = 1;
+        return Ok(outline);
+    }
+    outline.datacenters = datacenters.or(others).unwrap_or(outline.datacenters);
+    let supported = outline.supported_datacenters();
+    if !supported.contains(&outline.datacenters) {
+        let supported: Vec<String> = supported.iter().map(ToString::to_string).collect();
+        return Err(format!(
+            "datacenters: the scenario `{}` supports {}, not {}. The scenario `wan` supports 2 to 4",
+            outline.scenario,
+            supported.join(" or "),
+            outline.datacenters
+        ));
+    }
+    outline.workloads = workload_keys().filter(|key| !root.value[*key].is_null()).collect();
+    Ok(outline)
+}
+
+fn read_scenario(node: &Node<'_>) -> Result<ScenarioName, String> {
+    let text = node.string("the name of a scenario, such as \"locks\"")?;
+    let name = text.strip_suffix(WITH_ACCESS_CONTROL).unwrap_or(text);
+    let known: Vec<&str> = SCENARIOS.iter().map(|scenario| scenario.name).collect();
+    if !known.contains(&name) {
+        return Err(node.error(format!("unknown scenario `{}`: {}", node::short(name), suggest(name, &known))));
+    }
+    text.parse().map_err(|why: String| node.error(why))
+}
+
+/// Adds the faults to the plans of their datacenters, and makes the fault phase long enough if its length is not given.
+fn add_faults(root: &Node<'_>, plan: &mut Plan, is_complete: bool) -> Result<(), String> {
+    let mut entries = Vec::new();
+    for list in ["troubles", "faults"].into_iter().filter_map(|key| root.get(key)) {
+        for node in list.items("a list of faults")? {
+            entries.push((node.path.clone(), faults::read(&node, plan)?));
+        }
+    }
+    // The start and the end of each fault, with its place and its datacenter.
+    let mut times: Vec<(String, usize, u64, u64)> = Vec::new();
+    // The simulator itself may have written the faults of a complete plan's guests and WAN, and some of them are late.
+    if !is_complete {
+        for (number, fault) in GuestFault::of(plan)?.iter().enumerate() {
+            times.push((format!("guests.faults[{number}]"), 0, fault.at_ms, fault.at_ms + fault.ms));
+        }
+        for (number, cut) in plan.wan.iter().flat_map(|wan| &wan.cuts).enumerate() {
+            let path = format!("wan.cuts[{number}]");
+            effect::of_wan_cut(cut, datacenters(plan).len()).map_err(|why| format!("{path}: {why}"))?;
+            times.push((path, 0, cut.at_ms, cut.at_ms + cut.ms));
+        }
+    }
+    for (path, entry) in entries {
+        match entry {
+            faults::Entry::Fault { datacenter, fault } => {
+                times.push((path, datacenter, fault.at_ms, faults::end_ms(&fault)));
+                datacenter_mut(plan, datacenter).faults.push(fault);
+            }
+            faults::Entry::Cuts(cuts) => {
+                times.extend(cuts.first().map(|cut| (path, 0, cut.at_ms, cut.at_ms + cut.ms)));
+                plan.wan.as_mut().expect("a plan with several datacenters should have a WAN").cuts.extend(cuts);
+            }
+        }
+    }
+    let given = ["duration", "trouble_ms"].into_iter().find(|key| root.get(key).is_some());
+    let needed = times.iter().map(|(.., end)| end + MARGIN_MS).max().filter(|_| given.is_none()).unwrap_or(0);
+    for number in 0..datacenters(plan).len() {
+        let plan = datacenter_mut(plan, number);
+        plan.faults.sort_by_key(|fault| fault.at_ms);
+        plan.fault_ms = plan.fault_ms.max(needed);
+    }
+    let plans = datacenters(plan);
+    match times.iter().find(|(_, datacenter, at_ms, _)| *at_ms >= plans[*datacenter].fault_ms) {
+        Some((path, datacenter, at_ms, _)) => {
+            Err(format!("{path}: {}", too_late(*at_ms, plans[*datacenter], given.unwrap_or("duration"))))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Describes a fault that starts after the fault phase. `key` is the field that sets the length of that phase.
+fn too_late(at_ms: u64, plan: &Plan, key: &str) -> String {
+    format!(
+        "the fault can never fire: it starts at {}, but all faults end at {}. Start it earlier, or increase `{key}`",
+        duration(at_ms),
+        duration(plan.fault_ms)
+    )
+}
+
+/// Returns the fields of a JSON object that the simulator has built.
+fn fields_of(value: Value) -> Map<String, Value> {
+    match value {
+        Value::Object(fields) => fields,
+        other => unreachable!("{other} should be an object"),
+    }
+}

@@ -1,0 +1,212 @@
+//! JSON values that know their place in the file, so that every error can name it.
+
+use std::fmt::{self, Display};
+
+use lictor_core::time::Duration;
+use lictor_core::{duration, spelling};
+use serde::de::{self, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::{Map, Value};
+
+use crate::event_log::text::shorten;
+
+/// Words that people try, each with the word that plans use.
+const SYNONYMS: [(&str, &str); 24] = [
+    ("nodes", "servers"),
+    ("agents", "client_agents"),
+    ("workload", "scenario"),
+    ("time", "at"),
+    ("when", "at"),
+    ("start", "at"),
+    ("after", "at"),
+    ("duration", "for"),
+    ("length", "duration"),
+    ("for", "duration"),
+    ("kill", "crash"),
+    ("stop", "crash"),
+    ("restart", "crash"),
+    ("freeze", "pause"),
+    ("cut", "isolate"),
+    ("disconnect", "isolate"),
+    ("split", "partition"),
+    ("loss", "weather"),
+    ("lossy", "weather"),
+    ("delay", "slow_link"),
+    ("latency", "slow_link"),
+    ("clock_drift", "drift"),
+    ("bit_rot", "rot"),
+    ("decommission", "dismissal"),
+];
+
+/// A value and its place.
+#[derive(Clone, Debug)]
+pub(super) struct Node<'a> {
+    pub(super) value: &'a Value,
+    /// The place, such as `faults[1].at`. It is empty for the whole plan.
+    pub(super) path: String,
+}
+
+impl<'a> Node<'a> {
+    pub(super) const fn root(value: &'a Value) -> Self {
+        Self { value, path: String::new() }
+    }
+
+    /// Returns an error about this value.
+    pub(super) fn error(&self, why: impl Display) -> String {
+        if self.path.is_empty() { why.to_string() } else { format!("{}: {why}", self.path) }
+    }
+
+    /// Returns the error for a value of the wrong type or form.
+    pub(super) fn expected(&self, what: &str) -> String {
+        self.error(format!("expected {what}, but found {}", short(&self.value.to_string())))
+    }
+
+    /// Returns the error for a key of this object that is not one of `known`.
+    pub(super) fn unknown_key(&self, key: &str, known: &[&str]) -> String {
+        self.error(format!("unknown key `{}`: {}", short(key), suggest(key, known)))
+    }
+
+    pub(super) fn get(&self, key: &str) -> Option<Self> {
+        self.value.get(key).map(|value| self.child(key, value))
+    }
+
+    fn child(&self, key: &str, value: &'a Value) -> Self {
+        let dot = if self.path.is_empty() { "" } else { "." };
+        Self { value, path: format!("{}{dot}{}", self.path, short(key)) }
+    }
+
+    pub(super) fn object(&self) -> Result<&'a Map<String, Value>, String> {
+        self.value.as_object().ok_or_else(|| self.expected("an object"))
+    }
+
+    /// Returns the fields of an object.
+    pub(super) fn fields(&self) -> Result<Vec<(&'a str, Self)>, String> {
+        Ok(self.object()?.iter().map(|(key, value)| (key.as_str(), self.child(key, value))).collect())
+    }
+
+    /// Returns the items of a list. `what` describes the list in the error.
+    pub(super) fn items(&self, what: &str) -> Result<Vec<Self>, String> {
+        let items = self.value.as_array().ok_or_else(|| self.expected(what))?.iter().enumerate();
+        Ok(items.map(|(number, value)| Self { value, path: format!("{}[{number}]", self.path) }).collect())
+    }
+
+    /// Returns a string. `what` describes the string in the error.
+    pub(super) fn string(&self, what: &str) -> Result<&'a str, String> {
+        self.value.as_str().ok_or_else(|| self.expected(what))
+    }
+
+    /// Returns an integer from `low` up to and including `high`.
+    pub(super) fn integer(&self, low: i128, high: i128) -> Result<i128, String> {
+        let number = self.value.as_number().and_then(serde_json::Number::as_i128);
+        number
+            .filter(|number| (low..=high).contains(number))
+            .ok_or_else(|| self.expected(&format!("an integer from {low} to {high}")))
+    }
+
+    /// Returns a duration such as `"1.5s"` in nanoseconds.
+    pub(super) fn nanos(&self) -> Result<i128, String> {
+        const WHAT: &str = "a duration with a unit, such as \"2s\" or \"150ms\"";
+
+        if let Some(nanos) = self.value.as_str().and_then(duration::parse_nanos) {
+            return Ok(nanos.into());
+        }
+        let text = self.value.as_str().map_or_else(|| self.value.to_string(), str::to_lowercase).replace(' ', "");
+        let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+        let unit = match unit {
+            "" | "sec" | "secs" | "second" | "seconds" => "s",
+            "msec" | "millis" | "millisecond" | "milliseconds" => "ms",
+            "min" | "mins" | "minute" | "minutes" => "m",
+            unit => unit,
+        };
+        let guess = format!("{}{unit}", number.replace(',', "."));
+        let hint = duration::parse_nanos(&guess).map(|_| format!(": did you mean \"{guess}\"?"));
+        Err(self.expected(WHAT) + &hint.unwrap_or_default())
+    }
+}
+
+/// Formats milliseconds as a plan writes a duration.
+pub(super) fn duration(ms: u64) -> String {
+    duration::format(Duration::from_millis(ms))
+}
+
+/// Shortens text from the file for an error.
+pub(super) fn short(text: &str) -> String {
+    shorten(text, 60).replace(char::is_control, "\u{fffd}")
+}
+
+/// Returns "did you mean …?" if one of `known` is similar to `word`.
+pub(super) fn nearest(word: &str, known: &[&str]) -> Option<String> {
+    let word = word.to_lowercase();
+    let synonym = SYNONYMS.iter().find(|(tried, used)| *tried == word && known.contains(used));
+    let near = synonym.map(|(_, used)| *used).or_else(|| spelling::nearest(&word, known.iter().copied()));
+    near.map(|near| format!("did you mean `{near}`?"))
+}
+
+/// Suggests the most similar of `known`, or lists them all.
+pub(super) fn suggest(word: &str, known: &[&str]) -> String {
+    nearest(word, known).unwrap_or_else(|| format!("expected one of {}", known.join(", ")))
+}
+
+/// Rewrites serde's error about an unknown variant as a suggestion. Returns other errors unchanged.
+pub(super) fn with_suggestion(error: &str) -> String {
+    let Some((before, (word, rest))) = error
+        .split_once("unknown variant `")
+        .and_then(|(before, rest)| Some((before, rest.split_once("`, expected")?)))
+    else {
+        return error.to_owned();
+    };
+    let known: Vec<&str> = rest.split('`').skip(1).step_by(2).collect();
+    format!("{before}unknown value `{}`: {}", short(word), suggest(word, &known))
+}
+
+/// A JSON value in which no object has the same key twice. A plain [`Value`] would silently keep the last of them.
+pub(super) struct Document(pub(super) Value);
+
+impl<'de> Deserialize<'de> for Document {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(DocumentVisitor).map(Self)
+    }
+}
+
+struct DocumentVisitor;
+
+macro_rules! visit_scalars {
+    ($($method:ident($type:ty)),+) => {$(
+        fn $method<E: de::Error>(self, value: $type) -> Result<Value, E> {
+            Ok(value.into())
+        }
+    )+};
+}
+
+impl<'de> Visitor<'de> for DocumentVisitor {
+    type Value = Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a JSON value")
+    }
+
+    visit_scalars!(visit_bool(bool), visit_i64(i64), visit_u64(u64), visit_f64(f64), visit_str(&str));
+
+    fn visit_unit<E: de::Error>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
+        let mut items = Vec::new();
+        while let Some(Document(item)) = access.next_element()? {
+            items.push(item);
+        }
+        Ok(Value::Array(items))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
+        let mut fields = Map::new();
+        while let Some(key) = access.next_key::<String>()? {
+            if fields.contains_key(&key) {
+                return Err(de::Error::custom(format!("duplicate key `{}`", short(&key))));
+            }
+            fields.insert(key, access.next_value::<Document>()?.0);
+        }
+        Ok(Value::Object(fields))
+    }
+}

@@ -1,0 +1,186 @@
+//! The `swarm` command: runs many seeds, and prints the verdict before anything else.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::str::FromStr;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use indicatif::{ProgressBar, ProgressStyle};
+use lictor_sim::coverage::{missing, unreached};
+use lictor_sim::run::Failure;
+use lictor_sim::scenario::{self, ScenarioName};
+use lictor_sim::swarm::{Options, Summary, swarm};
+
+use crate::hunt::{self, AccessArgs, Case, SizeArgs};
+use crate::workspace::processors;
+
+#[derive(Debug, Args)]
+pub(crate) struct SwarmArgs {
+    /// Range of seeds to run, from A up to but not including B
+    #[arg(long, value_name = "A..B", value_parser = parse_seeds)]
+    seeds: std::ops::Range<u64>,
+    /// Number of parallel runs [default: one per CPU]
+    #[arg(long)]
+    jobs: Option<usize>,
+    /// Scenario to use, or `all` to run every scenario in turn (see `lictor-sim scenarios`)
+    #[arg(long, default_value = scenario::DEFAULT)]
+    scenario: Scenarios,
+    #[command(flatten)]
+    size: SizeArgs,
+    #[command(flatten)]
+    access: AccessArgs,
+    /// Check determinism: run each seed three times (once without the madsim async runtime) and compare the hashes of
+    /// the event traces
+    #[arg(long)]
+    check_determinism: bool,
+    /// Fail unless the runs together exercise every fault and operation that the scenario is expected to cover
+    #[arg(long)]
+    all_exercised: bool,
+    /// Fail unless the runs together reach every coverage mark (an annotated code path in the engine). They must also
+    /// use every type of request, message and command. Intended for thousands of seeds with `--scenario all`
+    #[arg(long)]
+    all_reached: bool,
+    /// Stop after this many failures
+    #[arg(long, default_value_t = 5)]
+    most_failures: usize,
+    /// Report the first failure without shrinking its plan (reducing it to a smaller plan that still fails)
+    #[arg(long)]
+    no_shrink: bool,
+    /// Write the shrunk plan of the first failure to this file [default: ./SCENARIO-SEED.min.json]
+    #[arg(long, short, value_name = "FILE", conflicts_with = "no_shrink")]
+    output: Option<PathBuf>,
+    /// Write a timeline of the first failure to this SVG file
+    #[arg(long, value_name = "FILE.svg")]
+    picture: Option<PathBuf>,
+    /// After the verdict, print counters of what the runs exercised
+    #[arg(long, short)]
+    verbose: bool,
+}
+
+/// One scenario, or all of them.
+#[derive(Clone, Debug)]
+struct Scenarios(Vec<ScenarioName>);
+
+impl FromStr for Scenarios {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "all" => {
+                scenario::SCENARIOS.iter().map(|scenario| scenario.name.parse()).collect::<Result<_, _>>().map(Self)
+            }
+            one => one.parse().map(|one| Self(vec![one])),
+        }
+    }
+}
+
+pub(crate) fn parse_seeds(text: &str) -> Result<std::ops::Range<u64>, String> {
+    let number = |text: &str| {
+        text.parse::<u64>().map_err(|_| format!("`{text}` is not a valid seed: expected a non-negative integer"))
+    };
+    let (from, to) = text.split_once("..").ok_or("expected a range of seeds in the form A..B, for example 0..2000")?;
+    let (from, to) = (number(from)?, number(to)?);
+    if from < to {
+        Ok(from..to)
+    } else {
+        Err(format!("the range {from}..{to} is empty: the end is exclusive and must be greater than the start"))
+    }
+}
+
+pub(crate) fn run(args: &SwarmArgs) -> Result<ExitCode, String> {
+    let (mut has_passed, mut has_reported) = (true, false);
+    let is_all = args.scenario.0.len() > 1;
+    for scenario in &args.scenario.0 {
+        let scenario = match args.access.apply(*scenario) {
+            Err(_) if is_all => continue,
+            scenario => scenario?,
+        };
+        if is_all {
+            say!("scenario {scenario}");
+        }
+        let jobs = args.jobs.unwrap_or_else(processors);
+        let (summary, elapsed) = run_seeds(args, scenario, jobs);
+        let mut problems = problems(args, scenario, &summary);
+        problems.extend(coverage_gaps(args).filter(|_| !is_all));
+        has_passed &= problems.is_empty();
+        say!("{}", if problems.is_empty() { "passed".to_owned() } else { problems.join("\n") });
+        if args.verbose {
+            let (seeds, seconds) = (&args.seeds, elapsed.as_secs_f64());
+            say!("{} runs from seeds {}..{}, {jobs} in parallel", summary.stats.runs, seeds.start, seeds.end);
+            say!("{}", summary.stats);
+            let speed = summary.stats.simulated.as_secs_f64() / seconds;
+            say!("speed       {speed:.0} simulated seconds per second ({seconds:.1} s elapsed)");
+        }
+        for report in &summary.failures {
+            let Some(failure) = &report.failure else { continue };
+            let case = Case::drawn(report.seed, scenario, args.size.get());
+            match std::mem::replace(&mut has_reported, true) {
+                false => report_first(args, &case, failure)?,
+                true => case.report(failure, None)?,
+            }
+        }
+    }
+    if let Some(gaps) = coverage_gaps(args).filter(|_| is_all) {
+        say!("{gaps}");
+        has_passed = false;
+    }
+    Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Runs the seeds of one scenario with a progress bar. Returns their summary and the elapsed time.
+fn run_seeds(args: &SwarmArgs, scenario: ScenarioName, jobs: usize) -> (Summary, Duration) {
+    let options = Options {
+        seeds: args.seeds.clone(),
+        jobs,
+        scenario,
+        size: args.size.get(),
+        check_determinism: args.check_determinism,
+        most_failures: args.most_failures.max(1),
+    };
+    let bar = ProgressBar::new(args.seeds.end - args.seeds.start);
+    let style = ProgressStyle::with_template("{elapsed_precise} {bar:40} {pos}/{len} seeds, {eta} left {msg}");
+    bar.set_style(style.expect("the progress bar template should be valid"));
+    let begin = Instant::now();
+    let summary = swarm(&options, |report| {
+        bar.inc(1);
+        if let Some(failure) = &report.failure {
+            // The `mutants` command parses this line.
+            let first_line = failure.what.lines().next().unwrap_or_default();
+            bar.suspend(|| complain!("seed {} failed, found by {}: {first_line}", report.seed, failure.found_by));
+        }
+    });
+    bar.finish_and_clear();
+    (summary, begin.elapsed())
+}
+
+/// Returns why the seeds of a scenario do not pass, if they do not.
+fn problems(args: &SwarmArgs, scenario: ScenarioName, summary: &Summary) -> Vec<String> {
+    if !summary.failures.is_empty() {
+        let seeds: Vec<String> = summary.failures.iter().map(|report| report.seed.to_string()).collect();
+        return vec![format!("{} failed; failing seeds: {}", seeds.len(), seeds.join(", "))];
+    }
+    let missing = if args.all_exercised { missing(scenario, &summary.stats) } else { Vec::new() };
+    if missing.is_empty() { Vec::new() } else { vec![format!("not exercised: {}", missing.join(", "))] }
+}
+
+/// Lists what no run of this process has reached so far, if `--all-reached` asks for it.
+fn coverage_gaps(args: &SwarmArgs) -> Option<String> {
+    let missed = if args.all_reached { unreached() } else { Vec::new() };
+    (!missed.is_empty()).then(|| format!("not reached by any seed:\n  {}", missed.join("\n  ")))
+}
+
+/// Reports the first failure of a swarm: as it was found, and then shrunk.
+fn report_first(args: &SwarmArgs, case: &Case, failure: &Failure) -> Result<(), String> {
+    let picture = args.picture.as_deref();
+    // The report and the picture come first, because the user may interrupt the shrinking.
+    case.report(failure, picture)?;
+    if args.no_shrink {
+        return Ok(());
+    }
+    say!("");
+    match case.shrink(args.jobs.unwrap_or_else(processors), hunt::SHRINK_SECONDS, args.output.as_deref())? {
+        Some((smallest, failure)) => smallest.report(&failure, picture),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,88 @@
+//! Hand-written plans, as users run them.
+
+use std::fs;
+
+use lictor_sim::explain::Explanation;
+use lictor_sim::{Plan, Simulation};
+
+use crate::commands::lictor_sim;
+
+/// The first example of docs/guide/plans.md.
+pub(crate) const LOCKS: &str = r#"{ "servers": 3, "scenario": "locks",
+  "faults": [{ "at": "2s", "crash": "leader", "for": "5s" }, { "at": "4s", "isolate": "n2" }] }"#;
+
+pub(crate) fn explain(plan: &str) -> Explanation {
+    Explanation::of(Simulation::new(plan.parse::<Plan>().expect("the plan should be valid")))
+}
+
+#[test]
+fn short_plan_from_windows_runs_like_its_complete_form() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("short.json"), format!("\u{feff}{}\r\n", LOCKS.replace('\n', "\r\n"))).unwrap();
+    let (status, log) = lictor_sim(folder.path(), "run --plan short.json -v");
+    assert_eq!(status, 0, "{log}");
+    for expected in ["(the leader) crashes", "is cut off from all others, for 1 s", "PUT /v1/txn [", "\" is held by "] {
+        assert!(log.contains(expected), "the log lacks `{expected}`");
+    }
+    assert_eq!(lictor_sim(folder.path(), "plan --plan short.json >complete.json").0, 0);
+    let (_, again) = lictor_sim(folder.path(), "run --plan complete.json");
+    let trace = |log: &str| log.lines().find(|line| line.starts_with("trace")).expect("a trace").to_owned();
+    assert_eq!(trace(&again), trace(&log));
+}
+
+#[test]
+fn every_command_names_the_place_of_a_mistake() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("typo.json"), LOCKS.replace("leader", "laeder")).unwrap();
+    for command in ["run", "explain", "shrink", "plan"] {
+        let (status, printed) = lictor_sim(folder.path(), &format!("{command} --plan typo.json"));
+        let expected = "typo.json is not a valid plan: faults[0].crash: unknown host `laeder`: did you mean `leader`?";
+        assert!(status == 2 && printed.contains(expected), "{command}: {printed}");
+    }
+}
+
+#[test]
+fn saved_plan_with_a_late_fault_runs_with_a_warning() {
+    let (folder, mut plan) = (tempfile::tempdir().unwrap(), crate::slow_clock());
+    (plan.fault_ms, plan.liveness_ms) = (1_000, 500);
+    fs::write(folder.path().join("old.json"), serde_json::to_string(&plan).unwrap()).unwrap();
+    let (status, printed) = lictor_sim(folder.path(), "run --plan old.json");
+    assert!(status == 0 && printed.contains("warning: old.json: troubles[2]: the fault can never fire"), "{printed}");
+}
+
+#[test]
+fn broken_assumptions_are_named_as_the_cause() {
+    for (plan, expected) in [
+        (
+            r#"{ "faults": [{ "at": "1s", "drift": "leader", "by": "-70%" }, { "isolate": "leader" }] }"#,
+            "runs at 30 % of normal speed, beyond the 5 % drift that leases tolerate, so its 180 ms lease lasts 600 ms",
+        ),
+        (r#"{ "servers": 1, "hosts": { "n1": { "drift": "80%" } } }"#, "beyond the 3 % drift that the checkers allow"),
+        (r#"{ "network": { "loss": "60%" } }"#, "loses 60 % of all messages"),
+        (
+            r#"{ "duration": "2.5s", "recovery": "0s", "faults": [{ "power_loss": true, "for": "1m" }] }"#,
+            "0 ms for recovery",
+        ),
+        (r#"{ "duration": "1s", "network": { "latency": "1s" } }"#, "a round trip on the network takes about 2 s"),
+    ] {
+        let explanation = explain(plan);
+        let story = explanation.story();
+        assert!(explanation.cause().is_some_and(|cause| cause.contains(expected)), "{story}");
+        assert!(story.contains(expected) && explanation.picture().contains("Cause: "), "{story}");
+    }
+}
+
+#[test]
+fn no_call_is_logged_as_a_debug_dump() {
+    for scenario in ["api+acl", "txn", "checks", "exec"] {
+        let plan = format!(r#"{{ "scenario": "{scenario}", "servers": 1, "duration": "3s", "recovery": "0s" }}"#);
+        let explanation = explain(&plan);
+        let events = explanation.report().recording.events.iter();
+        let calls: Vec<_> = events.filter(|event| ["call", "read", "done"].contains(&event.kind.tag())).collect();
+        assert!(!calls.is_empty());
+        for call in calls {
+            assert!(call.text.contains(" /v1/") || call.text.contains(": internal "), "{call}");
+            assert!(["Some(", "Index(", "Request {", " b\""].iter().all(|dump| !call.text.contains(dump)), "{call}");
+        }
+    }
+}
