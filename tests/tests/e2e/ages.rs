@@ -32,73 +32,87 @@ struct Row {
 #[rustfmt::skip]
 const TABLE: &[Row] = &[
     Row {
-        subject: "`GET` on `agent/check/pass`, `warn`, `fail`, `agent/join`, `agent/force-leave`", lictor: "works like `PUT`",
-        other: "1.10: 405", source: Source::Documents,
+        subject: "`GET` on `agent/check/pass`, `agent/check/warn`, `agent/check/fail`, `agent/join` or `agent/force-leave`",
+        lictor: "Works like `PUT`.",
+        other: "1.10 returns status 405.", source: Source::Documents,
         request: "GET /v1/agent/check/pass/ttl?token=root", answer: (200, ""),
     },
     Row {
-        subject: "`Checks` of a session", lictor: "replaces the default check `serfHealth`, like `NodeChecks`",
-        other: "1.10: is added to `serfHealth`", source: Source::Documents,
+        subject: "The `Checks` field of a new session",
+        lictor: "Replaces the default check, `serfHealth`. `NodeChecks` does the same.",
+        other: "1.10 keeps `serfHealth` in addition to the listed checks.", source: Source::Documents,
         request: r#"PUT /v1/session/create?token=root {"Node": "far", "Checks": ["disk"]}"#, answer: (200, "ID"),
     },
     Row {
-        subject: "`?passing=false`", lictor: "only passing instances, because the value is ignored",
-        other: "1.10: all instances", source: Source::Documents,
+        subject: "`?passing=false` in a health query",
+        lictor: "Ignores the value `false`, and returns only passing instances.",
+        other: "1.10 returns all instances.", source: Source::Documents,
         request: "GET /v1/health/service/web?passing=false&token=root", answer: (200, "[]"),
     },
     Row {
-        subject: "unknown fields in a request body", lictor: "ignored, and logged once",
-        other: "1.10: 400", source: Source::OldClients,
+        subject: "An unknown field in a request body",
+        lictor: "Ignores the field, and logs it once.",
+        other: "1.10 returns status 400.", source: Source::OldClients,
         request: r#"PUT /v1/agent/service/register?token=root {"Name": "db", "Colour": "red"}"#, answer: (200, ""),
     },
     Row {
-        subject: "`force-leave` of an unknown node", lictor: "200, because the node is already gone",
-        other: "1.10: 500", source: Source::OldClients,
+        subject: "`agent/force-leave` for an unknown node",
+        lictor: "Returns status 200, because the node is already gone.",
+        other: "1.10 returns status 500.", source: Source::OldClients,
         request: "PUT /v1/agent/force-leave/nobody?token=root", answer: (200, ""),
     },
     Row {
-        subject: "`force-leave` of an unknown node with `?prune`", lictor: "500, with an error that names the node",
-        other: "0.7.2: 200", source: Source::Today,
+        subject: "`agent/force-leave` with `?prune` for an unknown node",
+        lictor: "Returns status 500, with an error that names the node.",
+        other: "0.7.2 returns status 200.", source: Source::Today,
         request: "PUT /v1/agent/force-leave/nobody?prune&token=root", answer: (500, "No node found with name 'nobody'"),
     },
     Row {
-        subject: "`status/leader` of an unknown datacenter", lictor: "`\"\"`, as for any datacenter without a leader",
-        other: "1.10: 500", source: Source::OldClients,
+        subject: "`status/leader` for an unknown datacenter",
+        lictor: "Returns `\"\"`, as for any datacenter without a leader.",
+        other: "1.10 returns status 500.", source: Source::OldClients,
         request: "GET /v1/status/leader?dc=nosuch", answer: (200, "\"\""),
     },
     Row {
-        subject: "`status/peers` of an unknown datacenter", lictor: "500",
-        other: "0.7.2: the servers of the local datacenter", source: Source::Today,
+        subject: "`status/peers` for an unknown datacenter",
+        lictor: "Returns status 500.",
+        other: "0.7.2 returns the servers of the local datacenter.", source: Source::Today,
         request: "GET /v1/status/peers?dc=nosuch", answer: (500, "No path to datacenter"),
     },
     Row {
-        subject: "several `?tag=`", lictor: "an instance must have all the tags",
-        other: "0.7.2: only the first tag is used", source: Source::Today,
+        subject: "Several `?tag=` parameters",
+        lictor: "Returns the instances that have all the tags.",
+        other: "0.7.2 uses only the first tag.", source: Source::Today,
         request: "GET /v1/catalog/service/web?tag=blue&tag=green&token=root", answer: (200, "[]"),
     },
     Row {
-        subject: "`agent/services` on a server", lictor: "lists the service `consul`, which cannot be deregistered",
-        other: "1.10: not listed", source: Source::OldClients,
+        subject: "`agent/services` on a server",
+        lictor: "Lists the built-in service `consul`, which cannot be deregistered.",
+        other: "1.10 omits this service.", source: Source::OldClients,
         request: "GET /v1/agent/services?token=root", answer: (200, "consul"),
     },
     Row {
-        subject: "`acl/list`", lictor: "lists the anonymous token",
-        other: "1.10: not listed with the `acl` object", source: Source::OldClients,
+        subject: "`acl/list`",
+        lictor: "Lists the anonymous token.",
+        other: "1.10 omits this token if `acl.enabled` is `true`.", source: Source::OldClients,
         request: "GET /v1/acl/list?token=root", answer: (200, "anonymous"),
     },
     Row {
-        subject: "`event/list` with `node`, `service` or `tag`", lictor: "lists only events whose filters match",
-        other: "1.7.3 and 1.10: the parameters are ignored", source: Source::Documents,
+        subject: "`event/list` with `?node`, `?service` or `?tag`",
+        lictor: "Lists only the events whose filters match these parameters.",
+        other: "1.7.3 and 1.10 ignore the parameters.", source: Source::Documents,
         request: "GET /v1/event/list?service=nobody&token=root", answer: (200, "[]"),
     },
     Row {
-        subject: "a session in a response", lictor: "has both `Checks` and `NodeChecks`; an empty list is `[]`",
-        other: "1.10: has no `Checks`; an empty list is `null`", source: Source::Documents,
+        subject: "The checks of a session in a response",
+        lictor: "Returns both `Checks` and `NodeChecks`. An empty list is `[]`.",
+        other: "1.10 omits `Checks`. An empty list is `null`.", source: Source::Documents,
         request: "GET /v1/session/list?token=root", answer: (200, "\"Checks\""),
     },
     Row {
-        subject: "a key that the token cannot read", lictor: "403 with the `acl` object; 404 with `acl_datacenter`",
-        other: "0.7.2: 404", source: Source::Today,
+        subject: "A request for a key that the token cannot read",
+        lictor: "Returns status 403. If only the legacy `acl_datacenter` setting enables ACLs, returns 404.",
+        other: "0.7.2 always returns status 404.", source: Source::Today,
         request: "GET /v1/kv/secret", answer: (403, "Permission denied"),
     },
 ];
@@ -129,9 +143,9 @@ fn each_contradiction_is_decided_as_the_table_says() {
 fn page_has_the_table() {
     let line = |Row { subject, lictor, other, source, .. }: &Row| {
         let source = match source {
-            Source::Documents => "documents",
-            Source::OldClients => "0.7.2",
-            Source::Today => "1.10",
+            Source::Documents => "API documentation",
+            Source::OldClients => "Consul 0.7.2",
+            Source::Today => "Consul 1.10",
         };
         format!("| {subject} | {lictor} | {other} | {source} |\n")
     };
