@@ -32,12 +32,16 @@ pub(crate) enum SnapshotTask {
 /// The consequence of a state file becoming durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum WhenDurable {
-    /// Nothing: it is written again sooner or later.
+    /// Nothing. A task that fails on a full disk is not retried.
     Nothing,
     /// This call is answered.
     Answer(Ticket),
     /// The user events up to the clock that was written are delivered.
     DeliverEvents,
+    /// A restart rejoins the members of the LAN pool.
+    Members,
+    /// A restart rejoins the servers of other datacenters.
+    WanServers,
     /// The agent has left its pool.
     Left,
     /// The promise with this number is sent to the server that bootstraps a cluster: see `membership/bootstrap.rs`.

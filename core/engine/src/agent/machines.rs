@@ -215,6 +215,8 @@ impl Agent {
                 self.calls.reply(ticket, reply);
             }
             WhenDurable::DeliverEvents => self.membership.handle_clocks_persisted(&mut self.cx, outcome),
+            WhenDurable::Members => self.membership.handle_members_written(self.cx.now, outcome),
+            WhenDurable::WanServers => self.membership.handle_wan_servers_written(outcome),
             // The agent leaves even if the disk has no room.
             WhenDurable::Left => self.membership.handle_leaving_persisted(&mut self.cx),
             WhenDurable::Promise(number) => self.membership.handle_promise_persisted(&mut self.cx, number, outcome),

@@ -236,6 +236,22 @@ fn retry_join_gives_up_after_retry_max() {
 }
 
 #[test]
+fn members_are_saved_once_a_full_disk_has_space() {
+    let mut cluster = strangers(2);
+    cluster.run(SECOND);
+    cluster.fill_disk(2, true);
+    assert_eq!(cluster.join_all(2, &["10.0.0.1"]), Ok(Response::Joined(1)));
+    // The first period covers the failed write, and the second one covers the retry.
+    cluster.run(SECOND * 10);
+    cluster.fill_disk(2, false);
+    cluster.run(SECOND * 10);
+    cluster.restart(2);
+    cluster.wait_for("the agent rejoins through the saved member", SECOND * 10, |cluster| {
+        cluster.pool_events(2).contains(&PoolEvent::Rejoined { address: gossip_address(1) })
+    });
+}
+
+#[test]
 fn restarted_agent_rejoins_its_pool() {
     let mut cluster = pool(4);
     cluster.run(SECOND * 10);

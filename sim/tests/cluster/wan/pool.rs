@@ -65,6 +65,19 @@ fn restarted_datacenter_finds_the_others_again() {
 }
 
 #[test]
+fn remote_servers_are_saved_once_a_full_disk_has_space() {
+    let mut cluster = strangers(3, |_| {});
+    cluster.fill_disk(11, true);
+    assert_eq!(cluster.join_wan(12, 1), Ok(Response::Joined(1)));
+    cluster.wait_for("the server knows all others", SECOND * 60, |cluster| cluster.live_servers(11) == 6);
+    // The server tries to save the final list during this time.
+    cluster.run(SECOND * 10);
+    assert!(!cluster.has_file(11, "agent/wan"));
+    cluster.fill_disk(11, false);
+    cluster.wait_for("the server saves the list", SECOND * 10, |cluster| cluster.has_file(11, "agent/wan"));
+}
+
+#[test]
 fn moved_server_is_brought_along() {
     let mut cluster = neighbours(4, |_| {});
     // The server loses its disk and returns at another address.

@@ -451,6 +451,13 @@ impl Membership {
         }
     }
 
+    /// Handles the result of a write of `agent/wan`.
+    pub(super) fn handle_wan_servers_written(&mut self, outcome: JobOutcome) {
+        if let Some(wan) = &mut self.wan {
+            wan.handle_written(outcome);
+        }
+    }
+
     /// Records that a server of another datacenter has sent something.
     pub(super) fn note_remote_contact(&mut self, now: Instant, from: PeerId) {
         if let Some(wan) = &mut self.wan {

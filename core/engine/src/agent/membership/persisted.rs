@@ -169,10 +169,17 @@ impl Membership {
     pub(super) fn persist_members(&mut self, cx: &mut Context) {
         if self.leaving.is_none() {
             let file = self.members_file(cx.now, false);
-            cx.write_state(MEMBERS, &file, WhenDurable::Nothing);
+            cx.write_state(MEMBERS, &file, WhenDurable::Members);
             if self.gossip.clock() != self.persisted.intents && self.persisted.writing.is_none() {
                 self.persist_clocks(cx);
             }
+        }
+    }
+
+    /// Handles the result of a write of the members. Schedules a retry if the disk was full.
+    pub(crate) fn handle_members_written(&mut self, now: Instant, outcome: JobOutcome) {
+        if outcome == JobOutcome::NoRoom && self.leaving.is_none() && self.timers.get(&Due::PersistMembers).is_none() {
+            self.timers.set(Due::PersistMembers, now + RETRY_AFTER);
         }
     }
 

@@ -28,7 +28,7 @@ use crate::api::agent;
 use crate::api::coordinate::{Datacenter, NodeCoordinate};
 use crate::config::{Config, OTHER_DATACENTER_TAG, WAN_ADDRESS_TAG, WAN_PORT_TAG};
 use crate::coordinate::distance;
-use crate::disk::file::FileName;
+use crate::disk::file::{FileName, JobOutcome};
 use crate::disk::state_file::{self, FOLDER};
 use crate::gossip::{Event as GossipEvent, Gossip, KeyOutcome, Member, Name, Received, Status};
 use crate::id::{PeerId, Ticket};
@@ -71,8 +71,8 @@ pub(super) struct Wan {
     rng: Rng,
     /// Servers of other datacenters that the previous run knew.
     former: Vec<SocketAddr>,
-    /// The content that was last written.
-    written: WanFile,
+    /// The content that was last written; `None` after a write has failed.
+    written: Option<WanFile>,
     next_check: Instant,
     /// Servers have come, gone or changed since the routes were last drawn.
     is_changed: bool,
@@ -99,7 +99,7 @@ impl Wan {
             routes: BTreeMap::new(),
             rng,
             former: Vec::new(),
-            written: WanFile::default(),
+            written: Some(WanFile::default()),
             next_check: now,
             is_changed: true,
             leaving_members: LeavingMembers::default(),
@@ -119,7 +119,7 @@ impl Wan {
                 if !content.left || cx.config.gossip.rejoin_after_leave {
                     self.former = content.servers.iter().copied().collect();
                 }
-                self.written = content;
+                self.written = Some(content);
             }
             Err(reason) => Pool::Wan.notify(cx, PoolEvent::Unreadable { file, reason: reason.to_string() }),
         }
@@ -219,9 +219,16 @@ impl Wan {
         let known = self.gossip.members().filter(is_elsewhere).map(|member| member.address);
         let servers = known.chain(self.former.iter().copied()).take(MAX_REMEMBERED).collect();
         let file = WanFile { left, servers };
-        if file != self.written {
-            cx.write_state(FILE, &file, WhenDurable::Nothing);
-            self.written = file;
+        if self.written.as_ref() != Some(&file) {
+            cx.write_state(FILE, &file, WhenDurable::WanServers);
+            self.written = Some(file);
+        }
+    }
+
+    /// Handles the result of a write of `agent/wan`. If the disk was full, the next periodic check retries the write.
+    pub(super) fn handle_written(&mut self, outcome: JobOutcome) {
+        if outcome == JobOutcome::NoRoom {
+            self.written = None;
         }
     }
 
