@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use lictor_core::api;
 use lictor_core::api::keyring::{Request, Ring};
 use lictor_core::gossip::{Gossip, Key};
-use lictor_core::id::CallId;
+use lictor_core::id::{CallId, PeerId};
 use lictor_core::keyring::{format_key, parse_key};
+use lictor_core::rpc::{Body, Envelope, Forward};
 use lictor_core::time::{Duration, Instant};
 
 use crate::check::{CheckOutcome, Checker};
@@ -56,6 +58,8 @@ struct Command {
     end: Instant,
     /// The results, unless the outcome is unknown.
     rings: Option<Vec<Ring>>,
+    /// Whether the command is a list of which a second copy may still run after the reply.
+    may_have_copy: bool,
 }
 
 impl Command {
@@ -88,6 +92,8 @@ pub(super) struct Ledger {
     pools: BTreeMap<Pool, BTreeMap<String, History>>,
     /// All commands, by datacenter and call.
     commands: BTreeMap<(usize, CallId), Command>,
+    /// The lists that agents have forwarded, by sender, run of the sender and call.
+    forwarded_lists: BTreeSet<(PeerId, u64, CallId)>,
     /// The last time at which any keyring changed.
     pub(super) last_change: Instant,
     /// The last time at which any agent started or stopped.
@@ -146,12 +152,23 @@ impl Ledger {
 
     /// Records the start of a command.
     pub(super) fn begin(&mut self, id: (usize, CallId), request: Request) {
-        self.commands.insert(id, Command { request, end: Instant::NEVER, rings: None });
+        self.commands.insert(id, Command { request, end: Instant::NEVER, rings: None, may_have_copy: false });
     }
 
     /// Records the end of a command. `rings` is `None` if the outcome is unknown.
     pub(super) fn end(&mut self, id: (usize, CallId), now: Instant, rings: Option<Vec<Ring>>) {
         self.commands.entry(id).and_modify(|command| (command.end, command.rings) = (now, rings));
+    }
+
+    /// Records a forwarded list. A resend can start a second operation, and a server finishes an operation even if the
+    /// sender cancels the call. The message does not identify its command, so a resend marks all open lists.
+    fn record_forwarded_list(&mut self, from: PeerId, forward: &Forward) {
+        if self.forwarded_lists.insert((from, forward.origin, forward.id)) {
+            return;
+        }
+        for command in self.commands.values_mut() {
+            command.may_have_copy |= command.request == Request::List && command.end == Instant::NEVER;
+        }
     }
 
     /// Returns whether any operator is waiting for a reply.
@@ -162,7 +179,8 @@ impl Ledger {
     /// Returns the number of commands that a server may have been running at or after `since`.
     pub(super) fn count_running(&self, since: Instant) -> usize {
         let may_linger = |command: &Command| {
-            command.rings.as_ref().is_none_or(|rings| rings.iter().any(|ring| ring.refused.is_some()))
+            command.may_have_copy
+                || command.rings.as_ref().is_none_or(|rings| rings.iter().any(|ring| ring.refused.is_some()))
         };
         let is_running =
             |command: &&Command| command.end >= since || may_linger(command) && command.end + LATE_EFFECT >= since;
@@ -248,6 +266,15 @@ impl Checker for AllKeyrings {
     fn handle_start(&mut self, world: &mut World, host: usize) -> CheckOutcome {
         world.record.shared.lock::<Ledger>().last_restart = world.now();
         self.handle_step(world, host)
+    }
+
+    fn handle_message(&mut self, world: &mut World, _: usize, envelope: &Envelope) -> CheckOutcome {
+        if let Body::Forward(forward) = &envelope.body
+            && matches!(forward.call.request, api::Request::Keyring(Request::List))
+        {
+            world.record.shared.lock::<Ledger>().record_forwarded_list(envelope.from, forward);
+        }
+        Ok(())
     }
 
     fn handle_step(&mut self, world: &mut World, host: usize) -> CheckOutcome {
