@@ -7,6 +7,8 @@ use lictor_core::time::{Duration, Instant};
 
 use super::{Cluster, gossip_address, index};
 use crate::kernel::Answer;
+use crate::kernel::effect::Effect;
+use crate::kernel::history::{Outcome, outcome_of_error};
 
 /// Longest time that [`Cluster::wait_for_reply`] waits.
 const REPLY_LIMIT: Duration = Duration::from_secs(20);
@@ -81,8 +83,12 @@ impl Cluster {
     #[track_caller]
     pub fn call_with(&mut self, host: u64, call: Call) -> CallId {
         assert!(self.is_running(host), "no agent is running on host {host}");
+        let effects = Effect::of(&call.request);
         let ask = self.classify(index(host), call);
         let id = self.world.ask(index(host), ask).expect("the agent should be running");
+        if let Some(follower) = &mut self.follower {
+            follower.handle_call(self.world.now(), id, effects);
+        }
         self.settle(Ok(()));
         id
     }
@@ -140,10 +146,12 @@ impl Cluster {
 
     /// Takes the reply to a call, with the time of its arrival. Returns `None` if the call is open, or if its agent has stopped.
     pub fn take_reply(&mut self, call: CallId) -> Option<(Instant, Reply)> {
-        match self.world.directed_mut().answers.remove(&call)? {
-            (at, Answer::Reply(reply)) => Some((at, reply)),
-            (_, Answer::TimedOut | Answer::Disconnected) => None,
+        let (at, Answer::Reply(reply)) = self.world.directed_mut().answers.remove(&call)? else { return None };
+        let is_unknown = |error: &Error| matches!(outcome_of_error(error.clone()), Outcome::Unknown(_));
+        if let Some(follower) = self.follower.as_mut().filter(|_| !reply.as_ref().is_err_and(is_unknown)) {
+            follower.handle_outcome(&self.world, call);
         }
+        Some((at, reply))
     }
 
     /// Closes the client's connection of an open call, which then gets no reply.
@@ -153,6 +161,12 @@ impl Cluster {
             self.world.cancel(call);
             self.settle(Ok(()));
         }
+    }
+
+    /// Returns whether a call still waits for its reply.
+    #[must_use]
+    pub fn is_open(&self, call: CallId) -> bool {
+        self.world.open_call(call).is_some()
     }
 
     /// Returns the calls to running agents that have no reply yet.

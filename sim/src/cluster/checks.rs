@@ -45,6 +45,11 @@ pub(super) fn checkers(plan: &Plan) -> Vec<Box<dyn Checker>> {
     ]
 }
 
+/// Returns the checkers of a cluster for external clients.
+pub(super) fn session_checkers() -> Vec<Box<dyn Checker>> {
+    vec![Box::new(session_log::SessionLog), Box::new(Renewals)]
+}
+
 /// Records successful session renewals, so that the check of session expiry knows how long each session was promised to live.
 #[derive(Debug)]
 struct Renewals;
@@ -64,6 +69,9 @@ impl Cluster {
     /// Returns a call as the kernel sends it: as an operation of the history, as an ordinary call, or as one whose response the
     /// model cannot predict.
     pub(super) fn classify(&mut self, host: usize, call: Call) -> Ask {
+        if self.follower.is_some() {
+            return Ask::directed(call, false, false);
+        }
         let config = &self.world.hosts[host].config;
         let is_remote = call.datacenter.as_ref().is_some_and(|datacenter| *datacenter != config.datacenter);
         // Access control hides keys and sessions, and wakes blocking queries when a token changes.

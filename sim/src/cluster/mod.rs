@@ -27,6 +27,7 @@
 //! queries. Checks that need the whole history run when the cluster is dropped.
 
 mod calls;
+mod changes;
 mod checks;
 mod config;
 mod faults;
@@ -46,6 +47,7 @@ use crate::kernel::host::host_at;
 use crate::kernel::plan::{HostPlan, NetworkPlan, Plan};
 use crate::kernel::{CheckOutcome, World};
 use crate::violation::Violation;
+pub use changes::KeyChange;
 pub use config::{
     address, client, expecting_server, gossip_address, in_datacenter, initial_servers, peer_id, server, wan_address,
 };
@@ -76,6 +78,8 @@ pub struct Cluster {
     has_other_writers: bool,
     /// Groups in which a snapshot is being or has been restored.
     restored: Vec<usize>,
+    /// The record of committed changes, if the cluster is [for external clients](Self::for_external_clients).
+    follower: Option<changes::Follower>,
 }
 
 impl Cluster {
@@ -85,7 +89,7 @@ impl Cluster {
         let mut world = World::new(&plan(seed), None, Vec::new(), Vec::new());
         world.directed = Some(Box::default());
         let (rng, network) = (world.rng("cluster", 0), faults::NetworkFaults::default());
-        Self { world, rng, network, has_other_writers: false, restored: Vec::new() }
+        Self { world, rng, network, has_other_writers: false, restored: Vec::new(), follower: None }
     }
 
     /// Starts servers on hosts 1 to `count`, and runs until they have formed a cluster.
@@ -142,7 +146,8 @@ impl Cluster {
 
     fn start_on(&mut self, host: u64, config: Config) {
         self.power_off(host);
-        let checkers = checks::checkers(&self.world.plan);
+        let checkers =
+            if self.follower.is_some() { checks::session_checkers() } else { checks::checkers(&self.world.plan) };
         let outcome = self.world.start_with(index(host), config, checkers);
         self.settle(outcome);
     }
@@ -165,6 +170,12 @@ impl Cluster {
     #[must_use]
     pub fn now(&self) -> Instant {
         self.world.now()
+    }
+
+    /// Returns the time of the next event, such as the arrival of a packet. Nothing happens before then.
+    #[must_use]
+    pub fn next_event(&self) -> Option<Instant> {
+        self.world.next()
     }
 
     /// Returns a seeded random number generator for the test's own choices.
@@ -350,7 +361,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        if !std::thread::panicking() {
+        if !std::thread::panicking() && self.follower.is_none() {
             let outcome = self.check_history();
             self.require(outcome);
         }

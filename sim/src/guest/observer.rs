@@ -4,52 +4,17 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use lictor_client::lock::SEMAPHORE_FLAGS;
-use lictor_core::api::{Request, Response, kv, txn};
+use lictor_core::api::{Request, Response};
 use lictor_core::id::{CallId, Index, SessionId};
 use lictor_core::time::{Duration, Instant};
 
 use super::history::{Change, Invariant, When, quote};
 use super::story::{Story, Topic};
+use crate::kernel::effect::Effect;
 use crate::kernel::history::Outcome;
 use crate::kernel::oracle::session::End;
 use crate::kernel::{Answer, CheckOutcome, World};
 use crate::violation::Violation;
-
-/// The effect that a write has if it is applied.
-#[derive(Debug)]
-enum Effect {
-    Put(Bytes, Bytes),
-    Delete(Bytes),
-    DeleteTree(Bytes),
-}
-
-impl Effect {
-    fn of(request: &Request) -> Vec<Self> {
-        let of_op = |op: &txn::KvOp| match op.verb {
-            txn::Verb::Set | txn::Verb::Cas | txn::Verb::Lock | txn::Verb::Unlock => {
-                Some(Self::Put(op.key.clone(), op.value.clone()))
-            }
-            txn::Verb::Delete | txn::Verb::DeleteCas => Some(Self::Delete(op.key.clone())),
-            txn::Verb::DeleteTree => Some(Self::DeleteTree(op.key.clone())),
-            _ => None,
-        };
-        match request {
-            Request::Kv(kv::Request::Put { key, value, .. }) => vec![Self::Put(key.clone(), value.clone())],
-            Request::Kv(kv::Request::Delete { key, .. }) => vec![Self::Delete(key.clone())],
-            Request::Kv(kv::Request::DeleteTree { prefix }) => vec![Self::DeleteTree(prefix.clone())],
-            Request::Txn(txn) => txn.ops.iter().filter_map(txn::Op::on_key).filter_map(of_op).collect(),
-            _ => Vec::new(),
-        }
-    }
-
-    fn explains(&self, key: &Bytes, value: Option<&Bytes>) -> bool {
-        match self {
-            Self::Put(own, written) => own == key && value == Some(written),
-            Self::Delete(own) => own == key && value.is_none(),
-            Self::DeleteTree(prefix) => key.starts_with(prefix) && value.is_none(),
-        }
-    }
-}
 
 /// What the guests have done to the store.
 #[derive(Debug)]

@@ -15,6 +15,7 @@ mod damage;
 pub(crate) mod directed;
 pub(crate) mod disk;
 mod disks;
+pub(crate) mod effect;
 pub(crate) mod fault;
 pub(crate) mod history;
 mod holders;

@@ -1,0 +1,118 @@
+//! Reports what a cluster has committed, for callers that judge their own clients.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use lictor_core::api::session::Session;
+use lictor_core::id::{CallId, Index, SessionId};
+use lictor_core::time::{Duration, Instant};
+
+use super::Cluster;
+use crate::kernel::World;
+use crate::kernel::effect::Effect;
+
+/// Time for which a write with an unknown outcome is considered a possible cause of changes.
+const UNKNOWN_OUTCOME_TIME: Duration = Duration::from_secs(180);
+
+/// A committed change of a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KeyChange {
+    /// The key.
+    pub key: Bytes,
+    /// The new value, or `None` if the key was deleted.
+    pub value: Option<Bytes>,
+    /// The session that holds the key's lock after the change.
+    pub holder: Option<SessionId>,
+    /// The calls that may have caused the change. The list is empty if the end of a session caused it.
+    pub calls: Vec<CallId>,
+}
+
+/// Follows the committed log.
+#[derive(Debug, Default)]
+pub(super) struct Follower {
+    /// The last entry that was processed.
+    followed: Index,
+    /// Writes that are in flight or have an unknown outcome, with their start times.
+    writes: BTreeMap<CallId, (Instant, Vec<Effect>)>,
+    holders: BTreeMap<Bytes, SessionId>,
+    changes: Vec<KeyChange>,
+}
+
+impl Follower {
+    pub(super) fn handle_call(&mut self, now: Instant, call: CallId, effects: Vec<Effect>) {
+        while self.writes.first_key_value().is_some_and(|(_, (began, _))| now.since(*began) > UNKNOWN_OUTCOME_TIME) {
+            self.writes.pop_first();
+        }
+        if !effects.is_empty() {
+            self.writes.insert(call, (now, effects));
+        }
+    }
+
+    /// Records that a call cannot cause any further change.
+    pub(super) fn handle_outcome(&mut self, world: &World, call: CallId) {
+        self.follow(world);
+        self.writes.remove(&call);
+    }
+
+    fn follow(&mut self, world: &World) {
+        let model = &world.record.model;
+        let after = std::mem::replace(&mut self.followed, model.applied());
+        if after == self.followed {
+            return;
+        }
+        let mut versions: Vec<_> = model.versions_after(after).collect();
+        versions.sort_by_key(|(_, version)| version.index);
+        for (key, version) in versions {
+            let row = version.row.as_ref();
+            let (value, holder) = (row.map(|row| &row.value), row.and_then(|row| Some(row.held()?.0)));
+            let previous = match holder {
+                Some(session) => self.holders.insert(key.clone(), session),
+                None => self.holders.remove(key),
+            };
+            let end = previous.and_then(|session| model.sessions.record(session)?.ended);
+            let is_session_end = end.is_some_and(|(index, _)| index == version.index);
+            let explains =
+                |effects: &[Effect]| !is_session_end && effects.iter().any(|effect| effect.explains(key, value));
+            let calls =
+                self.writes.iter().filter(|(_, (_, effects))| explains(effects)).map(|(call, _)| *call).collect();
+            self.changes.push(KeyChange { key: key.clone(), value: value.cloned(), holder, calls });
+        }
+    }
+}
+
+impl Cluster {
+    /// Creates a network without agents, for clients that the caller judges itself.
+    ///
+    /// The cluster keeps no history of calls, and does not compare replies with a model. It still checks raft's safety
+    /// and the expiry of sessions. All agents must belong to one datacenter.
+    #[must_use]
+    pub fn for_external_clients(seed: u64) -> Self {
+        let mut cluster = Self::new(seed);
+        cluster.follower = Some(Follower::default());
+        cluster
+    }
+
+    /// Removes and returns the changes of keys that were committed since the last call, oldest first.
+    ///
+    /// # Panics
+    /// If the cluster was not created by [`for_external_clients`](Self::for_external_clients).
+    pub fn take_changes(&mut self) -> Vec<KeyChange> {
+        let follower = self.follower.as_mut().expect("only a cluster for external clients records its changes");
+        follower.follow(&self.world);
+        std::mem::take(&mut follower.changes)
+    }
+
+    /// Returns the index of the last committed log entry.
+    #[must_use]
+    pub fn committed_index(&self) -> Index {
+        self.world.record.model.applied()
+    }
+
+    /// Returns a session if it exists according to the committed log.
+    #[must_use]
+    pub fn committed_session(&self, id: SessionId) -> Option<&Session> {
+        let record = self.world.record.model.sessions.record(id)?;
+        record.ended.is_none().then_some(&record.session)
+    }
+}
