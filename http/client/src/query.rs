@@ -182,7 +182,10 @@ impl<T> Query<T> {
 
     /// Sends the query and returns the result with its index.
     pub async fn indexed(self) -> Result<Indexed<T>> {
-        Indexed::decode(self.to_request().send().await?, self.decode)
+        let response = self.to_request().send().await?;
+        // Consul can answer with the index 0. A query after that index would not block, so a loop would spin.
+        let index = response.index().map_or(0, |index| index.max(1));
+        Ok(Indexed { index, ..Indexed::decode(response, self.decode)? })
     }
 
     pub(crate) fn to_request(&self) -> Request {

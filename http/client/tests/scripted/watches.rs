@@ -23,6 +23,14 @@ async fn an_unchanged_result_is_skipped_and_a_lower_index_restarts() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_query_after_a_zero_index_blocks() {
+    let (script, client) = Script::start([status(404, 0, ""), status(404, 0, "")].map(|reply| ("", reply)));
+    let first = client.kv().get("k").indexed().await.unwrap();
+    client.kv().get("k").after(first.index).await.unwrap();
+    assert_eq!(script.log(""), ["0 GET /v1/kv/k", "0 GET /v1/kv/k?index=1"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn failures_back_off_up_to_a_limit() {
     let failures = (0..7).map(|_| Reply::Unreachable);
     let replies = failures.chain([ok(1, "[]"), status(500, 0, "No cluster leader")]);
