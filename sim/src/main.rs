@@ -8,6 +8,7 @@ mod hunt;
 mod line_coverage;
 mod mutants;
 mod outline;
+mod programs;
 mod swarm_command;
 mod workspace;
 
@@ -44,6 +45,13 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Run copies of your program against a simulated cluster, inject faults, and check how the program copes
+    Test(Box<programs::TestArgs>),
+    /// Run a simulated cluster in real time, and inject faults by hand
+    Serve(programs::ServeArgs),
+    /// Run a program on behalf of `test`, and kill all its processes when `test` ends
+    #[command(name = programs::GUARD_COMMAND, hide = true)]
+    Guard(programs::GuardArgs),
     /// Run one seed, or a plan from a file
     Run(hunt::RunArgs),
     /// Run many seeds in parallel and report whether they pass
@@ -95,6 +103,9 @@ fn main() -> ExitCode {
 
 fn execute(command: Command) -> Result<ExitCode, String> {
     match command {
+        Command::Test(args) => return programs::test(&args),
+        Command::Serve(args) => programs::serve(&args)?,
+        Command::Guard(args) => programs::guard(&args),
         Command::Run(args) => return hunt::run(&args),
         Command::Swarm(args) => return swarm_command::run(&args),
         Command::Shrink(args) => return hunt::shrink(&args),

@@ -1,0 +1,345 @@
+//! A fault in progress: how it begins, what it does to requests, and when it ends.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use http::StatusCode;
+use lictor_core::id::SessionId;
+
+use super::plan::{Action, Fault, name_of};
+use crate::programs::exchange::{Kind, Request};
+use crate::programs::judge::{Ending, Facts};
+use crate::programs::text::copy_name;
+
+/// Default durations of faults that answer with errors, of other changes to responses, and of faults of an agent.
+const ERROR_TIME: Duration = Duration::from_secs(2);
+const ALTERATION_TIME: Duration = Duration::from_secs(3);
+const HOST_TIME: Duration = Duration::from_secs(6);
+
+/// Default duration of a pause or stall of a copy that has no session with a TTL.
+const SHORT_OUTAGE: Duration = Duration::from_secs(5);
+
+/// Time in which gossip declares an unreachable agent failed.
+const FAILURE_DETECTION: Duration = Duration::from_secs(12);
+
+/// Time that another copy gets to acquire a free lock, and then to act, before the former holder returns.
+const TAKEOVER_TIME: Duration = Duration::from_secs(12);
+const SUCCESSOR_TIME: Duration = Duration::from_secs(4);
+
+/// Longest default duration of any fault.
+const LONGEST_OUTAGE: Duration = Duration::from_secs(120);
+
+/// Longest time that a fault waits for a request of a copy.
+const REQUEST_WAIT: Duration = Duration::from_secs(6);
+
+/// Longest time that the cluster gets to become healthy after a fault of an agent.
+const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
+
+/// Time for which a query blocks before it is answered early. This keeps a correct watch from looking like a busy loop.
+pub(super) const EARLY_WAKE: Duration = Duration::from_millis(400);
+
+/// The facts about the cluster that faults depend on.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::programs) struct ClusterState {
+    pub(in crate::programs) servers: u64,
+    pub(in crate::programs) leader: Option<u64>,
+    pub(in crate::programs) is_healthy: bool,
+}
+
+/// Something that the event loop must do for a fault.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::programs) enum Command {
+    /// Records the start or the end of a fault. `copies` is empty for a fault of an agent.
+    Began {
+        copies: Vec<usize>,
+        label: String,
+        text: String,
+    },
+    Ended {
+        copies: Vec<usize>,
+        label: String,
+        text: Option<String>,
+    },
+    SetPaused(usize, bool),
+    SetCutOff(usize, bool),
+    Kill(usize),
+    Start(usize),
+    EndSession(SessionId, Ending),
+    Crash(u64),
+    Restart(u64),
+    Isolate(u64),
+    Heal(u64),
+    /// Keeps the current state for stale reads.
+    Freeze,
+}
+
+/// What happens to a request that has no reply yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::programs) enum Treatment {
+    Proceed,
+    /// The request is not sent to the agent yet.
+    Wait,
+    Fail(StatusCode, &'static str),
+    Disconnect,
+    /// The read is answered without blocking.
+    Alter(Alteration),
+}
+
+/// A change to the response to a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::programs) enum Alteration {
+    /// The index is far above the real one, so that the next real index is lower.
+    RaisedIndex,
+    /// The query has sent a raised index, and gets the real one.
+    LowerIndex,
+    ZeroIndex,
+    Early,
+    Stale,
+}
+
+impl Alteration {
+    pub(in crate::programs) const fn remark(self) -> &'static str {
+        match self {
+            Self::RaisedIndex => "the index is raised",
+            Self::LowerIndex => "the index has gone back",
+            Self::ZeroIndex => "the index is zero",
+            Self::Early => "spurious wake-up",
+            Self::Stale => "stale read",
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Active {
+    action: Action,
+    /// The copies that are affected, and the agents.
+    copies: Vec<usize>,
+    hosts: Vec<u64>,
+    label: String,
+    began: Duration,
+    length: Duration,
+    /// If the fault ends once another copy has taken over the lock: the least duration, and the time of the takeover.
+    until_takeover: Option<(Duration, Option<Duration>)>,
+    /// The first request of each copy that the fault has affected. The duration counts from there.
+    hits: BTreeMap<usize, Duration>,
+    /// The watches whose index was changed, by copy and resource.
+    altered: BTreeSet<(usize, u64)>,
+    /// The copies that have written, and must therefore get current data.
+    writers: BTreeSet<usize>,
+    /// The end of the fault, while the cluster recovers from it.
+    healed_at: Option<Duration>,
+}
+
+impl Active {
+    /// Begins a fault. `trigger` describes the request that has triggered it.
+    pub(super) fn begin(
+        fault: &Fault,
+        (copies, hosts): (Vec<usize>, Vec<u64>),
+        trigger: &str,
+        facts: &Facts,
+        commands: &mut Vec<Command>,
+    ) -> Self {
+        let (length, least) = default_length(fault.action, copies.first().copied(), facts);
+        let active = Self {
+            action: fault.action,
+            label: match hosts.first().filter(|_| fault.action.is_for_host()) {
+                Some(host) => format!("{} n{host}", name_of(&fault.action)),
+                None => name_of(&fault.action),
+            },
+            copies,
+            hosts,
+            began: facts.now,
+            length: fault.length.unwrap_or(length),
+            until_takeover: least.filter(|_| fault.length.is_none()).map(|least| (least, None)),
+            hits: BTreeMap::new(),
+            altered: BTreeSet::new(),
+            writers: BTreeSet::new(),
+            healed_at: None,
+        };
+        let text = format!("{}{trigger}", active.describe(facts));
+        commands.push(Command::Began { copies: active.copies.clone(), label: active.label.clone(), text });
+        for &copy in &active.copies {
+            match active.action {
+                Action::Pause => commands.push(Command::SetPaused(copy, true)),
+                Action::CutOff | Action::Stall => commands.push(Command::SetCutOff(copy, true)),
+                Action::Kill => commands.push(Command::Kill(copy)),
+                Action::Invalidate => {
+                    commands
+                        .extend(facts.sessions_of(copy).map(|(id, _)| Command::EndSession(id, Ending::Invalidated)));
+                }
+                _ => {}
+            }
+        }
+        let strike = if active.action == Action::Crash { Command::Crash } else { Command::Isolate };
+        commands.extend(active.hosts.iter().copied().map(strike));
+        commands.extend((active.action == Action::StaleRead).then_some(Command::Freeze));
+        active
+    }
+
+    /// Returns the name of the target.
+    fn subject(&self, facts: &Facts) -> String {
+        match (&self.copies[..], &self.hosts[..]) {
+            ([], [host, ..]) => format!("agent n{host}"),
+            ([copy], _) => copy_name(*copy),
+            (copies, _) if copies.len() == facts.copies.len() => "every copy".to_owned(),
+            _ => "every running copy".to_owned(),
+        }
+    }
+
+    fn describe(&self, facts: &Facts) -> String {
+        let who = self.subject(facts);
+        match self.action {
+            Action::Pause => format!("{who} is paused"),
+            Action::CutOff => format!("the agent of {who} is cut off from the cluster"),
+            Action::Stall => format!("the requests of {who} get no response"),
+            Action::Invalidate => format!("the session of {who} is invalidated"),
+            Action::DropReply => format!("{who} loses its connection"),
+            Action::Kill | Action::Crash => format!("{who} is killed"),
+            Action::Reset => format!("the connections of {who} are closed"),
+            Action::Isolate => format!("{who} is cut off from the cluster"),
+            Action::IndexBackwards => format!("the index jumps ahead and then goes back for {who}"),
+            Action::IndexZero => format!("the watches of {who} get the index 0"),
+            Action::SpuriousWake => format!("the watches of {who} wake without a change"),
+            Action::StaleRead => format!("{who} reads from a former leader"),
+            Action::ElectionErrors => format!("{who} gets status 500, as during an election"),
+            Action::RateLimit => format!("{who} gets status 429"),
+        }
+    }
+
+    /// Advances the fault. Returns whether it is still active.
+    pub(super) fn advance(&mut self, facts: &Facts, cluster: ClusterState, commands: &mut Vec<Command>) -> bool {
+        if self.healed_at.is_none() && self.is_due(facts) {
+            self.healed_at = Some(facts.now);
+            self.end(facts, commands);
+        }
+        let Some(healed_at) = self.healed_at else { return true };
+        if !self.hosts.is_empty() && !cluster.is_healthy && facts.now < healed_at + RECOVERY_LIMIT {
+            return true;
+        }
+        if matches!(self.action, Action::CutOff | Action::Stall) {
+            commands.extend(self.copies.iter().map(|copy| Command::SetCutOff(*copy, false)));
+        }
+        false
+    }
+
+    fn is_due(&mut self, facts: &Facts) -> bool {
+        let now = facts.now;
+        if let Some((least, taken_at)) = &mut self.until_takeover {
+            let is_taken =
+                facts.locks.values().any(|lock| lock.since > self.began && !self.copies.contains(&lock.copy));
+            if is_taken && !self.copies.iter().any(|copy| facts.is_holder(*copy)) {
+                taken_at.get_or_insert(now);
+            }
+            if now >= self.began + *least && taken_at.is_some_and(|taken| now >= taken + SUCCESSOR_TIME) {
+                return true;
+            }
+        }
+        let wait = match self.action {
+            Action::Reset | Action::ElectionErrors | Action::RateLimit => REQUEST_WAIT,
+            Action::IndexBackwards | Action::IndexZero => ALTERATION_TIME,
+            _ => return now >= self.began + self.length,
+        };
+        self.copies.iter().all(|copy| now >= self.hits.get(copy).map_or(self.began + wait, |hit| *hit + self.length))
+    }
+
+    fn end(&self, facts: &Facts, commands: &mut Vec<Command>) {
+        let who = self.subject(facts);
+        let text = match self.action {
+            Action::Pause => Some(format!("{who} resumes")),
+            Action::CutOff => Some(format!("the agent of {who} is reconnected")),
+            Action::Isolate => Some(format!("{who} is reconnected")),
+            Action::Crash => Some(format!("{who} starts again")),
+            Action::Stall | Action::Reset | Action::ElectionErrors | Action::RateLimit => {
+                Some(format!("{who} gets normal responses again"))
+            }
+            _ => None,
+        };
+        commands.push(Command::Ended { copies: self.copies.clone(), label: self.label.clone(), text });
+        match self.action {
+            Action::Pause => commands.extend(self.copies.iter().map(|copy| Command::SetPaused(*copy, false))),
+            Action::Kill => commands.extend(self.copies.iter().copied().map(Command::Start)),
+            Action::Crash => commands.extend(self.hosts.iter().copied().map(Command::Restart)),
+            _ => commands.extend(self.hosts.iter().copied().map(Command::Heal)),
+        }
+    }
+
+    fn affects(&self, copy: usize) -> bool {
+        self.healed_at.is_none() && self.copies.contains(&copy)
+    }
+
+    /// Returns whether the fault keeps the reply to a request from its copy for now.
+    pub(super) fn holds_reply(&self, request: &Request) -> bool {
+        self.action == Action::Stall && self.affects(request.copy) && request.kind == Kind::Watch
+    }
+
+    /// Notes that a request was sent or has a reply.
+    pub(super) fn observe(&mut self, request: &Request) {
+        // Consul's stale default reads come from a former leader, which a client that has just written is not using.
+        if !request.kind.is_read() && request.kind != Kind::Renew {
+            self.writers.insert(request.copy);
+        }
+    }
+
+    /// Decides about a request that has waited for `age`. If `is_sent`, it is a blocking query that the agent has received.
+    pub(super) fn treat(&mut self, now: Duration, request: &Request, age: Duration, is_sent: bool) -> Treatment {
+        let (copy, is_watch) = (request.copy, request.kind == Kind::Watch);
+        if !self.affects(copy) || self.hits.get(&copy).is_some_and(|hit| now >= *hit + self.length) {
+            return Treatment::Proceed;
+        }
+        let is_altered = self.altered.contains(&(copy, request.resource));
+        let treatment = match self.action {
+            Action::Stall if !is_sent => return Treatment::Wait,
+            Action::SpuriousWake if is_watch && age >= EARLY_WAKE => return Treatment::Alter(Alteration::Early),
+            Action::StaleRead if !is_watch && request.is_default_read && !self.writers.contains(&copy) => {
+                return Treatment::Alter(Alteration::Stale);
+            }
+            Action::Reset => Treatment::Disconnect,
+            Action::ElectionErrors if !request.is_local => {
+                Treatment::Fail(StatusCode::INTERNAL_SERVER_ERROR, "No cluster leader")
+            }
+            // Only new requests are rate limited.
+            Action::RateLimit if is_sent => return Treatment::Alter(Alteration::Early),
+            Action::RateLimit => Treatment::Fail(StatusCode::TOO_MANY_REQUESTS, "rate limit exceeded, try again later"),
+            Action::IndexBackwards if is_watch && !is_altered => Treatment::Alter(Alteration::RaisedIndex),
+            // While the index is 0, a query with any higher index blocks.
+            Action::IndexZero if is_watch && is_altered => Treatment::Wait,
+            Action::IndexZero if is_watch || is_altered => Treatment::Alter(Alteration::ZeroIndex),
+            _ => return Treatment::Proceed,
+        };
+        self.hits.entry(copy).or_insert(now);
+        if matches!(treatment, Treatment::Alter(_)) {
+            self.altered.insert((copy, request.resource));
+        }
+        treatment
+    }
+}
+
+/// Returns the default duration of a fault of a copy. If the fault should end sooner once another copy has taken over the
+/// copy's lock, also returns the least duration.
+fn default_length(action: Action, copy: Option<usize>, facts: &Facts) -> (Duration, Option<Duration>) {
+    let length = match action {
+        Action::Invalidate | Action::DropReply => Duration::ZERO,
+        Action::IndexBackwards => EARLY_WAKE,
+        Action::Kill | Action::Reset | Action::ElectionErrors | Action::RateLimit => ERROR_TIME,
+        Action::IndexZero | Action::SpuriousWake | Action::StaleRead => ALTERATION_TIME,
+        Action::Crash | Action::Isolate => HOST_TIME,
+        Action::Pause | Action::Stall | Action::CutOff => {
+            return outage_length(action, copy.unwrap_or_default(), facts);
+        }
+    };
+    (length, None)
+}
+
+fn outage_length(action: Action, copy: usize, facts: &Facts) -> (Duration, Option<Duration>) {
+    let held = facts.lock_of(copy).map(|(_, lock)| &facts.sessions[&lock.session]);
+    let ttl =
+        held.or_else(|| facts.sessions_of(copy).next().map(|(_, session)| session)).and_then(|session| session.ttl);
+    let expiry = ttl.map(|ttl| ttl + Duration::from_secs(2)).filter(|expiry| *expiry < LONGEST_OUTAGE);
+    let loss = if action == Action::CutOff { expiry.max(Some(FAILURE_DETECTION)) } else { expiry };
+    match (loss, held.filter(|_| facts.running().any(|other| other != copy))) {
+        (Some(loss), Some(session)) => {
+            ((loss + session.lock_delay + TAKEOVER_TIME).min(LONGEST_OUTAGE), Some(expiry.unwrap_or_default()))
+        }
+        _ => (loss.unwrap_or(SHORT_OUTAGE), None),
+    }
+}

@@ -1,0 +1,84 @@
+//! Draws the faults of a seed.
+
+use std::time::Duration;
+
+use lictor_core::rng::Rng;
+
+use super::parse::Size;
+use super::plan::{Action, Fault, Plan, Target};
+use crate::programs::exchange::Kind;
+
+/// All faults that seeds draw. Consecutive seeds begin with consecutive rows, so 20 seeds try each row, and the first
+/// few seeds try the rows that find the most common bugs.
+const FAULTS: [(Action, Target, Option<Kind>); 20] = [
+    (Action::Pause, Target::Holder, Some(Kind::Write)),
+    (Action::ElectionErrors, Target::All, None),
+    (Action::DropReply, Target::Any, Some(Kind::Acquire)),
+    (Action::IndexBackwards, Target::All, None),
+    (Action::Invalidate, Target::Holder, None),
+    (Action::Pause, Target::Any, Some(Kind::Acquire)),
+    (Action::IndexZero, Target::All, None),
+    (Action::Kill, Target::Holder, None),
+    (Action::CutOff, Target::Holder, None),
+    (Action::RateLimit, Target::All, None),
+    (Action::Crash, Target::Leader, None),
+    (Action::Reset, Target::All, None),
+    (Action::Stall, Target::Holder, None),
+    (Action::DropReply, Target::Any, Some(Kind::Write)),
+    (Action::Pause, Target::Holder, Some(Kind::Read)),
+    (Action::SpuriousWake, Target::All, None),
+    (Action::Invalidate, Target::Waiter, None),
+    (Action::StaleRead, Target::All, None),
+    (Action::Isolate, Target::Leader, None),
+    (Action::CutOff, Target::Waiter, None),
+];
+
+/// Number of times that a plan goes through its faults. Its time limit usually ends it during the first round.
+const ROUNDS: usize = 10;
+
+/// Longest delay before a fault, in milliseconds.
+const MAX_DELAY_MS: u64 = 1_000;
+
+impl Plan {
+    /// Draws a plan with the given kinds of fault, in which no fault begins after `duration`.
+    pub(in crate::programs) fn draw(seed: u64, size: Size, actions: &[Action], duration: Duration) -> Self {
+        let mut rng = Rng::seeded(seed);
+        let rows: Vec<_> = FAULTS.into_iter().filter(|(action, ..)| actions.contains(action)).collect();
+        let mut faults = Vec::new();
+        for _ in 0..ROUNDS {
+            let mut left = rows.clone();
+            while !left.is_empty() {
+                let row = if faults.is_empty() { seed % left.len() as u64 } else { rng.below(left.len() as u64) };
+                let (action, target, on) = left.swap_remove(row as usize);
+                // A delay could make the fault miss the only acquisition.
+                let after = if on == Some(Kind::Acquire) { 0 } else { rng.below(MAX_DELAY_MS) };
+                faults.push(Fault { on, after: Duration::from_millis(after), ..Fault::new(action, target) });
+            }
+        }
+        Self {
+            seed,
+            servers: size.servers.unwrap_or(Size::DEFAULT_SERVERS),
+            copies: size.copies.unwrap_or(Size::DEFAULT_COPIES),
+            duration: if faults.is_empty() { duration } else { Duration::ZERO },
+            faults,
+            fault_limit: Some(duration),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use clap::ValueEnum as _;
+
+    use super::*;
+
+    #[test]
+    fn any_twenty_consecutive_seeds_begin_with_every_kind_of_fault() {
+        let (all, size) = (Action::value_variants(), Size { servers: None, copies: None });
+        let first: BTreeSet<_> =
+            (7..27).map(|seed| Plan::draw(seed, size, all, Duration::MAX).faults[0].action).collect();
+        assert_eq!(first.len(), all.len());
+    }
+}

@@ -1,0 +1,164 @@
+//! The plan of a run: its cluster and its faults, each with the request that triggers it.
+
+use std::fmt;
+use std::time::Duration;
+
+use clap::ValueEnum;
+
+use crate::programs::exchange::Kind;
+use crate::programs::text::copy_name;
+
+pub(in crate::programs) const MAX_SERVERS: u32 = 7;
+pub(in crate::programs) const MAX_COPIES: usize = 16;
+
+/// Longest duration in a plan or an option.
+pub(in crate::programs) const MAX_DURATION: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// What a fault does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub(in crate::programs) enum Action {
+    /// Stop a copy's processes for longer than its session's TTL
+    Pause,
+    /// Partition a copy's agent from the cluster
+    CutOff,
+    /// Leave a copy's requests unanswered for a long time
+    Stall,
+    /// Destroy a copy's session
+    Invalidate,
+    /// Apply a write, and then close the connection without a response
+    DropReply,
+    /// Kill a copy with SIGKILL, and start it again
+    Kill,
+    /// Close connections without a response, as when the agent restarts
+    Reset,
+    /// Kill the leader of the servers, and start it again
+    Crash,
+    /// Partition the leader of the servers from the cluster
+    Isolate,
+    /// Answer a blocking query with a lower index than it sent
+    IndexBackwards,
+    /// Answer blocking queries with the index 0
+    IndexZero,
+    /// Answer blocking queries early, although nothing has changed
+    SpuriousWake,
+    /// Answer reads that have the default consistency with outdated data
+    StaleRead,
+    /// Answer with status 500, as during an election
+    ElectionErrors,
+    /// Answer with status 429
+    RateLimit,
+}
+
+impl Action {
+    /// Returns whether the target is an agent rather than a copy.
+    pub(super) const fn is_for_host(self) -> bool {
+        matches!(self, Self::Crash | Self::Isolate)
+    }
+}
+
+/// Returns the name by which options and plans refer to a value.
+pub(in crate::programs) fn name_of(value: &impl ValueEnum) -> String {
+    value.to_possible_value().expect("every value has a name").get_name().to_owned()
+}
+
+/// What a fault strikes. Targets other than `Copy` and `Host` are resolved when the fault fires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::programs) enum Target {
+    /// A copy that holds a lock, or any copy of a program that uses no locks.
+    Holder,
+    /// A copy that holds no lock.
+    Waiter,
+    Any,
+    All,
+    /// The copy at this position, from 0.
+    Copy(usize),
+    Leader,
+    Follower,
+    Host(u64),
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Holder => f.write_str("holder"),
+            Self::Waiter => f.write_str("waiter"),
+            Self::Any => f.write_str("any"),
+            Self::All => f.write_str("all"),
+            Self::Copy(copy) => f.write_str(&copy_name(*copy)),
+            Self::Leader => f.write_str("leader"),
+            Self::Follower => f.write_str("follower"),
+            Self::Host(host) => write!(f, "n{host}"),
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::programs) struct Fault {
+    pub(in crate::programs) action: Action,
+    pub(in crate::programs) target: Target,
+    /// The kind of request that triggers the fault.
+    pub(in crate::programs) on: Option<Kind>,
+    /// The earliest time from the start of the run. Without it, the fault waits for the recovery from the previous one.
+    pub(in crate::programs) at: Option<Duration>,
+    /// An additional delay.
+    pub(in crate::programs) after: Duration,
+    /// The duration. Without it, the fault chooses one that suits the program.
+    pub(in crate::programs) length: Option<Duration>,
+}
+
+impl Fault {
+    pub(in crate::programs) const fn new(action: Action, target: Target) -> Self {
+        Self { action, target, on: None, at: None, after: Duration::ZERO, length: None }
+    }
+}
+
+/// Formats the fault as a JSON object on one line.
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let fields = [
+            self.at.map(|at| ("at".to_owned(), duration_text(at))),
+            Some((name_of(&self.action), self.target.to_string())),
+            self.on.map(|kind| ("on".to_owned(), name_of(&kind))),
+            (!self.after.is_zero()).then(|| ("after".to_owned(), duration_text(self.after))),
+            self.length.map(|length| ("for".to_owned(), duration_text(length))),
+        ];
+        let fields: Vec<String> =
+            fields.into_iter().flatten().map(|(key, value)| format!("\"{key}\": \"{value}\"")).collect();
+        write!(f, "{{ {} }}", fields.join(", "))
+    }
+}
+
+fn duration_text(duration: Duration) -> String {
+    match duration.subsec_millis() {
+        0 => format!("{}s", duration.as_secs()),
+        _ => format!("{}ms", duration.as_millis()),
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::programs) struct Plan {
+    pub(in crate::programs) seed: u64,
+    pub(in crate::programs) servers: u32,
+    /// The number of copies, and of client agents.
+    pub(in crate::programs) copies: usize,
+    /// The least duration of the run.
+    pub(in crate::programs) duration: Duration,
+    pub(in crate::programs) faults: Vec<Fault>,
+    /// For a plan that a seed has drawn, the time after which no further fault begins. Such a plan has more faults than fit.
+    pub(in crate::programs) fault_limit: Option<Duration>,
+}
+
+impl Plan {
+    /// Formats the plan as JSON. `copies_key` is the name under which it has the number of copies.
+    pub(in crate::programs) fn to_json(&self, copies_key: &str) -> String {
+        let Self { seed, servers, copies, .. } = self;
+        let duration = Some(self.duration).filter(|duration| !duration.is_zero());
+        let duration =
+            duration.map(|duration| format!("  \"duration\": \"{}\",\n", duration_text(duration))).unwrap_or_default();
+        let faults: Vec<String> = self.faults.iter().map(|fault| format!("\n    {fault}")).collect();
+        format!(
+            "{{\n  \"seed\": {seed},\n  \"servers\": {servers},\n  \"{copies_key}\": {copies},\n{duration}  \"faults\": [{}\n  ]\n}}\n",
+            faults.join(",")
+        )
+    }
+}

@@ -1,0 +1,86 @@
+//! The guard: a small process between `lictor-sim test` and each copy of the program.
+//!
+//! The guard starts the program and adopts its orphaned descendants. It kills all of them when the program exits, or
+//! when its own standard input ends. That input is a socket to `lictor-sim test`, so no process survives even if
+//! `lictor-sim test` is killed. Before the guard exits, it writes the program's [`Exit`] to the socket as JSON.
+
+use std::ffi::OsString;
+use std::fmt;
+use std::io::{self, Read as _};
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, WaitOptions, getpid, set_child_subreaper, setsid, wait};
+use serde::{Deserialize, Serialize};
+
+use super::tree::signal_descendants;
+
+/// The hidden subcommand that runs a guard.
+pub(crate) const COMMAND: &str = "guard";
+
+/// Time after which the guard gives up on processes that it cannot kill, such as those of another user.
+const KILL_LIMIT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[arg(last = true, required = true)]
+    command: Vec<OsString>,
+}
+
+/// How a program ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::programs) enum Exit {
+    Status(i32),
+    Signal(i32),
+    /// The program could not be started, for this reason.
+    NotStarted(String),
+}
+
+impl fmt::Display for Exit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Status(status) => write!(f, "exited with status {status}"),
+            Self::Signal(signal) => write!(f, "was terminated by signal {signal}"),
+            Self::NotStarted(why) => write!(f, "did not start: {why}"),
+        }
+    }
+}
+
+/// Runs the program until it and all its descendants are gone.
+pub(crate) fn run(args: &Args) {
+    let exit = supervise(&args.command)
+        .unwrap_or_else(|error| Exit::NotStarted(format!("cannot run {:?}: {error}", args.command[0])));
+    let report = serde_json::to_vec(&exit).expect("an exit should serialize to JSON");
+    // The owner may be gone.
+    let _ = rustix::io::write(io::stdin(), &report);
+}
+
+fn supervise(command: &[OsString]) -> io::Result<Exit> {
+    // In a session of its own, the guard does not receive Ctrl-C, and the program cannot use the user's terminal.
+    setsid()?;
+    set_child_subreaper(Some(getpid()))?;
+    // With a separate process group, a script that ends with `kill 0` does not kill the guard.
+    let program = Command::new(&command[0]).args(&command[1..]).stdin(Stdio::null()).process_group(0).spawn()?;
+    let program = Pid::from_child(&program);
+    let kill_all = || signal_descendants(std::process::id(), Signal::KILL);
+    std::thread::spawn(move || {
+        let _ = io::stdin().read_to_end(&mut Vec::new());
+        kill_all();
+        std::thread::sleep(KILL_LIMIT);
+        std::process::exit(1);
+    });
+    let mut exit = None;
+    loop {
+        match wait(WaitOptions::empty()) {
+            Ok(Some((process, status))) if process == program => {
+                exit = status.exit_status().map(Exit::Status).or(status.terminating_signal().map(Exit::Signal));
+            }
+            Ok(_) | Err(rustix::io::Errno::INTR) => {}
+            Err(error) => return exit.ok_or_else(|| error.into()),
+        }
+        if exit.is_some() {
+            kill_all();
+        }
+    }
+}

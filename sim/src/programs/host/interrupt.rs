@@ -1,0 +1,29 @@
+//! Turns Ctrl-C and similar signals into a flag, so that a command can stop its programs before it exits.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tokio::signal::unix::{SignalKind, signal};
+
+static INTERRUPTED: AtomicBool = AtomicBool::new(false);
+
+/// Starts to handle SIGINT and SIGTERM.
+pub(in crate::programs) fn listen() -> io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let (mut interrupt, mut terminate) = {
+        let _context = runtime.enter();
+        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?)
+    };
+    std::thread::Builder::new().spawn(move || {
+        runtime.block_on(async {
+            tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} }
+        });
+        INTERRUPTED.store(true, Ordering::Relaxed);
+    })?;
+    Ok(())
+}
+
+/// Returns whether a signal has arrived.
+pub(in crate::programs) fn is_interrupted() -> bool {
+    INTERRUPTED.load(Ordering::Relaxed)
+}

@@ -1,0 +1,8 @@
+//! The real machine: the processes of the programs under test, the ports that they call, and signals.
+
+pub(super) mod guard;
+pub(super) mod interrupt;
+mod lines;
+pub(super) mod port;
+pub(super) mod process;
+mod tree;

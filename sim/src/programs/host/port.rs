@@ -1,0 +1,176 @@
+//! Serves HTTP on a loopback port, and passes each request to an event loop.
+//!
+//! Each port limits its connections, its request rate, and the memory of requests and of responses that the client has
+//! not read. A client that exceeds a limit is slowed down or gets status 429.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use http::{Request, Response, StatusCode};
+use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
+use hyper::body::{Body as _, Incoming};
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpListener;
+use tokio::sync::{Semaphore, mpsc, oneshot};
+
+/// Most open connections. Consul has the same default for each client.
+const MAX_CONNECTIONS: usize = 200;
+
+/// Average time between two requests, and the time by which a burst may run ahead of that rate.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(2);
+const BURST: Duration = Duration::from_millis(200);
+
+/// Largest request head and request body.
+const MAX_HEAD_BYTES: usize = 16 << 10;
+const MAX_BODY_BYTES: usize = 1 << 20;
+
+/// Most memory for the bodies of all requests in progress, and for all unread responses.
+const REQUEST_MEMORY: usize = 4 << 20;
+const RESPONSE_MEMORY: usize = 16 << 20;
+
+/// A complete request that waits for its response.
+#[derive(Debug)]
+pub(in crate::programs) struct Arrival {
+    /// The number that was given to [`listen`].
+    pub(in crate::programs) port: usize,
+    pub(in crate::programs) request: Request<Bytes>,
+    pub(in crate::programs) responder: Responder,
+}
+
+/// The connection of a request. Dropping it closes the connection without a response.
+#[derive(Debug)]
+pub(in crate::programs) struct Responder {
+    sender: oneshot::Sender<Response<Bytes>>,
+    unread: Arc<AtomicUsize>,
+}
+
+impl Responder {
+    /// Returns whether the client has closed the connection.
+    pub(in crate::programs) fn is_closed(&self) -> bool {
+        self.sender.is_closed()
+    }
+
+    pub(in crate::programs) fn respond(self, mut response: Response<Bytes>) {
+        if self.unread.load(Ordering::Relaxed) > RESPONSE_MEMORY {
+            response = plain(StatusCode::TOO_MANY_REQUESTS, "too many responses have not been read");
+        }
+        self.unread.fetch_add(response.body().len(), Ordering::Relaxed);
+        // The client may be gone.
+        let _ = self.sender.send(response.map(|body| Bytes::from_owner(UnreadBody { body, unread: self.unread })));
+    }
+}
+
+/// A response body that counts as unread until it has been written to its connection.
+struct UnreadBody {
+    body: Bytes,
+    unread: Arc<AtomicUsize>,
+}
+
+impl AsRef<[u8]> for UnreadBody {
+    fn as_ref(&self) -> &[u8] {
+        &self.body
+    }
+}
+
+impl Drop for UnreadBody {
+    fn drop(&mut self) {
+        self.unread.fetch_sub(self.body.len(), Ordering::Relaxed);
+    }
+}
+
+/// Returns a response with a text body.
+pub(in crate::programs) fn plain(status: StatusCode, text: impl Into<String>) -> Response<Bytes> {
+    lictor_api::response::plain(status, text.into())
+}
+
+struct Port<T> {
+    number: usize,
+    sender: mpsc::Sender<T>,
+    request_memory: Semaphore,
+    unread: Arc<AtomicUsize>,
+    /// The time at which the next request is due at the permitted rate.
+    next_request: Mutex<Instant>,
+}
+
+/// Listens on `tcp_port` of 127.0.0.1, or on a free port if that is 0, until the tokio runtime ends. Returns the address.
+pub(in crate::programs) async fn listen<T: From<Arrival> + Send + 'static>(
+    tcp_port: u16,
+    number: usize,
+    sender: mpsc::Sender<T>,
+) -> io::Result<SocketAddr> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, tcp_port)).await?;
+    let address = listener.local_addr()?;
+    let (request_memory, next_request) = (Semaphore::new(REQUEST_MEMORY), Mutex::new(Instant::now()));
+    tokio::spawn(accept(
+        listener,
+        Arc::new(Port { number, sender, request_memory, unread: Arc::default(), next_request }),
+    ));
+    Ok(address)
+}
+
+async fn accept<T: From<Arrival> + Send + 'static>(listener: TcpListener, port: Arc<Port<T>>) {
+    let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    while let Ok(slot) = Arc::clone(&connections).acquire_owned().await {
+        let Ok((stream, _)) = listener.accept().await else {
+            // The usual cause is a lack of file descriptors, which ends when connections close.
+            tokio::time::sleep(BURST).await;
+            continue;
+        };
+        let _ = stream.set_nodelay(true);
+        let port = Arc::clone(&port);
+        let service = hyper::service::service_fn(move |request| {
+            let port = Arc::clone(&port);
+            async move { port.handle(request).await.map(|response| response.map(Full::new)) }
+        });
+        tokio::spawn(async move {
+            let mut http = hyper::server::conn::http1::Builder::new();
+            let _ =
+                http.max_buf_size(MAX_HEAD_BYTES).writev(true).serve_connection(TokioIo::new(stream), service).await;
+            drop(slot);
+        });
+    }
+}
+
+impl<T: From<Arrival>> Port<T> {
+    /// Returns the event loop's response. An error closes the connection.
+    async fn handle(&self, request: Request<Incoming>) -> io::Result<Response<Bytes>> {
+        let closed = || io::Error::from(io::ErrorKind::ConnectionReset);
+        let delay = self.take_turn();
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
+        let (head, body) = request.into_parts();
+        let size = body.size_hint().upper().unwrap_or(u64::MAX).min(MAX_BODY_BYTES as u64) as u32;
+        let _memory = match size {
+            0 => None,
+            _ => Some(self.request_memory.acquire_many(size).await.map_err(|_| closed())?),
+        };
+        let body = match Limited::new(body, MAX_BODY_BYTES).collect().await {
+            // A copy does not keep the connection's buffer alive in the simulator's history.
+            Ok(body) => Bytes::copy_from_slice(&body.to_bytes()),
+            Err(error) if error.is::<LengthLimitError>() => {
+                let text = format!("the request body is larger than {MAX_BODY_BYTES} bytes");
+                return Ok(plain(StatusCode::PAYLOAD_TOO_LARGE, text));
+            }
+            Err(_) => return Err(closed()),
+        };
+        let (sender, response) = oneshot::channel();
+        let responder = Responder { sender, unread: Arc::clone(&self.unread) };
+        let arrival = Arrival { port: self.number, request: Request::from_parts(head, body), responder };
+        self.sender.send(arrival.into()).await.map_err(|_| closed())?;
+        response.await.map_err(|_| closed())
+    }
+
+    /// Returns how long a new request must wait to stay within the permitted rate.
+    fn take_turn(&self) -> Duration {
+        let (mut next, now) =
+            (self.next_request.lock().expect("no thread panics while it holds the lock"), Instant::now());
+        // Requests that their clients abandon while they wait must not delay later requests without limit.
+        *next = (*next).clamp(now, now + BURST + REQUEST_INTERVAL * MAX_CONNECTIONS as u32) + REQUEST_INTERVAL;
+        next.duration_since(now).saturating_sub(BURST)
+    }
+}

@@ -1,0 +1,161 @@
+//! The rule `abandoned-lock`: after the faults have ended, a copy must hold the lock and act.
+//!
+//! A program may print its `--acts` line regularly, or once each time it acquires the lock. The rule learns which it does.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::facts::{Facts, Lock};
+use super::rule::{Event, Rule, RuleName, Verdict};
+use crate::programs::exchange::Kind;
+use crate::programs::text::{copy_name, quote, seconds, session_name};
+
+/// Number of lines after one acquisition that show that the program prints regularly, and the least time between them.
+const REGULAR_LINES: u32 = 3;
+const LINE_SPACING: Duration = Duration::from_millis(200);
+
+/// Time after the last fault in which a line proves nothing, because the copy may not have reacted to the fault yet.
+const REACTION_TIME: Duration = Duration::from_secs(2);
+
+/// Time after a fault or an error in which a copy that releases its lock is assumed to do so for that reason.
+const TROUBLE_TIME: Duration = Duration::from_secs(10);
+
+/// Longest `?wait` of a blocking query that counts as polling. The rule waits for such a query to time out.
+const LONGEST_POLL: Duration = Duration::from_secs(60);
+
+/// The lines of a copy since it acquired a lock.
+#[derive(Clone, Copy, Debug, Default)]
+struct Tenure {
+    lines: u32,
+    last_line: Option<Duration>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct AbandonedLock {
+    patience: Duration,
+    tenures: Vec<Tenure>,
+    is_regular: bool,
+    /// The longest time between two lines of a holder, without faults.
+    longest_gap: Duration,
+    /// The longest `?wait` that counts as polling.
+    poll: Duration,
+    /// The last line of a holder, and the last line of any copy.
+    holder_acted: Option<Duration>,
+    anyone_acted: Option<Duration>,
+    /// Whether the last holder released the lock without any trouble, as a periodic job does.
+    is_idle_by_choice: bool,
+    /// The time without faults in which a copy could have taken the lock and acted, and none did.
+    waited: Duration,
+}
+
+impl AbandonedLock {
+    pub(super) fn new(copies: usize, patience: Duration) -> Self {
+        Self { patience, tenures: vec![Tenure::default(); copies], ..Self::default() }
+    }
+
+    /// Returns whether a holder has acted since the last fault, or none is expected to.
+    fn is_served(&self, facts: &Facts) -> bool {
+        let has_announced = |copy: usize| self.tenures[copy].lines > 0 && facts.is_holder(copy);
+        facts.last_lock.is_none()
+            || self.is_idle_by_choice
+            || facts.running().next().is_none()
+            || self.holder_acted.zip(facts.calm_since).is_some_and(|(acted, calm)| acted > calm + REACTION_TIME)
+            || !self.is_regular && facts.running().any(has_announced)
+    }
+
+    fn limit(&self, facts: &Facts) -> Duration {
+        self.patience + self.longest_gap * 3 + if facts.locks.is_empty() { self.poll } else { Duration::ZERO }
+    }
+
+    fn handle_act(&mut self, facts: &Facts, copy: usize) {
+        self.anyone_acted = Some(facts.now);
+        if !facts.is_holder(copy) {
+            return;
+        }
+        (self.holder_acted, self.waited) = (Some(facts.now), Duration::ZERO);
+        let tenure = &mut self.tenures[copy];
+        if tenure.last_line.is_some_and(|last| facts.now < last + LINE_SPACING) {
+            return;
+        }
+        if let Some(last) = tenure.last_line.filter(|last| facts.calm_since.is_some_and(|calm| calm <= *last)) {
+            self.longest_gap = self.longest_gap.max(facts.now - last);
+        }
+        *tenure = Tenure { lines: tenure.lines.saturating_add(1), last_line: Some(facts.now) };
+        self.is_regular |= tenure.lines >= REGULAR_LINES;
+    }
+
+    fn handle_tick(&mut self, facts: &Facts, elapsed: Duration) -> Result<(), Verdict> {
+        let Some(calm) = facts.calm_since.filter(|_| !self.is_served(facts)) else {
+            self.waited = Duration::ZERO;
+            return Ok(());
+        };
+        if facts.now >= facts.delayed_until {
+            self.waited += elapsed;
+        }
+        // A lock whose session is no longer renewed becomes free by itself.
+        let stays_held = |lock: &Lock| {
+            let session = &facts.sessions[&lock.session];
+            session.ttl.is_none_or(|ttl| session.renewed > calm + ttl && facts.now < session.renewed + ttl)
+        };
+        if self.waited < self.limit(facts) || self.acts_without_lock(facts) || !facts.locks.values().all(stays_held) {
+            return Ok(());
+        }
+        Err(self.verdict(facts))
+    }
+
+    /// Returns whether a copy still acts, although it has no lock. That is a matter for `two-leaders`.
+    fn acts_without_lock(&self, facts: &Facts) -> bool {
+        self.anyone_acted.is_some_and(|acted| facts.now < acted + self.limit(facts) / 2)
+    }
+
+    fn verdict(&self, facts: &Facts) -> Verdict {
+        let waited = seconds(self.waited);
+        if !facts.has_acted && facts.faults == 0 {
+            let why = format!("a copy acquired a lock, but no line of output matched --acts within {waited}");
+            return Verdict::Untestable { copy: facts.locks.values().next().map(|lock| lock.copy), why };
+        }
+        let held = facts.locks.iter().next();
+        let key = held.map(|(key, _)| key).or(facts.last_lock.as_ref());
+        let state = match held.map(|(_, lock)| (session_name(lock.session), copy_name(lock.copy), facts.holder(lock))) {
+            Some((session, copy, Some(_))) => format!("is held by {session}, which {copy} keeps alive"),
+            Some((session, copy, None)) => {
+                format!("is held by {session}, which has no TTL and was left by an earlier process of {copy}")
+            }
+            None => "is free, and no copy takes it".to_owned(),
+        };
+        let shown = key.map(|key| quote(key)).unwrap_or_default();
+        let text = format!("no copy acted for {waited} without faults: the lock {shown} {state}");
+        RuleName::AbandonedLock.violated(held.and_then(|(_, lock)| facts.holder(lock)), key, text)
+    }
+}
+
+impl Rule for AbandonedLock {
+    fn observe(&mut self, facts: &Facts, event: Event<'_>, _: &mut BTreeSet<String>) -> Result<(), Verdict> {
+        match event {
+            Event::Tick(elapsed) => return self.handle_tick(facts, elapsed),
+            Event::Acts(copy) => self.handle_act(facts, copy),
+            Event::Started(copy) => self.tenures[copy] = Tenure::default(),
+            Event::Acquired(copy) => {
+                // A further lock of the same holder does not start a new tenure.
+                if facts.locks.values().filter(|lock| facts.holder(lock) == Some(copy)).nth(1).is_none() {
+                    self.tenures[copy] = Tenure::default();
+                }
+                (self.is_idle_by_choice, self.waited) = (false, Duration::ZERO);
+            }
+            Event::Released { copy, is_lost, .. } => {
+                let process = &facts.copies[copy];
+                self.is_idle_by_choice = !is_lost && !process.is_recent(process.troubled_at, TROUBLE_TIME);
+            }
+            Event::Freed => self.waited = Duration::ZERO,
+            Event::Request(request) if request.kind == Kind::Watch => {
+                self.poll = self.poll.max(request.wait.filter(|wait| *wait <= LONGEST_POLL).unwrap_or_default());
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn is_settled(&self, facts: &Facts) -> bool {
+        self.is_served(facts) || self.waited >= self.limit(facts) && self.acts_without_lock(facts)
+    }
+}

@@ -1,0 +1,141 @@
+//! The rule `gave-up`: a copy must neither fail nor stop calling after a transient error.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::facts::Facts;
+use super::rule::{Event, Rule, RuleName, Verdict};
+use crate::programs::exchange::{Answer, Kind, Meaning, Request};
+use crate::programs::host::guard::Exit;
+use crate::programs::text::{copy_name, seconds};
+
+/// Time after an error or a fault in which an exit is attributed to it.
+const CAUSE_TIME: Duration = Duration::from_secs(15);
+
+/// Time for which errors must last before a holder may assume that its lock is lost, and exit.
+const LASTING_ERRORS: Duration = Duration::from_secs(2);
+
+/// Time after its first request in which a restarted process may refuse to start because the cluster is unavailable.
+const STARTUP_TIME: Duration = Duration::from_secs(1);
+
+/// The state of one process. All times are on its `awake` clock.
+#[derive(Clone, Debug, Default)]
+struct State {
+    open_requests: usize,
+    /// The end of the last request.
+    quiet_since: Duration,
+    /// The longest time for which the process had no open request.
+    longest_pause: Duration,
+    has_succeeded: bool,
+    /// The start of the latest series of transient errors, and the time and description of its last error.
+    errors: Option<(Duration, Duration, String)>,
+    /// Whether the process has sent no request since its last transient error.
+    owes_retry: bool,
+    /// Whether it has lost a lock or session, and has not created a session or acquired a lock since.
+    has_lost: bool,
+    released_at: Option<Duration>,
+}
+
+#[derive(Debug)]
+pub(super) struct GaveUp {
+    patience: Duration,
+    copies: Vec<State>,
+}
+
+impl State {
+    fn handle_answer(&mut self, facts: &Facts, request: &Request, answer: &Answer) {
+        let awake = facts.copies[request.copy].awake;
+        (self.open_requests, self.quiet_since) = (self.open_requests.saturating_sub(1), awake);
+        match answer.meaning {
+            // Without a fault, a status 500 is Consul's way to reject an invalid request.
+            Meaning::Transient if facts.faults > 0 => {
+                let earlier = self.errors.take().filter(|(_, last, _)| awake < *last + CAUSE_TIME);
+                let error = format!("{} failed ({})", request.line, answer.text);
+                self.errors = Some((earlier.map_or(awake, |(first, ..)| first), awake, error));
+                // A failed release needs no retry: the session's end also releases the lock.
+                self.owes_retry = request.kind != Kind::Release;
+            }
+            Meaning::Applied | Meaning::Data(_) | Meaning::Refused => {
+                self.has_succeeded |= !request.is_local;
+                self.has_lost &= request.kind != Kind::Session;
+            }
+            _ => {}
+        }
+    }
+
+    fn is_silent(&self) -> bool {
+        self.owes_retry && self.open_requests == 0 && !self.has_lost
+    }
+
+    fn handle_exit(&self, facts: &Facts, copy: usize, exit: &Exit) -> Result<(), Verdict> {
+        let (process, name) = (&facts.copies[copy], copy_name(copy));
+        if *exit == Exit::Status(0) || self.has_lost {
+            return Ok(());
+        }
+        if facts.faults == 0 {
+            return Err(Verdict::Untestable {
+                copy: Some(copy),
+                why: format!("{name} {exit} before any fault was injected"),
+            });
+        }
+        let errors = self.errors.as_ref().filter(|(_, last, _)| process.is_recent(Some(*last), CAUSE_TIME));
+        let was_holder = facts.is_holder(copy) || process.is_recent(self.released_at, CAUSE_TIME);
+        let has_lasting_errors = errors.is_some_and(|(first, ..)| process.awake >= *first + LASTING_ERRORS);
+        let may_assume_loss = was_holder && (has_lasting_errors || process.is_recent(process.separated_at, CAUSE_TIME));
+        let is_starting =
+            process.starts > 1 && (!self.has_succeeded || process.is_recent(process.first_request, STARTUP_TIME));
+        let (rule, text) = match errors {
+            _ if may_assume_loss => return Ok(()),
+            Some(_) if is_starting => return Ok(()),
+            Some((.., error)) => (RuleName::GaveUp, format!("{name} {exit} after {error}")),
+            None if process.is_recent(process.troubled_at, CAUSE_TIME) => {
+                (RuleName::GaveUp, format!("{name} {exit} after a fault, although it had not lost a lock"))
+            }
+            None => (RuleName::Crashed, format!("{name} {exit}, although none of its recent requests had failed")),
+        };
+        Err(rule.violated(Some(copy), None, text))
+    }
+}
+
+impl GaveUp {
+    pub(super) fn new(copies: usize, patience: Duration) -> Self {
+        Self { patience, copies: vec![State::default(); copies] }
+    }
+
+    fn check_silence(&self, facts: &Facts, copy: usize) -> Result<(), Verdict> {
+        let state = &self.copies[copy];
+        let silence = facts.copies[copy].awake - state.quiet_since;
+        // An exponential backoff may be several times as long as the previous one.
+        let is_too_long = state.is_silent() && silence > self.patience.max(state.longest_pause * 5);
+        let Some((.., error)) = state.errors.as_ref().filter(|_| is_too_long) else { return Ok(()) };
+        let text = format!("{} sent no request for {} after {error}", copy_name(copy), seconds(silence));
+        Err(RuleName::GaveUp.violated(Some(copy), None, text))
+    }
+}
+
+impl Rule for GaveUp {
+    fn observe(&mut self, facts: &Facts, event: Event<'_>, _: &mut BTreeSet<String>) -> Result<(), Verdict> {
+        match event {
+            Event::Tick(_) => return facts.running().try_for_each(|copy| self.check_silence(facts, copy)),
+            Event::Started(copy) => self.copies[copy] = State::default(),
+            Event::Exited(copy, exit) => return self.copies[copy].handle_exit(facts, copy, exit),
+            Event::Request(request) => {
+                let (state, process) = (&mut self.copies[request.copy], &facts.copies[request.copy]);
+                if state.open_requests == 0 && process.first_request != Some(process.awake) {
+                    state.longest_pause = state.longest_pause.max(process.awake - state.quiet_since);
+                }
+                (state.open_requests, state.owes_retry) = (state.open_requests + 1, false);
+            }
+            Event::Answer(request, answer, _) => self.copies[request.copy].handle_answer(facts, request, answer),
+            Event::Acquired(copy) => self.copies[copy].has_lost = false,
+            Event::SessionLost(copy) | Event::Released { copy, is_lost: true, .. } => self.copies[copy].has_lost = true,
+            Event::Released { copy, .. } => self.copies[copy].released_at = Some(facts.copies[copy].awake),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn is_settled(&self, facts: &Facts) -> bool {
+        !facts.running().any(|copy| self.copies[copy].is_silent())
+    }
+}

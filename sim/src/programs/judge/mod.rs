@@ -1,0 +1,318 @@
+//! Judges a program by its requests, its output and its exits.
+//!
+//! The [`Judge`] keeps the [facts](Facts) and the timeline up to date, and passes each event to the rules. A false alarm is
+//! worse than a miss, so every rule stays silent when a correct program could have behaved in the same way.
+
+mod abandoned_lock;
+mod busy_loop;
+mod facts;
+mod gave_up;
+mod rule;
+mod stuck_watch;
+#[cfg(test)]
+mod tests;
+mod two_leaders;
+mod writes;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use lictor_core::id::SessionId;
+use regex::Regex;
+
+use super::exchange::{Answer, Kind, Meaning, Request};
+use super::host::guard::Exit;
+use super::text::{copy_name, quote, seconds, session_name};
+use super::timeline::{Timeline, Topic};
+pub(super) use facts::{Ending, Facts};
+use facts::{Lock, Process, Session};
+use rule::{Event, Rule};
+pub(super) use rule::{RuleName, Verdict, Writer};
+
+/// Least time without faults before the next fault, or before the end of a run.
+const MIN_CALM: Duration = Duration::from_secs(3);
+
+/// Time without faults, in addition to twice the patience, after which a run goes on although a rule has no verdict.
+const MAX_CALM: Duration = Duration::from_secs(90);
+
+/// Most lines that are recorded from the end of one chunk of output.
+const LINES_PER_CHUNK: usize = 40;
+
+/// What the user has asked to check.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Settings {
+    pub(super) acts: Option<Regex>,
+    /// The prefix of the keys that count as locks.
+    pub(super) lock: String,
+    pub(super) fenced: Vec<String>,
+    pub(super) never_decreases: Vec<String>,
+    pub(super) patience: Duration,
+}
+
+#[derive(Debug)]
+pub(super) struct Judge {
+    pub(super) facts: Facts,
+    pub(super) timeline: Timeline,
+    pub(super) notes: BTreeSet<String>,
+    /// The first verdict.
+    pub(super) verdict: Option<Verdict>,
+    /// Whether a key of `--fenced` or `--never-decreases` was written.
+    pub(super) has_watched_write: bool,
+    settings: Settings,
+    rules: Vec<Box<dyn Rule>>,
+}
+
+impl Judge {
+    pub(super) fn new(copies: usize, settings: &Settings) -> Self {
+        let mut rules: Vec<Box<dyn Rule>> = vec![
+            Box::new(writes::Writes::new(copies, &settings.fenced, &settings.never_decreases)),
+            Box::new(stuck_watch::StuckWatch::default()),
+            Box::new(busy_loop::BusyLoop::new(copies)),
+            Box::new(gave_up::GaveUp::new(copies, settings.patience)),
+        ];
+        if settings.acts.is_some() {
+            rules.push(Box::new(two_leaders::TwoLeaders::new(copies)));
+            rules.push(Box::new(abandoned_lock::AbandonedLock::new(copies, settings.patience)));
+        }
+        Self {
+            facts: Facts { copies: vec![Process::default(); copies], ..Facts::default() },
+            timeline: Timeline::default(),
+            notes: BTreeSet::new(),
+            verdict: None,
+            has_watched_write: false,
+            settings: settings.clone(),
+            rules,
+        }
+    }
+
+    fn observe(&mut self, event: Event<'_>) {
+        for rule in &mut self.rules {
+            if let Err(verdict) = rule.observe(&self.facts, event, &mut self.notes) {
+                self.verdict.get_or_insert(verdict);
+            }
+        }
+    }
+
+    /// Adds an entry to the timeline, unless the run has a verdict.
+    pub(super) fn record(&mut self, copy: Option<usize>, topic: Topic, key: Option<&Bytes>, text: &str) {
+        if self.verdict.is_none() {
+            self.timeline.add(self.facts.now, copy, topic, key, text);
+        }
+    }
+
+    /// Advances the clocks. `has_faults` says whether a fault is active.
+    pub(super) fn advance(&mut self, now: Duration, has_faults: bool) {
+        let elapsed = now - std::mem::replace(&mut self.facts.now, now);
+        for (copy, process) in self.facts.copies.iter_mut().enumerate().filter(|(_, process)| process.is_running) {
+            if !process.is_paused {
+                process.awake += elapsed;
+            }
+            if process.is_paused || process.is_cut_off {
+                (process.separated_at, process.troubled_at) = (Some(process.awake), Some(process.awake));
+            }
+            if process.first_request.is_none() && process.awake > self.settings.patience {
+                let why =
+                    format!("{} did not call its agent within {}", copy_name(copy), seconds(self.settings.patience));
+                self.verdict.get_or_insert(Verdict::Untestable { copy: Some(copy), why });
+            }
+        }
+        let is_calm = !has_faults && (self.facts.calm_since.is_some() || self.facts.all_have_called());
+        self.facts.calm_since = is_calm.then(|| self.facts.calm_since.unwrap_or(now));
+        self.observe(Event::Tick(elapsed));
+    }
+
+    /// Returns whether the program has recovered from the faults so far, or has had all the time that it gets.
+    pub(super) fn is_settled(&mut self) -> bool {
+        let Some(calm) = self.facts.calm_since.map(|since| self.facts.now - since) else { return false };
+        if calm > MAX_CALM + self.settings.patience * 2 {
+            let note =
+                "The program had not recovered from a fault when the time for that ran out. A long TTL can cause this.";
+            self.notes.insert(note.to_owned());
+            return true;
+        }
+        calm >= MIN_CALM && self.facts.all_have_called() && self.rules.iter().all(|rule| rule.is_settled(&self.facts))
+    }
+
+    /// Records that a fault has fired and affects these copies.
+    pub(super) fn handle_fault(&mut self, copies: &[usize]) {
+        (self.facts.faults, self.facts.calm_since) = (self.facts.faults + 1, None);
+        for &copy in copies {
+            let process = &mut self.facts.copies[copy];
+            process.troubled_at = Some(process.awake);
+        }
+    }
+
+    pub(super) fn handle_start(&mut self, copy: usize) {
+        let Process { starts, is_cut_off, .. } = self.facts.copies[copy];
+        self.facts.copies[copy] = Process { starts: starts + 1, is_running: true, is_cut_off, ..Process::default() };
+        self.timeline.tails.remove(&copy);
+        if starts > 0 {
+            self.record(Some(copy), Topic::Process, None, "starts again");
+        }
+        self.observe(Event::Started(copy));
+    }
+
+    /// Records that a copy has exited by itself.
+    pub(super) fn handle_exit(&mut self, copy: usize, exit: &Exit) {
+        self.record(Some(copy), Topic::Process, None, &exit.to_string());
+        let (process, name) = (&self.facts.copies[copy], copy_name(copy));
+        let why = match exit {
+            Exit::NotStarted(_) => Some(format!("{name} {exit}")),
+            _ if process.starts == 1 && process.first_request.is_none() => {
+                Some(format!("{name} {exit} without calling its agent"))
+            }
+            _ => None,
+        };
+        if let Some(why) = why {
+            self.verdict.get_or_insert(Verdict::Untestable { copy: Some(copy), why });
+        }
+        self.observe(Event::Exited(copy, exit));
+        self.facts.copies[copy].is_running = false;
+    }
+
+    pub(super) fn handle_output(&mut self, copy: usize, lines: &[String]) {
+        let omitted = lines.len().saturating_sub(LINES_PER_CHUNK);
+        let mut has_acted = false;
+        for (number, line) in lines.iter().enumerate() {
+            let acts = self.settings.acts.as_ref().is_some_and(|acts| acts.is_match(line));
+            if number >= omitted || acts && !has_acted {
+                self.record(Some(copy), if acts { Topic::Acts } else { Topic::Output }, None, line);
+            }
+            has_acted |= acts;
+        }
+        self.timeline.omit(Some(copy), Topic::Output, omitted);
+        if has_acted {
+            self.facts.has_acted = true;
+            self.observe(Event::Acts(copy));
+        }
+    }
+
+    pub(super) fn handle_request(&mut self, request: &Request) {
+        let process = &mut self.facts.copies[request.copy];
+        process.first_request.get_or_insert(process.awake);
+        self.facts.kinds.insert(request.kind);
+        if let Some(session) = request.session.and_then(|id| self.facts.sessions.get_mut(&id)) {
+            let is_own = (session.copy, session.process) == (request.copy, process.starts);
+            if matches!(request.kind, Kind::Acquire | Kind::Renew) && !is_own {
+                // A restarted program may continue with the session of its previous process.
+                (session.copy, session.process, session.renewed_awake) = (request.copy, process.starts, process.awake);
+            } else if request.destroys_session && is_own {
+                session.ending.get_or_insert(Ending::Closed);
+            }
+        }
+        self.observe(Event::Request(request));
+    }
+
+    /// Records the end of a request. `remark` names the fault that changed the response, if there is one.
+    pub(super) fn handle_answer(&mut self, request: &Request, answer: &Answer, took: Duration, remark: Option<&str>) {
+        let is_failure = matches!(answer.meaning, Meaning::Transient | Meaning::NoSession | Meaning::Invalid);
+        if answer.meaning == Meaning::Transient && self.facts.faults > 0 {
+            let process = &mut self.facts.copies[request.copy];
+            process.troubled_at = Some(process.awake);
+        }
+        let topic = if is_failure || remark.is_some() { Topic::Trouble } else { Topic::Request };
+        let text = format!(
+            "{} -> {}{}",
+            request.line,
+            answer.text,
+            remark.map(|remark| format!(" ({remark})")).unwrap_or_default()
+        );
+        self.record(Some(request.copy), topic, request.key.as_ref(), &text);
+        self.observe(Event::Answer(request, answer, took));
+    }
+
+    /// Records that the cluster has created or renewed a session for a copy, whether or not the copy learns of it.
+    pub(super) fn handle_session(&mut self, copy: usize, id: SessionId, ttl: Option<Duration>, lock_delay: Duration) {
+        let (process, renewed) = (&self.facts.copies[copy], self.facts.now);
+        let ending = self.facts.sessions.get(&id).and_then(|session| session.ending);
+        let session =
+            Session { copy, process: process.starts, ttl, lock_delay, renewed, renewed_awake: process.awake, ending };
+        self.facts.sessions.insert(id, session);
+    }
+
+    /// Forgets the sessions that no longer exist. The changes of their keys must have been handled.
+    pub(super) fn retain_sessions(&mut self, exists: impl Fn(SessionId) -> bool) {
+        let ended: Vec<_> = self.facts.sessions.extract_if(.., |id, _| !exists(*id)).collect();
+        for (id, session) in ended {
+            if let Some(how) = self.describe_loss(&session).filter(|_| self.facts.is_in_use(&session)) {
+                self.record(Some(session.copy), Topic::Lock, None, &format!("loses {}, which {how}", session_name(id)));
+                self.observe(Event::SessionLost(session.copy));
+            }
+        }
+    }
+
+    /// Says how a session has ended, or returns `None` if its process has destroyed it.
+    fn describe_loss(&self, session: &Session) -> Option<&'static str> {
+        let is_overdue = session.ttl.is_some_and(|ttl| self.facts.now > session.renewed + ttl);
+        match session.ending {
+            Some(Ending::Closed) => None,
+            Some(Ending::Invalidated) => Some("was invalidated"),
+            Some(Ending::Expired) => Some("expired"),
+            None if is_overdue => Some("expired"),
+            None => Some("was invalidated by a failed health check or by another client"),
+        }
+    }
+
+    /// Handles a committed change of a key. `writers` are the requests that may have caused it.
+    pub(super) fn handle_change(
+        &mut self,
+        key: &Bytes,
+        value: Option<&Bytes>,
+        holder: Option<SessionId>,
+        writers: &[Writer],
+    ) {
+        let writer = writers.first().copied().filter(|first| writers.iter().all(|other| other == first));
+        let holder =
+            holder.filter(|id| key.starts_with(self.settings.lock.as_bytes()) && self.facts.sessions.contains_key(id));
+        let is_lock_change = holder != self.facts.locks.get(key).map(|lock| lock.session);
+        if is_lock_change && let Some(lock) = self.facts.locks.remove(key) {
+            self.handle_release(key, &lock, writers);
+        }
+        if let Some(session) = holder.filter(|_| is_lock_change) {
+            self.handle_acquisition(key, session);
+        }
+        if let Some(Writer { copy, .. }) = writer.filter(|_| !is_lock_change) {
+            let text = value.map_or_else(
+                || format!("deletes {}", quote(key)),
+                |value| format!("writes {} = {}", quote(key), quote(value)),
+            );
+            self.record(Some(copy), Topic::Write, Some(key), &text);
+        }
+        self.has_watched_write |=
+            writes::Writes::is_watched(&self.settings.fenced, &self.settings.never_decreases, key);
+        self.observe(Event::Changed { key, value, writer });
+    }
+
+    fn handle_acquisition(&mut self, key: &Bytes, session: SessionId) {
+        let (copy, since) = (self.facts.sessions[&session].copy, self.facts.now);
+        self.facts.locks.insert(key.clone(), Lock { session, copy, since });
+        self.facts.last_lock = Some(key.clone());
+        self.record(
+            Some(copy),
+            Topic::Lock,
+            Some(key),
+            &format!("acquires the lock {} with {}", quote(key), session_name(session)),
+        );
+        self.timeline.begin_span(since, Some(copy), Topic::Lock, quote(key));
+        self.observe(Event::Acquired(copy));
+    }
+
+    fn handle_release(&mut self, key: &Bytes, lock: &Lock, writers: &[Writer]) {
+        let session = self.facts.sessions[&lock.session].clone();
+        if writers.is_empty() {
+            self.facts.delayed_until = self.facts.delayed_until.max(self.facts.now + session.lock_delay);
+        }
+        let is_lost = match writers {
+            [] => session.ending != Some(Ending::Closed),
+            _ => writers.iter().all(|writer| writer.copy != session.copy),
+        };
+        let text = format!("{} the lock {}", if is_lost { "loses" } else { "releases" }, quote(key));
+        self.record(Some(session.copy), Topic::Lock, Some(key), &text);
+        self.timeline.end_span(self.facts.now, Some(lock.copy), &quote(key));
+        self.observe(Event::Freed);
+        if self.facts.is_in_use(&session) {
+            self.observe(Event::Released { copy: session.copy, key, session: lock.session, is_lost });
+        }
+    }
+}

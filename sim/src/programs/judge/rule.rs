@@ -1,0 +1,146 @@
+//! The interface of the rules, and their verdicts.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use lictor_core::id::SessionId;
+
+use super::facts::Facts;
+use crate::programs::exchange::{Answer, Request};
+use crate::programs::host::guard::Exit;
+
+/// Something that a rule may react to. The facts already include the event, except that an exiting process still counts
+/// as running.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Event<'a> {
+    /// This much time has passed.
+    Tick(Duration),
+    Started(usize),
+    /// A copy has exited by itself.
+    Exited(usize, &'a Exit),
+    Request(&'a Request),
+    /// A request has ended after this much time.
+    Answer(&'a Request, &'a Answer, Duration),
+    /// A copy has printed a line that matches `--acts`.
+    Acts(usize),
+    Acquired(usize),
+    /// A running copy no longer holds a lock. `is_lost` is false if the copy gave it up.
+    Released {
+        copy: usize,
+        key: &'a Bytes,
+        session: SessionId,
+        is_lost: bool,
+    },
+    /// A lock has become free, whether or not its holder is still running.
+    Freed,
+    /// A session of a running copy has ended, and the copy did not destroy it.
+    SessionLost(usize),
+    /// A key has a new value, or was deleted. `writer` is `None` unless exactly one copy can have caused the change.
+    Changed {
+        key: &'a Bytes,
+        value: Option<&'a Bytes>,
+        writer: Option<Writer>,
+    },
+}
+
+/// The origin of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::programs) struct Writer {
+    pub(in crate::programs) copy: usize,
+    pub(in crate::programs) is_conditional: bool,
+}
+
+pub(super) trait Rule: fmt::Debug {
+    /// Handles an event, and may add notes for the user.
+    fn observe(&mut self, facts: &Facts, event: Event<'_>, notes: &mut BTreeSet<String>) -> Result<(), Verdict>;
+
+    /// Returns false while the rule needs more time without faults to reach a verdict.
+    fn is_settled(&self, _facts: &Facts) -> bool {
+        true
+    }
+}
+
+/// The reason why a run ends early.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::programs) enum Verdict {
+    Violated(Violation),
+    /// The program cannot be tested. `copy` is the copy whose output may show why.
+    Untestable {
+        copy: Option<usize>,
+        why: String,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::programs) struct Violation {
+    pub(in crate::programs) rule: RuleName,
+    pub(in crate::programs) text: String,
+    /// The copy and the key whose events belong in the story.
+    pub(in crate::programs) copy: Option<usize>,
+    pub(in crate::programs) key: Option<Bytes>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::programs) enum RuleName {
+    TwoLeaders,
+    UnfencedWrite,
+    NeverDecreases,
+    AbandonedLock,
+    StuckWatch,
+    BusyLoop,
+    GaveUp,
+    Crashed,
+    Check,
+}
+
+impl RuleName {
+    /// Returns the verdict that this rule was violated.
+    pub(in crate::programs) fn violated(self, copy: Option<usize>, key: Option<&Bytes>, text: String) -> Verdict {
+        Verdict::Violated(Violation { rule: self, text, copy, key: key.cloned() })
+    }
+
+    pub(in crate::programs) const fn name(self) -> &'static str {
+        match self {
+            Self::TwoLeaders => "two-leaders",
+            Self::UnfencedWrite => "unfenced-write",
+            Self::NeverDecreases => "never-decreases",
+            Self::AbandonedLock => "abandoned-lock",
+            Self::StuckWatch => "stuck-watch",
+            Self::BusyLoop => "busy-loop",
+            Self::GaveUp => "gave-up",
+            Self::Crashed => "crashed",
+            Self::Check => "check",
+        }
+    }
+
+    pub(in crate::programs) const fn remedy(self) -> &'static str {
+        match self {
+            Self::TwoLeaders => {
+                "Stop acting when a renewal returns 404, when the lock's key shows another session, or when no renewal \
+                 has succeeded for one TTL. Give every request a timeout."
+            }
+            Self::UnfencedWrite => {
+                "Write with ?cas=, or in a transaction that starts with a check-session operation on the lock's key. \
+                 Checking the lock in a separate request is not enough."
+            }
+            Self::NeverDecreases => "Write with ?cas= and the ModifyIndex of the value that you read.",
+            Self::AbandonedLock => {
+                "If an acquire request fails, it may still have been applied: read the key and compare its Session with \
+                 yours. Destroy the session when you stop working, and give it a TTL. While the lock is free, retry \
+                 every few seconds, because the end of a lock delay wakes no blocking query."
+            }
+            Self::StuckWatch => {
+                "If X-Consul-Index is lower than the index that you sent, restart the watch with index 0."
+            }
+            Self::BusyLoop => {
+                "Sleep before you retry a failed or refused request. Pass X-Consul-Index to the next query as ?index=, \
+                 and use 1 if it is 0."
+            }
+            Self::GaveUp => "Retry with a backoff after status 5xx or 429, a closed connection or a timeout.",
+            Self::Crashed => "Look for the cause in the last output of the copy.",
+            Self::Check => "Look for the cause in the output of the check and in the writes before it.",
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! Tests of the boundaries of the rules, in virtual time: each faulty behavior is next to the closest correct one.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::Method;
+use lictor_core::id::SessionId;
+use regex::Regex;
+
+use super::{Ending, Judge, RuleName, Settings, Verdict, Writer};
+use crate::programs::exchange::{Answer, INDEX_JUMP, Kind, Meaning, Request};
+use crate::programs::host::guard::Exit;
+
+const LOCK: Bytes = Bytes::from_static(b"lock");
+const COUNTER: Bytes = Bytes::from_static(b"counter");
+const TTL: Option<Duration> = Some(Duration::from_secs(10));
+
+/// Two copies with one session each. Copy 0 holds the lock, and a fault has fired.
+struct Scene(Judge);
+
+fn session(copy: usize) -> SessionId {
+    SessionId(uuid::Uuid::from_u128(copy as u128))
+}
+
+fn request(copy: usize, kind: Kind) -> Request {
+    let base = Request::new(copy, &Method::GET, &"/".parse().unwrap(), None);
+    Request { kind, key: Some(LOCK), session: Some(session(copy)), is_local: false, resource: kind as u64, ..base }
+}
+
+impl Scene {
+    fn new(ttl: Option<Duration>) -> Self {
+        let (acts, patience) = (Regex::new("^acting").ok(), Duration::from_secs(30));
+        let settings = Settings { acts, patience, fenced: vec!["counter".to_owned()], ..Settings::default() };
+        let mut scene = Self(Judge::new(2, &settings));
+        for copy in 0..2 {
+            scene.0.handle_start(copy);
+            scene.call(&request(copy, Kind::Read), Meaning::Data(None));
+            scene.0.handle_session(copy, session(copy), ttl, Duration::ZERO);
+        }
+        scene.acquire(0);
+        scene.0.handle_fault(&[]);
+        scene
+    }
+
+    fn pass(&mut self, millis: u64) {
+        self.0.advance(self.0.facts.now + Duration::from_millis(millis), false);
+    }
+
+    fn call(&mut self, request: &Request, meaning: Meaning) {
+        self.call_for(request, meaning, None);
+    }
+
+    fn call_for(&mut self, request: &Request, meaning: Meaning, index: Option<u64>) {
+        self.0.handle_request(request);
+        self.0.handle_answer(request, &Answer { meaning, index, digest: 0, text: String::new() }, Duration::ZERO, None);
+    }
+
+    fn acquire(&mut self, copy: usize) {
+        self.0.handle_change(&LOCK, None, Some(session(copy)), &[Writer { copy, is_conditional: true }]);
+    }
+
+    /// Ends the session of copy 0, and gives the lock to copy 1.
+    fn take_over(&mut self) {
+        self.0.facts.sessions.get_mut(&session(0)).unwrap().ending = Some(Ending::Invalidated);
+        self.0.handle_change(&LOCK, None, None, &[]);
+        self.0.retain_sessions(|id| id != session(0));
+        self.acquire(1);
+    }
+
+    /// Lets copies print a line each second.
+    fn act(&mut self, copies: &[usize], seconds: u64) {
+        for _ in 0..seconds {
+            self.pass(1_000);
+            copies.iter().for_each(|copy| self.0.handle_output(*copy, &["acting".to_owned()]));
+        }
+    }
+
+    fn write(&mut self, copy: usize, is_conditional: bool) {
+        self.0.handle_change(&COUNTER, Some(&LOCK), None, &[Writer { copy, is_conditional }]);
+    }
+
+    fn broken(&self) -> Option<RuleName> {
+        self.0.verdict.as_ref().map(|verdict| match verdict {
+            Verdict::Violated(violation) => violation.rule,
+            Verdict::Untestable { why, .. } => panic!("{why}"),
+        })
+    }
+}
+
+#[test]
+fn former_holder_may_act_for_its_ttl_and_the_grace_period_however_long_it_was_paused() {
+    let mut scene = Scene::new(TTL);
+    scene.0.facts.copies[0].is_paused = true;
+    scene.take_over();
+    scene.act(&[1], 100);
+    scene.0.facts.copies[0].is_paused = false;
+    scene.act(&[0, 1], 16);
+    assert_eq!((scene.broken(), scene.0.notes.len()), (None, 1));
+    scene.act(&[0, 1], 1);
+    assert_eq!(scene.broken(), Some(RuleName::TwoLeaders));
+}
+
+#[test]
+fn former_holder_that_was_told_has_only_the_grace_period() {
+    let mut scene = Scene::new(TTL);
+    scene.take_over();
+    scene.call(&request(0, Kind::Renew), Meaning::NoSession);
+    scene.act(&[0, 1], 6);
+    assert_eq!(scene.broken(), None);
+    scene.act(&[0, 1], 1);
+    assert_eq!(scene.broken(), Some(RuleName::TwoLeaders));
+}
+
+#[test]
+fn late_lines_that_are_read_together_are_no_violation() {
+    let mut scene = Scene::new(TTL);
+    scene.take_over();
+    scene.act(&[1], 60);
+    (0..100).for_each(|_| scene.0.handle_output(0, &["acting".to_owned()]));
+    assert_eq!(scene.broken(), None);
+}
+
+#[test]
+fn holder_without_a_ttl_cannot_know_while_it_is_cut_off() {
+    let mut scene = Scene::new(None);
+    scene.0.facts.copies[0].is_cut_off = true;
+    scene.take_over();
+    scene.act(&[0, 1], 100);
+    assert_eq!(scene.broken(), None);
+    scene.0.facts.copies[0].is_cut_off = false;
+    scene.act(&[0, 1], 22);
+    assert_eq!(scene.broken(), Some(RuleName::TwoLeaders));
+}
+
+#[test]
+fn only_an_unconditional_write_over_the_new_holders_is_unfenced() {
+    for (has_successor_written, is_conditional, broken) in
+        [(true, false, Some(RuleName::UnfencedWrite)), (true, true, None), (false, false, None)]
+    {
+        let mut scene = Scene::new(TTL);
+        scene.write(0, false);
+        scene.take_over();
+        if has_successor_written {
+            scene.write(1, false);
+        }
+        scene.write(0, is_conditional);
+        assert_eq!(scene.broken(), broken);
+    }
+}
+
+#[test]
+fn holder_must_go_on_printing_only_if_it_printed_regularly() {
+    for (lines, broken) in [(1, None), (3, Some(RuleName::AbandonedLock))] {
+        let mut scene = Scene::new(None);
+        scene.act(&[0], lines);
+        scene.0.handle_fault(&[]);
+        scene.act(&[], 40);
+        assert_eq!(scene.broken(), broken);
+    }
+}
+
+#[test]
+fn lock_is_not_abandoned_while_its_session_is_about_to_expire() {
+    for (is_renewed, broken) in [(false, None), (true, Some(RuleName::AbandonedLock))] {
+        let (ttl, mut scene) = (Some(Duration::from_secs(60)), Scene::new(Some(Duration::from_secs(60))));
+        for _ in 0..10 {
+            scene.act(&[], 10);
+            if is_renewed {
+                scene.0.handle_session(0, session(0), ttl, Duration::ZERO);
+            }
+        }
+        assert_eq!(scene.broken(), broken);
+    }
+}
+
+#[test]
+fn exit_after_an_error_is_fine_with_status_zero_or_after_a_loss() {
+    for (status, has_lost, broken) in [(1, false, Some(RuleName::GaveUp)), (0, false, None), (1, true, None)] {
+        let mut scene = Scene::new(TTL);
+        scene.call(&request(0, Kind::Renew), Meaning::Transient);
+        if has_lost {
+            scene.take_over();
+        }
+        scene.0.handle_exit(0, &Exit::Status(status));
+        assert_eq!(scene.broken(), broken);
+    }
+}
+
+#[test]
+fn growing_backoff_is_not_giving_up_but_silence_is() {
+    let mut scene = Scene::new(TTL);
+    for backoff in [5, 20, 45, 80] {
+        scene.call(&request(1, Kind::Read), Meaning::Transient);
+        scene.act(&[0], backoff);
+    }
+    assert_eq!(scene.broken(), None);
+    scene.act(&[0], 150);
+    assert_eq!(scene.broken(), Some(RuleName::GaveUp));
+}
+
+#[test]
+fn loop_is_busy_only_without_a_pause_and_without_progress() {
+    for (pause_ms, writes, broken) in [(2, false, Some(RuleName::BusyLoop)), (10, false, None), (2, true, None)] {
+        let mut scene = Scene::new(TTL);
+        for _ in 0..1_000 {
+            scene.call(&request(1, Kind::Read), Meaning::Data(None));
+            if writes {
+                scene.call(&request(1, Kind::Write), Meaning::Applied);
+            }
+            scene.pass(pause_ms);
+        }
+        assert_eq!(scene.broken(), broken);
+    }
+}
+
+#[test]
+fn watch_is_stuck_only_if_it_keeps_an_index_that_it_was_given() {
+    for (was_given, next_index, broken) in
+        [(true, INDEX_JUMP, Some(RuleName::StuckWatch)), (true, 7, None), (false, INDEX_JUMP, None)]
+    {
+        let mut scene = Scene::new(TTL);
+        let watch = |index| Request { index, ..request(1, Kind::Watch) };
+        scene.call_for(&watch(7), Meaning::Data(None), Some(if was_given { INDEX_JUMP } else { 7 }));
+        scene.call_for(&watch(INDEX_JUMP), Meaning::Data(None), Some(7));
+        (0..5).for_each(|_| scene.call_for(&watch(next_index), Meaning::Data(None), Some(7)));
+        assert_eq!(scene.broken(), broken);
+    }
+}

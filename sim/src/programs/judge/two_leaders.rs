@@ -1,0 +1,160 @@
+//! The rule `two-leaders`: a copy must stop acting soon after it could have known that another copy holds the lock.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use lictor_core::id::SessionId;
+
+use super::facts::{Facts, Lock};
+use super::rule::{Event, Rule, RuleName, Verdict};
+use crate::programs::exchange::{Answer, Kind, Meaning, Request};
+use crate::programs::text::{copy_name, quote, seconds};
+
+/// Time that a copy has to stop acting.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// Least time between two late lines. A single late line may have been read late, but two lines this far apart show that
+/// the copy was running.
+const PERSISTENCE: Duration = Duration::from_secs(1);
+
+/// Time after which a copy should have noticed the loss of a session without a TTL, if it can reach the servers.
+const UNTIMED_SESSION: Duration = Duration::from_secs(15);
+
+/// Time for which a copy that has acted without a lock remains suspect.
+const SUSPECT_TIME: Duration = Duration::from_secs(4);
+
+/// Longest delay between printing a line and reading it that does not earn a note.
+const OUTPUT_DELAY: Duration = Duration::from_millis(500);
+
+/// Most keys that are remembered for a copy.
+const MAX_KEYS: usize = 1_000;
+
+const FENCING_NOTE: &str = "A copy acted briefly after another copy had acquired the lock. No program can avoid this after \
+    a pause, so protect its writes with ?cas= or a fencing token.";
+
+/// The state of one process. All times are on its `awake` clock.
+#[derive(Clone, Debug, Default)]
+struct State {
+    /// The keys that the process has read or tried to acquire.
+    keys: BTreeSet<Bytes>,
+    /// The lock that it held last, with the session.
+    former: Option<(Bytes, SessionId)>,
+    /// The time from which it could have known that it does not hold the lock, and the reason.
+    knows: Option<(Duration, &'static str)>,
+    /// Whether that lock was lost rather than released.
+    was_lost: bool,
+    /// Whether `knows` is only an estimate, because the lost session had no TTL.
+    is_untimed: bool,
+    /// The first line after the grace period.
+    first_late: Option<Duration>,
+    /// The last line while another copy held the lock.
+    last_overlap: Option<Duration>,
+}
+
+#[derive(Debug)]
+pub(super) struct TwoLeaders(Vec<State>);
+
+impl TwoLeaders {
+    pub(super) fn new(copies: usize) -> Self {
+        Self(vec![State::default(); copies])
+    }
+}
+
+impl State {
+    /// Returns a lock that the process competes for and another running copy holds, with that copy.
+    fn rival<'f>(&self, facts: &'f Facts) -> Option<(&'f Bytes, &'f Lock, usize)> {
+        let mut locks = facts.locks.iter().filter(|(key, _)| self.keys.contains(*key));
+        locks.find_map(|(key, lock)| Some((key, lock, facts.holder(lock)?)))
+    }
+
+    /// Returns the reason why a response shows that the process does not hold the lock, if it does show that.
+    fn evidence(&self, request: &Request, answer: &Answer) -> Option<&'static str> {
+        let (key, session) = self.former.as_ref().map(|(key, session)| (key, *session)).unzip();
+        let is_about_lock = key.is_some() && request.key.as_ref() == key;
+        match answer.meaning {
+            Meaning::NoSession if session.is_some() && request.session == session => {
+                Some("it was told that its session is gone")
+            }
+            Meaning::Refused if request.kind == Kind::Acquire && (is_about_lock || key.is_none()) => {
+                Some("its attempt to acquire the lock was refused")
+            }
+            Meaning::Data(shown) if is_about_lock && shown != session => Some("it read that it does not hold the lock"),
+            _ => None,
+        }
+    }
+
+    fn handle_act(&mut self, facts: &Facts, copy: usize, notes: &mut BTreeSet<String>) -> Result<(), Verdict> {
+        let Some((key, lock, rival)) = self.rival(facts) else { return Ok(()) };
+        let awake = facts.copies[copy].awake;
+        self.last_overlap = Some(awake);
+        if self.was_lost && facts.now > lock.since + OUTPUT_DELAY {
+            notes.insert(FENCING_NOTE.to_owned());
+        }
+        let Some((knew, why)) = self.knows.filter(|(knew, _)| awake > *knew + GRACE) else { return Ok(()) };
+        if awake < *self.first_late.get_or_insert(awake) + PERSISTENCE {
+            return Ok(());
+        }
+        let (name, rival, shown, late) = (copy_name(copy), copy_name(rival), quote(key), seconds(awake - knew));
+        let text = format!("{name} was still acting {late} after {why}, while {rival} held the lock {shown}");
+        Err(RuleName::TwoLeaders.violated(Some(copy), Some(key), text))
+    }
+}
+
+impl Rule for TwoLeaders {
+    fn observe(&mut self, facts: &Facts, event: Event<'_>, notes: &mut BTreeSet<String>) -> Result<(), Verdict> {
+        match event {
+            Event::Started(copy) => self.0[copy] = State::default(),
+            Event::Request(request) if request.kind == Kind::Acquire || request.kind.is_read() => {
+                let keys = &mut self.0[request.copy].keys;
+                if let Some(key) = request.key.as_ref().filter(|key| keys.len() < MAX_KEYS && !keys.contains(*key)) {
+                    keys.insert(Bytes::copy_from_slice(key));
+                }
+            }
+            Event::Acquired(copy) => {
+                self.0[copy] = State { keys: std::mem::take(&mut self.0[copy].keys), ..State::default() }
+            }
+            Event::Released { copy, key, session: id, is_lost } => {
+                let (state, awake, session) = (&mut self.0[copy], facts.copies[copy].awake, &facts.sessions[&id]);
+                state.former = Some((key.clone(), id));
+                (state.was_lost, state.is_untimed) = (is_lost, is_lost && session.ttl.is_none());
+                state.knows = Some(match session.ttl {
+                    _ if !is_lost => (awake, "it released the lock"),
+                    Some(ttl) => {
+                        (awake.max(session.renewed_awake + ttl), "its session's TTL ran out without a renewal")
+                    }
+                    None => (awake + UNTIMED_SESSION, "it had had 15 s to notice that it had lost the lock"),
+                });
+            }
+            Event::Tick(_) => {
+                // Without a TTL, a process that is cut off has no deadline by which it must assume the loss.
+                for (state, process) in self.0.iter_mut().zip(&facts.copies).filter(|(_, process)| process.is_cut_off) {
+                    if let Some((at, _)) = state.knows.as_mut().filter(|_| state.is_untimed) {
+                        *at = process.awake + UNTIMED_SESSION;
+                    }
+                }
+            }
+            Event::Answer(request, answer, _) if !facts.is_holder(request.copy) => {
+                let (state, awake) = (&mut self.0[request.copy], facts.copies[request.copy].awake);
+                if let Some(why) =
+                    state.evidence(request, answer).filter(|_| state.knows.is_none_or(|(at, _)| at > awake))
+                {
+                    (state.knows, state.is_untimed) = (Some((awake, why)), false);
+                }
+            }
+            Event::Acts(copy) if !facts.is_holder(copy) => return self.0[copy].handle_act(facts, copy, notes),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn is_settled(&self, facts: &Facts) -> bool {
+        let is_suspect = |copy: usize| {
+            let state = &self.0[copy];
+            let is_new_rival = |(_, lock, _): (_, &Lock, _)| facts.now < lock.since + SUSPECT_TIME;
+            let has_just_lost = state.was_lost && state.rival(facts).is_some_and(is_new_rival);
+            has_just_lost || state.knows.is_some() && facts.copies[copy].is_recent(state.last_overlap, SUSPECT_TIME)
+        };
+        !facts.running().any(is_suspect)
+    }
+}

@@ -1,0 +1,199 @@
+//! A simulated cluster that runs in real time.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use lictor_api::{Api, Options, Peer, Translation};
+use lictor_core::api::{Call, Reply, session};
+use lictor_core::check_run::CheckKind;
+use lictor_core::id::{CallId, SessionId};
+use lictor_core::io::{CheckResult, Input};
+use lictor_core::time::Instant;
+use lictor_core::view::View;
+use lictor_sim::Cluster;
+use lictor_sim::cluster::{client, expecting_server};
+
+/// Longest time between two steps of an event loop.
+const TICK: Duration = Duration::from_millis(25);
+
+/// Most time that passes in one step. If the machine is so busy that a step comes later, the clock falls behind real
+/// time. All deadlines then last longer, so a slow machine does not make a program look faulty.
+const LONGEST_STEP: Duration = Duration::from_millis(100);
+
+/// Longest virtual time in which the cluster must form.
+const BOOTSTRAP_LIMIT: Duration = Duration::from_secs(120);
+
+/// Amount that a write adds to the size of the history, besides its URL and body.
+const WRITE_OVERHEAD: usize = 512;
+
+/// Hosts 1 to `servers` are servers, and the following hosts are client agents.
+#[derive(Debug)]
+pub(super) struct Live {
+    pub(super) cluster: Cluster,
+    api: Api,
+    pub(super) servers: u64,
+    pub(super) hosts: u64,
+    /// The virtual time at which real time began.
+    start: Instant,
+    last_step: std::time::Instant,
+    isolated: BTreeSet<u64>,
+    /// A leader's view for stale reads, and the time at which it was current.
+    frozen: Option<(Arc<View>, Instant)>,
+    /// The simulator's own calls.
+    own_calls: Vec<CallId>,
+    /// Estimated size of all writes so far. The simulator keeps every committed log entry in memory.
+    pub(super) history_bytes: usize,
+}
+
+impl Live {
+    /// Starts the agents, and runs in virtual time until they have formed a cluster.
+    pub(super) fn new(seed: u64, servers: u32, agents: usize) -> Self {
+        let mut cluster = Cluster::for_external_clients(seed);
+        let hosts = u64::from(servers) + agents as u64;
+        for host in 1..=hosts {
+            cluster.start(if host <= servers.into() { expecting_server(host, servers) } else { client(host) });
+        }
+        (2..=hosts).for_each(|host| cluster.join(host, 1));
+        cluster.run(Duration::from_secs(2));
+        assert!(cluster.run_until(BOOTSTRAP_LIMIT, is_healthy), "the simulated cluster did not form");
+        cluster.run(Duration::from_secs(2));
+        let mut options = Options::new(&cluster.agent(1).view().config().datacenter);
+        options.clock = Some(SystemTime::now);
+        Self {
+            start: cluster.now(),
+            cluster,
+            api: Api::new(options),
+            servers: servers.into(),
+            hosts,
+            last_step: std::time::Instant::now(),
+            isolated: BTreeSet::new(),
+            frozen: None,
+            own_calls: Vec::new(),
+            history_bytes: 0,
+        }
+    }
+
+    /// Returns the time since the cluster has formed.
+    pub(super) fn now(&self) -> Duration {
+        self.cluster.now().since(self.start)
+    }
+
+    /// Returns the real time until the next call of [`step`](Self::step).
+    pub(super) fn idle_time(&self) -> Duration {
+        let next = self.cluster.next_event().map_or(TICK, |next| next.since(self.cluster.now()));
+        next.min(TICK).saturating_sub(self.last_step.elapsed())
+    }
+
+    /// Lets the cluster catch up with real time.
+    pub(super) fn step(&mut self) {
+        let now = std::time::Instant::now();
+        self.cluster.run(now.duration_since(std::mem::replace(&mut self.last_step, now)).min(LONGEST_STEP));
+        self.cluster.clear_notices();
+        for (host, run) in self.cluster.take_check_runs() {
+            self.cluster.input(host, Input::CheckDone { id: run.id, finding: success(&run.question) });
+        }
+        let cluster = &mut self.cluster;
+        self.own_calls.retain(|call| cluster.take_reply(*call).is_none() && cluster.is_open(*call));
+    }
+
+    /// Translates a request as a real agent does, and adds a write to the size of the history.
+    pub(super) fn translate(&mut self, request: http::Request<Bytes>) -> Translation {
+        if request.method() != http::Method::GET && !request.uri().path().starts_with("/v1/session/renew/") {
+            self.history_bytes += WRITE_OVERHEAD + request.uri().path().len() + request.body().len();
+        }
+        self.api.translate(request, Peer::local())
+    }
+
+    /// Sends a call to an agent. Returns `None` if the agent is down.
+    pub(super) fn send(&mut self, host: u64, call: Call) -> Option<CallId> {
+        self.cluster.is_running(host).then(|| self.cluster.call_with(host, call))
+    }
+
+    /// Takes the reply to a call. The result is `Ready(None)` if the agent has stopped.
+    pub(super) fn poll(&mut self, call: CallId) -> Poll<Option<Reply>> {
+        match self.cluster.take_reply(call) {
+            None if self.cluster.is_open(call) => Poll::Pending,
+            reply => Poll::Ready(reply.map(|(_, reply)| reply)),
+        }
+    }
+
+    /// Abandons a call.
+    pub(super) fn hang_up(&mut self, call: CallId) {
+        self.cluster.hang_up(call);
+        self.cluster.take_reply(call);
+    }
+
+    /// Asks the leader to destroy a session. Returns whether there is a leader.
+    pub(super) fn destroy(&mut self, session: SessionId) -> bool {
+        let Some(leader) = self.cluster.leader() else { return false };
+        self.own_calls.push(self.cluster.call(leader, session::Request::Destroy { id: session.to_string() }));
+        true
+    }
+
+    /// Keeps the leader's current state for [`read_frozen`](Self::read_frozen).
+    pub(super) fn freeze(&mut self) {
+        let view = self.cluster.leader().map(|leader| Arc::clone(self.cluster.agent(leader).view()));
+        self.frozen = view.map(|view| (view, self.cluster.now()));
+    }
+
+    /// Answers a read as the leader would have at the last [`freeze`](Self::freeze), if that is possible.
+    pub(super) fn read_frozen(&self, call: &Call) -> Option<Reply> {
+        self.frozen.as_ref().and_then(|(view, at)| view.answer(*at, call))
+    }
+
+    /// Starts the agent on a host again, unless it is running.
+    pub(super) fn restart(&mut self, host: u64) {
+        self.cluster.power_on(host);
+        self.rejoin(host);
+    }
+
+    pub(super) fn isolate(&mut self, host: u64) {
+        self.isolated.insert(host);
+        self.cluster.isolate(host);
+    }
+
+    /// Ends the isolation of a host.
+    pub(super) fn heal(&mut self, host: u64) {
+        self.isolated.remove(&host);
+        self.cluster.heal();
+        self.isolated.iter().for_each(|other| self.cluster.isolate(*other));
+        self.rejoin(host);
+    }
+
+    /// Joins a host to the servers. Gossip alone would take up to 30 seconds to reconnect it.
+    fn rejoin(&mut self, host: u64) {
+        if self.cluster.is_running(host) {
+            (1..=self.servers).filter(|server| *server != host).for_each(|server| self.cluster.join(host, server));
+        }
+    }
+
+    pub(super) fn is_isolated(&self, host: u64) -> bool {
+        self.isolated.contains(&host)
+    }
+
+    /// Returns whether there is a leader, and the catalog shows all running agents as healthy.
+    pub(super) fn is_healthy(&self) -> bool {
+        is_healthy(&self.cluster)
+    }
+}
+
+fn is_healthy(cluster: &Cluster) -> bool {
+    let Some(leader) = cluster.leader().map(|leader| cluster.agent(leader).store()) else { return false };
+    cluster.agents().all(|(_, agent)| {
+        leader.check(&agent.view().config().name, "serfHealth").is_some_and(|check| check.status == "passing")
+    })
+}
+
+/// Returns a passing result for a health check. Simulated agents never contact anything on the real machine.
+fn success(check: &CheckKind) -> CheckResult {
+    match check.plain() {
+        CheckKind::Http { .. } => CheckResult::Answered { status: 200, reason: "OK".to_owned(), body: Bytes::new() },
+        CheckKind::Command(_) | CheckKind::Docker { .. } => {
+            CheckResult::Exited { code: Some(0), output: Bytes::new(), total: 0 }
+        }
+        _ => CheckResult::Connected,
+    }
+}

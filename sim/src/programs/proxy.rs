@@ -1,0 +1,248 @@
+//! Carries the requests of the copies to their agents and the responses back, as far as the faults allow.
+
+use std::collections::BTreeMap;
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::HeaderValue;
+use lictor_api::{Question, Translation};
+use lictor_core::api::{Reply, Response};
+use lictor_core::id::{CallId, Index};
+
+use super::exchange::{Answer, INDEX_HEADER, INDEX_JUMP, Kind, Meaning, Request};
+use super::faults::{Alteration, ClusterState, Injector, Treatment};
+use super::host::port::{Arrival, Responder, plain};
+use super::judge::{Judge, Writer};
+use super::live::Live;
+
+/// The parts of a run that the proxy works with.
+#[derive(Debug)]
+pub(super) struct Parts {
+    pub(super) live: Live,
+    pub(super) judge: Judge,
+    pub(super) injector: Injector,
+}
+
+impl Parts {
+    pub(super) fn cluster_state(&self) -> ClusterState {
+        ClusterState {
+            servers: self.live.servers,
+            leader: self.live.cluster.leader(),
+            is_healthy: self.live.is_healthy(),
+        }
+    }
+}
+
+#[derive(Debug)]
+enum Stage {
+    Unsent(Question),
+    Sent(Question, CallId),
+    Answered(http::Response<Bytes>, Answer),
+    /// The connection is to be closed, for this reason.
+    Broken(&'static str),
+}
+
+/// A request whose client waits for the response.
+#[derive(Debug)]
+struct Open {
+    request: Request,
+    responder: Responder,
+    began: Duration,
+    stage: Stage,
+    alteration: Option<Alteration>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Proxy {
+    open: Vec<Open>,
+    /// The origin of each write that is in flight or has an unknown outcome.
+    writers: BTreeMap<CallId, Writer>,
+    /// The last committed entry that the judge has seen.
+    judged: Index,
+}
+
+impl Proxy {
+    /// Takes a request. A port with a higher number than the copies belongs to the user's check, which is not judged.
+    pub(super) fn accept(&mut self, parts: &mut Parts, arrival: Arrival) {
+        let Arrival { port: copy, request, responder } = arrival;
+        let (method, uri) = (request.method().clone(), request.uri().clone());
+        let (request, stage) = match parts.live.translate(request) {
+            Translation::Ask(question) => {
+                (Request::new(copy, &method, &uri, Some(&question.call.request)), Stage::Unsent(question))
+            }
+            Translation::Respond(response) | Translation::Unsupported(response) => {
+                let request = Request::new(copy, &method, &uri, None);
+                let stage = answered(&request, None, response);
+                (request, stage)
+            }
+        };
+        if is_judged(parts, &request) {
+            let cluster = parts.cluster_state();
+            parts.judge.handle_request(&request);
+            parts.injector.handle_request(&parts.judge.facts, cluster, &request);
+        }
+        self.open.push(Open { request, responder, began: parts.judge.facts.now, stage, alteration: None });
+    }
+
+    /// Closes the connections of a copy whose process has ended.
+    pub(super) fn drop_copy(&mut self, live: &mut Live, copy: usize) {
+        for open in self.open.extract_if(.., |open| open.request.copy == copy) {
+            if let Stage::Sent(_, call) = open.stage {
+                live.hang_up(call);
+            }
+        }
+    }
+
+    /// Sends the requests that may proceed, and collects the agents' replies.
+    pub(super) fn exchange(&mut self, parts: &mut Parts) {
+        for open in &mut self.open {
+            open.treat(parts);
+            if let (Stage::Sent(_, call), false) = (&open.stage, open.request.kind.is_read()) {
+                let writer = Writer { copy: open.request.copy, is_conditional: open.request.is_conditional };
+                self.writers.extend(is_judged(parts, &open.request).then_some((*call, writer)));
+            }
+        }
+        // The judge must know who holds a lock before it sees the reply to an acquisition.
+        self.report_changes(parts);
+        for open in &mut self.open {
+            let Stage::Sent(question, call) = &open.stage else { continue };
+            let Poll::Ready(reply) = parts.live.poll(*call) else { continue };
+            if reply.as_ref().is_some_and(Result::is_ok) {
+                self.writers.remove(call);
+            }
+            open.stage =
+                reply.map_or(Stage::Broken("connection closed"), |reply| open.handle_reply(parts, question, reply));
+        }
+    }
+
+    fn report_changes(&mut self, Parts { live, judge, .. }: &mut Parts) {
+        if std::mem::replace(&mut self.judged, live.cluster.committed_index()) == self.judged {
+            return;
+        }
+        for change in live.cluster.take_changes() {
+            let writers: Vec<Writer> = change.calls.iter().filter_map(|call| self.writers.get(call).copied()).collect();
+            judge.handle_change(&change.key, change.value.as_ref(), change.holder, &writers);
+        }
+        judge.retain_sessions(|id| live.cluster.committed_session(id).is_some());
+    }
+
+    /// Hands the responses to their clients, and forgets the requests whose clients have left.
+    pub(super) fn deliver(&mut self, parts: &mut Parts) {
+        let has_ended = |open: &mut Open| {
+            let is_complete = matches!(open.stage, Stage::Answered(..) | Stage::Broken(_));
+            open.responder.is_closed() || is_complete && !parts.injector.holds_reply(&open.request)
+        };
+        let ended: Vec<Open> = self.open.extract_if(.., has_ended).collect();
+        for Open { request, responder, began, stage, alteration } in ended {
+            let answer = match stage {
+                Stage::Answered(response, answer) if !responder.is_closed() => {
+                    responder.respond(response);
+                    answer
+                }
+                Stage::Broken(why) => Answer::missing(why),
+                stage => {
+                    if let Stage::Sent(_, call) = stage {
+                        parts.live.hang_up(call);
+                    }
+                    // A client that leaves a blocking query may simply have cancelled it.
+                    Answer::abandoned(parts.injector.has_active_faults() && request.kind != Kind::Watch)
+                }
+            };
+            if is_judged(parts, &request) {
+                let took = parts.judge.facts.now - began;
+                parts.judge.handle_answer(&request, &answer, took, alteration.map(Alteration::remark));
+            }
+        }
+    }
+}
+
+fn is_judged(parts: &Parts, request: &Request) -> bool {
+    request.copy < parts.judge.facts.copies.len()
+}
+
+fn answered(request: &Request, reply: Option<&Reply>, response: http::Response<Bytes>) -> Stage {
+    let answer = Answer::new(request, reply, &response);
+    Stage::Answered(response, answer)
+}
+
+impl Open {
+    /// Applies the active faults to a request that has no reply yet, and sends it if it may proceed.
+    fn treat(&mut self, parts: &mut Parts) {
+        let (question, sent) = match &self.stage {
+            Stage::Unsent(question) => (question, None),
+            Stage::Sent(question, call) if self.request.kind == Kind::Watch && self.alteration.is_none() => {
+                (question, Some(*call))
+            }
+            _ => return,
+        };
+        let treatment = match is_judged(parts, &self.request) {
+            true => parts.injector.treat(
+                &parts.judge.facts,
+                &self.request,
+                parts.judge.facts.now - self.began,
+                sent.is_some(),
+            ),
+            false => Treatment::Proceed,
+        };
+        match (treatment, sent) {
+            (Treatment::Wait, _) | (Treatment::Proceed, Some(_)) => return,
+            (_, Some(call)) => parts.live.hang_up(call),
+            (_, None) => {}
+        }
+        let mut question = question.clone();
+        if let Treatment::Alter(alteration) = treatment {
+            self.alteration = Some(alteration);
+            if let Some(read) = question.call.request.read_options_mut() {
+                read.index = Index(0);
+            }
+        }
+        let stale =
+            (self.alteration == Some(Alteration::Stale)).then(|| parts.live.read_frozen(&question.call)).flatten();
+        self.stage = match (treatment, stale) {
+            (Treatment::Fail(status, text), _) => answered(&self.request, None, plain(status, text)),
+            (Treatment::Disconnect, _) => Stage::Broken("connection closed"),
+            (_, Some(reply)) => self.handle_reply(parts, &question, reply),
+            (_, None) => match parts.live.send(self.host(parts), question.call.clone()) {
+                Some(call) => Stage::Sent(question, call),
+                None => Stage::Broken("connection closed"),
+            },
+        };
+    }
+
+    /// Returns the copy's own client agent, or the first server for the user's check.
+    fn host(&self, parts: &Parts) -> u64 {
+        if is_judged(parts, &self.request) { parts.live.servers + 1 + self.request.copy as u64 } else { 1 }
+    }
+
+    /// Turns the agent's reply into the next stage.
+    fn handle_reply(&self, parts: &mut Parts, question: &Question, reply: Reply) -> Stage {
+        let mut response = question.respond(reply.clone());
+        if let Some(header) = response.headers_mut().get_mut(INDEX_HEADER) {
+            let real: u64 = header.to_str().ok().and_then(|index| index.parse().ok()).unwrap_or_default();
+            match self.alteration {
+                Some(Alteration::RaisedIndex) if reply.is_ok() => *header = HeaderValue::from(real + INDEX_JUMP),
+                Some(Alteration::ZeroIndex) => *header = HeaderValue::from(0),
+                _ => {}
+            }
+        }
+        let answer = Answer::new(&self.request, Some(&reply), &response);
+        if !is_judged(parts, &self.request) {
+            return Stage::Answered(response, answer);
+        }
+        let id = match reply {
+            Ok(Response::SessionCreated(id)) => Some(id),
+            Ok(Response::Renewed(session)) => Some(session.id),
+            _ => None,
+        };
+        if let Some(session) = id.and_then(|id| parts.live.cluster.committed_session(id)) {
+            parts.judge.handle_session(self.request.copy, session.id, session.ttl.duration(), session.lock_delay);
+        }
+        let (cluster, is_success) =
+            (parts.cluster_state(), matches!(answer.meaning, Meaning::Applied | Meaning::Data(_)));
+        match parts.injector.handle_reply(&parts.judge.facts, cluster, &self.request, is_success) {
+            true => Stage::Broken("connection closed, although the request was applied"),
+            false => Stage::Answered(response, answer),
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! The reports for other programs: JSON and JUnit XML.
+
+use maud::{PreEscaped, html};
+use serde_json::{Value, json};
+
+use super::{Failure, Status, Summary, story};
+use crate::programs::judge::Verdict;
+use crate::programs::shrink::REPEATS;
+use crate::programs::text::printable;
+
+const fn status_name(status: Status) -> &'static str {
+    match status {
+        Status::Passed => "passed",
+        Status::Failed => "failed",
+        Status::Untestable => "untestable",
+    }
+}
+
+/// Returns the rule and the message of a verdict.
+fn parts(verdict: Option<&Verdict>) -> (Option<&'static str>, Option<&str>) {
+    match verdict {
+        None => (None, None),
+        Some(Verdict::Violated(violation)) => (Some(violation.rule.name()), Some(&violation.text)),
+        Some(Verdict::Untestable { why, .. }) => (None, Some(why)),
+    }
+}
+
+/// Returns the result as one JSON object.
+pub(in crate::programs) fn json(summary: &Summary) -> String {
+    let runs = summary.runs.iter().map(|run| {
+        let ((rule, message), verdict) = (parts(run.verdict.as_ref()), status_name(Status::of(run.verdict.as_ref())));
+        let seconds = run.duration.as_millis() as f64 / 1e3;
+        json!({ "seed": run.seed, "verdict": verdict, "rule": rule, "message": message, "seconds": seconds, "faults": run.faults })
+    });
+    let (rule, message) = parts(summary.failure.as_ref().and_then(|failure| failure.shrunk.outcome.verdict.as_ref()));
+    let result = json!({
+        "verdict": status_name(summary.status()),
+        "rule": rule,
+        "message": message.or(summary.emptiness),
+        "planned_runs": summary.planned,
+        "runs": runs.collect::<Vec<_>>(),
+        "notes": summary.notes,
+        "failure": summary.failure.as_ref().map(failure_json),
+    });
+    format!("{result:#}\n")
+}
+
+fn failure_json(failure: &Failure) -> Value {
+    let (shrunk, files) = (&failure.shrunk, failure.files.as_ref());
+    let plan: Value = serde_json::from_str(&shrunk.plan.to_json("copies")).expect("a plan should be valid JSON");
+    json!({
+        "seed": shrunk.plan.seed,
+        "story": story(&shrunk.outcome).lines().collect::<Vec<_>>(),
+        "remedy": shrunk.outcome.rule().map(|rule| rule.remedy()),
+        "plan": plan,
+        "reproduced": shrunk.reproduced.map(|times| json!({ "failed": times, "runs": REPEATS })),
+        "plan_file": files.map(|files| files.plan.to_string_lossy()),
+        "page": files.map(|files| files.page.to_string_lossy()),
+        "replay": files.map(|files| &files.replay),
+    })
+}
+
+/// Replaces the characters that XML does not allow. The command line may contain any.
+fn xml_text(text: &str) -> String {
+    text.lines().map(|line| printable(line, usize::MAX)).collect::<Vec<_>>().join("\n")
+}
+
+/// Returns the result as JUnit XML, with a test case for each run that has finished.
+pub(in crate::programs) fn junit(summary: &Summary) -> String {
+    let with_status = |status| summary.runs.iter().filter(|run| Status::of(run.verdict.as_ref()) == status).count();
+    let (tests, extra) = (summary.runs.len(), usize::from(summary.emptiness.is_some()));
+    let (program, time) = (xml_text(&summary.program), format!("{:.3}", summary.elapsed.as_secs_f64()));
+    let details = |seed: u64| {
+        let failure = summary.failure.as_ref().filter(|failure| failure.shrunk.plan.seed == seed);
+        failure.map(|failure| xml_text(&failure.text())).unwrap_or_default()
+    };
+    let document = html! {
+        (PreEscaped("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n"))
+        testsuites {
+            testsuite name=(program) tests=(tests + extra) failures=(with_status(Status::Failed))
+                errors=(with_status(Status::Untestable) + extra) time=(time) {
+                @for run in &summary.runs {
+                    "\n"
+                    testcase classname="lictor-sim" name={ "seed " (run.seed) } time=(format!("{:.3}", run.duration.as_secs_f64())) {
+                        @match parts(run.verdict.as_ref()) {
+                            (Some(rule), Some(text)) => failure type=(rule) message={ (rule) ": " (xml_text(text)) } { (details(run.seed)) },
+                            (None, Some(why)) => error message=(xml_text(why)) { (details(run.seed)) },
+                            _ => {},
+                        }
+                    }
+                }
+                @if let Some(why) = summary.emptiness {
+                    "\n" testcase classname="lictor-sim" name="all seeds" { error message=(why) {} }
+                }
+                "\n"
+            }
+        }
+        "\n"
+    };
+    document.into_string()
+}

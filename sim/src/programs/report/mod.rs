@@ -1,0 +1,182 @@
+//! The result of `lictor-sim test`, and its forms: text, a page, JSON and JUnit.
+
+mod machine;
+mod page;
+mod story;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::{self, Write as _};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::faults::name_of;
+use super::judge::Verdict;
+use super::run::Outcome;
+use super::shrink::{REPEATS, Shrunk};
+use super::text::{count, seconds};
+pub(super) use machine::{json, junit};
+pub(super) use page::{STYLE, page};
+pub(super) use story::story;
+
+/// The overall result. The values are the exit statuses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Status {
+    Passed = 0,
+    Failed = 1,
+    Untestable = 2,
+}
+
+impl Status {
+    const fn of(verdict: Option<&Verdict>) -> Self {
+        match verdict {
+            None => Self::Passed,
+            Some(Verdict::Violated(_)) => Self::Failed,
+            Some(Verdict::Untestable { .. }) => Self::Untestable,
+        }
+    }
+}
+
+/// The result of one seed.
+#[derive(Clone, Debug)]
+pub(super) struct RunSummary {
+    pub(super) seed: u64,
+    verdict: Option<Verdict>,
+    duration: Duration,
+    /// The names of the faults that have fired.
+    pub(super) faults: Vec<String>,
+}
+
+impl RunSummary {
+    pub(super) fn of(outcome: &Outcome) -> Self {
+        let faults = outcome.fired.iter().map(|fault| name_of(&fault.action)).collect();
+        Self { seed: outcome.plan.seed, verdict: outcome.verdict.clone(), duration: outcome.duration, faults }
+    }
+}
+
+/// Formats a line of progress.
+impl fmt::Display for RunSummary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let result = match &self.verdict {
+            None => "passed".to_owned(),
+            Some(Verdict::Violated(violation)) => format!("violated {}", violation.rule.name()),
+            Some(Verdict::Untestable { .. }) => "could not test the program".to_owned(),
+        };
+        let faults = if self.faults.is_empty() { "no faults".to_owned() } else { self.faults.join(", ") };
+        write!(f, "seed {} {result} after {} ({faults})", self.seed, seconds(self.duration))
+    }
+}
+
+/// The files that bring a failure back.
+#[derive(Clone, Debug)]
+pub(super) struct Files {
+    pub(super) plan: PathBuf,
+    pub(super) page: PathBuf,
+    /// The command that runs the plan.
+    pub(super) replay: String,
+}
+
+/// The run that is explained.
+#[derive(Debug)]
+pub(super) struct Failure {
+    pub(super) shrunk: Shrunk,
+    /// The number of faults in the run that failed first.
+    pub(super) fired: usize,
+    pub(super) files: Option<Files>,
+}
+
+impl Failure {
+    /// Says which faults the failure needs, and how often it comes back.
+    fn reproduction(&self) -> String {
+        let (needed, fired) = (self.shrunk.plan.faults.len(), count(self.fired, "fault"));
+        match self.shrunk.reproduced {
+            None => format!("The run had {fired}."),
+            Some(0) => {
+                format!("The run had {fired}. The failure did not come back in {REPEATS} runs with the same faults.")
+            }
+            Some(times) if needed == 0 => {
+                format!("The failure needs no fault, and came back in {times} of {REPEATS} runs.")
+            }
+            Some(times) => {
+                format!("The failure needs {needed} of {fired}, and came back in {times} of {REPEATS} runs.")
+            }
+        }
+    }
+
+    /// Returns the verdict, the story and the next steps.
+    fn text(&self) -> String {
+        let Shrunk { outcome, plan, .. } = &self.shrunk;
+        let (headline, story) = (headline(outcome), story(outcome));
+        let Some((Verdict::Violated(violation), files)) = outcome.verdict.as_ref().zip(self.files.as_ref()) else {
+            return format!("{headline}\n{}{story}", if story.is_empty() { "" } else { "\n" });
+        };
+        let faults: String = plan.faults.iter().map(|fault| format!("  {fault}\n")).collect::<Vec<_>>().concat();
+        format!(
+            "{headline}\n\n{story}\n{}\n{faults}Remedy: {}\nReplay: {}\nPage:   {}\n",
+            self.reproduction(),
+            violation.rule.remedy(),
+            files.replay,
+            files.page.display()
+        )
+    }
+}
+
+/// Returns the first line of the report of a failed run.
+fn headline(outcome: &Outcome) -> String {
+    match &outcome.verdict {
+        Some(Verdict::Violated(violation)) => {
+            format!("FAILED {}: {} (seed {})", violation.rule.name(), violation.text, outcome.plan.seed)
+        }
+        Some(Verdict::Untestable { why, .. }) => format!("CANNOT TEST: {why}"),
+        None => "PASSED".to_owned(),
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Summary {
+    pub(super) program: String,
+    /// The number of runs that were asked for, and those that have finished.
+    pub(super) planned: u64,
+    pub(super) runs: Vec<RunSummary>,
+    pub(super) notes: BTreeSet<String>,
+    pub(super) failure: Option<Failure>,
+    /// The reason why the runs prove nothing although they have passed.
+    pub(super) emptiness: Option<&'static str>,
+    pub(super) elapsed: Duration,
+}
+
+impl Summary {
+    pub(super) fn status(&self) -> Status {
+        match &self.failure {
+            Some(failure) => Status::of(failure.shrunk.outcome.verdict.as_ref()),
+            None if self.emptiness.is_some() => Status::Untestable,
+            None => Status::Passed,
+        }
+    }
+}
+
+/// Returns the report for a person.
+pub(super) fn text(summary: &Summary) -> String {
+    let mut text = match (&summary.failure, summary.emptiness) {
+        (Some(failure), _) => failure.text(),
+        (None, Some(why)) => format!("CANNOT TEST: {why}\n"),
+        (None, None) => passed(summary),
+    };
+    let failed: Vec<String> =
+        summary.runs.iter().filter(|run| run.verdict.is_some()).map(|run| run.seed.to_string()).collect();
+    if failed.len() > 1 {
+        let _ = writeln!(text, "{} of {} seeds failed: {}", failed.len(), summary.runs.len(), failed.join(", "));
+    }
+    text.extend(summary.notes.iter().map(|note| format!("Note: {note}\n")));
+    text
+}
+
+fn passed(summary: &Summary) -> String {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for fault in summary.runs.iter().flat_map(|run| &run.faults) {
+        *counts.entry(fault).or_default() += 1;
+    }
+    let (runs, faults) = (count(summary.runs.len(), "run"), count(counts.values().sum(), "fault"));
+    let kinds: Vec<String> = counts.iter().map(|(name, times)| format!("{name} {times}")).collect();
+    let kinds = if kinds.is_empty() { String::new() } else { format!("Faults: {}\n", kinds.join(", ")) };
+    format!("PASSED: {runs} with {faults} in {}\n{kinds}", seconds(summary.elapsed))
+}

@@ -1,0 +1,96 @@
+//! Selects the events that explain a verdict, and formats them as lines.
+
+use std::collections::BTreeMap;
+
+use crate::programs::judge::{RuleName, Verdict};
+use crate::programs::run::Outcome;
+use crate::programs::text::copy_name;
+use crate::programs::timeline::{Entry, Topic};
+
+/// Most lines of a story, not counting faults.
+const MAX_LINES: usize = 60;
+
+/// Number of the suspect's last requests that a story has, whatever they are.
+const LAST_REQUESTS: usize = 4;
+
+/// Returns the name of a copy, or of the user's check.
+pub(super) fn lane_name(outcome: &Outcome, copy: usize) -> String {
+    if copy < outcome.plan.copies { copy_name(copy) } else { "check".to_owned() }
+}
+
+/// Returns the story of a run.
+pub(in crate::programs) fn story(outcome: &Outcome) -> String {
+    let (suspect, rule, key) = match &outcome.verdict {
+        Some(Verdict::Violated(violation)) => (violation.copy, Some(violation.rule), violation.key.as_ref()),
+        Some(Verdict::Untestable { copy, .. }) => (*copy, None, None),
+        None => (None, None, None),
+    };
+    let entries = &outcome.timeline.entries;
+    let is_suspect = |entry: &Entry| suspect.is_none() || entry.copy == suspect || rule == Some(RuleName::Check);
+    let is_request = |entry: &&Entry| is_suspect(entry) && matches!(entry.topic, Topic::Request | Topic::Trouble);
+    let is_about_writes = matches!(rule, Some(RuleName::UnfencedWrite | RuleName::NeverDecreases));
+    let shows_requests = outcome.verdict.is_some() && !is_about_writes && rule != Some(RuleName::Check);
+    let last_requests = entries.iter().rev().filter(is_request).take(LAST_REQUESTS).last().filter(|_| shows_requests);
+    let is_relevant = |entry: &&Entry| match entry.topic {
+        Topic::Fault | Topic::Process | Topic::Lock => true,
+        Topic::Acts => !is_about_writes,
+        Topic::Output => false,
+        Topic::Write => rule == Some(RuleName::Check) || key.is_some() && entry.key.as_ref() == key,
+        Topic::Trouble => is_suspect(entry),
+        Topic::Request => {
+            let is_read_of_key = is_about_writes && entry.key.as_ref() == key && entry.text.starts_with("GET");
+            is_suspect(entry) && (is_read_of_key || last_requests.is_some_and(|first| entry.at >= first.at))
+        }
+    };
+    let mut lines = condense(entries.iter().filter(is_relevant).collect());
+    let mut excess = lines.len().saturating_sub(MAX_LINES);
+    let mut text = if excess > 0 { "  (earlier events are left out)\n".to_owned() } else { String::new() };
+    lines.retain(|(entry, _)| {
+        excess = excess.saturating_sub(1);
+        excess == 0 || entry.topic == Topic::Fault
+    });
+    text.extend(lines.into_iter().map(|(entry, similar)| line(outcome, entry, similar)));
+    let shows_output = matches!(rule, None | Some(RuleName::GaveUp | RuleName::Crashed | RuleName::Check));
+    if let Some((copy, tail)) =
+        suspect.filter(|_| shows_output).and_then(|copy| outcome.timeline.tails.get_key_value(&copy))
+    {
+        text += &format!("{}Last output of {}:\n", if text.is_empty() { "" } else { "\n" }, lane_name(outcome, *copy));
+        text.extend(tail.iter().map(|line| format!("  | {line}\n")));
+    }
+    text
+}
+
+/// Keeps the first and the last of the entries that have the same copy and topic and no milestone between them. Returns each
+/// entry with the number of similar ones that were left out before it.
+fn condense(entries: Vec<&Entry>) -> Vec<(&Entry, usize)> {
+    let is_milestone = |entry: &Entry| entry.topic.is_major() || entry.topic == Topic::Lock;
+    let mut kept = Vec::new();
+    for segment in entries.chunk_by(|one, next| !is_milestone(one) && !is_milestone(next)) {
+        let mut groups: BTreeMap<_, Vec<usize>> = BTreeMap::new();
+        for (position, entry) in segment.iter().enumerate() {
+            groups.entry((entry.copy, entry.topic)).or_default().push(position);
+        }
+        let mut chosen: BTreeMap<usize, usize> = BTreeMap::new();
+        for group in groups.values() {
+            // Requests differ more than lines do, so a short series of them is shown in full.
+            let is_short =
+                group.len() <= LAST_REQUESTS && matches!(segment[group[0]].topic, Topic::Request | Topic::Trouble);
+            match group[..] {
+                [first, ref between @ .., last] if !is_short => {
+                    let omitted: usize = group.iter().map(|position| segment[*position].omitted).sum();
+                    chosen.extend([(first, 0), (last, between.len() + omitted)]);
+                }
+                _ => chosen.extend(group.iter().map(|position| (*position, 0))),
+            }
+        }
+        kept.extend(chosen.into_iter().map(|(position, similar)| (segment[position], similar)));
+    }
+    kept
+}
+
+fn line(outcome: &Outcome, entry: &Entry, similar: usize) -> String {
+    let who = entry.copy.map_or_else(|| "fault".to_owned(), |copy| lane_name(outcome, copy));
+    let verb = if entry.topic == Topic::Acts { "prints: " } else { "" };
+    let similar = if similar > 0 { format!("  (after {similar} more like it)") } else { String::new() };
+    format!("{:7.1}  {who:<7}  {verb}{}{similar}\n", entry.at.as_secs_f64(), entry.text)
+}

@@ -1,0 +1,171 @@
+//! The control port of `serve`: carries out the user's actions, and records them as a plan.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, LOCATION, ORIGIN};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
+
+use super::page::{self, Addresses};
+use crate::programs::faults::{Action, Fault, Plan, Target};
+use crate::programs::host::port::plain;
+use crate::programs::live::Live;
+use crate::programs::text::{printable, seconds};
+
+/// Most faults that are recorded.
+const MAX_FAULTS: usize = 1_000;
+
+const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; frame-ancestors 'none'";
+
+const USAGE: &str =
+    "expected POST /crash/HOST, /restart/HOST, /cut/HOST, /heal/HOST or /heal, or GET /, /status or /plan";
+
+#[derive(Debug)]
+pub(super) struct Control {
+    addresses: Addresses,
+    /// The actions so far. A fault that is still active has no length.
+    plan: Plan,
+    file: PathBuf,
+}
+
+impl Control {
+    /// Returns the control of a cluster whose `plan` has no faults yet.
+    pub(super) const fn new(addresses: Addresses, plan: Plan, file: PathBuf) -> Self {
+        Self { addresses, plan, file }
+    }
+
+    /// Returns the actions as a plan in which the active faults end now.
+    fn plan_json(&self, live: &Live) -> String {
+        let mut plan = self.plan.clone();
+        plan.faults.iter_mut().for_each(|fault| end(fault, live.now()));
+        plan.to_json("client_agents")
+    }
+
+    /// Writes the plan to its file, unless there was no action. Returns whether it was written.
+    pub(super) fn save(&self, live: &Live) -> Result<bool, String> {
+        if self.plan.faults.is_empty() {
+            return Ok(false);
+        }
+        let written = std::fs::write(&self.file, self.plan_json(live));
+        written.map(|()| true).map_err(|why| format!("cannot write {}: {why}", self.file.display()))
+    }
+
+    pub(super) fn handle(&mut self, live: &mut Live, request: &Request<Bytes>) -> Response<Bytes> {
+        if !is_same_origin(request) {
+            return plain(
+                StatusCode::FORBIDDEN,
+                "requests from other sites are not allowed: use 127.0.0.1 or localhost\n",
+            );
+        }
+        let path = request.uri().path();
+        let result = match (request.method(), path) {
+            (&Method::GET, "/") => {
+                return with_type(page::page(&self.addresses, live, &self.plan_json(live)), "text/html; charset=utf-8");
+            }
+            (&Method::GET, "/plan") => return with_type(self.plan_json(live), "application/json"),
+            (&Method::GET, "/status") => return plain(StatusCode::OK, page::status(&self.addresses, live)),
+            (&Method::POST | &Method::PUT, _) => self.act(live, path),
+            _ => Err((StatusCode::NOT_FOUND, USAGE.to_owned())),
+        };
+        match result {
+            // The buttons of the page lead back to it.
+            Ok(_) if request.uri().query() == Some("page") => {
+                let mut response = plain(StatusCode::SEE_OTHER, "");
+                response.headers_mut().insert(LOCATION, HeaderValue::from_static("/"));
+                response
+            }
+            Ok(text) => plain(StatusCode::OK, text + "\n"),
+            Err((status, text)) => plain(status, text + "\n"),
+        }
+    }
+
+    /// Carries out the action that a path names, and describes it.
+    fn act(&mut self, live: &mut Live, path: &str) -> Result<String, (StatusCode, String)> {
+        let conflict = |text: String| Err((StatusCode::CONFLICT, text));
+        let text = match path.trim_matches('/').split('/').collect::<Vec<_>>()[..] {
+            ["heal"] => {
+                for host in 1..=live.hosts {
+                    self.recover(live, Action::Isolate, host);
+                    self.recover(live, Action::Crash, host);
+                }
+                "all agents are running and connected".to_owned()
+            }
+            [verb @ ("crash" | "restart" | "cut" | "heal"), name] => {
+                let host = find_host(live, name)?;
+                match verb {
+                    "crash" | "cut" if self.plan.faults.len() >= MAX_FAULTS => {
+                        return conflict(format!("the plan already has {MAX_FAULTS} faults: restart the simulator"));
+                    }
+                    "crash" if !live.cluster.is_running(host) => return conflict(format!("n{host} is already down")),
+                    "cut" if live.is_isolated(host) => return conflict(format!("n{host} is already cut off")),
+                    "restart" if live.cluster.is_running(host) => {
+                        return conflict(format!("n{host} is running: crash it first"));
+                    }
+                    "heal" if !live.is_isolated(host) => return conflict(format!("n{host} is not cut off")),
+                    "crash" => self.strike(live, Action::Crash, host),
+                    "cut" => self.strike(live, Action::Isolate, host),
+                    "restart" => self.recover(live, Action::Crash, host),
+                    _ => self.recover(live, Action::Isolate, host),
+                }
+                format!("n{host} is {}", page::state(live, host))
+            }
+            _ => return Err((StatusCode::NOT_FOUND, USAGE.to_owned())),
+        };
+        say!("{:>8}  {text}", seconds(live.now()));
+        self.save(live)
+            .map_err(|why| (StatusCode::INTERNAL_SERVER_ERROR, format!("{text}, but the plan was not saved: {why}")))?;
+        Ok(text)
+    }
+
+    fn strike(&mut self, live: &mut Live, action: Action, host: u64) {
+        match action {
+            Action::Crash => live.cluster.kill(host),
+            _ => live.isolate(host),
+        }
+        self.plan.faults.push(Fault { at: Some(live.now()), ..Fault::new(action, Target::Host(host)) });
+    }
+
+    /// Ends a fault of a host, if it is active.
+    fn recover(&mut self, live: &mut Live, action: Action, host: u64) {
+        let is_meant =
+            |fault: &&mut Fault| (fault.action, fault.target, fault.length) == (action, Target::Host(host), None);
+        let Some(fault) = self.plan.faults.iter_mut().find(is_meant) else { return };
+        end(fault, live.now());
+        match action {
+            Action::Crash => live.restart(host),
+            _ => live.heal(host),
+        }
+    }
+}
+
+fn end(fault: &mut Fault, now: Duration) {
+    fault.length.get_or_insert((now - fault.at.unwrap_or(now)).max(Duration::from_millis(1)));
+}
+
+fn find_host(live: &Live, name: &str) -> Result<u64, (StatusCode, String)> {
+    if name == "leader" {
+        return live.cluster.leader().ok_or((StatusCode::CONFLICT, "there is no leader".to_owned()));
+    }
+    (1..=live.hosts).find(|host| name == format!("n{host}")).ok_or_else(|| {
+        (
+            StatusCode::NOT_FOUND,
+            format!("there is no host `{}`: expected n1 to n{}, or leader", printable(name, 40), live.hosts),
+        )
+    })
+}
+
+/// Returns false for a request that a page of another site has made, directly or through its own host name.
+fn is_same_origin(request: &Request<Bytes>) -> bool {
+    let header = |name| request.headers().get(name).map(|value| value.to_str().unwrap_or_default());
+    let host = header(HOST).unwrap_or("127.0.0.1");
+    let is_local = matches!(host.split(':').next(), Some("127.0.0.1" | "localhost"));
+    is_local && header(ORIGIN).is_none_or(|origin| origin.strip_prefix("http://") == Some(host))
+}
+
+fn with_type(body: String, kind: &'static str) -> Response<Bytes> {
+    let mut response = plain(StatusCode::OK, body);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response.headers_mut().insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+    response
+}

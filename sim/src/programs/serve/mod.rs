@@ -1,0 +1,119 @@
+//! The command `lictor-sim serve`: keeps a simulated cluster running in real time, for manual work.
+
+mod control;
+mod page;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::task::Poll;
+use std::time::Duration;
+
+use clap::builder::RangedU64ValueParser;
+use http::{Method, StatusCode};
+use lictor_api::{Question, Translation};
+use lictor_core::id::CallId;
+use tokio::sync::mpsc;
+
+use super::faults::{MAX_COPIES, MAX_SERVERS, Plan};
+use super::host::interrupt::{self, is_interrupted};
+use super::host::port::{self, Arrival, Responder, plain};
+use super::live::Live;
+use control::Control;
+use page::Addresses;
+
+/// Estimated size of all writes at which the cluster becomes read-only.
+const MAX_HISTORY_BYTES: usize = 256 << 20;
+
+/// Number of requests that may wait for the event loop.
+const QUEUE_LENGTH: usize = 64;
+
+/// The number of the control port. The agents' ports have the numbers of their hosts.
+const CONTROL: usize = 0;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Number of servers
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SERVERS)))]
+    servers: u32,
+    /// Number of client agents
+    #[arg(long, value_name = "N", default_value_t = 2, value_parser = RangedU64ValueParser::<usize>::new().range(..=MAX_COPIES as u64))]
+    agents: usize,
+    /// Port of the first agent on 127.0.0.1. The other agents and then the control page get the following ports. With 0,
+    /// all get free ports
+    #[arg(long, default_value_t = 8500, value_parser = clap::value_parser!(u16).range(..=65_500))]
+    port: u16,
+    /// Seed for the cluster's random choices
+    #[arg(long, default_value_t = 0)]
+    seed: u64,
+    /// File in which the actions are saved as a plan
+    #[arg(long, short, value_name = "FILE", default_value = "serve-plan.json")]
+    output: PathBuf,
+}
+
+/// Runs the command until it is interrupted.
+pub(crate) fn serve(args: &Args) -> Result<(), String> {
+    interrupt::listen().map_err(|why| format!("cannot handle signals: {why}"))?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|why| format!("cannot start the event loop: {why}"))?.block_on(run(args))
+}
+
+async fn run(args: &Args) -> Result<(), String> {
+    let (sender, mut arrivals) = mpsc::channel::<Arrival>(QUEUE_LENGTH);
+    let mut live = Live::new(args.seed, args.servers, args.agents);
+    let mut addresses: Vec<SocketAddr> = Vec::new();
+    for (offset, number) in (0..).zip((1..=live.hosts as usize).chain([CONTROL])) {
+        let port = if args.port == 0 { 0 } else { args.port + offset };
+        let address = port::listen(port, number, sender.clone()).await;
+        addresses.push(
+            address.map_err(|why| format!("cannot listen on port {port}: {why}. Choose other ports with --port"))?,
+        );
+    }
+    let addresses =
+        Addresses { control: addresses.pop().expect("the control port is the last one"), agents: addresses };
+    show!("{}", page::banner(&addresses, &live, &args.output));
+    let (seed, servers, copies) = (args.seed, args.servers, args.agents);
+    let plan = Plan { seed, servers, copies, duration: Duration::ZERO, faults: Vec::new(), fault_limit: None };
+    let mut control = Control::new(addresses, plan, args.output.clone());
+    let mut open: Vec<(CallId, Question, Responder)> = Vec::new();
+    while !is_interrupted() {
+        let arrival = tokio::time::timeout(live.idle_time(), arrivals.recv()).await.ok().flatten();
+        live.step();
+        live.cluster.take_changes();
+        match arrival {
+            Some(Arrival { port: CONTROL, request, responder }) => {
+                responder.respond(control.handle(&mut live, &request))
+            }
+            Some(arrival) => open.extend(send(&mut live, arrival)),
+            None => {}
+        }
+        for (call, question, responder) in std::mem::take(&mut open) {
+            match live.poll(call) {
+                Poll::Ready(Some(reply)) => responder.respond(question.respond(reply)),
+                Poll::Ready(None) => {}
+                Poll::Pending if responder.is_closed() => live.hang_up(call),
+                Poll::Pending => open.push((call, question, responder)),
+            }
+        }
+    }
+    if control.save(&live)? {
+        say!("saved the actions in {}", args.output.display());
+    }
+    Ok(())
+}
+
+/// Passes a request to its agent, or answers it at once. If the agent is down, the connection is closed.
+fn send(live: &mut Live, Arrival { port, request, responder }: Arrival) -> Option<(CallId, Question, Responder)> {
+    if live.history_bytes > MAX_HISTORY_BYTES && request.method() != Method::GET {
+        let text =
+            format!("the simulator has kept {} MiB of writes and accepts no more: restart it", MAX_HISTORY_BYTES >> 20);
+        responder.respond(plain(StatusCode::INSUFFICIENT_STORAGE, text));
+        return None;
+    }
+    match live.translate(request) {
+        Translation::Ask(question) => Some((live.send(port as u64, question.call.clone())?, question, responder)),
+        Translation::Respond(response) | Translation::Unsupported(response) => {
+            responder.respond(response);
+            None
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! What `serve` shows: its banner, the state of the agents, and the control page.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use maud::{DOCTYPE, Markup, html};
+
+use crate::programs::live::Live;
+use crate::programs::report::STYLE;
+
+/// The addresses of a running `serve`.
+#[derive(Debug)]
+pub(super) struct Addresses {
+    pub(super) agents: Vec<SocketAddr>,
+    pub(super) control: SocketAddr,
+}
+
+fn role(live: &Live, host: u64) -> &'static str {
+    match host {
+        _ if live.cluster.leader() == Some(host) => "leader",
+        _ if host <= live.servers => "server",
+        _ => "client agent",
+    }
+}
+
+pub(super) fn state(live: &Live, host: u64) -> &'static str {
+    match (live.cluster.is_running(host), live.is_isolated(host)) {
+        (true, false) => "running",
+        (true, true) => "cut off",
+        (false, false) => "down",
+        (false, true) => "down and cut off",
+    }
+}
+
+/// Returns a line for each agent.
+pub(super) fn status(addresses: &Addresses, live: &Live) -> String {
+    let line = |(host, address)| format!("n{host:<3} {address}  {:<12}  {}\n", role(live, host), state(live, host));
+    (1..).zip(&addresses.agents).map(line).collect::<Vec<_>>().concat()
+}
+
+fn commands(control: SocketAddr) -> String {
+    let commands = [
+        ("-X POST ", "crash/leader", "kill an agent: leader, n1, n2, ..."),
+        ("-X POST ", "restart/n1", "start it again"),
+        ("-X POST ", "cut/n2", "cut an agent off from the others"),
+        ("-X POST ", "heal/n2", "reconnect it"),
+        ("-X POST ", "heal", "end all faults"),
+        ("", "status", "list the agents"),
+        ("", "plan", "print the actions as a plan"),
+    ];
+    commands
+        .map(|(method, path, about)| format!("{:<44} # {about}\n", format!("curl {method}{control}/{path}")))
+        .concat()
+}
+
+pub(super) fn banner(addresses: &Addresses, live: &Live, file: &Path) -> String {
+    format!(
+        "{}\nexport CONSUL_HTTP_ADDR={}\n{}\nControl page: http://{}/\nActions are saved in {}. Press Ctrl-C to stop.\n",
+        status(addresses, live),
+        addresses.agents[addresses.agents.len() - 1],
+        commands(addresses.control),
+        addresses.control,
+        file.display()
+    )
+}
+
+fn button(path: &str, label: &str) -> Markup {
+    html! { form method="post" action={ "/" (path) "?page" } { button { (label) } } " " }
+}
+
+pub(super) fn page(addresses: &Addresses, live: &Live, plan: &str) -> String {
+    let page = html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                meta http-equiv="refresh" content="2";
+                title { "Simulated Lictor cluster" }
+                style { (STYLE) }
+            }
+            body { main {
+                h1 { "Simulated Lictor cluster" }
+                @if live.cluster.leader().is_none() { p.wrong { "The cluster has no leader." } }
+                table {
+                    tr { th { "agent" } th { "address" } th { "role" } th { "state" } th { "actions" } }
+                    @for (host, address) in (1..).zip(&addresses.agents) {
+                        @let (is_running, is_isolated) = (live.cluster.is_running(host), live.is_isolated(host));
+                        tr {
+                            td { "n" (host) }
+                            td { code { (address) } }
+                            td { (role(live, host)) }
+                            td.wrong[!is_running || is_isolated] { (state(live, host)) }
+                            td {
+                                @if is_running { (button(&format!("crash/n{host}"), "Crash")) }
+                                @else { (button(&format!("restart/n{host}"), "Restart")) }
+                                @if is_isolated { (button(&format!("heal/n{host}"), "Reconnect")) }
+                                @else { (button(&format!("cut/n{host}"), "Cut off")) }
+                            }
+                        }
+                    }
+                }
+                h2 { "All agents" }
+                (button("heal", "End all faults"))
+                h2 { "From a shell" }
+                pre { (commands(addresses.control)) }
+                h2 { "The actions as a plan" }
+                pre { (plan) }
+            } }
+        }
+    };
+    page.into_string()
+}

@@ -1,0 +1,102 @@
+//! Finds the faults that a violation needs.
+//!
+//! Real time is not deterministic, so each candidate runs several times. All candidates of a round run side by side, and
+//! the first one that fails stops those that are no smaller.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use super::batch::run_all;
+use super::faults::{Fault, Plan};
+use super::host::interrupt::is_interrupted;
+use super::judge::{RuleName, Verdict};
+use super::run::{Outcome, Program};
+
+/// Number of runs of each candidate.
+pub(super) const REPEATS: usize = 3;
+
+/// Most rounds of candidates.
+const MAX_ROUNDS: usize = 4;
+
+/// Most faults that are tried alone. The last faults before the violation are the likely causes.
+const MAX_SINGLES: usize = 4;
+
+/// Time by which a run without faults outlasts the failed run.
+const MARGIN: Duration = Duration::from_secs(3);
+
+/// A failure with as few faults as were found.
+#[derive(Debug)]
+pub(super) struct Shrunk {
+    pub(super) plan: Plan,
+    /// A failed run of that plan.
+    pub(super) outcome: Outcome,
+    /// How many of the plan's [`REPEATS`] runs have failed in the same way, if it was repeated.
+    pub(super) reproduced: Option<usize>,
+}
+
+impl Shrunk {
+    /// Returns the failure with the faults that have fired.
+    pub(super) fn unchanged(outcome: Outcome) -> Self {
+        Self { plan: with_faults(&outcome, outcome.fired.clone()), outcome, reproduced: None }
+    }
+}
+
+fn with_faults(failure: &Outcome, faults: Vec<Fault>) -> Plan {
+    let duration =
+        if faults.is_empty() { Duration::from_secs((failure.duration + MARGIN).as_secs()) } else { Duration::ZERO };
+    Plan { faults, duration, fault_limit: None, ..failure.plan.clone() }
+}
+
+/// Shrinks the plan of a run that has violated `rule`. The result has an untestable outcome if the program cannot be
+/// tested even without faults.
+pub(super) fn shrink(program: &Program, failure: Outcome, rule: RuleName, jobs: usize) -> Shrunk {
+    let mut best = Shrunk::unchanged(failure);
+    for round in 0..MAX_ROUNDS {
+        let faults = &best.plan.faults;
+        let mut lists: Vec<Vec<Fault>> = Vec::new();
+        if round == 0 {
+            lists.push(Vec::new());
+            lists.extend(faults.iter().rev().take(MAX_SINGLES).map(|fault| vec![fault.clone()]));
+            lists.extend(faults.last_chunk::<2>().map(|last| last.to_vec()));
+            lists.push(faults.clone());
+        } else if faults.len() > 2 && best.reproduced != Some(0) {
+            lists.extend((0..faults.len()).map(|left_out| [&faults[..left_out], &faults[left_out + 1..]].concat()));
+        }
+        lists.dedup();
+        let candidates: Vec<Plan> = lists.into_iter().map(|faults| with_faults(&best.outcome, faults)).collect();
+        match smallest_failure(program, &candidates, rule, jobs).filter(|_| !is_interrupted()) {
+            Some(smaller) => best = smaller,
+            None if round == 0 && !is_interrupted() => best.reproduced = Some(0),
+            None => break,
+        }
+    }
+    best
+}
+
+/// Runs candidates, which are sorted by size, and returns the smallest one that fails.
+fn smallest_failure(program: &Program, candidates: &[Plan], rule: RuleName, jobs: usize) -> Option<Shrunk> {
+    let best: Mutex<Option<(usize, Shrunk)>> = Mutex::new(None);
+    let lock = || best.lock().expect("no thread panics while it holds the result");
+    let size = |candidate: usize| candidates[candidate].faults.len();
+    let is_beaten = |candidate: usize, by: usize| candidate != by && size(candidate) >= size(by);
+    let plans = candidates.iter().flat_map(|plan| std::iter::repeat_n(plan.clone(), REPEATS));
+    let is_needless = |number: usize| lock().as_ref().is_some_and(|(found, _)| is_beaten(number / REPEATS, *found));
+    run_all(program, plans, jobs, is_needless, |number, outcome| {
+        let candidate = number / REPEATS;
+        let is_untestable =
+            size(candidate) == 0 && matches!(outcome.verdict, Some(Verdict::Untestable { copy: Some(_), .. }));
+        if outcome.rule() != Some(rule) && !is_untestable {
+            return;
+        }
+        match &mut *lock() {
+            Some((found, shrunk)) if *found == candidate => {
+                shrunk.reproduced = shrunk.reproduced.map(|times| times + 1)
+            }
+            Some((found, _)) if is_beaten(candidate, *found) => {}
+            best => {
+                *best = Some((candidate, Shrunk { plan: candidates[candidate].clone(), outcome, reproduced: Some(1) }))
+            }
+        }
+    });
+    lock().take().map(|(_, shrunk)| shrunk)
+}

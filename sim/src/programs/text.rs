@@ -1,0 +1,78 @@
+//! Formats times, values and program output for reports.
+
+use std::time::Duration;
+
+use lictor_core::id::SessionId;
+
+/// Most bytes of a key or value that a report shows.
+const SHOWN_BYTES: usize = 60;
+
+/// Returns the name of a copy, given its position from 0.
+pub(super) fn copy_name(copy: usize) -> String {
+    format!("copy {}", copy + 1)
+}
+
+/// Returns the first eight digits of a session ID.
+pub(super) fn session_name(session: SessionId) -> String {
+    format!("session {:.8}", session.to_string())
+}
+
+/// Formats a duration like `2.5 s`.
+pub(super) fn seconds(duration: Duration) -> String {
+    format!("{:.1} s", duration.as_secs_f64())
+}
+
+/// Formats a number with a noun, like `1 fault` or `2 faults`.
+pub(super) fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// Quotes the beginning of a key or value.
+pub(super) fn quote(bytes: &[u8]) -> String {
+    let shown = String::from_utf8_lossy(&bytes[..bytes.len().min(SHOWN_BYTES)]);
+    format!("{shown:?}{}", if bytes.len() > SHOWN_BYTES { "…" } else { "" })
+}
+
+/// Cuts a text after `limit` characters, and replaces the characters that could control a terminal, reorder the text
+/// around them, or make an XML file invalid.
+pub(super) fn printable(text: &str, limit: usize) -> String {
+    let replace = |character: char| match character {
+        '\t' | '\n' => ' ',
+        '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{2028}' | '\u{2029}' | '\u{fffe}' | '\u{ffff}' => {
+            '\u{fffd}'
+        }
+        _ if character.is_control() => '\u{fffd}',
+        _ => character,
+    };
+    let mut characters = text.chars();
+    let mut shown: String = characters.by_ref().take(limit).map(replace).collect();
+    shown.extend(characters.next().map(|_| '…'));
+    shown
+}
+
+/// Quotes a word for a POSIX shell, if that is necessary.
+pub(super) fn shell_word(word: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-+=:,./@%".contains(&byte);
+    if !word.is_empty() && word.bytes().all(is_plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn control_characters_are_replaced_and_long_texts_are_cut() {
+        assert_eq!(printable("a\u{1b}[2J\u{9b}\u{202e}\tb", 20), "a\u{fffd}[2J\u{fffd}\u{fffd} b");
+        assert_eq!(printable("äöü", 2), "äö…");
+        assert_eq!(printable("äö", 2), "äö");
+    }
+
+    #[test]
+    fn shell_words_are_quoted_when_needed() {
+        assert_eq!(["a.py", "", "^a b", "it's"].map(shell_word), ["a.py", "''", "'^a b'", r"'it'\''s'"]);
+    }
+}

@@ -1,0 +1,89 @@
+//! Programs that do not start, hide their children, or flood their output and their connections.
+
+use std::path::Path;
+
+use lictor_tests::{require_program, until};
+use rustix::process::Signal;
+
+use crate::{start, start_plan};
+
+#[test]
+fn program_that_cannot_be_tested_gives_status_2() {
+    if !require_program("curl") {
+        return;
+    }
+    let call = "curl -s {addr}/v1/kv/a";
+    let idle = format!("{call}; sleep 1000");
+    let cases = [
+        (vec!["--", "./missing"], "did not start: cannot run \"./missing\""),
+        (vec!["--", "sh", "-c", "echo no such module; exit 3"], "| no such module"),
+        (vec!["--", "true"], "exited with status 0 without calling its agent"),
+        (vec!["--patience=1s", "--", "sleep", "1000"], "did not call its agent"),
+        (vec!["--acts=typo", "--", "sh", "-c", &idle], "no line of output matched --acts"),
+        (vec!["--fenced=typo", "--", "sh", "-c", &idle], "no run wrote a key"),
+        (vec!["--check=./missing", "--", "sh", "-c", &idle], "--check could not be run"),
+    ];
+    let runs: Vec<_> = cases.iter().map(|(arguments, text)| (start_plan("", arguments), text)).collect();
+    for (run, text) in runs {
+        run.finish().expect(2, "CANNOT TEST: ").expect(2, text);
+    }
+}
+
+#[test]
+fn no_process_outlives_the_command() {
+    if !require_program("curl") || !require_program("setsid") {
+        return;
+    }
+    // The child ignores SIGTERM, leaves the session, and is orphaned.
+    let script = "trap '' TERM INT HUP; (setsid sleep 1000 & echo $! >>pids); echo $$ >>pids; curl -s {addr}/v1/kv/a; sleep 1000";
+    let endings = [(Some(Signal::INT), Some(130)), (Some(Signal::KILL), None), (None, Some(0))];
+    for (signal, status) in endings {
+        let fault =
+            format!(r#"{{ "at": "0s", "pause": "all", "for": "{}" }}"#, if signal.is_some() { "1h" } else { "1s" });
+        let mut run = start_plan(&fault, &["--", "sh", "-c", script]);
+        let file = run.folder.path().join("pids");
+        let pids =
+            until("both copies start", || std::fs::read_to_string(&file).ok().filter(|pids| pids.lines().count() == 4));
+        let is_stopped =
+            |pid| std::fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| stat.contains(") T "));
+        if let Some(signal) = signal {
+            until("the pause reaches all processes", || pids.lines().all(is_stopped).then_some(()));
+            run.signal(signal);
+        }
+        assert_eq!(run.finish().status, status);
+        let are_gone = || pids.lines().all(|pid| !Path::new("/proc").join(pid).exists());
+        match signal {
+            Some(Signal::KILL) => until("the guards kill the processes", || are_gone().then_some(())),
+            _ => assert!(are_gone()),
+        }
+    }
+}
+
+#[test]
+fn floods_end_with_a_verdict() {
+    if !require_program("python3") {
+        return;
+    }
+    let prelude = "import os, socket\nhost, port = os.environ['CONSUL_HTTP_ADDR'].split(':')\ns = socket.create_connection((host, port))\n";
+    let call = "s.sendall(b'GET /v1/kv/a HTTP/1.1\\r\\n\\r\\n')\n";
+    let put =
+        "s.sendall(b'PUT /v1/kv/a HTTP/1.1\\r\\nContent-Length: 500000\\r\\n\\r\\n' + os.urandom(500000)); s.recv(999)";
+    let cases = [
+        (format!("{call}while True: print('x' * 9)"), 0, "PASSED"),
+        (format!("{call}while True: os.write(1, b'x' * 99999)"), 0, "PASSED"),
+        (format!("while True: {call}"), 1, "FAILED busy-loop"),
+        (format!("while True: {put}"), 2, "more than the 16 MiB"),
+    ];
+    let run = |(code, status, text): &(String, i32, &'static str)| {
+        // The runs that do not pass end by themselves.
+        let plan = format!(r#"{{ "copies": 1, "duration": "{}" }}"#, if *status == 0 { "1s" } else { "2m" });
+        (
+            start(&plan, &["test", "--plan=plan.json", "--", "python3", "-c", &format!("{prelude}{code}")]),
+            *status,
+            *text,
+        )
+    };
+    for (run, status, text) in cases.iter().map(run).collect::<Vec<_>>() {
+        run.finish().expect(status, text);
+    }
+}

@@ -1,0 +1,45 @@
+//! The user's check, and the output of a program in each report.
+
+use std::process::Command;
+
+use lictor_tests::require_program;
+use serde_json::Value;
+
+use crate::start_plan;
+
+const MARKUP: &str = "</pre></svg><script>alert(1)</script>]]> & \"quoted\"";
+
+#[test]
+fn check_sees_the_cluster_and_the_folder_of_its_run() {
+    if !require_program("curl") {
+        return;
+    }
+    let script = "test -t 1 && curl -s -X PUT -d {copy} {host}:{port}/v1/kv/a && touch {dir}/$LICTOR_COPY; sleep 1000";
+    let run = |value: &str| {
+        let check = format!("test -e $LICTOR_RUN_DIR/1 && test $(curl -s $CONSUL_HTTP_ADDR/v1/kv/a?raw) = {value}");
+        start_plan("", &["--copies=1", "--check", &check, "--", "sh", "-c", script])
+    };
+    let (right, wrong) = (run("1"), run("2"));
+    right.finish().expect(0, "PASSED");
+    wrong.finish().expect(1, "FAILED check: ").expect(1, r#"writes "a" = "1""#);
+}
+
+#[test]
+fn output_stays_text_in_every_report() {
+    if !require_program("curl") || !require_program("python3") {
+        return;
+    }
+    let script = r#"while curl -sf -X PUT -d "$0" {addr}/v1/kv/%3Cscript%3E; do sleep 0.2; done; printf '\n\033[2J\001\377%s\n' "$0"; exit 1"#;
+    let options = ["--copies=1", "--json", "--junit=report.xml", "--", "sh", "-c", script, MARKUP];
+    let failed = start_plan(r#"{ "election-errors": "all" }"#, &options).finish();
+    let json: Value = serde_json::from_str(&failed.expect(1, "gave-up").out).unwrap();
+    assert_eq!((&json["verdict"], &json["runs"][0]["rule"]), (&"failed".into(), &"gave-up".into()));
+    let shown = format!("  | \u{fffd}\u{fffd}{MARKUP}");
+    assert_eq!(json["failure"]["story"].as_array().unwrap().last().unwrap(), &shown);
+    let page = failed.read("replay-0.html");
+    assert!(!page.contains("<script") && page.contains("&lt;script&gt;alert(1)"), "{page}");
+    let parse = "import xml.etree.ElementTree as x; print(x.parse('report.xml').find('*/testcase/failure').text)";
+    let parsed =
+        Command::new("python3").args(["-X", "utf8", "-c", parse]).current_dir(&failed.folder).output().unwrap();
+    assert!(String::from_utf8_lossy(&parsed.stdout).contains(&shown), "{parsed:?}");
+}

@@ -1,0 +1,64 @@
+//! For each rule, a faulty worker is caught, and its correct twin passes the same fault.
+
+use crate::{has_library, has_py_consul, source, start, start_plan};
+
+/// Each rule, with a fault that exposes the worker that breaks it.
+const CASES: [(&str, &str); 6] = [
+    ("two-leaders", r#"{ "invalidate": "holder" }"#),
+    ("unfenced-write", r#"{ "pause": "holder", "on": "write" }"#),
+    ("abandoned-lock", r#"{ "drop-reply": "any", "on": "acquire" }"#),
+    ("stuck-watch", r#"{ "index-backwards": "all" }"#),
+    ("busy-loop", r#"{ "index-zero": "all", "for": "8s" }, { "election-errors": "all", "for": "8s" }"#),
+    ("gave-up", r#"{ "rate-limit": "all" }"#),
+];
+
+fn check_worker(interpreter: &str, file: &str) {
+    let file = source(file);
+    let run = |bug, faults| {
+        start_plan(faults, &["--acts", "^acting", "--fenced", "counter", "--", interpreter, &file, bug, "1"])
+    };
+    let runs = CASES.map(|(rule, faults)| (rule, run(rule, faults), run("none", faults)));
+    for (rule, faulty, twin) in runs {
+        faulty.finish().expect(1, &format!("FAILED {rule}: "));
+        twin.finish().expect(0, "PASSED");
+    }
+}
+
+#[test]
+fn workers_on_py_consul() {
+    if has_py_consul() {
+        check_worker("python3", "tests/programs/subjects/worker.py");
+    }
+}
+
+#[test]
+fn workers_on_npm_consul() {
+    if has_library("npm-consul", "node", ["-e", "require('consul')"]) {
+        check_worker("node", "tests/programs/subjects/worker.js");
+    }
+}
+
+#[test]
+fn failure_is_shrunk_to_the_fault_that_it_needs_and_comes_back() {
+    if !has_py_consul() {
+        return;
+    }
+    let worker = source("tests/programs/subjects/worker.py");
+    // Seed 1 begins with the second of these faults, which the worker survives.
+    let options = [
+        "test",
+        "--copies=1",
+        "--seed=1",
+        "--faults=index-backwards,spurious-wake",
+        "--",
+        "python3",
+        &worker,
+        "stuck-watch",
+    ];
+    let failed = start("", &options).finish();
+    failed.expect(1, "FAILED stuck-watch: copy 1 ").expect(1, "needs 1 of 2 faults, and came back in 3 of 3 runs");
+    let replay = failed.out.lines().find_map(|line| line.strip_prefix("Replay: ")).unwrap();
+    let again = std::process::Command::new("sh").args(["-c", replay]).current_dir(&failed.folder).output().unwrap();
+    assert_eq!(again.status.code(), Some(1), "{again:?}");
+    assert!(again.stdout.starts_with(b"FAILED stuck-watch: "), "{again:?}");
+}

@@ -1,0 +1,45 @@
+//! A cluster for manual work.
+
+use std::io::{BufRead as _, BufReader};
+use std::net::SocketAddr;
+
+use lictor_tests::{Answer, Http, until};
+use rustix::process::Signal;
+
+use crate::start;
+
+/// Sends a request with additional header lines. Returns `None` if the connection is closed without a response.
+fn ask(address: SocketAddr, line: &str, headers: &str) -> Option<Answer> {
+    let mut http = Http::connect(address).unwrap();
+    http.write(format!("{line} HTTP/1.1\r\nHost: {address}\r\n{headers}\r\n").as_bytes()).unwrap();
+    http.read().ok()
+}
+
+#[test]
+fn actions_take_effect_and_are_saved_as_a_plan() {
+    let mut serve = start("", &["serve", "--port=0", "--agents=1"]);
+    let mut lines = BufReader::new(serve.child().stdout.as_mut().unwrap()).lines().map(Result::unwrap);
+    let agents: Vec<SocketAddr> =
+        lines.by_ref().take(4).map(|line| line.split_whitespace().nth(1).unwrap().parse().unwrap()).collect();
+    let control =
+        lines.find_map(|line| line.strip_prefix("Control page: http://")?.trim_end_matches('/').parse().ok()).unwrap();
+    let status = |address, line: &str| ask(address, line, "").map(|answer| answer.status);
+
+    assert_eq!(status(agents[3], "PUT /v1/kv/a"), Some(200));
+    assert_eq!(ask(control, "POST /crash/n1", "Origin: http://example.com\r\n").unwrap().status, 403);
+    assert_eq!(
+        ["POST /crash/n9", "GET /crash/n1", "POST /restart/n1"].map(|line| status(control, line)),
+        [404, 404, 409].map(Some)
+    );
+    assert_eq!(["POST /crash/n1", "POST /cut/n2"].map(|line| status(control, line)), [Some(200); 2]);
+    assert_eq!(status(agents[0], "GET /v1/kv/a"), None);
+    assert_eq!(status(agents[2], "GET /v1/kv/a?consistent"), Some(500), "there is no quorum");
+    assert!(ask(control, "GET /", "").unwrap().text().contains("/restart/n1"));
+    assert_eq!(status(control, "POST /heal"), Some(200));
+    until("the cluster recovers", || status(agents[0], "GET /v1/kv/a").filter(|status| *status == 200));
+
+    serve.signal(Signal::INT);
+    let plan = serve.finish().expect(0, "saved the actions").read("serve-plan.json");
+    assert!(plan.contains(r#""crash": "n1""#) && plan.contains(r#""isolate": "n2""#), "{plan}");
+    start(&plan, &["run", "--plan=plan.json"]).finish().expect(0, "passed");
+}
