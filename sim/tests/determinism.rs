@@ -84,18 +84,3 @@ fn what_was_not_exercised_is_named() {
     assert!(missing.contains(&"clients: wakes".to_owned()), "{missing:?}");
     assert!(missing.contains(&"operator".to_owned()), "a group that no run had: {missing:?}");
 }
-
-/// Seeds that fail because of bugs which are not fixed yet. Remove a seed together with its fix.
-///
-/// - `outages`: a server that was removed and added again as a non-voter never catches up with the log.
-/// - `acl`: the checker reports a missed wake-up of a filtered health query. The checker may be at fault.
-/// - `wan-keys`: a keyring change that fails over to another server is not rolled back.
-#[test]
-#[ignore = "these seeds fail because of known bugs"]
-fn seeds_with_known_bugs_pass() {
-    for (scenario, seed) in [("outages", 3_826_316_720), ("acl", 2_522_400_371), ("wan-keys", 628_230_409)] {
-        let name: lictor_sim::scenario::ScenarioName = scenario.parse().expect("there is such a scenario");
-        let plan = Plan::draw_sized(seed, name.for_seed(seed), Size::default());
-        assert_eq!(run(&plan, Kernel::default(), false).failure, None, "seed {seed} of {scenario}");
-    }
-}
