@@ -172,6 +172,9 @@ fn workload_keys() -> impl Iterator<Item = &'static str> {
 
 fn read(root: &Node<'_>) -> Result<Plan, String> {
     let fields = root.object()?;
+    if fields.get("copies").is_some_and(Value::is_number) {
+        return Err("a plan with a number of `copies` tests a program: pass it to `lictor-sim test --plan`".to_owned());
+    }
     let is_complete = REQUIRED.iter().all(|key| fields.contains_key(*key));
     // A complete plan that fails here may contain short forms. If not, the code below reports the error with its place.
     if is_complete

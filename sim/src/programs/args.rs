@@ -59,18 +59,23 @@ pub(crate) struct TestArgs {
     #[arg(long, value_name = "REGEX", allow_hyphen_values = true, help_heading = "Rules")]
     pub(super) acts: Option<Regex>,
     /// Count only keys with this prefix as locks [default: every key that a session acquires]
-    #[arg(long, value_name = "PREFIX", help_heading = "Rules")]
+    #[arg(long, value_name = "PREFIX", value_parser = parse_key, help_heading = "Rules")]
     lock: Option<String>,
     /// Check the rule `unfenced-write` for the keys with this prefix. May be repeated
-    #[arg(long, value_name = "PREFIX", help_heading = "Rules")]
+    #[arg(long, value_name = "PREFIX", value_parser = parse_key, help_heading = "Rules")]
     pub(super) fenced: Vec<String>,
     /// Check that the integer in this key never decreases. May be repeated
-    #[arg(long, value_name = "KEY", value_parser = NonEmptyStringValueParser::new(), help_heading = "Rules")]
+    #[arg(long, value_name = "KEY", value_parser = parse_key, help_heading = "Rules")]
     pub(super) never_decreases: Vec<String>,
     /// Shell command to run at the end of each run, with CONSUL_HTTP_ADDR set. A nonzero exit status is a violation
     #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new(), help_heading = "Rules")]
     check: Option<String>,
-    /// Time that a copy gets to start, to retry after an error, and to take over a free lock [default: 30s]
+    /// Rules not to check, separated by commas
+    #[arg(long, value_name = "RULES", value_delimiter = ',', help_heading = "Rules")]
+    #[arg(value_parser = ["two-leaders", "abandoned-lock", "stuck-watch", "busy-loop", "gave-up"])]
+    skip: Vec<String>,
+    /// Time that a copy gets to start, and to act once it holds a lock. It gets a little over twice that time to retry after
+    /// an error, and to take over a free lock [default: 30s]
     #[arg(long, value_name = "TIME", value_parser = parse_time, help_heading = "Rules")]
     patience: Option<Duration>,
     /// Number of runs at a time [default: ten per CPU]
@@ -104,6 +109,14 @@ fn fault_names() -> PossibleValuesParser {
     let special =
         [("all", "Every kind of fault"), ("none", "No fault")].map(|(name, help)| PossibleValue::new(name).help(help));
     PossibleValuesParser::new(faults.chain(special))
+}
+
+fn parse_key(text: &str) -> Result<String, String> {
+    if text.starts_with('/') {
+        Err("keys do not begin with a slash: remove it".to_owned())
+    } else {
+        Ok(text.to_owned())
+    }
 }
 
 fn parse_time(text: &str) -> Result<Duration, String> {
@@ -140,6 +153,7 @@ impl TestArgs {
             fenced: self.fenced.clone(),
             never_decreases: self.never_decreases.clone(),
             patience: self.patience.unwrap_or(DEFAULT_PATIENCE),
+            skipped: self.skip.clone(),
         };
         Program { command: self.command.clone(), check: self.check.clone(), settings }
     }
@@ -159,6 +173,7 @@ impl TestArgs {
             ("fenced", self.fenced.clone()),
             ("never-decreases", self.never_decreases.clone()),
             ("check", self.check.iter().cloned().collect()),
+            ("skip", self.skip.clone()),
             ("patience", patience.into_iter().collect()),
         ];
         let mut line = shell_word(&std::env::args_os().next().unwrap_or_default().to_string_lossy()) + " test";

@@ -21,9 +21,6 @@ use super::run::{Outcome, Program};
 use super::shrink::{REPEATS, Shrunk, shrink};
 use super::text::count;
 
-/// The usual exit status of a process that Ctrl-C has ended.
-const INTERRUPTED: u8 = 130;
-
 /// What the runs have found so far.
 #[derive(Debug, Default)]
 struct Results {
@@ -86,7 +83,7 @@ pub(crate) fn test(args: &TestArgs) -> Result<ExitCode, String> {
     let given = args.plan.as_deref().map(|path| Plan::load(path, args.size())).transpose()?;
     fs::create_dir_all(&args.output).map_err(|why| format!("cannot create {}: {why}", args.output.display()))?;
     if let Some(path) = &args.junit {
-        // This fails before the runs if the file cannot be written, and leaves no outdated result after an interruption.
+        // This fails before the runs if the file cannot be written.
         write(path, "")?;
     }
     interrupt::listen().map_err(|why| format!("cannot handle signals: {why}"))?;
@@ -95,18 +92,19 @@ pub(crate) fn test(args: &TestArgs) -> Result<ExitCode, String> {
     let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
     let (program, began) = (args.program(), Instant::now());
     let mut results = run_seeds(args, &program, given.as_ref());
-    if is_interrupted() && results.first_failure.is_none() {
-        complain!("interrupted");
-        return Ok(ExitCode::from(INTERRUPTED));
-    }
+    let is_interrupted = is_interrupted();
     let failure = results.first_failure.take().map(|outcome| explain(args, &program, outcome)).transpose()?;
-    if failure.is_none() {
-        results.add_notes(args);
+    match failure {
+        // Notes would distract from the failure, or contradict it.
+        Some(_) => results.notes.clear(),
+        None if is_interrupted => {}
+        None => results.add_notes(args),
     }
     results.runs.sort_by_key(|run| run.seed);
     let summary = Summary {
         program: args.command_line(),
-        emptiness: results.emptiness(args).filter(|_| failure.is_none()),
+        emptiness: results.emptiness(args).filter(|_| failure.is_none() && !is_interrupted),
+        is_interrupted,
         planned: if given.is_some() { 1 } else { args.seeds().end - args.seeds().start },
         runs: results.runs,
         notes: results.notes,

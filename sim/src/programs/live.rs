@@ -42,8 +42,8 @@ pub(super) struct Live {
     isolated: BTreeSet<u64>,
     /// A leader's view for stale reads, and the time at which it was current.
     frozen: Option<(Arc<View>, Instant)>,
-    /// The simulator's own calls.
-    own_calls: Vec<CallId>,
+    /// The calls whose replies nobody waits for.
+    ignored: Vec<CallId>,
     /// Estimated size of all writes so far. The simulator keeps every committed log entry in memory.
     pub(super) history_bytes: usize,
 }
@@ -71,7 +71,7 @@ impl Live {
             last_step: std::time::Instant::now(),
             isolated: BTreeSet::new(),
             frozen: None,
-            own_calls: Vec::new(),
+            ignored: Vec::new(),
             history_bytes: 0,
         }
     }
@@ -96,7 +96,7 @@ impl Live {
             self.cluster.input(host, Input::CheckDone { id: run.id, finding: success(&run.question) });
         }
         let cluster = &mut self.cluster;
-        self.own_calls.retain(|call| cluster.take_reply(*call).is_none() && cluster.is_open(*call));
+        self.ignored.retain(|call| cluster.take_reply(*call).is_none() && cluster.is_open(*call));
     }
 
     /// Translates a request as a real agent does, and adds a write to the size of the history.
@@ -126,10 +126,15 @@ impl Live {
         self.cluster.take_reply(call);
     }
 
+    /// Lets a call complete, and discards its reply.
+    pub(super) fn ignore(&mut self, call: CallId) {
+        self.ignored.push(call);
+    }
+
     /// Asks the leader to destroy a session. Returns whether there is a leader.
     pub(super) fn destroy(&mut self, session: SessionId) -> bool {
         let Some(leader) = self.cluster.leader() else { return false };
-        self.own_calls.push(self.cluster.call(leader, session::Request::Destroy { id: session.to_string() }));
+        self.ignored.push(self.cluster.call(leader, session::Request::Destroy { id: session.to_string() }));
         true
     }
 

@@ -142,8 +142,11 @@ impl Proxy {
                 }
                 Stage::Broken(why) => Answer::missing(why),
                 stage => {
-                    if let Stage::Sent(_, call) = stage {
-                        parts.live.hang_up(call);
+                    match stage {
+                        Stage::Sent(_, call) if request.kind.is_read() => parts.live.hang_up(call),
+                        // A timeout does not take a write back. This matters when a paused copy resumes.
+                        Stage::Sent(_, call) => parts.live.ignore(call),
+                        _ => {}
                     }
                     // A client that leaves a blocking query may simply have cancelled it.
                     Answer::abandoned(parts.injector.has_active_faults() && request.kind != Kind::Watch)

@@ -32,6 +32,17 @@ fn workers_on_py_consul() {
 }
 
 #[test]
+fn faults_last_long_enough_for_subtle_bugs() {
+    if !has_py_consul() {
+        return;
+    }
+    let worker = source("tests/programs/subjects/worker.py");
+    // The holder acts for as long as its requests fail, and is caught only if it stays cut off for longer than its TTL.
+    let options = ["--acts=^acting", "--", "python3", &worker, "acts-after-errors", "1"];
+    start_plan(r#"{ "cut-off": "holder" }"#, &options).finish().expect(1, "FAILED two-leaders: ");
+}
+
+#[test]
 fn workers_on_npm_consul() {
     if has_library("npm-consul", "node", ["-e", "require('consul')"]) {
         check_worker("node", "tests/programs/subjects/worker.js");

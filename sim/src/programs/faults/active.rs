@@ -200,7 +200,7 @@ impl Active {
             Action::IndexBackwards => format!("the index jumps ahead and then goes back for {who}"),
             Action::IndexZero => format!("the watches of {who} get the index 0"),
             Action::SpuriousWake => format!("the watches of {who} wake without a change"),
-            Action::StaleRead => format!("{who} reads from a former leader"),
+            Action::StaleRead => format!("{who} gets stale reads"),
             Action::ElectionErrors => format!("{who} gets status 500, as during an election"),
             Action::RateLimit => format!("{who} gets status 429"),
         }
@@ -230,7 +230,14 @@ impl Active {
             if is_taken && !self.copies.iter().any(|copy| facts.is_holder(*copy)) {
                 taken_at.get_or_insert(now);
             }
-            if now >= self.began + *least && taken_at.is_some_and(|taken| now >= taken + SUCCESSOR_TIME) {
+            // A former holder that still acts while it is cut off must get the time to break `two-leaders`.
+            let still_acts = self
+                .copies
+                .iter()
+                .map(|copy| &facts.copies[*copy])
+                .any(|process| process.is_cut_off && process.is_recent(process.acted_at, SUCCESSOR_TIME));
+            if now >= self.began + *least && !still_acts && taken_at.is_some_and(|taken| now >= taken + SUCCESSOR_TIME)
+            {
                 return true;
             }
         }

@@ -94,7 +94,16 @@ impl Injector {
             Some(_) if is_possible(&fault, facts) => fault.after + DRAWN_WAIT,
             Some(_) => Duration::ZERO,
         };
-        if self.awaited_since.is_some_and(|since| now >= since + wait) {
+        if self.awaited_since.is_none_or(|since| now < since + wait) {
+            return;
+        }
+        if self.plan.fault_limit.is_some()
+            && (fault.action, fault.target) == (Action::Pause, Target::Holder)
+            && fault.on.is_some()
+        {
+            // A holder that neither reads nor writes is paused all the same.
+            (self.plan.faults[self.next].on, self.awaited_since) = (None, None);
+        } else {
             self.skipped.push(self.next);
             self.go_on();
         }

@@ -4,10 +4,11 @@
 //! when its own standard input ends. That input is a socket to `lictor-sim test`, so no process survives even if
 //! `lictor-sim test` is killed. Before the guard exits, it writes the program's [`Exit`] to the socket as JSON.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fmt;
 use std::io::{self, Read as _};
 use std::os::unix::process::CommandExt as _;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -49,11 +50,24 @@ impl fmt::Display for Exit {
 
 /// Runs the program until it and all its descendants are gone.
 pub(crate) fn run(args: &Args) {
-    let exit = supervise(&args.command)
-        .unwrap_or_else(|error| Exit::NotStarted(format!("cannot run {:?}: {error}", args.command[0])));
+    let exit =
+        supervise(&args.command).unwrap_or_else(|error| Exit::NotStarted(describe_failure(&args.command[0], &error)));
     let report = serde_json::to_vec(&exit).expect("an exit should serialize to JSON");
     // The owner may be gone.
     let _ = rustix::io::write(io::stdin(), &report);
+}
+
+fn describe_failure(program: &OsStr, error: &io::Error) -> String {
+    let hint = match error.kind() {
+        io::ErrorKind::NotFound if !Path::new(program).exists() && program.as_encoded_bytes().contains(&b' ') => {
+            ". Pass the program and each argument as separate words"
+        }
+        io::ErrorKind::NotFound if Path::new(program).exists() => {
+            ". The file exists: write ./ before its name, and check its #! line, which must not end in CRLF"
+        }
+        _ => "",
+    };
+    format!("cannot run {program:?}: {error}{hint}")
 }
 
 fn supervise(command: &[OsString]) -> io::Result<Exit> {

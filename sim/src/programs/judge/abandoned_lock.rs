@@ -6,8 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::facts::{Facts, Lock};
-use super::rule::{Event, Rule, RuleName, Verdict};
-use crate::programs::exchange::Kind;
+use super::rule::{Event, Rule, RuleName, Verdict, longest_sleep};
 use crate::programs::text::{copy_name, quote, seconds, session_name};
 
 /// Number of lines after one acquisition that show that the program prints regularly, and the least time between them.
@@ -19,9 +18,6 @@ const REACTION_TIME: Duration = Duration::from_secs(2);
 
 /// Time after a fault or an error in which a copy that releases its lock is assumed to do so for that reason.
 const TROUBLE_TIME: Duration = Duration::from_secs(10);
-
-/// Longest `?wait` of a blocking query that counts as polling. The rule waits for such a query to time out.
-const LONGEST_POLL: Duration = Duration::from_secs(60);
 
 /// The lines of a copy since it acquired a lock.
 #[derive(Clone, Copy, Debug, Default)]
@@ -37,8 +33,6 @@ pub(super) struct AbandonedLock {
     is_regular: bool,
     /// The longest time between two lines of a holder, without faults.
     longest_gap: Duration,
-    /// The longest `?wait` that counts as polling.
-    poll: Duration,
     /// The last line of a holder, and the last line of any copy.
     holder_acted: Option<Duration>,
     anyone_acted: Option<Duration>,
@@ -64,7 +58,7 @@ impl AbandonedLock {
     }
 
     fn limit(&self, facts: &Facts) -> Duration {
-        self.patience + self.longest_gap * 3 + if facts.locks.is_empty() { self.poll } else { Duration::ZERO }
+        self.longest_gap * 3 + if facts.locks.is_empty() { longest_sleep(self.patience) } else { self.patience }
     }
 
     fn handle_act(&mut self, facts: &Facts, copy: usize) {
@@ -111,7 +105,9 @@ impl AbandonedLock {
     fn verdict(&self, facts: &Facts) -> Verdict {
         let waited = seconds(self.waited);
         if !facts.has_acted && facts.faults == 0 {
-            let why = format!("a copy acquired a lock, but no line of output matched --acts within {waited}");
+            let why = format!(
+                "a copy acquired a lock, but no line of output matched --acts within {waited} (see --patience)"
+            );
             return Verdict::Untestable { copy: facts.locks.values().next().map(|lock| lock.copy), why };
         }
         let held = facts.locks.iter().next();
@@ -147,9 +143,6 @@ impl Rule for AbandonedLock {
                 self.is_idle_by_choice = !is_lost && !process.is_recent(process.troubled_at, TROUBLE_TIME);
             }
             Event::Freed => self.waited = Duration::ZERO,
-            Event::Request(request) if request.kind == Kind::Watch => {
-                self.poll = self.poll.max(request.wait.filter(|wait| *wait <= LONGEST_POLL).unwrap_or_default());
-            }
             _ => {}
         }
         Ok(())

@@ -24,6 +24,9 @@ const SLOW_RESPONSE: Duration = Duration::from_millis(100);
 const REPETITIONS: u32 = 50;
 const LEAST_DURATION: Duration = Duration::from_secs(1);
 
+/// Least duration of a series of plain successful requests. A batch may read a setting before each of its items.
+const LEAST_POLLING: Duration = Duration::from_secs(15);
+
 /// Number of repetitions that one successful write excuses. A loop that makes progress may poll as it goes.
 const REPETITIONS_PER_WRITE: u32 = 10;
 
@@ -42,6 +45,8 @@ struct Series {
     /// Whether no repetition has arrived since the last response.
     is_waiting: bool,
     unpaused: u32,
+    /// The duration from which the series is a violation.
+    limit: Duration,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -78,10 +83,13 @@ impl State {
         }
         let previous = previous.filter(|series| series.digest == answer.digest);
         let (began, unpaused) = previous.map_or((now, 0), |series| (series.began, series.unpaused));
+        let is_success = matches!(answer.meaning, Meaning::Applied | Meaning::Data(_));
+        let is_plain = is_success && request.kind != Kind::Watch && answer.index != Some(0);
+        let limit = if is_plain { LEAST_POLLING } else { LEAST_DURATION };
         let (digest, text, waited) = (answer.digest, answer.text.clone(), self.waited);
         self.series.insert(
             request.resource,
-            Series { began, answered: now, digest, text, waited, is_waiting: true, unpaused },
+            Series { began, answered: now, digest, text, waited, is_waiting: true, unpaused, limit },
         );
     }
 
@@ -96,7 +104,7 @@ impl State {
         } else if gap.saturating_sub(self.waited - series.waited) < PAUSE {
             series.unpaused += 1;
         }
-        if series.unpaused < REPETITIONS || now < series.began + LEAST_DURATION {
+        if series.unpaused < REPETITIONS || now < series.began + series.limit {
             return Ok(());
         }
         let (name, line, times, time) =
@@ -120,5 +128,11 @@ impl Rule for BusyLoop {
             _ => {}
         }
         Ok(())
+    }
+
+    fn is_settled(&self, facts: &Facts) -> bool {
+        let is_growing =
+            |series: &Series| series.unpaused >= REPETITIONS / 5 && facts.now < series.answered + LONG_PAUSE;
+        !self.0.iter().flat_map(|state| state.series.values()).any(is_growing)
     }
 }

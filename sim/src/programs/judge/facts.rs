@@ -45,6 +45,8 @@ pub(in crate::programs) struct Process {
     pub(in crate::programs) first_request: Option<Duration>,
     /// The last time at which a fault affected it or one of its requests failed, on the `awake` clock.
     pub(in crate::programs) troubled_at: Option<Duration>,
+    /// The time of its last line that matched `--acts`, on the `awake` clock.
+    pub(in crate::programs) acted_at: Option<Duration>,
     /// The last time at which it was paused or cut off, on the `awake` clock.
     pub(in crate::programs) separated_at: Option<Duration>,
 }

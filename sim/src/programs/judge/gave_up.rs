@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::facts::Facts;
-use super::rule::{Event, Rule, RuleName, Verdict};
+use super::rule::{Event, Rule, RuleName, Verdict, longest_sleep};
 use crate::programs::exchange::{Answer, Kind, Meaning, Request};
 use crate::programs::host::guard::Exit;
 use crate::programs::text::{copy_name, seconds};
@@ -106,7 +106,7 @@ impl GaveUp {
         let state = &self.copies[copy];
         let silence = facts.copies[copy].awake - state.quiet_since;
         // An exponential backoff may be several times as long as the previous one.
-        let is_too_long = state.is_silent() && silence > self.patience.max(state.longest_pause * 5);
+        let is_too_long = state.is_silent() && silence > longest_sleep(self.patience).max(state.longest_pause * 5);
         let Some((.., error)) = state.errors.as_ref().filter(|_| is_too_long) else { return Ok(()) };
         let text = format!("{} sent no request for {} after {error}", copy_name(copy), seconds(silence));
         Err(RuleName::GaveUp.violated(Some(copy), None, text))

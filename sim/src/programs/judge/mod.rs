@@ -5,6 +5,7 @@
 
 mod abandoned_lock;
 mod busy_loop;
+mod dropped_watch;
 mod facts;
 mod gave_up;
 mod rule;
@@ -48,6 +49,8 @@ pub(super) struct Settings {
     pub(super) fenced: Vec<String>,
     pub(super) never_decreases: Vec<String>,
     pub(super) patience: Duration,
+    /// The names of the rules that are not checked.
+    pub(super) skipped: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -65,16 +68,22 @@ pub(super) struct Judge {
 
 impl Judge {
     pub(super) fn new(copies: usize, settings: &Settings) -> Self {
+        let (patience, has_acts) = (settings.patience, settings.acts.is_some());
+        let optional: [(RuleName, bool, Box<dyn Rule>); 5] = [
+            (RuleName::StuckWatch, true, Box::new(stuck_watch::StuckWatch::default())),
+            (RuleName::BusyLoop, true, Box::new(busy_loop::BusyLoop::new(copies))),
+            (RuleName::GaveUp, true, Box::new(gave_up::GaveUp::new(copies, patience))),
+            (RuleName::TwoLeaders, has_acts, Box::new(two_leaders::TwoLeaders::new(copies))),
+            (RuleName::AbandonedLock, has_acts, Box::new(abandoned_lock::AbandonedLock::new(copies, patience))),
+        ];
         let mut rules: Vec<Box<dyn Rule>> = vec![
             Box::new(writes::Writes::new(copies, &settings.fenced, &settings.never_decreases)),
-            Box::new(stuck_watch::StuckWatch::default()),
-            Box::new(busy_loop::BusyLoop::new(copies)),
-            Box::new(gave_up::GaveUp::new(copies, settings.patience)),
+            Box::new(dropped_watch::DroppedWatch::default()),
         ];
-        if settings.acts.is_some() {
-            rules.push(Box::new(two_leaders::TwoLeaders::new(copies)));
-            rules.push(Box::new(abandoned_lock::AbandonedLock::new(copies, settings.patience)));
-        }
+        let is_skipped = |name: RuleName| settings.skipped.iter().any(|skipped| skipped == name.name());
+        rules.extend(
+            optional.into_iter().filter(|(name, applies, _)| *applies && !is_skipped(*name)).map(|(.., rule)| rule),
+        );
         Self {
             facts: Facts { copies: vec![Process::default(); copies], ..Facts::default() },
             timeline: Timeline::default(),
@@ -112,8 +121,11 @@ impl Judge {
                 (process.separated_at, process.troubled_at) = (Some(process.awake), Some(process.awake));
             }
             if process.first_request.is_none() && process.awake > self.settings.patience {
-                let why =
-                    format!("{} did not call its agent within {}", copy_name(copy), seconds(self.settings.patience));
+                let why = format!(
+                    "{} did not call its agent within {} (see --patience)",
+                    copy_name(copy),
+                    seconds(self.settings.patience)
+                );
                 self.verdict.get_or_insert(Verdict::Untestable { copy: Some(copy), why });
             }
         }
@@ -183,7 +195,8 @@ impl Judge {
         }
         self.timeline.omit(Some(copy), Topic::Output, omitted);
         if has_acted {
-            self.facts.has_acted = true;
+            let process = &mut self.facts.copies[copy];
+            (process.acted_at, self.facts.has_acted) = (Some(process.awake), true);
             self.observe(Event::Acts(copy));
         }
     }
@@ -210,6 +223,10 @@ impl Judge {
         if answer.meaning == Meaning::Transient && self.facts.faults > 0 {
             let process = &mut self.facts.copies[request.copy];
             process.troubled_at = Some(process.awake);
+        }
+        if let Some(session) = request.session.and_then(|id| self.facts.sessions.get_mut(&id)) {
+            // The session still exists after the failed request to destroy it, so it will end in another way.
+            session.ending.take_if(|ending| *ending == Ending::Closed && request.destroys_session && is_failure);
         }
         let topic = if is_failure || remark.is_some() { Topic::Trouble } else { Topic::Request };
         let text = format!(
@@ -272,15 +289,17 @@ impl Judge {
         if let Some(session) = holder.filter(|_| is_lock_change) {
             self.handle_acquisition(key, session);
         }
-        if let Some(Writer { copy, .. }) = writer.filter(|_| !is_lock_change) {
+        let is_watched = writes::Writes::is_watched(&self.settings.fenced, &self.settings.never_decreases, key);
+        if let Some(Writer { copy, .. }) =
+            writer.filter(|_| !is_lock_change && !self.facts.locks.contains_key(key) || is_watched)
+        {
             let text = value.map_or_else(
                 || format!("deletes {}", quote(key)),
                 |value| format!("writes {} = {}", quote(key), quote(value)),
             );
             self.record(Some(copy), Topic::Write, Some(key), &text);
         }
-        self.has_watched_write |=
-            writes::Writes::is_watched(&self.settings.fenced, &self.settings.never_decreases, key);
+        self.has_watched_write |= is_watched;
         self.observe(Event::Changed { key, value, writer });
     }
 

@@ -127,9 +127,10 @@ impl RuleName {
             }
             Self::NeverDecreases => "Write with ?cas= and the ModifyIndex of the value that you read.",
             Self::AbandonedLock => {
-                "If an acquire request fails, it may still have been applied: read the key and compare its Session with \
-                 yours. Destroy the session when you stop working, and give it a TTL. While the lock is free, retry \
-                 every few seconds, because the end of a lock delay wakes no blocking query."
+                "If the lock is held: after a failed acquire request, read the key and compare its Session with yours; \
+                 destroy the session when you stop working; and give it a TTL. If the lock is free: replace a session \
+                 that has ended, and retry every few seconds, because the end of a lock delay wakes no blocking query. \
+                 If your program is just slow, raise --patience."
             }
             Self::StuckWatch => {
                 "If X-Consul-Index is lower than the index that you sent, restart the watch with index 0."
@@ -138,9 +139,17 @@ impl RuleName {
                 "Sleep before you retry a failed or refused request. Pass X-Consul-Index to the next query as ?index=, \
                  and use 1 if it is 0."
             }
-            Self::GaveUp => "Retry with a backoff after status 5xx or 429, a closed connection or a timeout.",
+            Self::GaveUp => {
+                "Retry with a backoff after status 5xx or 429, a closed connection or a timeout. If your backoff is longer \
+                 than a minute, raise --patience. If a supervisor restarts your program, pass --skip gave-up."
+            }
             Self::Crashed => "Look for the cause in the last output of the copy.",
             Self::Check => "Look for the cause in the output of the check and in the writes before it.",
         }
     }
+}
+
+/// Returns how long a program may sleep between two attempts. With the default patience, this allows for a minute.
+pub(super) fn longest_sleep(patience: Duration) -> Duration {
+    patience * 2 + patience / 6
 }

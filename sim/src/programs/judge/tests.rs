@@ -202,7 +202,7 @@ fn growing_backoff_is_not_giving_up_but_silence_is() {
 fn loop_is_busy_only_without_a_pause_and_without_progress() {
     for (pause_ms, writes, broken) in [(2, false, Some(RuleName::BusyLoop)), (10, false, None), (2, true, None)] {
         let mut scene = Scene::new(TTL);
-        for _ in 0..1_000 {
+        for _ in 0..8_000 {
             scene.call(&request(1, Kind::Read), Meaning::Data(None));
             if writes {
                 scene.call(&request(1, Kind::Write), Meaning::Applied);
@@ -211,6 +211,39 @@ fn loop_is_busy_only_without_a_pause_and_without_progress() {
         }
         assert_eq!(scene.broken(), broken);
     }
+}
+
+#[test]
+fn short_burst_is_busy_only_if_its_requests_fail() {
+    for (meaning, broken) in [(Meaning::Data(None), None), (Meaning::Transient, Some(RuleName::BusyLoop))] {
+        let mut scene = Scene::new(TTL);
+        for _ in 0..1_000 {
+            scene.call(&request(1, Kind::Read), meaning);
+            scene.pass(3);
+        }
+        assert_eq!(scene.broken(), broken);
+    }
+}
+
+#[test]
+fn watch_that_ends_at_an_error_earns_a_note() {
+    for (is_repeated, notes) in [(true, 0), (false, 1)] {
+        let mut scene = Scene::new(TTL);
+        scene.call(&request(1, Kind::Watch), Meaning::Transient);
+        scene.call(&request(1, if is_repeated { Kind::Watch } else { Kind::Renew }), Meaning::Data(None));
+        scene.act(&[0], 100);
+        assert_eq!((scene.broken(), scene.0.notes.len()), (None, notes));
+    }
+}
+
+#[test]
+fn standby_may_try_once_a_minute() {
+    let mut scene = Scene::new(TTL);
+    scene.0.handle_change(&LOCK, None, None, &[]);
+    scene.act(&[], 61);
+    assert_eq!(scene.broken(), None);
+    scene.act(&[], 5);
+    assert_eq!(scene.broken(), Some(RuleName::AbandonedLock));
 }
 
 #[test]

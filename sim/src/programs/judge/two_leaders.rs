@@ -30,8 +30,8 @@ const OUTPUT_DELAY: Duration = Duration::from_millis(500);
 /// Most keys that are remembered for a copy.
 const MAX_KEYS: usize = 1_000;
 
-const FENCING_NOTE: &str = "A copy acted briefly after another copy had acquired the lock. No program can avoid this after \
-    a pause, so protect its writes with ?cas= or a fencing token.";
+const FENCING_NOTE: &str = "A copy acted for a few seconds after another copy had acquired the lock. A pause can always cause \
+    that, so protect the program's writes with ?cas= or a fencing token.";
 
 /// The state of one process. All times are on its `awake` clock.
 #[derive(Clone, Debug, Default)]

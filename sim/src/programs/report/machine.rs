@@ -13,6 +13,7 @@ const fn status_name(status: Status) -> &'static str {
         Status::Passed => "passed",
         Status::Failed => "failed",
         Status::Untestable => "untestable",
+        Status::Interrupted => "interrupted",
     }
 }
 
@@ -68,7 +69,8 @@ fn xml_text(text: &str) -> String {
 /// Returns the result as JUnit XML, with a test case for each run that has finished.
 pub(in crate::programs) fn junit(summary: &Summary) -> String {
     let with_status = |status| summary.runs.iter().filter(|run| Status::of(run.verdict.as_ref()) == status).count();
-    let (tests, extra) = (summary.runs.len(), usize::from(summary.emptiness.is_some()));
+    let problem = summary.emptiness.or((summary.status() == Status::Interrupted).then_some("the test was interrupted"));
+    let (tests, extra) = (summary.runs.len(), usize::from(problem.is_some()));
     let (program, time) = (xml_text(&summary.program), format!("{:.3}", summary.elapsed.as_secs_f64()));
     let details = |seed: u64| {
         let failure = summary.failure.as_ref().filter(|failure| failure.shrunk.plan.seed == seed);
@@ -89,7 +91,7 @@ pub(in crate::programs) fn junit(summary: &Summary) -> String {
                         }
                     }
                 }
-                @if let Some(why) = summary.emptiness {
+                @if let Some(why) = problem {
                     "\n" testcase classname="lictor-sim" name="all seeds" { error message=(why) {} }
                 }
                 "\n"

@@ -24,6 +24,7 @@ pub(super) enum Status {
     Passed = 0,
     Failed = 1,
     Untestable = 2,
+    Interrupted = 130,
 }
 
 impl Status {
@@ -141,6 +142,7 @@ pub(super) struct Summary {
     pub(super) failure: Option<Failure>,
     /// The reason why the runs prove nothing although they have passed.
     pub(super) emptiness: Option<&'static str>,
+    pub(super) is_interrupted: bool,
     pub(super) elapsed: Duration,
 }
 
@@ -149,6 +151,7 @@ impl Summary {
         match &self.failure {
             Some(failure) => Status::of(failure.shrunk.outcome.verdict.as_ref()),
             None if self.emptiness.is_some() => Status::Untestable,
+            None if self.is_interrupted => Status::Interrupted,
             None => Status::Passed,
         }
     }
@@ -159,6 +162,9 @@ pub(super) fn text(summary: &Summary) -> String {
     let mut text = match (&summary.failure, summary.emptiness) {
         (Some(failure), _) => failure.text(),
         (None, Some(why)) => format!("CANNOT TEST: {why}\n"),
+        (None, None) if summary.is_interrupted => {
+            format!("INTERRUPTED after {} of {} runs had passed\n", summary.runs.len(), summary.planned)
+        }
         (None, None) => passed(summary),
     };
     let failed: Vec<String> =

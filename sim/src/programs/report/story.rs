@@ -35,7 +35,9 @@ pub(in crate::programs) fn story(outcome: &Outcome) -> String {
         Topic::Fault | Topic::Process | Topic::Lock => true,
         Topic::Acts => !is_about_writes,
         Topic::Output => false,
-        Topic::Write => rule == Some(RuleName::Check) || key.is_some() && entry.key.as_ref() == key,
+        Topic::Write => {
+            outcome.verdict.is_none() || rule == Some(RuleName::Check) || key.is_some() && entry.key.as_ref() == key
+        }
         Topic::Trouble => is_suspect(entry),
         Topic::Request => {
             let is_read_of_key = is_about_writes && entry.key.as_ref() == key && entry.text.starts_with("GET");

@@ -144,13 +144,17 @@ fn end(fault: &mut Fault, now: Duration) {
 }
 
 fn find_host(live: &Live, name: &str) -> Result<u64, (StatusCode, String)> {
+    if name == "follower" {
+        let is_follower = |host: &u64| live.cluster.is_running(*host) && live.cluster.leader() != Some(*host);
+        return (1..=live.servers).find(is_follower).ok_or((StatusCode::CONFLICT, "no follower is running".to_owned()));
+    }
     if name == "leader" {
         return live.cluster.leader().ok_or((StatusCode::CONFLICT, "there is no leader".to_owned()));
     }
     (1..=live.hosts).find(|host| name == format!("n{host}")).ok_or_else(|| {
         (
             StatusCode::NOT_FOUND,
-            format!("there is no host `{}`: expected n1 to n{}, or leader", printable(name, 40), live.hosts),
+            format!("there is no host `{}`: expected n1 to n{}, leader or follower", printable(name, 40), live.hosts),
         )
     })
 }

@@ -1,6 +1,6 @@
 """A worker on py-consul that leads, counts and watches: worker.py BUG [LOCK_DELAY]
 
-BUG is the name of the rule that the worker breaks, or `none`.
+BUG is the name of the rule that the worker breaks, or `none`. `acts-after-errors` breaks `two-leaders` in another way.
 """
 
 import sys
@@ -59,6 +59,8 @@ def work():
         except ERRORS:
             if BUG == "gave-up":
                 raise
+            if BUG == "acts-after-errors" and is_leader:
+                print("acting")
         time.sleep(0.5)
 
 
