@@ -12,7 +12,7 @@ use lictor_core::id::{CallId, Index};
 
 use super::exchange::{Answer, INDEX_HEADER, INDEX_JUMP, Kind, Meaning, Request};
 use super::faults::{Alteration, ClusterState, Injector, Treatment};
-use super::host::port::{Arrival, Responder, plain};
+use super::host::port::{Arrival, RESPONSE_MEMORY, Responder, plain, too_much_unread};
 use super::judge::{Judge, Writer};
 use super::live::Live;
 
@@ -89,7 +89,7 @@ impl Proxy {
     pub(super) fn drop_copy(&mut self, live: &mut Live, copy: usize) {
         for open in self.open.extract_if(.., |open| open.request.copy == copy) {
             if let Stage::Sent(_, call) = open.stage {
-                live.hang_up(call);
+                abandon(live, &open.request, call);
             }
         }
     }
@@ -105,14 +105,24 @@ impl Proxy {
         }
         // The judge must know who holds a lock before it sees the reply to an acquisition.
         self.report_changes(parts);
+        // One write can wake many queries with large results, so their size is limited before they are serialized.
+        let mut held: BTreeMap<usize, usize> = BTreeMap::new();
+        self.open.iter().for_each(|open| *held.entry(open.request.copy).or_default() += open.response_bytes());
         for open in &mut self.open {
             let Stage::Sent(question, call) = &open.stage else { continue };
             let Poll::Ready(reply) = parts.live.poll(*call) else { continue };
             if reply.as_ref().is_some_and(Result::is_ok) {
                 self.writers.remove(call);
             }
-            open.stage =
-                reply.map_or(Stage::Broken("connection closed"), |reply| open.handle_reply(parts, question, reply));
+            let held = held.entry(open.request.copy).or_default();
+            open.stage = match reply {
+                None => Stage::Broken("connection closed"),
+                Some(_) if *held > RESPONSE_MEMORY && open.request.kind.is_read() => {
+                    answered(&open.request, None, too_much_unread())
+                }
+                Some(reply) => open.handle_reply(parts, question, reply),
+            };
+            *held += open.response_bytes();
         }
     }
 
@@ -142,11 +152,8 @@ impl Proxy {
                 }
                 Stage::Broken(why) => Answer::missing(why),
                 stage => {
-                    match stage {
-                        Stage::Sent(_, call) if request.kind.is_read() => parts.live.hang_up(call),
-                        // A timeout does not take a write back. This matters when a paused copy resumes.
-                        Stage::Sent(_, call) => parts.live.ignore(call),
-                        _ => {}
+                    if let Stage::Sent(_, call) = stage {
+                        abandon(&mut parts.live, &request, call);
                     }
                     // A client that leaves a blocking query may simply have cancelled it.
                     Answer::abandoned(parts.injector.has_active_faults() && request.kind != Kind::Watch)
@@ -160,6 +167,12 @@ impl Proxy {
     }
 }
 
+/// Gives up a call whose client has left. A write that was sent still takes effect, which matters when a paused copy resumes
+/// and times out at once.
+fn abandon(live: &mut Live, request: &Request, call: CallId) {
+    if request.kind.is_read() { live.hang_up(call) } else { live.ignore(call) }
+}
+
 fn is_judged(parts: &Parts, request: &Request) -> bool {
     request.copy < parts.judge.facts.copies.len()
 }
@@ -170,6 +183,10 @@ fn answered(request: &Request, reply: Option<&Reply>, response: http::Response<B
 }
 
 impl Open {
+    fn response_bytes(&self) -> usize {
+        if let Stage::Answered(response, _) = &self.stage { response.body().len() } else { 0 }
+    }
+
     /// Applies the active faults to a request that has no reply yet, and sends it if it may proceed.
     fn treat(&mut self, parts: &mut Parts) {
         let (question, sent) = match &self.stage {

@@ -168,12 +168,14 @@ impl<'a> Run<'a> {
             is_stopped = poll(self.parts.judge.facts.all_have_called());
         }
         (0..self.plan.copies).for_each(|copy| self.stop_copy(copy));
-        if let Some(check) = self.program.check.as_ref().filter(|_| !is_stopped && self.parts.judge.verdict.is_none()) {
+        // A run that has ended early may have left the cluster without a quorum.
+        let is_complete = !is_stopped && self.parts.judge.verdict.is_none() && !self.parts.injector.has_active_faults();
+        if let Some(check) = self.program.check.as_ref().filter(|_| is_complete) {
             is_stopped = !self.check(check, poll).await?;
         }
         let Parts { judge, injector, .. } = self.parts;
-        let skipped = injector.skipped.first().filter(|_| self.plan.fault_limit.is_none() && !is_stopped);
-        let unfired = skipped.map(|&number| {
+        let skipped = injector.first_unfired().filter(|_| self.plan.fault_limit.is_none() && !is_stopped);
+        let unfired = skipped.map(|number| {
             let why = format!(
                 "faults[{number}] of the plan found no trigger or target, and never fired: {}",
                 self.plan.faults[number]
@@ -212,7 +214,7 @@ impl<'a> Run<'a> {
             judge.notes.insert("A run ended early, because all copies had exited with status 0.".to_owned());
             return true;
         }
-        injector.is_done(judge.facts.now) && self.restarts.is_empty() && judge.is_settled()
+        injector.is_done(judge.facts.now) && judge.is_settled()
     }
 
     /// Waits for an input or for the cluster's next event, and handles everything that is due.

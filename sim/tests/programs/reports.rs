@@ -14,7 +14,7 @@ fn check_sees_the_cluster_and_the_folder_of_its_run() {
     if !require_program("curl") {
         return;
     }
-    let script = "test -t 1 && curl -s -X PUT -d {copy} {host}:{port}/v1/kv/a && touch {dir}/$LICTOR_COPY; sleep 1000";
+    let script = "test -t 1 && touch {dir}/$LICTOR_COPY && curl -s -X PUT -d {copy} {host}:{port}/v1/kv/a; sleep 1000";
     let run = |value: &str| {
         let check = format!("test -e $LICTOR_RUN_DIR/1 && test $(curl -s $CONSUL_HTTP_ADDR/v1/kv/a?raw) = {value}");
         start_plan("", &["--copies=1", "--check", &check, "--", "sh", "-c", script])

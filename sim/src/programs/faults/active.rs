@@ -49,7 +49,7 @@ pub(in crate::programs) struct ClusterState {
 /// Something that the event loop must do for a fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::programs) enum Command {
-    /// Records the start or the end of a fault. `copies` is empty for a fault of an agent.
+    /// Records the start or the end of a fault. `copies` is empty for a fault of a server.
     Began {
         copies: Vec<usize>,
         label: String,
@@ -161,7 +161,7 @@ impl Active {
         for &copy in &active.copies {
             match active.action {
                 Action::Pause => commands.push(Command::SetPaused(copy, true)),
-                Action::CutOff | Action::Stall => commands.push(Command::SetCutOff(copy, true)),
+                action if cuts_off(action) => commands.push(Command::SetCutOff(copy, true)),
                 Action::Kill => commands.push(Command::Kill(copy)),
                 Action::Invalidate => {
                     commands
@@ -179,7 +179,7 @@ impl Active {
     /// Returns the name of the target.
     fn subject(&self, facts: &Facts) -> String {
         match (&self.copies[..], &self.hosts[..]) {
-            ([], [host, ..]) => format!("agent n{host}"),
+            (_, [host, ..]) if self.action.is_for_host() => format!("agent n{host}"),
             ([copy], _) => copy_name(*copy),
             (copies, _) if copies.len() == facts.copies.len() => "every copy".to_owned(),
             _ => "every running copy".to_owned(),
@@ -216,7 +216,7 @@ impl Active {
         if !self.hosts.is_empty() && !cluster.is_healthy && facts.now < healed_at + RECOVERY_LIMIT {
             return true;
         }
-        if matches!(self.action, Action::CutOff | Action::Stall) {
+        if cuts_off(self.action) {
             commands.extend(self.copies.iter().map(|copy| Command::SetCutOff(*copy, false)));
         }
         false
@@ -319,6 +319,11 @@ impl Active {
         }
         treatment
     }
+}
+
+/// Returns whether a fault keeps its copies from reaching the servers. A fault of a client agent affects that agent's copy.
+const fn cuts_off(action: Action) -> bool {
+    matches!(action, Action::CutOff | Action::Stall | Action::Crash | Action::Isolate)
 }
 
 /// Returns the default duration of a fault of a copy. If the fault should end sooner once another copy has taken over the

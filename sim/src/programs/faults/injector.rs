@@ -33,8 +33,8 @@ pub(in crate::programs) struct Injector {
     has_raised_index: bool,
     commands: Vec<Command>,
     pub(in crate::programs) fired: Vec<Fault>,
-    /// The positions of the faults that found no trigger or target.
-    pub(in crate::programs) skipped: Vec<usize>,
+    /// The position of the first fault that found no trigger or target.
+    first_skipped: Option<usize>,
 }
 
 impl Injector {
@@ -49,7 +49,7 @@ impl Injector {
             has_raised_index: false,
             commands: Vec::new(),
             fired: Vec::new(),
-            skipped: Vec::new(),
+            first_skipped: None,
         }
     }
 
@@ -59,6 +59,11 @@ impl Injector {
 
     pub(in crate::programs) fn has_active_faults(&self) -> bool {
         !self.active.is_empty()
+    }
+
+    /// Returns the position of the first fault that has not fired.
+    pub(in crate::programs) fn first_unfired(&self) -> Option<usize> {
+        self.first_skipped.or((self.next < self.plan.faults.len()).then_some(self.next))
     }
 
     /// Returns whether all faults are over and the run has lasted long enough.
@@ -104,7 +109,7 @@ impl Injector {
             // A holder that neither reads nor writes is paused all the same.
             (self.plan.faults[self.next].on, self.awaited_since) = (None, None);
         } else {
-            self.skipped.push(self.next);
+            self.first_skipped.get_or_insert(self.next);
             self.go_on();
         }
     }
@@ -171,7 +176,10 @@ impl Injector {
                 let leader = cluster.leader?;
                 return Some((Vec::new(), vec![(1..=cluster.servers).find(|server| *server != leader)?]));
             }
-            Target::Host(host) => return Some((Vec::new(), vec![host])),
+            Target::Host(host) => {
+                let own_copy = host.checked_sub(cluster.servers + 1).map(|copy| copy as usize);
+                return Some((own_copy.into_iter().collect(), vec![host]));
+            }
             _ if copies.is_empty() || !is_possible(fault, facts) => return None,
             Target::All => {}
             _ => match sender {

@@ -1,8 +1,8 @@
 //! The guard: a small process between `lictor-sim test` and each copy of the program.
 //!
-//! The guard starts the program and adopts its orphaned descendants. It kills all of them when the program exits, or
-//! when its own standard input ends. That input is a socket to `lictor-sim test`, so no process survives even if
-//! `lictor-sim test` is killed. Before the guard exits, it writes the program's [`Exit`] to the socket as JSON.
+//! The guard starts the program and adopts its orphaned descendants. It kills all of them when the program exits, at
+//! SIGTERM, or when its own standard input ends. That input is a socket to `lictor-sim test`, so no process survives even
+//! if `lictor-sim test` is killed. Before the guard exits, it writes the program's [`Exit`] to the socket as JSON.
 
 use std::ffi::{OsStr, OsString};
 use std::fmt;
@@ -15,6 +15,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, set_child_subreaper, setsid, wait};
 use serde::{Deserialize, Serialize};
 
+use super::interrupt::on_signal;
 use super::tree::signal_descendants;
 
 /// The hidden subcommand that runs a guard.
@@ -70,20 +71,31 @@ fn describe_failure(program: &OsStr, error: &io::Error) -> String {
     format!("cannot run {program:?}: {error}{hint}")
 }
 
+fn kill_all() {
+    signal_descendants(std::process::id(), Signal::KILL);
+}
+
+/// Kills the program. The main thread then reports its end and exits, unless a process cannot be killed.
+fn shut_down() {
+    kill_all();
+    std::thread::sleep(KILL_LIMIT);
+    kill_all();
+    std::process::exit(1);
+}
+
 fn supervise(command: &[OsString]) -> io::Result<Exit> {
     // In a session of its own, the guard does not receive Ctrl-C, and the program cannot use the user's terminal.
     setsid()?;
     set_child_subreaper(Some(getpid()))?;
+    on_signal(shut_down)?;
     // With a separate process group, a script that ends with `kill 0` does not kill the guard.
     let program = Command::new(&command[0]).args(&command[1..]).stdin(Stdio::null()).process_group(0).spawn()?;
     let program = Pid::from_child(&program);
-    let kill_all = || signal_descendants(std::process::id(), Signal::KILL);
-    std::thread::spawn(move || {
+    let await_end_of_input = || {
         let _ = io::stdin().read_to_end(&mut Vec::new());
-        kill_all();
-        std::thread::sleep(KILL_LIMIT);
-        std::process::exit(1);
-    });
+        shut_down();
+    };
+    std::thread::Builder::new().spawn(await_end_of_input).inspect_err(|_| kill_all())?;
     let mut exit = None;
     loop {
         match wait(WaitOptions::empty()) {

@@ -9,6 +9,11 @@ static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
 /// Starts to handle SIGINT and SIGTERM.
 pub(in crate::programs) fn listen() -> io::Result<()> {
+    on_signal(|| INTERRUPTED.store(true, Ordering::Relaxed))
+}
+
+/// Runs `action` on another thread at the first SIGINT or SIGTERM.
+pub(super) fn on_signal(action: fn()) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let (mut interrupt, mut terminate) = {
         let _context = runtime.enter();
@@ -18,7 +23,7 @@ pub(in crate::programs) fn listen() -> io::Result<()> {
         runtime.block_on(async {
             tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} }
         });
-        INTERRUPTED.store(true, Ordering::Relaxed);
+        action();
     })?;
     Ok(())
 }

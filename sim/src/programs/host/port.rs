@@ -30,7 +30,7 @@ const MAX_BODY_BYTES: usize = 1 << 20;
 
 /// Most memory for the bodies of all requests in progress, and for all unread responses.
 const REQUEST_MEMORY: usize = 4 << 20;
-const RESPONSE_MEMORY: usize = 16 << 20;
+pub(in crate::programs) const RESPONSE_MEMORY: usize = 16 << 20;
 
 /// A complete request that waits for its response.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ impl Responder {
 
     pub(in crate::programs) fn respond(self, mut response: Response<Bytes>) {
         if self.unread.load(Ordering::Relaxed) > RESPONSE_MEMORY {
-            response = plain(StatusCode::TOO_MANY_REQUESTS, "too many responses have not been read");
+            response = too_much_unread();
         }
         self.unread.fetch_add(response.body().len(), Ordering::Relaxed);
         // The client may be gone.
@@ -85,6 +85,11 @@ impl Drop for UnreadBody {
 /// Returns a response with a text body.
 pub(in crate::programs) fn plain(status: StatusCode, text: impl Into<String>) -> Response<Bytes> {
     lictor_api::response::plain(status, text.into())
+}
+
+/// Returns the response that replaces another one when [`RESPONSE_MEMORY`] is used up.
+pub(in crate::programs) fn too_much_unread() -> Response<Bytes> {
+    plain(StatusCode::TOO_MANY_REQUESTS, "too many responses have not been read")
 }
 
 struct Port<T> {

@@ -14,6 +14,10 @@ use crate::programs::text::{copy_name, seconds};
 /// A shorter time before a repetition is not a pause.
 const PAUSE: Duration = Duration::from_millis(8);
 
+/// A longer time before a repetition makes up for one repetition without a pause. Threads that poll the same URL follow each
+/// other closely by chance.
+const CLEAR_PAUSE: Duration = Duration::from_millis(25);
+
 /// A longer time before a repetition ends a series.
 const LONG_PAUSE: Duration = Duration::from_millis(250);
 
@@ -54,6 +58,9 @@ struct State {
     series: BTreeMap<u64, Series>,
     /// The total time that the process has waited for quick responses. Waiting for another request is not a pause.
     waited: Duration,
+    /// The number of open requests other than watches, and the end of the last one.
+    open: usize,
+    last_answer: Duration,
 }
 
 #[derive(Debug)]
@@ -67,6 +74,11 @@ impl BusyLoop {
 
 impl State {
     fn handle_answer(&mut self, now: Duration, request: &Request, answer: &Answer, took: Duration) {
+        // The requests of a loop do not overlap. Overlapping requests come from other threads, which the loop does not wait for.
+        let is_alone = self.open <= 1 && now >= self.last_answer + took;
+        if request.kind != Kind::Watch {
+            (self.open, self.last_answer) = (self.open.saturating_sub(1), now);
+        }
         if answer.meaning == Meaning::Applied && matches!(request.kind, Kind::Write | Kind::Acquire) {
             for series in self.series.values_mut() {
                 series.unpaused = series.unpaused.saturating_sub(REPETITIONS_PER_WRITE);
@@ -77,7 +89,9 @@ impl State {
         if took > SLOW_RESPONSE {
             return;
         }
-        self.waited += took;
+        if is_alone {
+            self.waited += took;
+        }
         if self.series.len() >= MAX_SERIES {
             self.series.retain(|_, series| now < series.answered + LONG_PAUSE && series.unpaused > 0);
         }
@@ -94,15 +108,19 @@ impl State {
     }
 
     fn handle_request(&mut self, now: Duration, request: &Request) -> Result<(), Verdict> {
+        self.open += usize::from(request.kind != Kind::Watch);
         let Some(series) = self.series.get_mut(&request.resource).filter(|series| series.is_waiting) else {
             return Ok(());
         };
         series.is_waiting = false;
         let gap = now - series.answered;
+        let pause = gap.saturating_sub(self.waited - series.waited);
         if gap > LONG_PAUSE {
             (series.began, series.unpaused) = (now, 0);
-        } else if gap.saturating_sub(self.waited - series.waited) < PAUSE {
+        } else if pause < PAUSE {
             series.unpaused += 1;
+        } else if pause > CLEAR_PAUSE {
+            series.unpaused = series.unpaused.saturating_sub(1);
         }
         if series.unpaused < REPETITIONS || now < series.began + series.limit {
             return Ok(());

@@ -33,6 +33,7 @@ struct State {
     owes_retry: bool,
     /// Whether it has lost a lock or session, and has not created a session or acquired a lock since.
     has_lost: bool,
+    lost_at: Option<Duration>,
     released_at: Option<Duration>,
 }
 
@@ -43,17 +44,20 @@ pub(super) struct GaveUp {
 }
 
 impl State {
-    fn handle_answer(&mut self, facts: &Facts, request: &Request, answer: &Answer) {
+    fn handle_answer(&mut self, facts: &Facts, request: &Request, answer: &Answer, took: Duration) {
         let awake = facts.copies[request.copy].awake;
         (self.open_requests, self.quiet_since) = (self.open_requests.saturating_sub(1), awake);
         match answer.meaning {
             // Without a fault, a status 500 is Consul's way to reject an invalid request.
             Meaning::Transient if facts.faults > 0 => {
                 let earlier = self.errors.take().filter(|(_, last, _)| awake < *last + CAUSE_TIME);
+                // A blocking query is supposed to take long. Any other request has been failing since it began.
+                let began = if request.kind == Kind::Watch { awake } else { awake.saturating_sub(took) };
                 let error = format!("{} failed ({})", request.line, answer.text);
-                self.errors = Some((earlier.map_or(awake, |(first, ..)| first), awake, error));
-                // A failed release needs no retry: the session's end also releases the lock.
-                self.owes_retry = request.kind != Kind::Release;
+                self.errors = Some((earlier.map_or(began, |(first, ..)| first), awake, error));
+                // A failed release needs no retry: the session's end also releases the lock. An open request may be
+                // the retry, because a new connection can be noticed before the end of the old one.
+                self.owes_retry = request.kind != Kind::Release && self.open_requests == 0;
             }
             Meaning::Applied | Meaning::Data(_) | Meaning::Refused => {
                 self.has_succeeded |= !request.is_local;
@@ -69,7 +73,7 @@ impl State {
 
     fn handle_exit(&self, facts: &Facts, copy: usize, exit: &Exit) -> Result<(), Verdict> {
         let (process, name) = (&facts.copies[copy], copy_name(copy));
-        if *exit == Exit::Status(0) || self.has_lost {
+        if *exit == Exit::Status(0) || self.has_lost || process.is_recent(self.lost_at, CAUSE_TIME) {
             return Ok(());
         }
         if facts.faults == 0 {
@@ -81,7 +85,11 @@ impl State {
         let errors = self.errors.as_ref().filter(|(_, last, _)| process.is_recent(Some(*last), CAUSE_TIME));
         let was_holder = facts.is_holder(copy) || process.is_recent(self.released_at, CAUSE_TIME);
         let has_lasting_errors = errors.is_some_and(|(first, ..)| process.awake >= *first + LASTING_ERRORS);
-        let may_assume_loss = was_holder && (has_lasting_errors || process.is_recent(process.separated_at, CAUSE_TIME));
+        let is_overdue = facts
+            .sessions_of(copy)
+            .any(|(_, session)| session.ttl.is_some_and(|ttl| facts.now + LASTING_ERRORS > session.renewed + ttl));
+        let may_assume_loss =
+            was_holder && (has_lasting_errors || is_overdue || process.is_recent(process.separated_at, CAUSE_TIME));
         let is_starting =
             process.starts > 1 && (!self.has_succeeded || process.is_recent(process.first_request, STARTUP_TIME));
         let (rule, text) = match errors {
@@ -126,9 +134,13 @@ impl Rule for GaveUp {
                 }
                 (state.open_requests, state.owes_retry) = (state.open_requests + 1, false);
             }
-            Event::Answer(request, answer, _) => self.copies[request.copy].handle_answer(facts, request, answer),
+            Event::Answer(request, answer, took) => {
+                self.copies[request.copy].handle_answer(facts, request, answer, took)
+            }
             Event::Acquired(copy) => self.copies[copy].has_lost = false,
-            Event::SessionLost(copy) | Event::Released { copy, is_lost: true, .. } => self.copies[copy].has_lost = true,
+            Event::SessionLost(copy) | Event::Released { copy, is_lost: true, .. } => {
+                (self.copies[copy].has_lost, self.copies[copy].lost_at) = (true, Some(facts.copies[copy].awake));
+            }
             Event::Released { copy, .. } => self.copies[copy].released_at = Some(facts.copies[copy].awake),
             _ => {}
         }

@@ -237,6 +237,22 @@ fn watch_that_ends_at_an_error_earns_a_note() {
 }
 
 #[test]
+fn threads_that_sleep_between_their_requests_are_not_busy() {
+    let mut scene = Scene::new(TTL);
+    let (answer, took) = (Answer::missing(""), Duration::from_millis(9));
+    // Each of 30 threads has a request open for 9 of every 90 ms.
+    let thread = |step: u64| Request { resource: step % 30, ..request(1, Kind::Read) };
+    for step in 0..10_000 {
+        scene.0.handle_request(&thread(step + 3));
+        if step >= 3 {
+            scene.0.handle_answer(&thread(step), &answer, took, None);
+        }
+        scene.pass(3);
+    }
+    assert_ne!(scene.broken(), Some(RuleName::BusyLoop));
+}
+
+#[test]
 fn standby_may_try_once_a_minute() {
     let mut scene = Scene::new(TTL);
     scene.0.handle_change(&LOCK, None, None, &[]);

@@ -52,7 +52,7 @@ async function work() {
       if (!holder && !isLeader) isLeader = await client.kv.set({ key: LOCK, value: "", acquire: session });
       if (isLeader) await count();
     } catch (error) {
-      if (bug === "gave-up") throw error;
+      if (bug === "gave-up" && error.statusCode) throw error;
     }
   }
 }

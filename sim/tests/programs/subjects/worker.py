@@ -56,8 +56,8 @@ def work():
                 is_leader = client.kv.put(LOCK, "", acquire=session)
             if is_leader:
                 count(client)
-        except ERRORS:
-            if BUG == "gave-up":
+        except ERRORS as error:
+            if BUG == "gave-up" and isinstance(error, consul.ConsulException):
                 raise
             if BUG == "acts-after-errors" and is_leader:
                 print("acting")
