@@ -204,7 +204,7 @@ impl<'a> Run<'a> {
             match injector.fired.is_empty() {
                 true => {
                     judge.verdict =
-                        Some(Verdict::Untestable { copy: None, why: format!("{why} before the first fault") })
+                        Some(Verdict::Untestable { copy: None, why: format!("{why} before the first fault") });
                 }
                 false => drop(judge.notes.insert(format!("A run ended early, because {why}."))),
             }
@@ -227,7 +227,7 @@ impl<'a> Run<'a> {
         while let Some(next) = input {
             match next {
                 Input::Arrival(arrival) if self.processes.contains_key(&arrival.port) => {
-                    self.proxy.accept(&mut self.parts, *arrival)
+                    self.proxy.accept(&mut self.parts, *arrival);
                 }
                 Input::Activity(copy, number, activity)
                     if self.processes.get(&copy).is_some_and(|(own, _)| *own == number) =>

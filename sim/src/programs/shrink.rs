@@ -90,11 +90,11 @@ fn smallest_failure(program: &Program, candidates: &[Plan], rule: RuleName, jobs
         }
         match &mut *lock() {
             Some((found, shrunk)) if *found == candidate => {
-                shrunk.reproduced = shrunk.reproduced.map(|times| times + 1)
+                shrunk.reproduced = shrunk.reproduced.map(|times| times + 1);
             }
             Some((found, _)) if is_beaten(candidate, *found) => {}
             best => {
-                *best = Some((candidate, Shrunk { plan: candidates[candidate].clone(), outcome, reproduced: Some(1) }))
+                *best = Some((candidate, Shrunk { plan: candidates[candidate].clone(), outcome, reproduced: Some(1) }));
             }
         }
     });

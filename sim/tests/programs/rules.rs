@@ -8,7 +8,7 @@ const CASES: [(&str, &str); 6] = [
     ("unfenced-write", r#"{ "pause": "holder", "on": "write" }"#),
     ("abandoned-lock", r#"{ "drop-reply": "any", "on": "acquire" }"#),
     ("stuck-watch", r#"{ "index-backwards": "all" }"#),
-    ("busy-loop", r#"{ "index-zero": "all", "for": "8s" }, { "election-errors": "all", "for": "8s" }"#),
+    ("busy-loop", r#"{ "index-zero": "all", "for": "12s" }, { "election-errors": "all", "for": "12s" }"#),
     ("gave-up", r#"{ "rate-limit": "all" }"#),
 ];
 

@@ -141,7 +141,7 @@ impl Rule for BusyLoop {
             Event::Started(copy) => self.0[copy] = State::default(),
             Event::Request(request) => return self.0[request.copy].handle_request(facts.now, request),
             Event::Answer(request, answer, took) => {
-                self.0[request.copy].handle_answer(facts.now, request, answer, took)
+                self.0[request.copy].handle_answer(facts.now, request, answer, took);
             }
             _ => {}
         }

@@ -135,7 +135,7 @@ impl Rule for GaveUp {
                 (state.open_requests, state.owes_retry) = (state.open_requests + 1, false);
             }
             Event::Answer(request, answer, took) => {
-                self.copies[request.copy].handle_answer(facts, request, answer, took)
+                self.copies[request.copy].handle_answer(facts, request, answer, took);
             }
             Event::Acquired(copy) => self.copies[copy].has_lost = false,
             Event::SessionLost(copy) | Event::Released { copy, is_lost: true, .. } => {

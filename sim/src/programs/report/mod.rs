@@ -15,7 +15,7 @@ use super::run::Outcome;
 use super::shrink::{REPEATS, Shrunk};
 use super::text::{count, seconds};
 pub(super) use machine::{json, junit};
-pub(super) use page::{STYLE, page};
+pub(super) use page::{document, page};
 pub(super) use story::story;
 
 /// The overall result. The values are the exit statuses.

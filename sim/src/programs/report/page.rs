@@ -13,8 +13,7 @@ use crate::programs::run::Outcome;
 use crate::programs::text::{copy_name, printable, seconds};
 use crate::programs::timeline::{Span, Topic};
 
-/// The style sheet, which the page of `serve` also uses.
-pub(in crate::programs) const STYLE: PreEscaped<&str> = PreEscaped(include_str!("page.css"));
+const STYLE: PreEscaped<&str> = PreEscaped(include_str!("page.css"));
 
 /// Dimensions of the diagram, in pixels.
 const WIDTH: f64 = 1160.0;
@@ -28,39 +27,46 @@ const CHARACTER_WIDTH: f64 = 7.0;
 const MAX_LOCKS: usize = 8;
 const MAX_ROWS: usize = 5_000;
 
-pub(in crate::programs) fn page(failure: &Failure, program: &str) -> String {
-    let outcome = &failure.shrunk.outcome;
-    let page = html! {
+/// Returns a complete page with the shared style. If `refresh_seconds` is set, the page reloads itself.
+pub(in crate::programs) fn document(title: &str, refresh_seconds: Option<u32>, content: &Markup) -> String {
+    let document = html! {
         (DOCTYPE)
         html lang="en" {
             head {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 meta http-equiv="Content-Security-Policy" content="default-src 'none'; style-src 'unsafe-inline'";
-                title { (headline(outcome)) }
+                @if let Some(seconds) = refresh_seconds { meta http-equiv="refresh" content=(seconds); }
+                title { (title) }
                 style { (STYLE) }
             }
-            body { main {
-                h1.wrong { (headline(outcome)) }
-                p { code { (program) } }
-                p { (failure.reproduction()) }
-                @if let Some(rule) = outcome.rule() { p { strong { "Remedy: " } (rule.remedy()) } }
-                div.scroll tabindex="0" { (Diagram::new(outcome).render()) }
-                p.faint {
-                    "Bars show faults and who holds each lock. Marks show lines that match --acts (green), other output \
-                     (gray), writes (blue), and errors or exits (red). Point at a bar or a mark to read it."
-                }
-                h2 { "Story" }
-                pre { (story(outcome)) }
-                h2 { "Replay" }
-                @if let Some(files) = &failure.files { pre { (files.replay) } }
-                pre { (failure.shrunk.plan.to_json("copies")) }
-                h2 { "Output and events of each copy" }
-                (table(outcome))
-            } }
+            body { main { (content) } }
         }
     };
-    page.into_string()
+    document.into_string()
+}
+
+pub(in crate::programs) fn page(failure: &Failure, program: &str) -> String {
+    let outcome = &failure.shrunk.outcome;
+    let content = html! {
+        h1.wrong { (headline(outcome)) }
+        p { code { (program) } }
+        p { (failure.reproduction()) }
+        @if let Some(rule) = outcome.rule() { p { strong { "Remedy: " } (rule.remedy()) } }
+        div.scroll tabindex="0" { (Diagram::new(outcome).render()) }
+        p.faint {
+            "Bars show faults and who holds each lock. Marks show lines that match --acts (green), other output (gray), \
+             writes (blue), and errors or exits (red). Point at a bar or a mark to read it."
+        }
+        h2 { "Story" }
+        pre { (story(outcome)) }
+        h2 { "Replay" }
+        @if let Some(files) = &failure.files { pre { (files.replay) } }
+        pre { (failure.shrunk.plan.to_json("copies")) }
+        h2 { "Output and events of each copy" }
+        (table(outcome))
+    };
+    document(&headline(outcome), None, &content)
 }
 
 fn table(outcome: &Outcome) -> Markup {

@@ -44,7 +44,7 @@ pub(in crate::programs) fn story(outcome: &Outcome) -> String {
             is_suspect(entry) && (is_read_of_key || last_requests.is_some_and(|first| entry.at >= first.at))
         }
     };
-    let mut lines = condense(entries.iter().filter(is_relevant).collect());
+    let mut lines = condense(&entries.iter().filter(is_relevant).collect::<Vec<_>>());
     let mut excess = lines.len().saturating_sub(MAX_LINES);
     let mut text = if excess > 0 { "  (earlier events are left out)\n".to_owned() } else { String::new() };
     lines.retain(|(entry, _)| {
@@ -64,7 +64,7 @@ pub(in crate::programs) fn story(outcome: &Outcome) -> String {
 
 /// Keeps the first and the last of the entries that have the same copy and topic and no milestone between them. Returns each
 /// entry with the number of similar ones that were left out before it.
-fn condense(entries: Vec<&Entry>) -> Vec<(&Entry, usize)> {
+fn condense<'a>(entries: &[&'a Entry]) -> Vec<(&'a Entry, usize)> {
     let is_milestone = |entry: &Entry| entry.topic.is_major() || entry.topic == Topic::Lock;
     let mut kept = Vec::new();
     for segment in entries.chunk_by(|one, next| !is_milestone(one) && !is_milestone(next)) {

@@ -81,7 +81,7 @@ async fn run(args: &Args) -> Result<(), String> {
         live.cluster.take_changes();
         match arrival {
             Some(Arrival { port: CONTROL, request, responder }) => {
-                responder.respond(control.handle(&mut live, &request))
+                responder.respond(control.handle(&mut live, &request));
             }
             Some(arrival) => open.extend(send(&mut live, arrival)),
             None => {}

@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{Markup, html};
 
 use crate::programs::live::Live;
-use crate::programs::report::STYLE;
+use crate::programs::report::document;
 
 /// The addresses of a running `serve`.
 #[derive(Debug)]
@@ -69,45 +69,33 @@ fn button(path: &str, label: &str) -> Markup {
 }
 
 pub(super) fn page(addresses: &Addresses, live: &Live, plan: &str) -> String {
-    let page = html! {
-        (DOCTYPE)
-        html lang="en" {
-            head {
-                meta charset="utf-8";
-                meta name="viewport" content="width=device-width, initial-scale=1";
-                meta http-equiv="refresh" content="2";
-                title { "Simulated Lictor cluster" }
-                style { (STYLE) }
-            }
-            body { main {
-                h1 { "Simulated Lictor cluster" }
-                @if live.cluster.leader().is_none() { p.wrong { "The cluster has no leader." } }
-                table {
-                    tr { th { "agent" } th { "address" } th { "role" } th { "state" } th { "actions" } }
-                    @for (host, address) in (1..).zip(&addresses.agents) {
-                        @let (is_running, is_isolated) = (live.cluster.is_running(host), live.is_isolated(host));
-                        tr {
-                            td { "n" (host) }
-                            td { code { (address) } }
-                            td { (role(live, host)) }
-                            td.wrong[!is_running || is_isolated] { (state(live, host)) }
-                            td {
-                                @if is_running { (button(&format!("crash/n{host}"), "Crash")) }
-                                @else { (button(&format!("restart/n{host}"), "Restart")) }
-                                @if is_isolated { (button(&format!("heal/n{host}"), "Reconnect")) }
-                                @else { (button(&format!("cut/n{host}"), "Cut off")) }
-                            }
-                        }
+    let content = html! {
+        h1 { "Simulated Lictor cluster" }
+        @if live.cluster.leader().is_none() { p.wrong { "The cluster has no leader." } }
+        table {
+            tr { th { "agent" } th { "address" } th { "role" } th { "state" } th { "actions" } }
+            @for (host, address) in (1..).zip(&addresses.agents) {
+                @let (is_running, is_isolated) = (live.cluster.is_running(host), live.is_isolated(host));
+                tr {
+                    td { "n" (host) }
+                    td { code { (address) } }
+                    td { (role(live, host)) }
+                    td.wrong[!is_running || is_isolated] { (state(live, host)) }
+                    td {
+                        @if is_running { (button(&format!("crash/n{host}"), "Crash")) }
+                        @else { (button(&format!("restart/n{host}"), "Restart")) }
+                        @if is_isolated { (button(&format!("heal/n{host}"), "Reconnect")) }
+                        @else { (button(&format!("cut/n{host}"), "Cut off")) }
                     }
                 }
-                h2 { "All agents" }
-                (button("heal", "End all faults"))
-                h2 { "From a shell" }
-                pre { (commands(addresses.control)) }
-                h2 { "The actions as a plan" }
-                pre { (plan) }
-            } }
+            }
         }
+        h2 { "All agents" }
+        (button("heal", "End all faults"))
+        h2 { "From a shell" }
+        pre { (commands(addresses.control)) }
+        h2 { "The actions as a plan" }
+        pre { (plan) }
     };
-    page.into_string()
+    document("Simulated Lictor cluster", Some(2), &content)
 }
