@@ -72,6 +72,8 @@ pub(super) struct Request {
     pub(super) is_local: bool,
     /// Whether the request is a read with the default consistency.
     pub(super) is_default_read: bool,
+    /// The number of key prefixes whose values the request reads.
+    pub(super) prefixes: usize,
 }
 
 impl Request {
@@ -102,6 +104,7 @@ impl Request {
             is_conditional: false,
             is_local: call.is_none_or(|call| matches!(call, api::Request::Agent(_) | api::Request::Event(_))),
             is_default_read: false,
+            prefixes: 0,
         };
         if let Some(call) = call {
             request.classify(call);
@@ -118,6 +121,7 @@ impl Request {
         }
         match call.unwrapped() {
             api::Request::Kv(kv::Request::Get { key, .. }) => self.key = Some(key.clone()),
+            api::Request::Kv(kv::Request::List { .. }) => self.prefixes = 1,
             api::Request::Kv(kv::Request::Delete { key, cas }) => {
                 (self.key, self.is_conditional) = (Some(key.clone()), cas.is_some());
             }
@@ -147,6 +151,7 @@ impl Request {
         let is_unconditional =
             |verb: &Verb| matches!(verb, Verb::Set | Verb::Get | Verb::GetTree | Verb::Delete | Verb::DeleteTree);
         self.is_conditional = !ops().all(|op| is_unconditional(&op.verb));
+        self.prefixes = ops().filter(|op| op.verb == Verb::GetTree).count();
         if let Some(lock) = ops().find(|op| op.verb == Verb::Lock) {
             (self.kind, self.key, self.session) =
                 (Kind::Acquire, Some(lock.key.clone()), SessionId::parse(&lock.session));

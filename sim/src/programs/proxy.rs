@@ -5,7 +5,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::HeaderValue;
+use http::{HeaderValue, StatusCode};
 use lictor_api::{Question, Translation};
 use lictor_core::api::{Reply, Response};
 use lictor_core::id::{CallId, Index};
@@ -15,6 +15,9 @@ use super::faults::{Alteration, ClusterState, Injector, Treatment};
 use super::host::port::{Arrival, RESPONSE_MEMORY, Responder, plain, too_much_unread};
 use super::judge::{Judge, Writer};
 use super::live::Live;
+
+/// Most memory that the results of one copy's open prefix reads may need. Each reply crosses the simulated network in full.
+const PREFIX_READ_MEMORY: usize = 64 << 20;
 
 /// The parts of a run that the proxy works with.
 #[derive(Debug)]
@@ -60,6 +63,9 @@ pub(super) struct Proxy {
     writers: BTreeMap<CallId, Writer>,
     /// The last committed entry that the judge has seen.
     judged: Index,
+    /// The size of each value in the store, and their sum.
+    sizes: BTreeMap<Bytes, usize>,
+    stored_bytes: usize,
 }
 
 impl Proxy {
@@ -77,12 +83,29 @@ impl Proxy {
                 (request, stage)
             }
         };
+        let stage = match self.has_memory_for(&request) {
+            true => stage,
+            false => answered(
+                &request,
+                None,
+                plain(StatusCode::TOO_MANY_REQUESTS, "too many reads of large prefixes are open"),
+            ),
+        };
         if is_judged(parts, &request) {
             let cluster = parts.cluster_state();
             parts.judge.handle_request(&request);
             parts.injector.handle_request(&parts.judge.facts, cluster, &request);
         }
         self.open.push(Open { request, responder, began: parts.judge.facts.now, stage, alteration: None });
+    }
+
+    /// Returns whether the results of a request and of its copy's open requests fit, even if each reads the whole store.
+    fn has_memory_for(&self, request: &Request) -> bool {
+        let others = self.open.iter().filter(|open| {
+            open.request.copy == request.copy && matches!(open.stage, Stage::Unsent(_) | Stage::Sent(..))
+        });
+        let prefixes = || request.prefixes + others.map(|open| open.request.prefixes).sum::<usize>();
+        request.prefixes == 0 || prefixes() * self.stored_bytes <= PREFIX_READ_MEMORY
     }
 
     /// Closes the connections of a copy whose process has ended.
@@ -131,6 +154,9 @@ impl Proxy {
             return;
         }
         for change in live.cluster.take_changes() {
+            let size = change.value.as_ref().map_or(0, Bytes::len);
+            self.stored_bytes =
+                self.stored_bytes + size - self.sizes.insert(change.key.clone(), size).unwrap_or_default();
             let writers: Vec<Writer> = change.calls.iter().filter_map(|call| self.writers.get(call).copied()).collect();
             judge.handle_change(&change.key, change.value.as_ref(), change.holder, &writers);
         }

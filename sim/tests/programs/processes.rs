@@ -87,3 +87,22 @@ fn floods_end_with_a_verdict() {
         run.finish().expect(status, text);
     }
 }
+
+#[test]
+fn open_reads_of_large_prefixes_are_limited() {
+    if !require_program("python3") {
+        return;
+    }
+    let code = "
+import http.client, os, select
+connect = lambda: http.client.HTTPConnection(os.environ['CONSUL_HTTP_ADDR'])
+writer, watches = connect(), [connect() for _ in range(150)]
+writer.request('PUT', '/v1/kv/a', b'x' * 500000)
+writer.getresponse()
+for watch in watches:
+    watch.request('GET', '/v1/kv/?recurse&index=999')
+print('first response:', select.select([watch.sock for watch in watches], [], [])[0][0].recv(12))
+exit(1)";
+    let run = start(r#"{ "copies": 1, "duration": "2m" }"#, &["test", "--plan=plan.json", "--", "python3", "-c", code]);
+    run.finish().expect(2, "first response: b'HTTP/1.1 429'");
+}

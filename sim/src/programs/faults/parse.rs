@@ -113,7 +113,7 @@ impl Plan {
                 "`at` is earlier than that of a previous fault: list the faults in the order in which they fire"
             }
             Fault { target: Target::Waiter, on: Some(Kind::Acquire), .. } => {
-                "this fault can never fire, because a copy that has acquired a lock is not a waiter"
+                "this fault can never fire, because a copy that acquires a lock is no longer a `waiter`: use `any`"
             }
             Fault { target: Target::Follower, .. } if self.servers == 1 => {
                 "this fault can never fire, because there is only one server"

@@ -127,9 +127,9 @@ impl RuleName {
             }
             Self::NeverDecreases => "Write with ?cas= and the ModifyIndex of the value that you read.",
             Self::AbandonedLock => {
-                "If the lock is held: after a failed acquire request, read the key and compare its Session with yours; \
-                 destroy the session when you stop working; and give it a TTL. If the lock is free: replace a session \
-                 that has ended, and retry every few seconds, because the end of a lock delay wakes no blocking query. \
+                "An acquire request that fails may still have been applied, so check whether the key's Session is yours. \
+                 Give your session a TTL, destroy the session when you stop working, and create a new one when it has \
+                 ended. Retry a free lock every few seconds, because no blocking query returns when a lock delay ends. \
                  If your program is just slow, raise --patience."
             }
             Self::StuckWatch => {
