@@ -263,6 +263,9 @@ impl AccessControl {
                 return check_error_text(&error.to_string(), request, &rights);
             }
         };
+        // After a failover, another datacenter has filtered the result, with its own token cache and down policy.
+        let has_failed_over = matches!(response, Response::Executed(read) if read.value.failovers > 0);
+        let source = if has_failed_over { Source::Remembered } else { source };
         let keys: Vec<String> = match response {
             Response::KvKeys(_) => {
                 world.record.model.all_keys().map(|key| String::from_utf8_lossy(key).into()).collect()
