@@ -1,6 +1,7 @@
 //! An embedded agent leaves the state of its process alone. This is the only test in its process, because it counts descriptors.
 
 use std::fs;
+use std::time::{Duration, Instant};
 
 use lictor_agent::Agent;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -31,5 +32,10 @@ fn embedded_agent_changes_no_global_state_and_leaks_no_descriptors() {
     // The first tokio runtime of a process has opened a pipe for signals, which stays open.
     let descriptors = open_descriptors();
     drop(Agent::dev().unwrap());
-    assert_eq!(open_descriptors(), descriptors);
+    // The DNS server's threads close their descriptors just after the agent is gone.
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while open_descriptors() > descriptors {
+        assert!(Instant::now() < deadline, "{} descriptors are open instead of {descriptors}", open_descriptors());
+        std::thread::sleep(Duration::from_millis(5));
+    }
 }
