@@ -4,7 +4,8 @@
 //! What a damaged disk may lead to is known exactly, as the simulator knows which bytes were hit and what they meant:
 //!
 //! - Bytes that nothing depends on change nothing. The server starts, and has the same state.
-//! - The older snapshot and the log replace a damaged snapshot, unless the damaged snapshot came from a leader.
+//! - The older snapshot and the log replace a damaged snapshot, unless the damaged snapshot came from a leader or is ahead
+//!   of the durable log.
 //! - In the last writes of the log, damage looks like a write that a power loss tore. These may be lost, if neither a
 //!   later write nor the [mark of the log](lictor_core::recovery) says that they were durable; everything before them
 //!   must be there.
@@ -499,7 +500,10 @@ fn judge(host: &mut Host, intact: &Disk, before: &Recovered, file: &str, offset:
         rest.delete(&mark_file());
     }
     let without = recover(&mut rest).ok().map(|left| State::of(&left));
-    let has_spare = host.has_spare_for(file, before);
+    // A server with a slow disk can take a snapshot of committed entries that its own log has not made durable yet.
+    let is_ahead_of_log =
+        snapshot::position_of(file).zip(without.as_ref()).is_some_and(|(last, rest)| rest.end.index < last.index);
+    let has_spare = host.has_spare_for(file, before) && !is_ahead_of_log;
     let before = State::of(before);
     let mark = mark_of(&mut intact.clone());
     // The mark tells how long the log's last file must be, with the space that is set aside in it.
