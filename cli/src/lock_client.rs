@@ -32,7 +32,7 @@ impl Default for Terms {
 
 impl Terms {
     /// Returns the same settings for [`api_client`].
-    #[must_use = "this only converts the settings"]
+    #[must_use = "this returns the converted settings and has no other effect"]
     pub fn to_options(&self) -> LockOptions {
         let options = LockOptions::default().name(&self.name).ttl(self.ttl).retries(self.retries);
         match self.lock_delay {

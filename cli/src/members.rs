@@ -110,7 +110,10 @@ fn standard(member: &Member) -> Vec<String> {
     let datacenter = match member.tag(OTHER_DATACENTER_TAG) {
         "" => member.tag("dc").to_owned(),
         _ => {
-            format!("{} (a different datacenter with the same name; requests are never routed to it)", member.tag("dc"))
+            format!(
+                "{} (a different datacenter with the same name, so requests are never routed to it)",
+                member.tag("dc")
+            )
         }
     };
     let cells = [&member.name, &address(member), member.status_name(), role, build, member.tag("vsn"), &datacenter];
@@ -142,7 +145,7 @@ mod tests {
         assert_eq!(detailed(&member), ["foobar", "10.0.0.1:8301", "alive", tags]);
         let newcomer = json!({ "Name": "x.dc1", "Tags": { "role": "consul", "dc": "dc1", "dc_other": "1" } });
         let row = standard(&from_value(newcomer).unwrap());
-        assert_eq!(row[6], "dc1 (a different datacenter with the same name; requests are never routed to it)");
+        assert_eq!(row[6], "dc1 (a different datacenter with the same name, so requests are never routed to it)");
         let client = json!({ "Name": "c", "Addr": "::1", "Port": 1, "Status": 4, "Tags": { "role": "node" } });
         assert_eq!(standard(&from_value(client).unwrap()), ["c", "[::1]:1", "failed", "client", "", "", ""]);
     }

@@ -77,7 +77,7 @@ fn http_connections_of(limit: usize, asks_recursors: bool) -> usize {
 }
 
 /// Returns one part in `parts` of the descriptors that this process may open: at least 1, and at most `most`.
-#[deprecated(note = "use `descriptors::Share`, which keeps all shares within one budget")]
+#[deprecated(note = "use `descriptors::Share`, which divides the open file limit among all uses without exceeding it")]
 #[must_use]
 pub fn share_of_files(parts: usize, most: usize) -> usize {
     let limit = limit();

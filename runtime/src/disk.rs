@@ -261,7 +261,7 @@ impl Worker {
             && error.is_out_of_space()
             && !self.abort.load(Ordering::Acquire)
         {
-            tracing::error!("{error}. Retrying the write of the unsynced data until disk space is available");
+            tracing::error!("{error}. The server will write the unsynced data again when disk space is available");
             self.refuse_reservations();
             done = self.retry_while_full(|files| {
                 unsynced.iter().try_for_each(|op| files.apply(op))?;

@@ -44,7 +44,10 @@ pub enum StartError {
         path: PathBuf,
     },
     /// The directory belongs to a server with another ID.
-    #[error("the data directory {} belongs to the server with the node ID {found}, not to {wanted}", path.display())]
+    #[error(
+        "the data directory {} belongs to the server with the node ID {found}, but node_id is set to {wanted}",
+        path.display()
+    )]
     OtherNodeId {
         /// The data directory.
         path: PathBuf,
@@ -55,8 +58,8 @@ pub enum StartError {
     },
     /// There is a log, but no file with the node ID.
     #[error(
-        "{} is missing, but the data directory contains a raft log: restore the file, or move the whole directory \
-         away to let this server rejoin its cluster as a new server",
+        "the node ID file {} is missing, but the data directory contains a raft log. Restore the file, or move the \
+         data directory elsewhere so that this server rejoins its cluster as a new server",
         path.display()
     )]
     MissingNodeId {
@@ -64,7 +67,7 @@ pub enum StartError {
         path: PathBuf,
     },
     /// The log is corrupt.
-    #[error("cannot start from {}: {corrupt}", path.display())]
+    #[error("cannot start from the data directory {}: {corrupt}", path.display())]
     CorruptLog {
         /// The data directory.
         path: PathBuf,
@@ -72,7 +75,7 @@ pub enum StartError {
         corrupt: Corrupt,
     },
     /// Other persisted state is corrupt, or `raft/peers.json` cannot be parsed.
-    #[error("cannot start from {}: {why}", path.display())]
+    #[error("cannot start from the data directory {}: {why}", path.display())]
     Refused {
         /// The data directory.
         path: PathBuf,

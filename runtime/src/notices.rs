@@ -66,8 +66,8 @@ impl NoticeLog {
             Notice::Servers(event) => tracing::warn!("{event}"),
             Notice::PeersRecovered => {
                 tracing::warn!(
-                    "{PEERS}: the servers listed in the file are now the committed raft configuration; removing the \
-                     file"
+                    "recovery is complete: the servers listed in {PEERS} now form the raft configuration, so the file \
+                     is being removed"
                 );
             }
             Notice::Dropped { from, reason } => {
@@ -88,7 +88,7 @@ impl NoticeLog {
                  create one. Anyone can run this command, and the first caller receives the token"
             ),
             Notice::NoManagementToken { reset_index } => tracing::warn!(
-                "acl: the default policy is deny, and no management token remains. To create one, write \
+                "acl: the default policy is deny, and no management token remains. To create one, write the number \
                  {reset_index} to the file acl-bootstrap-reset in the leader's data directory, and then run `lictor \
                  acl bootstrap`"
             ),
@@ -110,12 +110,12 @@ impl NoticeLog {
             return;
         }
         if config.acl.datacenter.as_ref() != Some(&config.datacenter) {
-            return tracing::info!("snapshot: restored a snapshot, which replaced the state at index {index}");
+            return tracing::info!("snapshot: replaced the cluster's state with a restored snapshot at index {index}");
         }
         tracing::warn!(
-            "snapshot: restored a snapshot, which replaced the state at index {index}, including all ACL tokens. \
-             Agents whose tokens are not in the snapshot are denied access until you give them new tokens with \
-             `lictor acl set-agent-token`"
+            "snapshot: replaced the cluster's state, including all ACL tokens, with a restored snapshot at index \
+             {index}. If an agent's token is not in the snapshot, the agent is denied access until you give it a new \
+             token with `lictor acl set-agent-token`"
         );
         for (which, secret) in [("agent", &config.acl.agent_token), ("default", &config.acl.token)] {
             if secret.as_ref().is_some_and(|secret| store.token(secret).is_none()) {
@@ -168,8 +168,8 @@ fn log_raft(event: &Event) {
                 StepDown::LostQuorum => "it could not reach a quorum of servers",
                 StepDown::Removed => "it is no longer a voter",
                 StepDown::LogRefused => {
-                    "the followers have no disk space for this server's log entries, so a follower must become \
-                     leader to serve reads"
+                    "the followers have no disk space for its log entries, so it cannot commit. Stepping down lets a \
+                     follower become leader and serve reads"
                 }
             };
             let line = format!("this server stepped down as leader of term {term}: {why}");

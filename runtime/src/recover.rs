@@ -72,16 +72,16 @@ pub(crate) fn recover(
             Some(id) => {
                 let (what, last) = match failure {
                     Failure::LogMark { last, .. } => {
-                        ("agent/log is corrupt, and the raft log may have lost its most recent entries", last)
+                        ("the file agent/log is corrupt, so the raft log may have lost its most recent entries", last)
                     }
                     Failure::LogLost { last, .. } => ("the raft log has lost its most recent entries", last),
                     _ => ("the raft log has lost its most recent entries", Position::START),
                 };
                 tracing::error!(
-                    "{what}. The remaining log, up to entry {} of term {}, is kept as raft/lost-…. This server \
-                     rejoins its cluster with the new ID {id}, as a non-voter until it has caught up. Check the disk. \
-                     If every server logs this error, the cluster cannot recover by itself: follow the instructions \
-                     in raft/lost-info.",
+                    "{what}. The rest of the log, up to entry {} of term {}, is moved to the raft/lost-* files. This \
+                     server rejoins its cluster with the new ID {id}, and is a non-voter until it has caught up. Check \
+                     the disk. If every server logs this error, the cluster cannot recover by itself: follow the \
+                     instructions in raft/lost-info.",
                     last.index,
                     last.term
                 );

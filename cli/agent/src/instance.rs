@@ -120,8 +120,9 @@ impl Instance {
         // The tokens come first, as new services may need them.
         if self.call(Request::Reconfigure(Box::new(Reloadable::of(&plan.core)))).await? == Response::Done(false) {
             warn!(
-                "agent: ignoring a changed token in the configuration, because a persisted token takes precedence \
-                 (see acl.enable_token_persistence): use 'lictor acl set-agent-token' to replace the persisted token"
+                "agent: ignoring the new ACL token in the configuration, because the token saved in the data directory \
+                 takes precedence (see acl.enable_token_persistence). To replace the saved token, run 'lictor acl \
+                 set-agent-token'"
             );
         }
         self.call(Request::Redefine(Box::new(plan.core.local.definitions.clone()))).await?;

@@ -66,7 +66,7 @@ pub(super) enum Commands {
         /// Keep the token's existing node identities.
         #[arg(long)]
         merge_node_identities: bool,
-        /// Allow updating a legacy (Consul 0.7) token. This removes the token's embedded rules.
+        /// Allow updating a legacy (Consul 0.7) token. This removes the token's inline rules.
         #[arg(long)]
         upgrade_legacy: bool,
     },
@@ -152,7 +152,7 @@ pub(super) fn run(command: Commands) -> Outcome {
             let mut token = api.fetch(&id)?;
             if token.rules.take().is_some() && !upgrade_legacy {
                 return Err(CommandError(
-                    "This is a legacy token, and the update would remove its embedded rules. Use -upgrade-legacy to \
+                    "This is a legacy token, and the update would remove its inline rules. Use -upgrade-legacy to \
                      update it anyway"
                         .to_owned(),
                 ));

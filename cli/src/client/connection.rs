@@ -190,7 +190,7 @@ fn refusal(error: &io::Error) -> String {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
     let hint = match cause {
         Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-            " (set -ca-file or CONSUL_CACERT to trust it)"
+            " (set -ca-file or CONSUL_CACERT to trust that authority)"
         }
         Some(rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. })) => {
             " (if this is the intended agent, set -tls-server-name or CONSUL_TLS_SERVER_NAME)"

@@ -29,7 +29,7 @@ impl Runtime {
     /// # Panics
     /// If it is called within another runtime.
     pub fn block_on<F: Future>(&self, future: F) -> F::Output {
-        self.0.as_ref().expect("the runtime is only taken on drop").block_on(future)
+        self.0.as_ref().expect("the async runtime exists until this value is dropped").block_on(future)
     }
 }
 

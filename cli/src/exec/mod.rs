@@ -67,8 +67,8 @@ pub(crate) struct Args {
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true",
           default_value_t = true)]
     shell: bool,
-    /// Time without any response after which the job is considered complete. It applies only if the participating nodes
-    /// are not known in advance. The timeout is doubled while any node is running the command. [default: 2s]
+    /// How long to wait for further responses before the job is considered complete. Applies only if the participating
+    /// nodes are not known in advance. The time is doubled while any node is running the command. [default: 2s]
     #[arg(long, value_name = "time", default_value = "2s", hide_default_value = true)]
     wait: String,
     /// Time to wait for the job to replicate to all servers before the nodes are notified. [default: 200ms]

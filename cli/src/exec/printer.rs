@@ -121,7 +121,9 @@ impl Printer {
         }
         let notes = match event {
             CoordinatorEvent::Expected { nodes, certain } if self.verbose => vec![expected_nodes(nodes, *certain)],
-            CoordinatorEvent::Stopped { node } => vec![format!("stopped after a failure on {node}")],
+            CoordinatorEvent::Stopped { node } => {
+                vec![format!("not starting any more nodes, because the command failed on node {node}")]
+            }
             _ => Vec::new(),
         };
         self.marked(notes)
@@ -276,7 +278,7 @@ impl Progress {
 
 fn expected_nodes(nodes: &[String], certain: bool) -> String {
     if nodes.is_empty() {
-        return "no live node matches the filters and has remote exec enabled".to_owned();
+        return "none of the live nodes that match the filters has remote execution enabled".to_owned();
     }
     let sure = if certain { "" } else { " (there may be others)" };
     format!("{} live node(s) match{sure}: {}", nodes.len(), nodes.join(", "))

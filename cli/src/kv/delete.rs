@@ -29,8 +29,8 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     // In a script, `app/$NAME/` with an empty variable would delete all of `app/`.
     if args.recurse && key != given {
         return Err(CommandError::error(format!(
-            "Did not delete prefix {given}: it contains an empty, \".\" or \"..\" path segment. If you meant the \
-             prefix \"{key}\", specify exactly that"
+            "Did not delete prefix {given}: it contains an empty, \".\" or \"..\" path segment. To delete the \
+             prefix \"{key}\", write it without that segment"
         )));
     }
     if key.is_empty() && !args.recurse {

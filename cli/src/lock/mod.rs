@@ -50,11 +50,11 @@ const CHILD_FAILED: u8 = 2;
 pub(crate) struct Args {
     #[command(flatten)]
     client: Options,
-    /// Exit with status 2 if the command fails or is stopped because the lock was lost. By default, neither affects the
-    /// exit status.
+    /// Exit with status 2 if the command fails, or if it is stopped because the lock was lost. Without this option, the
+    /// exit status does not depend on the command.
     #[arg(long)]
     child_exit_code: bool,
-    /// Time during which nobody can acquire the lock after its holder loses it without releasing it. [default: 15s]
+    /// How long the lock stays unavailable after a holder loses it without releasing it. [default: 15s]
     #[arg(long, value_name = "duration")]
     lock_delay: Option<String>,
     /// Number of consecutive retries, one second apart, when the agent returns errors. After that, the lock is

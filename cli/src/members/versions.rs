@@ -34,8 +34,10 @@ pub(super) fn held_back(members: &[Member], in_force: u16) -> Option<String> {
     }
     let servers = members.iter().filter(|member| member.tag("role") == "consul" && member.status_name() != "left");
     let reasons = servers.filter_map(|server| match versions(server).1 {
-        protocol if protocol < newest => Some(format!("{} supports only up to version {protocol}", server.name)),
-        _ if server.status_name() == "failed" => Some(format!("{} is not responding", server.name)),
+        protocol if protocol < newest => {
+            Some(format!("server {} supports only versions up to {protocol}", server.name))
+        }
+        _ if server.status_name() == "failed" => Some(format!("server {} is not responding", server.name)),
         _ => None,
     });
     let reasons: Vec<_> = reasons.collect();
@@ -45,8 +47,8 @@ pub(super) fn held_back(members: &[Member], in_force: u16) -> Option<String> {
         reasons.join(", ")
     };
     Some(format!(
-        "The active protocol version is {in_force}. Version {newest} becomes active once all servers support it: \
-         {reasons}."
+        "The active protocol version is {in_force}. Version {newest} becomes active once all servers support it. \
+         Currently, {reasons}."
     ))
 }
 
@@ -80,11 +82,12 @@ mod tests {
         let client = member("c1", 1, "node", None);
         let why = |reasons| {
             Some(format!(
-                "The active protocol version is 7. Version 8 becomes active once all servers support it: {reasons}."
+                "The active protocol version is 7. Version 8 becomes active once all servers support it. \
+                 Currently, {reasons}."
             ))
         };
         let all = [new.clone(), old, failed, left.clone(), client.clone()];
-        assert_eq!(held_back(&all, 7), why("s2 supports only up to version 7, s3 is not responding"));
+        assert_eq!(held_back(&all, 7), why("server s2 supports only versions up to 7, server s3 is not responding"));
         let upgraded = [new, left, client];
         assert_eq!(held_back(&upgraded, 7), why("all servers already support it, so it will become active shortly"));
         assert_eq!(held_back(&upgraded, 8), None);

@@ -35,7 +35,8 @@ pub(super) fn run(Args { data_dir, servers }: Args) -> Result<(), String> {
     let file = data_dir.join(PEERS);
     if file.exists() {
         return Err(format!(
-            "{} already exists: start the server to apply the file, or remove the file",
+            "the recovery file {} already exists: start the server to apply it, or remove it and run this command \
+             again",
             file.display()
         ));
     }
@@ -55,9 +56,9 @@ pub(super) fn run(Args { data_dir, servers }: Args) -> Result<(), String> {
     stay.iter().for_each(|(id, server)| say!("Keeps    {} ({id})", server.address));
     go.iter().for_each(|(id, server)| say!("Removes  {} ({id})", server.address));
     say!("This server's log ends at entry {} of term {}.", last.index, last.term);
-    say!("Writes that reached only the removed servers are lost, even if they were acknowledged.");
+    say!("Writes that were stored only on the removed servers are lost, even if they were acknowledged.");
     say!("Unacknowledged writes in the logs of the surviving servers will take effect.");
-    say!("Empty the data directory of a removed server before you start it again.");
+    say!("Before you restart a removed server, delete the contents of its data directory.");
     Ok(())
 }
 
@@ -65,7 +66,8 @@ pub(super) fn run(Args { data_dir, servers }: Args) -> Result<(), String> {
 fn survivors(known: &Configuration, own: PeerId, addresses: &[SocketAddr]) -> Result<Vec<PeerId>, String> {
     let Some(this) = known.servers.get(&own) else {
         return Err(format!(
-            "this server ({own}) is not in the raft configuration stored in its log: run this command on another server"
+            "the raft configuration in this server's log does not include this server (ID {own}): run this command \
+             on another server"
         ));
     };
     if !addresses.is_empty() && !addresses.contains(&this.address) {
@@ -99,6 +101,6 @@ mod tests {
         assert!(survivors(&known, id(1), &[address(2), address(1)]).unwrap().contains(&id(2)));
         assert!(survivors(&known, id(1), &[address(2)]).unwrap_err().contains("must include"));
         assert!(survivors(&known, id(1), &[address(1), address(4)]).unwrap_err().contains("10.0.0.4:8300"));
-        assert!(survivors(&known, id(4), &[]).unwrap_err().contains("not in the raft configuration"));
+        assert!(survivors(&known, id(4), &[]).unwrap_err().contains("does not include this server"));
     }
 }

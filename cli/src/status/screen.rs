@@ -47,7 +47,8 @@ pub(super) fn of(cluster: &Cluster) -> String {
         && let Some(cause) = replication.last_error_message.as_ref().filter(|cause| !cause.is_empty())
     {
         let (source, cause) = (one_line(&replication.source_datacenter), one_line(cause));
-        let _ = writeln!(screen, "This datacenter's token replication from {source} is failing: {cause}");
+        let _ =
+            writeln!(screen, "This datacenter is failing to replicate ACL tokens from datacenter {source}: {cause}");
     }
     screen
 }
@@ -70,7 +71,10 @@ fn summary(cluster: &Cluster, health: &ClusterHealth) -> String {
         (None, None, 0) if all == 1 => "Writes work, but will stop if this server fails.".to_owned(),
         (None, None, 0) => format!("Writes work, but will stop if one{more} server fails."),
         (None, None, spare) => {
-            format!("Writes work, and can tolerate {spare}{more} server failure{}.", if spare == 1 { "" } else { "s" })
+            format!(
+                "Writes work, and the cluster can tolerate {spare}{more} server failure{}.",
+                if spare == 1 { "" } else { "s" }
+            )
         }
     };
     format!("{servers} {writes}")
@@ -318,8 +322,12 @@ mod tests {
     fn first_line_tells_what_the_next_loss_does() {
         for (servers, line) in [
             ("h", "HEALTHY. The only server is healthy. Writes work, but will stop if this server fails."),
-            ("hhh", "HEALTHY. All 3 servers are healthy. Writes work, and can tolerate 1 server failure."),
-            ("hhhhs", "DEGRADED. 1 of 5 servers is not healthy. Writes work, and can tolerate 1 more server failure."),
+            ("hhh", "HEALTHY. All 3 servers are healthy. Writes work, and the cluster can tolerate 1 server failure."),
+            (
+                "hhhhs",
+                "DEGRADED. 1 of 5 servers is not healthy. Writes work, and the cluster can tolerate 1 more server \
+                 failure.",
+            ),
             (
                 "hhhff",
                 "DEGRADED. 2 of 5 servers are not responding. Writes work, but will stop if one more server fails.",
@@ -353,7 +361,7 @@ mod tests {
         let (sync_failure, replication) = (Some("refused\nweb".to_owned()), from_value(replication).ok());
         let screen = of(&Cluster { sync_failure, replication, ..cluster("h") });
         let end = "This agent is out of sync with the catalog: refused\\nweb\n\
-                   This datacenter's token replication from dc0 is failing: ACL not found\n";
+                   This datacenter is failing to replicate ACL tokens from datacenter dc0: ACL not found\n";
         assert!(screen.ends_with(end), "{screen}");
     }
 

@@ -129,7 +129,7 @@ fn make(args: &Args, role: Role, issuer: &Issuer<'_, Signer>) -> Result<(String,
     let server_name = format!("server.{}.{}", args.dc, args.domain);
     if role != Role::Server && args.additional_dnsname.iter().any(|name| name.eq_ignore_ascii_case(&server_name)) {
         return Err(format!(
-            "a certificate with the name {server_name} identifies its holder as a server: use -server to create one"
+            "the DNS name {server_name} is reserved for server certificates: use -server, or remove this name"
         ));
     }
     let own_name = format!("{}.{}.{}", role.name(), args.dc, args.domain);

@@ -127,7 +127,7 @@ const OTHER_KINDS: [&str; 1] = ["OSService"];
 /// Reads all fields of a check except its ID and name.
 fn unnamed_check(fields: &Fields<'_>) -> CheckDefinition {
     for kind in OTHER_KINDS.into_iter().filter(|kind| !fields.text(kind).is_empty()) {
-        fields.refuse(format!("there are no {kind} checks in this release"));
+        fields.refuse(format!("{kind} checks are not supported in this release"));
     }
     let mut check = CheckDefinition {
         // If several durations are invalid, the first in this order is reported.
@@ -175,7 +175,7 @@ fn options(fields: &Fields<'_>, is_run: bool) -> CheckOptions {
         let number = number(name);
         if number > 1 && !is_run {
             fields.refuse(format!(
-                "{name} does not apply to TTL and alias checks, whose status changes with every result"
+                "{name} is not supported for TTL and alias checks, because each update sets their status immediately"
             ));
         }
         number
@@ -216,7 +216,7 @@ mod tests {
         assert!(with(r#""TTL": "1s", "SuccessBeforePassing": 1, "FailuresBeforeCritical": 0"#).is_ok());
         for not_run in [r#""TTL": "1s""#, r#""AliasService": "db""#] {
             let refused = with(&format!("{not_run}, \"FailuresBeforeCritical\": 3")).unwrap_err();
-            assert!(refused.contains("FailuresBeforeCritical does not apply to TTL and alias checks"), "{refused}");
+            assert!(refused.contains("FailuresBeforeCritical is not supported for TTL and alias checks"), "{refused}");
         }
         let run = with(r#""TCP": "h:1", "Interval": "1s", "failures_before_critical": 3, "FailuresBeforeWarning": 2"#)
             .unwrap();
@@ -292,7 +292,7 @@ mod tests {
         let read = check(&json!({"AliasService": "db", "grpc": "h:1/s", "grpc_use_tls": true})).unwrap().later;
         assert_eq!((&*read.alias_service, &*read.grpc, read.grpc_use_tls), ("db", "h:1/s", true));
         let refused = service(&json!({"Name": "s", "Check": {"OSService": "w"}})).unwrap_err();
-        assert!(refused.contains("no OSService checks"), "{refused}");
+        assert!(refused.contains("OSService checks are not supported"), "{refused}");
     }
 
     #[test]

@@ -127,7 +127,7 @@ pub(crate) type Parsing = Result<Parsed, Unparsed>;
 #[derive(Debug)]
 #[expect(
     clippy::large_enum_variant,
-    reason = "nearly all values are calls, and boxing would add an allocation to each"
+    reason = "nearly all values are the large `Call` variant, so boxing it would add an allocation to most requests"
 )]
 pub enum Parsed {
     /// A call to the agent.

@@ -156,8 +156,8 @@ pub(crate) static SUBJECTS: Table = &[
         row("PUT", "agent/leave", agent::leave, "", "`agent:write`†", "guide/operating.md#stopping-an-agent",
             "Leaves the cluster and stops the agent."),
         row("PUT", "agent/reload", server_tasks::reload, "", "`agent:write`†", "guide/operating.md#configuration",
-            "Reloads the agent's configuration files. If some changed settings take effect only after a restart, the \
-             response lists them in `RestartRequired`."),
+            "Reloads the agent's configuration files. The `RestartRequired` field of the response lists any changed \
+             settings that take effect only after a restart."),
         row("PUT", "agent/maintenance", agent::maintain, "enable reason", "`node:write`†", "guide/services.md#checks",
             "`?enable=true` puts the node and all its services into maintenance mode by adding a critical check. \
              `?enable=false` removes that check."),
@@ -179,13 +179,12 @@ pub(crate) static SUBJECTS: Table = &[
              `{\"Command\": \"uptime\", \"Node\": \"^web\"}`. Streams one JSON object for each progress event and each \
              line of output."),
         row("DELETE", "exec/output/<session>", exec::output::close, "prefix", "`key:write`", "internals/exec.md#the-direct-stream",
-            "Closes the stream on which a job's nodes send their output to this agent. The three `exec/output` \
-             endpoints are meant for programs such as `lictor exec`."),
+            "Closes a job's output stream, over which the nodes send the command's output to this agent. The three \
+             `exec/output` endpoints are meant for programs such as `lictor exec`."),
         row("POST", "exec/output/<session>", exec::output::collect, "prefix wait", "`key:write`", "internals/exec.md#the-direct-stream",
             "Acknowledges the output received so far and waits for more. Body: `{\"Nodes\": [{\"Node\": \"web1\", \
-             \"Taken\": 20, \"Have\": 25}]}`. Each node sends its output in numbered chunks. `Taken` is the first \
-             chunk that the client has not yet processed. `Have` is the first chunk that the client has not yet \
-             received."),
+             \"Taken\": 20, \"Have\": 25}]}`. Each node sends its output in numbered chunks. In this example, the \
+             client has processed the chunks before number 20 and has received the chunks before number 25."),
         row("PUT", "exec/output/<session>", exec::output::open, "prefix", "`key:write`", "internals/exec.md#the-direct-stream",
             "Opens a stream for a job's output. Returns the address to which the job's nodes must send their output."),
     ]),
@@ -272,8 +271,8 @@ pub(crate) static SUBJECTS: Table = &[
         row("PUT", "acl/token/<accessor>/clone", records::clone_token, "", "`acl:write`", "guide/acl.md#tokens",
             "Creates a token with the same permissions as the given token. The body may contain a `Description`."),
         row("PUT", "acl/token/<accessor>", records::update_token, "", "`acl:write`", "guide/acl.md#tokens",
-            "Replaces a token's description, policies, roles and identities. Also replaces the token's inline rules, \
-             which are stored in the token instead of in a policy."),
+            "Replaces a token's description, policies, roles, identities and inline rules. Inline rules are stored in \
+             the token itself instead of in a policy."),
         row("DELETE", "acl/token/<accessor>", records::delete_token, "", "`acl:write`", "guide/acl.md#tokens",
             "Deletes a token."),
         row("GET", "acl/tokens", records::tokens, "stale consistent index wait policy role", "`acl:read`", "guide/acl.md#tokens",

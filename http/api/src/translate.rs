@@ -30,13 +30,13 @@ const BEARER: &[u8] = b"Bearer ";
 
 /// Reasons for which a browser's request is refused.
 const FOREIGN_PAGE: &str =
-    "Cross-origin requests are not allowed unless the page's host is listed in http_allowed_hosts";
+    "Cross-origin requests are not allowed unless the origin's host is listed in http_allowed_hosts";
 const FOREIGN_NAME: &str =
     "Browsers must reach this agent by its IP address, or by a host name that is listed in http_allowed_hosts";
-const REMOTE_SCRIPT: &str = "Checks that run programs can only be registered from this machine: set \
+const REMOTE_SCRIPT: &str = "Script checks can only be registered from the agent's own machine: set \
     enable_script_checks to allow remote registration";
 const ONLY_READS: &str =
-    "Browser requests that do not identify their origin are read-only: use another HTTP client to write";
+    "A browser request that does not identify its origin may only read: use a non-browser HTTP client to write";
 
 /// The client at the other end of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -138,11 +138,14 @@ impl Api {
         let question = match self.parse(&routed, Some(body), &drop) {
             Ok(Parsed::Call(call)) => self.question(&routed, call),
             Ok(Parsed::Server(..)) => {
-                let text = format!("/v1/{} is only available on a real HTTP server", routed.route.path);
+                let text =
+                    format!("/v1/{} is only available on a real HTTP server, not in a simulation", routed.route.path);
                 return Translation::Unsupported(response::plain(StatusCode::NOT_IMPLEMENTED, text));
             }
             Err(Unparsed::Refused(refusal)) => Err(refusal),
-            Err(Unparsed::NeedsBody | Unparsed::NeedsTransaction) => unreachable!("the parser was given the body"),
+            Err(Unparsed::NeedsBody | Unparsed::NeedsTransaction) => {
+                unreachable!("the body was passed in, so the parser cannot ask for it")
+            }
         };
         match question.and_then(|question| question.validate().map(|()| question)) {
             Ok(question) => Translation::Ask(question),
@@ -173,7 +176,7 @@ impl Api {
         }
         let path = head.uri.path();
         let Some(decoded) = path::decode(path).filter(|_| path != "*") else {
-            return refuse(Refusal::bad_request("400 Bad Request: the path has a malformed escape"));
+            return refuse(Refusal::bad_request("400 Bad Request: the URL path contains invalid percent-encoding"));
         };
         match path::clean(&decoded) {
             Some(clean) => Err(Box::new(response::moved(&head.method, &clean, head.query()))),

@@ -55,7 +55,7 @@ fn refuse_any(fields: &Fields<'_>, names: &[&str]) {
 }
 
 fn refuse(fields: &Fields<'_>, name: &str) {
-    fields.refuse(format!("{name} is not supported and cannot be stored: omit it"));
+    fields.refuse(format!("the field {name} is not supported: remove it from the request"));
 }
 
 #[cfg(test)]

@@ -72,7 +72,9 @@ impl HttpTransport {
                 return Self::with_connector("localhost", move || tokio::net::UnixStream::connect(path.clone()));
             }
             Some((scheme, _)) => {
-                let message = format!("the scheme {scheme} needs HttpTransport::with_connector");
+                let message = format!(
+                    "the URL scheme {scheme} is not built in: pass a connector for it to HttpTransport::with_connector"
+                );
                 let refuse = move || std::future::ready(Err::<TcpStream, _>(invalid(&message)));
                 return Self::with_connector(address, refuse);
             }

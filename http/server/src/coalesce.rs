@@ -372,7 +372,8 @@ impl Attempt {
             return Made::Same(Answer { asked: asked.max(before.asked), ..before }, meta);
         }
         if let (Ok(response), Some(meta)) = (&mut reply, meta) {
-            *response.meta_mut().expect("the metadata was taken from this response") = meta;
+            *response.meta_mut().expect("the response has a metadata field, because `meta` was taken from it above") =
+                meta;
         }
         let room = memory.room(reserved);
         let mut response = list.question.convert(&reply, Room::Shared(&room));

@@ -100,7 +100,7 @@ impl fmt::Display for Full {
         match self {
             Self::All(limit) => write!(f, "the limit of {limit} open connections has been reached"),
             Self::Address(limit) => {
-                write!(f, "this address has reached its limit of {limit} open connections")
+                write!(f, "the client's IP address has reached the limit of {limit} open connections")
             }
         }
     }

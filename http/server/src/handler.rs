@@ -79,7 +79,7 @@ pub(crate) fn service(
         let (mut parts, body) = request.into_parts();
         // Reusing the map that holds the client saves an allocation.
         let mut extensions = std::mem::take(&mut parts.extensions);
-        let client = extensions.remove::<Arc<Client>>().expect("the server attaches the client to every request");
+        let client = extensions.remove::<Arc<Client>>().expect("the server adds a `Client` extension to every request");
         extensions.insert(Arc::new(handler.arrival(parts, client)));
         let mut request = Request::new(body);
         *request.extensions_mut() = extensions;

@@ -105,7 +105,7 @@ mod tests {
             ("transaction", format!("{} operations; {} of keys and values", limits.txn_ops, size(limits.txn_bytes))),
             ("rules of a token", size(MAX_RULES_BYTES)),
             ("snapshot to restore", format!("{} GiB", http.snapshot_bytes >> 30)),
-            ("calls in progress on one agent", count(limits.open_calls)),
+            ("requests in progress on one agent", count(limits.open_calls)),
             ("blocking queries on one agent", count(limits.blocked_queries)),
             ("writes that a leader has not committed yet", size(limits.uncommitted_bytes)),
             ("services and checks registered with one agent", format!("{} each", count(local.services))),

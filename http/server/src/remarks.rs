@@ -22,7 +22,7 @@ impl Remarks {
         for remark in remarks {
             if self.is_new(&remark) {
                 warn!(
-                    "http: warning about a client's registration of {}",
+                    "http: a client registered a service or check with a questionable definition: {}",
                     truncate(&redact(&remark, &[]), REMARK_BYTES)
                 );
             }

@@ -25,7 +25,10 @@ impl UnknownTokens {
             let unknown_tokens = self.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(PERIOD).await;
-                warn!("http: requests with unknown tokens in the last minute: {}", unknown_tokens.end_period());
+                warn!(
+                    "http: requests with unknown ACL tokens in the last minute, by client address: {}",
+                    unknown_tokens.end_period()
+                );
             });
         }
         let from = from.filter(|_| counts.len() < ADDRESSES || counts.contains_key(&from));

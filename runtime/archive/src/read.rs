@@ -42,7 +42,7 @@ pub fn verify(archive: impl Read, limit: u64) -> Result<Meta, Error> {
     })?;
     match left {
         0 => Ok(meta),
-        _ => Err(Error::State("the state is truncated".to_owned())),
+        _ => Err(Error::State("the state data in the snapshot is truncated".to_owned())),
     }
 }
 
@@ -76,7 +76,10 @@ pub fn read(archive: impl Read, limit: u64, mut take: impl FnMut(&[u8]) -> Resul
     }
     let size = tar.enter(STATE)?;
     if size != meta.size {
-        return Err(Error::Malformed(format!("{STATE} has {size} bytes instead of {}", meta.size)));
+        return Err(Error::Malformed(format!(
+            "{STATE} has {size} bytes, but the snapshot's metadata specifies {} bytes",
+            meta.size
+        )));
     }
     let mut hash = Sha256::new();
     tar.contents(size, |piece| {
@@ -94,12 +97,14 @@ fn compare(sums: &[u8], files: [(&'static str, [u8; 32]); 2]) -> Result<(), Erro
     let sums = std::str::from_utf8(sums).map_err(|_| Error::Malformed(format!("{SUMS} is not valid UTF-8")))?;
     let lines: Vec<(&str, &str)> = sums.lines().filter_map(|line| line.split_once("  ")).collect();
     if lines.len() != files.len() || sums.lines().count() != files.len() {
-        return Err(Error::Malformed(format!("{SUMS} does not have one line for each file")));
+        return Err(Error::Malformed(format!(
+            "the checksum file {SUMS} does not have exactly one line for each file in the archive"
+        )));
     }
     for (name, hash) in files {
         let expected: String = hash.iter().map(|byte| format!("{byte:02x}")).collect();
         let sum = lines.iter().find(|(_, file)| *file == name).map(|(sum, _)| *sum);
-        let sum = sum.ok_or_else(|| Error::Malformed(format!("{SUMS} has no entry for {name}")))?;
+        let sum = sum.ok_or_else(|| Error::Malformed(format!("the checksum file {SUMS} has no entry for {name}")))?;
         if sum != expected {
             return Err(Error::Checksum(name));
         }
@@ -133,7 +138,8 @@ impl<R: Read> Tar<R> {
         let mut block = [0; BLOCK];
         self.gzip.read_exact(&mut block).map_err(|error| decompression_error(&error))?;
         let header = tar::Header::from_byte_slice(&block);
-        let malformed = |what: &str| Error::Malformed(format!("expected {name}, but found {what}"));
+        let malformed =
+            |what: &str| Error::Malformed(format!("expected the file {name} next in the archive, but found {what}"));
         if block.iter().all(|byte| *byte == 0) {
             return Err(malformed("the end of the archive"));
         }
@@ -368,13 +374,19 @@ mod tests {
         assert!(read_meta(&tar_of(&[(META, meta), (STATE, b"s"), (SUMS, good.as_bytes())])).is_ok());
         type Files<'a> = &'a [(&'a str, &'a [u8])];
         let cases: [(Files<'_>, &str); 8] = [
-            (&[], "expected meta.json, but found the end of the archive"),
-            (&[(STATE, b"s"), (META, meta)], "expected meta.json, but found \"state.bin\""),
+            (&[], "expected the file meta.json next in the archive, but found the end of the archive"),
+            (
+                &[(STATE, b"s"), (META, meta)],
+                "expected the file meta.json next in the archive, but found \"state.bin\"",
+            ),
             (&[(META, b"{}")], "meta.json does not contain valid snapshot metadata"),
-            (&[(META, meta), (STATE, b"ss")], "state.bin has 2 bytes instead of 1"),
-            (&[(META, meta), (STATE, b"s")], "expected SHA256SUMS, but found the end of the archive"),
+            (&[(META, meta), (STATE, b"ss")], "state.bin has 2 bytes, but the snapshot's metadata specifies 1 bytes"),
+            (
+                &[(META, meta), (STATE, b"s")],
+                "expected the file SHA256SUMS next in the archive, but found the end of the archive",
+            ),
             (&[(META, meta), (STATE, b"t"), (SUMS, good.as_bytes())], "the checksum of state.bin does not match"),
-            (&[(META, meta), (STATE, b"s"), (SUMS, b"")], "does not have one line for each file"),
+            (&[(META, meta), (STATE, b"s"), (SUMS, b"")], "does not have exactly one line for each file"),
             (
                 &[(META, meta), (STATE, b"s"), (SUMS, good.as_bytes()), ("more", b"")],
                 "the tar padding contains non-zero bytes",
@@ -401,7 +413,7 @@ mod tests {
         assert!(error.starts_with("failed to read snapshot: the snapshot has unknown format version 99"), "{error}");
         let consul_s = [0x85; 40];
         assert!(verified(&consul_s).unwrap_err().contains("not a Lictor snapshot"));
-        assert!(verified(&head(1)[..20]).unwrap_err().contains("the state is truncated"));
+        assert!(verified(&head(1)[..20]).unwrap_err().contains("the state data in the snapshot is truncated"));
     }
 
     #[test]

@@ -57,7 +57,10 @@ pub(super) fn write_files(
     append(&mut tar, META, meta_json.len() as u64, now, &*meta_json)?;
     append(&mut tar, STATE, size, now, &mut state)?;
     if state.length != size {
-        return Err(io::Error::other(format!("expected {size} bytes of state, but read {}", state.length)));
+        return Err(io::Error::other(format!(
+            "expected {size} bytes of state data for the snapshot, but read {} bytes",
+            state.length
+        )));
     }
     let sums = format!("{:x}  {META}\n{:x}  {STATE}\n", Sha256::digest(&meta_json), state.hash.finalize());
     append(&mut tar, SUMS, sums.len() as u64, now, sums.as_bytes())?;

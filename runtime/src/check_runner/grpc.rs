@@ -63,7 +63,7 @@ pub(super) async fn ping(resolver: &Resolver, tls: &Tls, question: Question<'_>)
     let answered = async {
         let (stream, _) = connect(resolver, tls, &question).await?;
         let (_sender, mut connection) = h2::client::handshake(stream).await.map_err(|error| error.to_string())?;
-        let mut pings = connection.ping_pong().expect("the ping handle is only taken once");
+        let mut pings = connection.ping_pong().expect("`ping_pong` is called only once for each connection");
         tokio::select! {
             biased;
             pong = pings.ping(h2::Ping::opaque()) => pong.map(drop).map_err(|error| error.to_string()),

@@ -58,8 +58,8 @@ impl Ballast {
         self.release();
         if !system::is_full(&error) {
             tracing::warn!(
-                "cannot write {}: {error}. Without this reserve of disk space, the server may be unable to act as \
-                 leader when the disk is full",
+                "cannot write the file {}, which reserves disk space: {error}. If the disk fills up, this server may \
+                 be unable to act as leader",
                 self.path.display()
             );
         }

@@ -92,7 +92,7 @@ impl Files {
 
     fn apply_durably<'o>(&mut self, ops: impl Iterator<Item = &'o FileOp>) -> Result<(), FilesError> {
         for op in ops {
-            tracing::debug!("repairing the server's files: {}", op.file());
+            tracing::debug!("repairing the file {} in the data directory", op.file());
             self.apply(op)?;
         }
         self.sync()
@@ -146,7 +146,7 @@ impl Files {
         if self.tail.bytes.is_empty() {
             return Ok(());
         }
-        let name = self.dirty.clone().expect("buffered bytes always belong to the dirty file");
+        let name = self.dirty.clone().expect("there are buffered bytes, so a file must be marked as dirty");
         let Tail { offset, bytes } = std::mem::take(&mut self.tail);
         let written = self.write_at(&name, offset, &bytes);
         self.tail = Tail { offset, bytes };

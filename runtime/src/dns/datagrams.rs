@@ -48,8 +48,8 @@ impl Datagrams {
         };
         if let Err(error) = set {
             tracing::warn!(
-                "dns: cannot enable packet info on {address}, so the operating system will choose the source address \
-                 of responses: {error}"
+                "dns: cannot enable the PKTINFO socket option on {address}: {error}. Responses may be sent from a \
+                 different address than the one that was queried"
             );
         }
         Ok(Self(UdpSocket::from_std(socket)?))

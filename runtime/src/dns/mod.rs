@@ -189,7 +189,7 @@ fn without_own_recursors(mut options: Options, own: &[SocketAddr]) -> Options {
     options.recursors.retain(|recursor| {
         let is_own = own.iter().any(|own| serves(*own, *recursor));
         if is_own {
-            tracing::warn!("dns: ignoring the recursor {recursor} because it is this agent's own address");
+            tracing::warn!("dns: ignoring the upstream DNS server {recursor} because it is this agent's own address");
         }
         !is_own
     });
@@ -282,7 +282,7 @@ impl Resolver {
                         refusals.note(
                             from,
                             format_args!(
-                                "the limit of {} connections from that address has been reached",
+                                "the limit of {} connections per IP address has been reached",
                                 addresses.limit()
                             ),
                         );

@@ -35,7 +35,7 @@ pub(super) struct Recursing {
 impl Recursing {
     pub(super) fn new(most: usize) -> Self {
         let lines = |what| Lines(Arc::new((what, Mutex::default())));
-        let (refused, unanswered) = (lines("were rejected"), lines("were not answered by a recursor"));
+        let (refused, unanswered) = (lines("were rejected"), lines("got no answer from an upstream DNS server"));
         Self { most, places: Semaphore::new(most), refused, unanswered, silent: Arc::default() }
     }
 }
@@ -107,7 +107,7 @@ impl Resolver {
         let Recursing { most, places, refused, unanswered, silent } = &self.recursing;
         let Ok(_place) = places.try_acquire() else {
             refused.note(format_args!(
-                "rejected a query for an external domain: {most} queries are already waiting for recursors"
+                "rejected a query for an external domain: {most} queries are already waiting for upstream DNS servers"
             ));
             return request.failed();
         };
@@ -128,13 +128,16 @@ impl Resolver {
                     return answer;
                 }
                 Ok(Ok((_, Reply::Failure(code)))) => {
-                    unanswered.note(format_args!("the recursor {recursor} returned an error: {code}"));
+                    unanswered.note(format_args!("the upstream DNS server {recursor} returned an error: {code}"));
                     failure = failure.or(Some(code));
                 }
-                Ok(Err(error)) => unanswered.note(format_args!("the query to the recursor {recursor} failed: {error}")),
+                Ok(Err(error)) => {
+                    unanswered.note(format_args!("the query to the upstream DNS server {recursor} failed: {error}"))
+                }
                 Err(_) => {
                     let limit = options.recursor_timeout;
-                    unanswered.note(format_args!("the recursor {recursor} did not respond within {limit:?}"));
+                    unanswered
+                        .note(format_args!("the upstream DNS server {recursor} did not respond within {limit:?}"));
                     silent_here.push(recursor);
                 }
             }

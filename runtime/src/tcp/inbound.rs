@@ -107,10 +107,7 @@ async fn accept(listener: TcpListener, receiver: Receiver, limits: Limits, mut s
                 let Some(place) = addresses.enter(from.ip()) else {
                     refusals.note(
                         from,
-                        format_args!(
-                            "the limit of {} connections from that address has been reached",
-                            addresses.limit()
-                        ),
+                        format_args!("the limit of {} connections per IP address has been reached", addresses.limit()),
                     );
                     continue;
                 };
@@ -184,7 +181,7 @@ impl Connection {
     async fn receive_keyed(self, stream: TcpStream) {
         match self.receiver.protection.keys.accept(stream).await {
             Ok((mut stream, key)) => {
-                tracing::debug!("a member connected from {} with a gossip key", self.from);
+                tracing::debug!("a peer connected from {} and authenticated with a gossip key", self.from);
                 self.read(&mut stream, Peer { identity: PeerIdentity::Member, key: Some(key) }).await;
             }
             Err(why) => tracing::warn!(target: RATE_LIMITED, "refused a connection from {}: {why}", self.from),
@@ -276,7 +273,7 @@ impl Connection {
         }
         let missing =
             length.div_ceil(SHARE_BYTES).saturating_sub(held.as_ref().map_or(0, OwnedSemaphorePermit::num_permits));
-        let more = u32::try_from(missing).expect("a frame is much smaller than 4 TiB");
+        let more = u32::try_from(missing).expect("the frame size limit keeps the number of permits within u32");
         let deadline = deadline.unwrap_or_else(|| Instant::now() + TIMEOUT);
         match timeout_at(deadline, self.receiver.unfinished.clone().acquire_many_owned(more)).await {
             Ok(Ok(permit)) => match held {
@@ -290,7 +287,8 @@ impl Connection {
 
     /// Waits for a share of the memory for unread messages.
     async fn share(&self, length: usize) -> OwnedSemaphorePermit {
-        let shares = u32::try_from(length.div_ceil(SHARE_BYTES)).expect("a frame is much smaller than 4 TiB");
+        let shares = u32::try_from(length.div_ceil(SHARE_BYTES))
+            .expect("the frame size limit keeps the number of permits within u32");
         self.receiver.unread.clone().acquire_many_owned(shares).await.expect("the semaphore is never closed")
     }
 }

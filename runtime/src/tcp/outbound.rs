@@ -428,7 +428,8 @@ async fn connect_and_send(to: &Destination, queue: &Queue, protection: &Protecti
             return send_with_keys(to, queue, protection, stream, &keys).await;
         }
         tracing::debug!("connected to peer {}", to.address);
-        let refusal = || "the peer requires the gossip key (encrypt) or TLS (verify_outgoing)".to_owned();
+        let refusal =
+            || "the peer requires authentication: set encrypt (the gossip key) or verify_outgoing (TLS)".to_owned();
         return send_frames(stream, queue, || true, refusal).await;
     };
     let secured = timeout(HANDSHAKE_TIMEOUT, connector.connect(name, stream)).await;
@@ -443,8 +444,8 @@ async fn connect_and_send(to: &Destination, queue: &Queue, protection: &Protecti
     let refusal = || {
         let name = tls.map_or("", PeerTls::server_name);
         format!(
-            "the peer accepts this type of message only from servers, and this agent's certificate is not valid for \
-             {name}"
+            "the peer accepts this type of message only from servers, but this agent's certificate is not valid for \
+             the server name {name}"
         )
     };
     send_frames(stream, queue, || true, refusal).await
@@ -468,7 +469,7 @@ async fn send_with_keys(
         let secured = timeout(HANDSHAKE_TIMEOUT, protection.keys.connect(stream, key)).await;
         match secured.unwrap_or_else(|_| Err(late("the gossip key handshake timed out"))) {
             Ok(stream) => {
-                tracing::debug!("connected to peer {} with a gossip key", to.address);
+                tracing::debug!("connected to peer {} and authenticated with a gossip key", to.address);
                 let is_current = || protection.keys.outbound_key().as_ref() == keys.first() && protection.keys.has(key);
                 let refusal = || "the peer requires TLS: set verify_outgoing".to_owned();
                 return send_frames(stream, queue, is_current, refusal).await;

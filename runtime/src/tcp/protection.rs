@@ -46,12 +46,14 @@ impl Protection {
         let by_tls = self.tls.as_ref().map_or(PeerIdentity::Unknown, required);
         if sender.identity < by_tls {
             return Some(match sender.identity {
-                PeerIdentity::Unknown | PeerIdentity::Member => "verify_incoming requires TLS".to_owned(),
+                PeerIdentity::Unknown | PeerIdentity::Member => {
+                    "the sender did not use TLS, which verify_incoming requires".to_owned()
+                }
                 PeerIdentity::Agent | PeerIdentity::ServerElsewhere | PeerIdentity::Server => {
                     let name = self.tls.as_ref().map_or("", PeerTls::server_name);
                     format!(
-                        "only servers may send this type of message, and the sender's certificate is not valid for \
-                         {name}"
+                        "only servers may send this type of message, but the sender's certificate is not valid for \
+                         the server name {name}"
                     )
                 }
             });

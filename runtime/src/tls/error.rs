@@ -70,7 +70,7 @@ fn describe_certificate(error: &CertificateError) -> String {
         CertificateError::UnknownIssuer => "the certificate is signed by an unknown authority".to_owned(),
         CertificateError::BadSignature => "the certificate has an invalid signature".to_owned(),
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            "the certificate's extended key usage does not allow this purpose".to_owned()
+            "the certificate's extended key usage does not allow its use on this side of the connection".to_owned()
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
             let names = if presented.is_empty() { "no name".to_owned() } else { presented.join(", ") };
@@ -97,8 +97,8 @@ fn describe_alert(alert: AlertDescription) -> String {
         | AlertDescription::CertificateUnknown => "it does not accept our certificate",
         AlertDescription::ProtocolVersion => "it does not support TLS 1.2 or 1.3",
         AlertDescription::HandshakeFailure => {
-            "it requires a client certificate, or it supports none of our algorithms (Lictor supports TLS 1.2 and \
-             1.3, with ECDHE on X25519, P-256 or P-384, and AES-GCM or ChaCha20)"
+            "it requires a client certificate, or it has no algorithm in common with Lictor (which supports TLS 1.2 \
+             and 1.3, ECDHE with X25519, P-256 or P-384, and AES-GCM or ChaCha20)"
         }
         other => return format!("the peer refused the connection: {other:?}"),
     };

@@ -53,7 +53,9 @@ impl Material {
         for (path, certificates) in &trusted {
             for certificate in certificates {
                 let added = roots.add(certificate.clone());
-                added.map_err(|error| pem::content(path, format!("a certificate cannot be used: {error}")))?;
+                added.map_err(|error| {
+                    pem::content(path, format!("one of the CA certificates cannot be used: {error}"))
+                })?;
             }
         }
         let identity = match (&files.cert_file, &files.key_file) {
@@ -148,7 +150,9 @@ impl Material {
         let roots = self.roots.clone().ok_or_else(missing)?;
         let builder = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider());
         let builder = if is_required { builder } else { builder.allow_unauthenticated() };
-        let usual = builder.build().map_err(|error| Error::Incomplete(format!("cannot verify clients: {error}")))?;
+        let usual = builder.build().map_err(|error| {
+            Error::Incomplete(format!("cannot set up the verification of client certificates: {error}"))
+        })?;
         Ok(Arc::new(Clients { usual, trust: Trust { roots, provider: provider() } }))
     }
 

@@ -214,11 +214,13 @@ impl Configurations {
         let outgoing = if policy.verify_server_hostname { "verify_server_hostname" } else { "verify_outgoing" };
         for (required, key) in [(policy.verify_incoming, "verify_incoming"), (encrypts, outgoing)] {
             if required && material.roots.is_none() {
-                return Err(Error::Incomplete(format!("{key} needs ca_file or ca_path")));
+                return Err(Error::Incomplete(format!("{key} is enabled, so ca_file or ca_path must be set")));
             }
             // Servers open connections to client agents, too, so each agent accepts some.
             if required && material.identity.is_none() {
-                return Err(Error::Incomplete(format!("{key} needs cert_file and key_file, even on client agents")));
+                return Err(Error::Incomplete(format!(
+                    "{key} is enabled, so cert_file and key_file must be set, even on client agents"
+                )));
             }
         }
         let clients = match (policy.verify_incoming, &material.roots) {

@@ -186,7 +186,10 @@ async fn usage_any_is_for_servers_and_clients() {
     assert_eq!(connect(&any, &any, Proof::Agent).await, Ok(PeerIdentity::Server));
     for other in [ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::TimeStamping] {
         let [_, theirs] = connect(&with_usage(other), &any, Proof::Server).await.unwrap_err();
-        assert_eq!(theirs, "the certificate's extended key usage does not allow this purpose");
+        assert_eq!(
+            theirs,
+            "the certificate's extended key usage does not allow its use on this side of the connection"
+        );
     }
 }
 
@@ -231,9 +234,9 @@ async fn certificates_that_cannot_be_their_owners_are_refused_by_name() {
     });
     assert!(Material::load(&of_an_authority).unwrap().warning().unwrap().contains("(CA:TRUE)"));
     let of_an_authority = agent(&of_an_authority, true);
-    let why = "the certificate of \"CN=web 1\" is a CA certificate (CA:TRUE), not an end-entity certificate: create a \
-               new one with `lictor tls cert create -client -ca=<CA certificate> -key=<CA key>`. Replace \
-               -client with -server for a server, or with -cli for users and their tools";
+    let why = "the certificate of \"CN=web 1\" is a CA certificate (CA:TRUE), not an end-entity certificate. Create a \
+               new one with `lictor tls cert create -ca=<CA certificate> -key=<CA key>`, adding -server for a \
+               server, -client for a client agent, or -cli for an API client";
     assert!(connect(&of_an_authority, &server, Proof::Agent).await.unwrap_err()[1].starts_with(why));
     assert!(connect(&server, &of_an_authority, Proof::Server).await.unwrap_err()[0].starts_with(why));
 
@@ -242,7 +245,7 @@ async fn certificates_that_cannot_be_their_owners_are_refused_by_name() {
     std::fs::write(&old, format!("-----BEGIN CERTIFICATE-----\n{VERSION_1}\n-----END CERTIFICATE-----\n")).unwrap();
     let verifies = Material::load(&files).unwrap();
     let certificate = certificates(&old).unwrap().remove(0);
-    let why = "the certificate of \"CN=old tool\" uses X.509 version 1, which cannot specify a key usage: create a \
+    let why = "the certificate of \"CN=old tool\" uses X.509 version 1, which cannot specify a key usage. Create a \
                new one with";
     let refused = verifies.client_verifier(true).unwrap().verify_client_cert(&certificate, &[], UnixTime::now());
     assert!(explain(&refused.unwrap_err()).unwrap().starts_with(why));

@@ -119,9 +119,8 @@ pub(super) fn unusable(error: &rustls::Error, certificate: &CertificateDer<'_>) 
     };
     let subject = parsed(certificate).map(|parsed| parsed.subject().to_string()).unwrap_or_default();
     Some(format!(
-        "the certificate of \"{subject}\" {why}: create a new one with `lictor tls cert create -client -ca=<CA \
-         certificate> -key=<CA key>`. Replace -client with -server for a server, or with -cli for users and their \
-         tools"
+        "the certificate of \"{subject}\" {why}. Create a new one with `lictor tls cert create -ca=<CA certificate> \
+         -key=<CA key>`, adding -server for a server, -client for a client agent, or -cli for an API client"
     ))
 }
 

@@ -191,7 +191,7 @@ impl Daemon {
         let end = end.unwrap_or(ExitReason::Stopped);
         if end == ExitReason::Left && !self.agent.plan.leaving.drain.is_zero() {
             info!(
-                "agent: left the cluster, serving requests for another {:?} before shutting down",
+                "agent: left the cluster, but will serve requests for another {:?} before shutting down",
                 self.agent.plan.leaving.drain
             );
             tokio::select! {
@@ -201,7 +201,7 @@ impl Daemon {
         }
         tokio::select! {
             () = self.agent.running.stop() => info!("agent: shutdown complete"),
-            _ = ending.next_ending() => warn!("agent: stopped immediately by a second signal"),
+            _ = ending.next_ending() => warn!("agent: received a second signal, exiting immediately"),
         }
         end
     }

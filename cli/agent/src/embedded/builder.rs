@@ -153,7 +153,7 @@ fn reject_cluster_settings(plan: &Plan) -> Result<(), Error> {
     let problem = if plan.given.0.data_dir.is_some() {
         "the setting data_dir has no effect in development mode"
     } else if !plan.start_join.is_empty() && plan.core.settings.server {
-        "an agent in development mode is a complete cluster and cannot join another one"
+        "an agent in development mode runs its own single-server cluster and cannot join another cluster"
     } else {
         return Ok(());
     };

@@ -14,7 +14,7 @@ pub enum Error {
     Start(String),
     /// The agent's node was not in the catalog after this time.
     #[error(
-        "the agent's node is not in the catalog after {0:?}: check that enough servers have joined to elect a leader"
+        "the agent did not appear in the catalog within {0:?}: check that enough servers have joined to elect a leader"
     )]
     NotRegistered(Duration),
 }

@@ -165,7 +165,7 @@ fn carry_out(tasks: &Receiver<Task>, dropped: &AtomicU64, mut write: impl FnMut(
                 let dropped = dropped.swap(0, Ordering::Relaxed);
                 if dropped > 0 {
                     write(&said(&format!(
-                        "==> WARNING: {dropped} lines were dropped because the output was not read fast enough"
+                        "==> WARNING: {dropped} log lines were dropped because the output was not read fast enough"
                     )));
                 }
             }

@@ -84,7 +84,10 @@ impl RotatingFile {
         } else if is_due && !path.is_symlink() {
             let nanoseconds = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
             let mut free = (nanoseconds..).map(|time| rotated(path, time)).filter(|name| !name.exists());
-            fs::rename(path, free.next().expect("an unbounded range of timestamps yields an unused file name"))?;
+            fs::rename(
+                path,
+                free.next().expect("the search for an unused file name tries timestamps until it finds one"),
+            )?;
             (self.file, self.begun) = (open(path)?.0, now);
             self.remove_oldest()?;
         }

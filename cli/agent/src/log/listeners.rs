@@ -99,7 +99,9 @@ impl Listener {
     fn send(&mut self, line: &str) -> bool {
         let text = match self.missed {
             0 => line.to_owned(),
-            missed => format!("    ({missed} lines were dropped, because they were not read fast enough)\n{line}"),
+            missed => format!(
+                "    ({missed} log lines were dropped because this client did not read them fast enough)\n{line}"
+            ),
         };
         match self.lines.try_send(text) {
             Ok(()) => self.missed = 0,
@@ -126,7 +128,7 @@ mod tests {
         assert!(listener.send("e\n"));
         assert_eq!(subscription.try_next().as_deref(), Some("b\n"));
         let last = subscription.try_next().unwrap();
-        assert!(last.contains("(2 lines were dropped") && last.ends_with("\ne\n"), "{last}");
+        assert!(last.contains("(2 log lines were dropped") && last.ends_with("\ne\n"), "{last}");
         drop(subscription);
         assert!(!listener.send("f\n"));
     }

@@ -47,9 +47,9 @@ impl RateLimit {
                 let ended = all.lock().unwrap_or_else(PoisonError::into_inner).remove(&site);
                 let count = ended.map_or(0, |period| period.lines - limit);
                 if is_debug {
-                    debug!("log: suppressed {count} more lines within {PERIOD:?}, the first of which was: {first}");
+                    debug!("log: suppressed {count} similar log lines within {PERIOD:?}. The first one was: {first}");
                 } else {
-                    warn!("log: suppressed {count} more lines within {PERIOD:?}, the first of which was: {first}");
+                    warn!("log: suppressed {count} similar log lines within {PERIOD:?}. The first one was: {first}");
                 }
             };
             if thread::Builder::new().name("log-limit".to_owned()).spawn(report).is_err() {

@@ -87,8 +87,8 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Counter, "consul.raft.replication.appendEntries.logs", "peer_id", |r| replication(r, |to| to.entries),
             "Number of log entries that this leader has sent to the follower."),
         row(Summary, "consul.raft.replication.appendEntries.rpc", "peer_id", |r| replication(r, |to| to.appends.clone()),
-            "Time from sending an append request to receiving the follower's reply. Only one request is measured at a \
-             time."),
+            "Time from sending an append request to receiving the follower's reply. This is a sample: while one \
+             request is being timed, others are not."),
         row(Summary, "consul.raft.replication.heartbeat", "peer_id", |r| replication(r, |to| to.heartbeats.clone()),
             "Time from sending a heartbeat to receiving the follower's reply."),
         row(Summary, "consul.raft.rpc.appendEntries", "", |r| of_server(r, r.agent.activity.appends.clone()),
@@ -110,12 +110,13 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
         row(Gauge, "consul.raft.applied_index", "", |r| maybe(r.agent.raft.map(|raft| raft.applied.0)),
             "Index of the last log entry that has been applied to the state store."),
         row(Summary, "consul.raft.commitTime", "", |r| of_server(r, r.agent.commits.clone()),
-            "Time from proposing an entry to committing it, on the leader. Only one entry is measured at a time."),
+            "Time from proposing an entry to committing it, on the leader. This is a sample: while one entry is being \
+             timed, others are not."),
         row(Histogram, "lictor.raft.commit_duration_seconds", "", |r| of_server(r, r.agent.commits.clone()),
             "Time from proposing an entry to committing it, on the leader."),
         row(Summary, "consul.raft.leader.dispatchLog", "", |r| of_server(r, r.agent.writes.clone()),
-            "Time to write a batch of log entries and sync it to disk, on leaders and followers. Only one write is \
-             measured at a time."),
+            "Time to write a batch of log entries and sync it to disk, on leaders and followers. This is a sample: \
+             while one write is being timed, others are not."),
         row(Histogram, "lictor.disk.write_duration_seconds", "", |r| of_server(r, r.agent.writes.clone()),
             "Time to write a batch of log entries and sync it to disk."),
         row(Counter, "lictor.raft.snapshots_total", "event", snapshots,
@@ -240,8 +241,8 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
     ]),
     ("ACL tokens and RPCs to servers", &[
         row(Summary, "consul.acl.ResolveToken", "", |r| one(r.agent.activity.token_resolutions.clone()),
-            "Time that a request waited for its ACL token to be resolved. The time is 0 if this agent already had the \
-             token. Reads that a server answers directly from memory are not counted."),
+            "Time that a request waited for the agent to look up its ACL token. The time is 0 if the agent already \
+             had the token. Reads that a server answers directly from memory are not counted."),
         row(Counter, "consul.acl.token.cache_hit", "", |r| count(r, Operation::TokenKnown),
             "Number of ACL token lookups that were answered from this agent's state store or cache."),
         row(Counter, "consul.acl.token.cache_miss", "", |r| count(r, Operation::TokenFetched),
@@ -253,8 +254,8 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
             "Number of RPCs that failed because no server or leader responded, or because the leader could not \
              commit."),
         row(Counter, "consul.client.rpc.exceeded", "", |r| count(r, Operation::RpcExceeded),
-            "Number of RPCs that were rejected because too many requests were in progress or too much log data was \
-             uncommitted."),
+            "Number of RPCs that were rejected because too many requests were in progress or the leader had too many \
+             uncommitted writes."),
     ]),
     ("DNS", &[
         row(Counter, "lictor.dns.questions_total", "kind code", |r| each(r.dns.all().into_iter().map(|(kind, code, count)| ([kind, code], count))),

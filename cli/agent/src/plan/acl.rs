@@ -70,15 +70,15 @@ pub(crate) fn plan(
         if !idle.is_empty() {
             let keys = idle.join(", ");
             warnings.push(format!(
-                "access control is disabled, so every request is allowed despite {keys}: set acl_datacenter to enable \
-                 access control"
+                "access control is disabled, so every request is allowed and these settings have no effect: {keys}. \
+                 Set acl_datacenter to enable access control"
             ));
         }
     }
     if acl.is_on() && !acl.enforced.version_8 {
-        let open = "ACLs do not cover agents, nodes and sessions. Without a token, anyone can control agents, change \
-            nodes or sessions, and run commands by registering a check: set acl_enforce_version_8 to true to restrict \
-            these operations";
+        let open = "ACLs are not enforced for agents, nodes and sessions. Anyone without a token can control agents, \
+            change nodes and sessions, and run commands by registering a script check. Set acl_enforce_version_8 to \
+            true to restrict these operations";
         warnings.push(open.to_owned());
     }
     Ok(acl)
@@ -253,9 +253,9 @@ mod tests {
         assert!(warning(json!({ "acl_master_token": "m" })).contains("access control is disabled"));
         assert!(warning(json!({ "acl_enforce_version_8": true })).contains("despite acl_enforce_version_8:"));
         let open = warning(json!({ "acl_datacenter": "dc1", "acl_default_policy": "deny" }));
-        assert!(open.contains("run commands") && open.contains("set acl_enforce_version_8"), "{open}");
+        assert!(open.contains("run commands") && open.contains("Set acl_enforce_version_8"), "{open}");
         let opened = warning(json!({ "acl": { "enabled": true }, "acl_enforce_version_8": false }));
-        assert!(opened.contains("set acl_enforce_version_8"), "{opened}");
+        assert!(opened.contains("Set acl_enforce_version_8"), "{opened}");
         for closed in
             [json!({ "acl": { "enabled": true } }), json!({ "acl_datacenter": "dc2", "acl_enforce_version_8": true })]
         {

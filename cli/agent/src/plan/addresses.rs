@@ -120,7 +120,9 @@ fn advertised(advertise: Option<IpAddr>, bind: IpAddr) -> Result<IpAddr, String>
             .ok_or_else(|| "cannot determine the address to advertise: set -advertise or -bind".to_owned())?,
     };
     match chosen.is_unspecified() {
-        true => Err(format!("{chosen} cannot be advertised: set -advertise to an address that other agents can reach")),
+        true => Err(format!(
+            "cannot advertise the address {chosen}: set -advertise to an address that other agents can reach"
+        )),
         false => Ok(chosen),
     }
 }
@@ -140,10 +142,14 @@ pub(crate) fn api_addresses(addresses: &str, port: i32) -> Result<Vec<Address>, 
     let one = |text: &str| match (parse_ip(text), text.strip_prefix("unix://")) {
         (Some(ip), _) => Ok(Address::Tcp(SocketAddr::new(ip, port))),
         (_, Some(path)) if !path.is_empty() => Ok(Address::Unix(path.into())),
-        _ => Err(format!("the client address must be an IP address or unix:///path, not \"{text}\"")),
+        _ => Err(format!("client_addr and addresses.* must contain IP addresses or unix:///path, not \"{text}\"")),
     };
     let found = addresses.split_whitespace().map(one).collect::<Result<Vec<_>, _>>()?;
-    if found.is_empty() { Err("the client address is empty".to_owned()) } else { Ok(found) }
+    if found.is_empty() {
+        Err("client_addr or one of the addresses.* settings contains no address".to_owned())
+    } else {
+        Ok(found)
+    }
 }
 
 /// Parses the owner and mode of unix sockets. Users and groups are given by name or ID.

@@ -44,15 +44,15 @@ fn https_addresses(
     let https = api_addresses(own.unwrap_or(client_addr), config.https_port()?)?;
     let has_certificate = tls.https_files.cert_file.is_some() && tls.https_files.key_file.is_some();
     if https.is_empty() && own.is_some() {
-        warnings.push("HTTPS is disabled: addresses.https needs ports.https".to_owned());
+        warnings.push("HTTPS is disabled: addresses.https is set, but ports.https is not".to_owned());
     }
     if !https.is_empty() && !has_certificate {
         if config.http_port.is_some_and(|port| port < 0) {
-            return Err("the HTTP API would be unreachable: ports.http is disabled, and ports.https needs cert_file \
-                        and key_file"
+            return Err("the HTTP API would be unreachable, because ports.http is disabled and HTTPS has no \
+                        certificate: set cert_file and key_file, or enable ports.http"
                 .to_owned());
         }
-        warnings.push("HTTPS is disabled: ports.https needs cert_file and key_file".to_owned());
+        warnings.push("HTTPS is disabled: ports.https is set, but cert_file or key_file is missing".to_owned());
         return Ok(Vec::new());
     }
     Ok(https)

@@ -42,11 +42,11 @@ fn invalid_settings_are_refused_in_consuls_wording() {
         (PartialConfig { datacenter: Some("Bad Name".into()), ..dev() }, "Datacenter must be alpha-numeric"),
         (PartialConfig { node_id: Some("x".into()), ..dev() }, "the node ID must be a UUID"),
         (PartialConfig { bind_addr: Some("host".into()), ..dev() }, "the bind address must be an IP address"),
-        (PartialConfig { client_addr: Some("host".into()), ..dev() }, "an IP address or unix:///path"),
+        (PartialConfig { client_addr: Some("host".into()), ..dev() }, "IP addresses or unix:///path"),
         (PartialConfig { server_port: Some(-1), ..dev() }, "ports.server must be from 0 to 65535"),
         (PartialConfig { raft_multiplier: Some(11), ..dev() }, "raft_multiplier must be from 1 to 10"),
         (PartialConfig { log_level: Some("loud".into()), ..dev() }, "Invalid log level: LOUD"),
-        (PartialConfig { advertise_addr: Some("0.0.0.0".into()), ..dev() }, "cannot be advertised"),
+        (PartialConfig { advertise_addr: Some("0.0.0.0".into()), ..dev() }, "cannot advertise the address"),
         (PartialConfig { bootstrap_expect: Some(3), ..dev() }, "Expect mode cannot be enabled in development mode"),
         (PartialConfig { encrypt: Some("bad".into()), ..dev() }, "Invalid encryption key: illegal base64"),
         (PartialConfig { serf_lan_bind: Some("host".into()), ..dev() }, "the serf_lan bind address must be"),
@@ -209,8 +209,8 @@ fn https_needs_a_port_and_a_certificate() {
     };
     let address = Address::Tcp("127.0.0.2:8501".parse().unwrap());
     assert_eq!(https(Some(8501), Some("a.pem")), (vec![address], String::new()));
-    assert!(https(Some(8501), None).1.contains("needs cert_file and key_file"));
-    assert!(https(None, Some("a.pem")).1.contains("needs ports.https"));
+    assert!(https(Some(8501), None).1.contains("cert_file or key_file is missing"));
+    assert!(https(None, Some("a.pem")).1.contains("ports.https is not"));
 }
 
 #[test]

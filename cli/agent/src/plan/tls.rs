@@ -45,7 +45,8 @@ pub(crate) fn plan(
     if config.auto_encrypt_tls()? {
         if files.cert_file.is_none() || files.key_file.is_none() {
             return Err(
-                "'auto_encrypt.tls' is not supported: give each agent a certificate from 'lictor tls cert create'"
+                "'auto_encrypt.tls' is not supported: create a certificate for each agent with 'lictor tls cert \
+                 create', and set cert_file and key_file"
                     .to_owned(),
             );
         }
@@ -89,7 +90,7 @@ fn min_version(text: &str) -> Result<MinVersion, String> {
         "tls12" | "TLSv1_2" | "TLS_AUTO" => Ok(MinVersion::Tls12),
         "tls13" | "TLSv1_3" => Ok(MinVersion::Tls13),
         "tls10" | "tls11" | "TLSv1_0" | "TLSv1_1" => {
-            Err(format!("tls_min_version: {text} is no longer secure: use tls12 or tls13"))
+            Err(format!("tls_min_version {text} is no longer secure: use tls12 or tls13"))
         }
         _ => Err(format!("tls_min_version must be tls12 or tls13, not \"{text}\"")),
     }
@@ -127,7 +128,7 @@ mod tests {
     #[test]
     fn certificates_of_the_servers_making_are_refused_unless_there_is_one() {
         let alone = json!({ "auto_encrypt": { "tls": true } });
-        assert!(plan(&alone).unwrap_err().contains("give each agent a certificate"));
+        assert!(plan(&alone).unwrap_err().contains("create a certificate for each agent"));
         let with_own = json!({ "auto_encrypt": { "tls": true }, "cert_file": "c", "key_file": "k" });
         assert!(plan(&with_own).is_ok());
     }

@@ -49,7 +49,7 @@ pub(crate) fn encryption_key(text: Option<&str>) -> Result<Option<Key>, String> 
 /// Validates node metadata against Consul's limits.
 pub(crate) fn node_meta(meta: &BTreeMap<String, String>) -> Result<(), String> {
     if meta.len() > 64 {
-        return Err(format!("node_meta: {} entries exceed the limit of 64", meta.len()));
+        return Err(format!("node_meta has {} entries, but at most 64 are allowed", meta.len()));
     }
     for (key, value) in meta {
         let fit = key.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-');

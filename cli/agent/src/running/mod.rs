@@ -212,7 +212,8 @@ fn listen_for_dns(plan: &crate::plan::dns::Plan) -> Result<Vec<dns::Sockets>, St
             Ok(sockets) => open.push(sockets),
             Err(error) if plan.is_required => return Err(format!("cannot serve DNS on {address}: {error}")),
             Err(error) => warn!(
-                "dns: cannot listen on {address} ({error}), so DNS is not served there: set ports.dns to a free port"
+                "dns: cannot listen on {address} ({error}), so this address does not serve DNS: set ports.dns to a \
+                     free port"
             ),
         }
     }

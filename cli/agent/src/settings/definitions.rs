@@ -60,10 +60,14 @@ fn check_units(check: &Value, name: &str, remarks: &mut Vec<String>) -> Result<(
     for (key, value) in fields(check, &["ttl", "interval", "timeout", "deregistercriticalserviceafter"]) {
         match value.as_f64() {
             Some(nanos) if nanos >= PLAUSIBLE_NANOS => {
-                remarks.push(format!("'{name}': {key} has no unit, so {value} is read as nanoseconds"));
+                remarks.push(format!(
+                    "'{name}': the duration {key} has no unit, so the value {value} is read as nanoseconds"
+                ));
             }
             Some(nanos) if nanos > 0.0 => {
-                return Err(format!("'{name}': {key} needs a unit: write \"{value}s\" for {value} seconds"));
+                return Err(format!(
+                    "'{name}': the duration {key} needs a unit: write \"{value}s\" for {value} seconds"
+                ));
             }
             _ => {}
         }
@@ -130,18 +134,26 @@ mod tests {
             Ok(Vec::new())
         );
         assert!(
-            remarks("check", &json!({ "name": "x", "os_service": "w" })).unwrap_err().contains("no OSService checks")
+            remarks("check", &json!({ "name": "x", "os_service": "w" }))
+                .unwrap_err()
+                .contains("OSService checks are not supported")
         );
     }
 
     #[test]
     fn small_numbers_are_not_taken_for_nanoseconds() {
         let tcp = json!({ "name": "w", "tcp": "localhost:1", "interval": "10s", "timeout": 5 });
-        assert_eq!(remarks("check", &tcp).unwrap_err(), "'w': timeout needs a unit: write \"5s\" for 5 seconds");
+        assert_eq!(
+            remarks("check", &tcp).unwrap_err(),
+            "'w': the duration timeout needs a unit: write \"5s\" for 5 seconds"
+        );
         assert!(remarks("service", &json!({ "name": "w", "checks": [tcp] })).is_err());
         assert!(remarks("service", &json!({ "name": "w", "Check": { "TTL": 30 } })).is_err());
         let exact = remarks("check", &json!({ "name": "w", "ttl": 30_000_000_000_u64, "timeout": 0 }));
-        assert_eq!(exact.unwrap(), ["'w': ttl has no unit, so 30000000000 is read as nanoseconds"]);
+        assert_eq!(
+            exact.unwrap(),
+            ["'w': the duration ttl has no unit, so the value 30000000000 is read as nanoseconds"]
+        );
     }
 
     #[test]

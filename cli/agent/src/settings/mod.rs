@@ -168,8 +168,8 @@ settings! {
         /// Headers that the API adds to each response.
         http_api_response_headers | "http_config.response_headers": BTreeMap<String, String>;
         /// Maximum number of open connections from one IP address to the HTTP API.
-        http_max_conns_per_client as "limits.http_max_conns_per_client": usize, default "three quarters of the total \
-            connection limit", on reload;
+        http_max_conns_per_client as "limits.http_max_conns_per_client": usize, default "three quarters of the limit \
+            for all addresses together", on reload;
         /// Name or ID of the user that owns the Unix sockets.
         socket_user as "unix_sockets.user": String, default "the agent's user";
         /// Name or ID of the group that owns the Unix sockets.
@@ -213,9 +213,9 @@ settings! {
         checks | "check": Vec<CheckDefinition>, on reload;
         /// Handlers that the agent runs when a key, a service or another watched object changes.
         watches: Vec<watch::Definition>, on reload;
-        /// Allows script checks (checks that run a command) both in configuration files and through the HTTP API. By
-        /// default, configuration files may define script checks, but registering one through the API requires the
-        /// `agent:write` permission. The default applies only if `enable_local_script_checks` is not set either.
+        /// Allows script checks (checks that run a command) both in configuration files and through the HTTP API. If
+        /// neither this setting nor `enable_local_script_checks` is set, configuration files may define script checks,
+        /// but registering one through the API requires the `agent:write` permission.
         enable_script_checks: bool, default "not set", "-enable-script-checks";
         /// Allows script checks in configuration files only. Has no effect if `enable_script_checks` is true.
         enable_local_script_checks: bool, default "not set", "-enable-local-script-checks";
@@ -404,8 +404,8 @@ settings! {
         /// they elect a new one. Use a higher value for slow disks or networks.
         raft_multiplier as "performance.raft_multiplier": u32 = 5, default "5, or 1 with `-dev`", in 1..=10;
         /// Maximum number of open connections from one IP address to the ports that other agents use.
-        rpc_max_conns_per_client as "limits.rpc_max_conns_per_client": usize, default "three quarters of the total \
-            connection limit", on reload;
+        rpc_max_conns_per_client as "limits.rpc_max_conns_per_client": usize, default "three quarters of the limit \
+            for all addresses together", on reload;
         /// Consul protocol version, accepted for compatibility. Lictor behaves the same with 2 and 3.
         protocol: i64, default "2", in PROTOCOLS, "-protocol=<number>";
         /// Highest version of Lictor's agent-to-agent protocol that this agent uses. The cluster switches to a new

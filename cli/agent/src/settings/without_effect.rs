@@ -49,7 +49,7 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
     because("Lictor does not discover agents through cloud providers; use retry_join", &[
         "retry_join_azure", "retry_join_ec2", "retry_join_gce",
     ], &["retry-join-ec2-region=", "retry-join-ec2-tag-key=", "retry-join-ec2-tag-value="]),
-    because("Lictor does not restrict joins by network; use encrypt to keep other agents out", &[
+    because("Lictor does not restrict joins by source address; set encrypt to keep unauthorized agents out", &[
         "serf_lan_allowed_cidrs", "serf_wan_allowed_cidrs",
     ], &["serf-lan-allowed-cidrs=", "serf-wan-allowed-cidrs="]),
     because("gossip keys are always stored in the data directory", &[
@@ -60,7 +60,7 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
         "raft_snapshot_interval", "raft_snapshot_threshold", "raft_trailing_logs",
     ], &[]),
     because("Lictor has no snapshot agent; run 'lictor snapshot save' regularly", &["snapshot_agent"], &[]),
-    because("every server becomes a voter, and all servers are treated alike", &[
+    because("Lictor treats all servers alike, and every server becomes a voter", &[
         "autopilot.disable_upgrade_migration", "autopilot.min_quorum", "autopilot.redundancy_zone_tag", "autopilot.upgrade_version_tag",
         "non_voting_server", "read_replica",
     ], &["non-voting-server", "read-replica"]),
@@ -77,15 +77,17 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
     because("the agent always keeps the last 4 KiB of a check's output", &[
         "check_output_max_size", "discard_check_output",
     ], &["check_output_max_size="]),
-    because("checks do not use the agent's certificate", &["enable_agent_tls_for_checks"], &[]),
-    because("the server name in certificates is derived from datacenter and domain", &["server_name"], &[]),
+    because("health checks do not use the agent's TLS certificate", &["enable_agent_tls_for_checks"], &[]),
+    because("the server name in certificates is always server.<datacenter>.<domain>", &["server_name"], &[]),
     because("only secure cipher suites are offered, so their order does not matter", &[
         "tls_prefer_server_cipher_suites",
     ], &[]),
     because("use advertise_addr and advertise_addr_wan instead", &[
         "advertise_addr_ipv4", "advertise_addr_ipv6", "advertise_addr_wan_ipv4", "advertise_addr_wan_ipv6", "tagged_addresses",
     ], &[]),
-    because("each agent applies its own reconnect_timeout to all members", &["advertise_reconnect_timeout"], &[]),
+    because("each agent uses its own reconnect_timeout to decide when to remove a failed member", &[
+        "advertise_reconnect_timeout",
+    ], &[]),
     because("node IDs are always random unless node_id is set", &["disable_host_node_id"], &["disable-host-node-id"]),
     because("each request specifies its own wait time and acceptable staleness", &[
         "default_query_time", "discovery_max_stale", "http_config.use_cache", "max_query_time",
@@ -104,7 +106,7 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
     ], &[]),
     because("the command-line tools connect to the agent over HTTP", &["addresses.rpc", "ports.rpc", "rpc"], &[]),
     because("the agent always reaps child processes when it runs as PID 1 in a container", &["reap"], &[]),
-    because("Lictor reports nothing to a vendor, and no feature needs a license", &[
+    because("Lictor sends no usage data or update checks, and needs no license", &[
         "cloud", "disable_anonymous_signature", "disable_update_check", "license_path", "reporting",
     ], &[]),
     because("servers do not issue certificates", &[
@@ -138,7 +140,7 @@ pub(super) struct Promise {
 
 #[rustfmt::skip]
 pub(super) const PROMISES: &[Promise] = &[
-    Promise { key: "auto_config", names: &["enabled"], instead: "give each agent a configuration and a certificate" },
+    Promise { key: "auto_config", names: &["enabled"], instead: "give each agent its own settings and certificate" },
     Promise { key: "http_config.allow_write_http_from", names: &[], instead: "restrict API access with ACL tokens" },
     Promise { key: "http_config.block_endpoints", names: &[], instead: "restrict API access with ACL tokens" },
     Promise { key: "tls_cipher_suites", names: &[], instead: SUITES },

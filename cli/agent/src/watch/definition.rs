@@ -100,8 +100,8 @@ fn handler(fields: &Fields<'_>) -> Result<HandlerKind, String> {
         "" | "script" => match (line.is_empty(), args.is_empty()) {
             (false, true) => Ok(HandlerKind::Line(line)),
             (true, false) => Ok(HandlerKind::Program(args)),
-            (true, true) => Err("a watch needs either handler or args".to_owned()),
-            (false, false) => Err("handler and args are mutually exclusive".to_owned()),
+            (true, true) => Err("a watch must set either 'handler' or 'args'".to_owned()),
+            (false, false) => Err("a watch must not set both 'handler' and 'args'".to_owned()),
         },
         other => Err(format!("unknown handler_type {other}: use script or http")),
     }
@@ -112,7 +112,7 @@ fn http_handler(value: &Value) -> Result<HandlerKind, String> {
     let fields = Fields(value.as_object().unwrap_or(&empty));
     let url = fields.text("path")?;
     if url.is_empty() {
-        return Err("http_handler_config needs a path".to_owned());
+        return Err("http_handler_config.path must be set to the URL of the handler".to_owned());
     }
     let (method, timeout) = (fields.text("method")?, fields.text("timeout")?);
     let timeout = match timeout.is_empty() {
@@ -197,10 +197,13 @@ mod tests {
     fn errors_name_the_watch() {
         for (watch, why) in [
             (json!({ "key": "a", "handler": "x" }), "Watch type must be specified"),
-            (json!({ "type": "key", "key": "a" }), "a watch needs either handler or args"),
+            (json!({ "type": "key", "key": "a" }), "a watch must set either 'handler' or 'args'"),
             (json!({ "type": "key", "handler": "x" }), "Must specify a single key to watch"),
             (json!({ "type": "key", "kye": "a", "handler": "x" }), "unknown key kye"),
-            (json!({ "type": "nodes", "handler_type": "http" }), "http_handler_config needs a path"),
+            (
+                json!({ "type": "nodes", "handler_type": "http" }),
+                "http_handler_config.path must be set to the URL of the handler",
+            ),
         ] {
             assert_eq!(parse(&json!([watch])).unwrap_err(), format!("'watches[0]': {why}"));
         }

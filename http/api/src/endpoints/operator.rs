@@ -151,7 +151,9 @@ fn settings(body: &[u8]) -> Result<Autopilot, Refusal> {
             "serverstabilizationtime" => {
                 settings.server_stabilization_time = span(value).ok_or_else(|| unfit("a duration such as \"10s\""))?;
             }
-            "minquorum" if *value != 0 => return Err(unfit("0 (to keep dead servers, turn CleanupDeadServers off)")),
+            "minquorum" if *value != 0 => {
+                return Err(unfit("0 (to keep dead servers, set CleanupDeadServers to false)"));
+            }
             // Clients send these Consul Enterprise settings with their default values, so the defaults are accepted.
             "redundancyzonetag" | "upgradeversiontag" if *value != "" => {
                 return Err(unfit("empty (Lictor does not support this feature)"));

@@ -91,7 +91,7 @@ object! {
 
 object! {
     /// The outcome of a transaction.
-    #[must_use = "the transaction may have been rolled back"]
+    #[must_use = "check the outcome, because the transaction may have been rolled back"]
     TxnOutcome / TxnOutcomeJson<'a> {
         /// The objects that the operations read or wrote. Empty after a rollback.
         "Results" results: Vec<TxnResult> => Option<Vec<TxnResultJson<'a>>>,

@@ -76,7 +76,7 @@ impl Catalog<'_> {
     async fn deregister(self, node: &str, field: &str, id: &str) -> Result<()> {
         if id.is_empty() {
             // The agent would remove the whole node.
-            return Err(crate::error::Error::Invalid(format!("the {field} to deregister is empty")));
+            return Err(crate::error::Error::Invalid(format!("cannot deregister: the {field} must not be empty")));
         }
         self.0.put("catalog/deregister").json(&json!({ "Node": node, field: id })).done().await
     }

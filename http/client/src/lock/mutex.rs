@@ -62,7 +62,7 @@ impl Lock {
     /// Dropping the future leaves a session behind until its TTL ends, and that session may hold the lock. To give up
     /// cleanly, use [`acquire_until`](Self::acquire_until) or [`acquire_within`](Self::acquire_within).
     pub async fn acquire(&self) -> Result<Guard, LockError> {
-        Ok(self.acquire_until(pending()).await?.expect("the wait is never cancelled"))
+        Ok(self.acquire_until(pending()).await?.expect("a wait without a deadline cannot time out"))
     }
 
     /// Waits until the lock is acquired. Returns `None` after `timeout`.

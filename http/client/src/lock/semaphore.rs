@@ -71,7 +71,7 @@ impl Semaphore {
     /// Dropping the future leaves a session behind until its TTL ends, and that session may hold a slot. To give up
     /// cleanly, use [`acquire_until`](Self::acquire_until) or [`acquire_within`](Self::acquire_within).
     pub async fn acquire(&self) -> Result<Guard, LockError> {
-        Ok(self.acquire_until(pending()).await?.expect("the wait is never cancelled"))
+        Ok(self.acquire_until(pending()).await?.expect("a wait without a deadline cannot time out"))
     }
 
     /// Waits until a slot is acquired. Returns `None` after `timeout`.

@@ -38,7 +38,7 @@ async fn a_blocking_query_adds_its_wait_time_to_the_timeout() {
     let (script, client) = Script::start([]);
     let client = client.with_datacenter("dc 2").with_stale_reads(true);
     let error = client.kv().get("a b/%?").after(7).wait(Duration::from_secs(16)).await.unwrap_err();
-    assert_eq!(error.to_string(), "no answer within 47s");
+    assert_eq!(error.to_string(), "the agent did not respond within 47s");
     assert_eq!(script.log(""), ["0 GET /v1/kv/a%20b/%25%3F?index=7&wait=16s&stale=&dc=dc%202"]);
 }
 

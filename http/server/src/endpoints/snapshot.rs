@@ -82,7 +82,7 @@ impl Limits {
 }
 
 fn busy(what: &str, limit: usize) -> Refusal {
-    let text = format!("too many snapshots are being {what} (the limit is {limit}): try again later");
+    let text = format!("too many snapshots are being {what} at the same time (the limit is {limit}): try again later");
     Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text)
 }
 
@@ -134,8 +134,8 @@ impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         if let (Some((call, abort)), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
             warn!(
-                "http: the client disconnected during a snapshot restore: aborting the restore unless it has already \
-                 been committed"
+                "http: the client disconnected during a snapshot restore, so the restore is aborted unless it was \
+                 already committed"
             );
             runtime.spawn(call(abort));
         }

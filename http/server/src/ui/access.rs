@@ -162,7 +162,9 @@ fn token(place: &Place, token: &Token) -> Content {
             (fact("Accessor", html! { code { (token.accessor().to_string()) } }))
             @if token.kind == Kind::Management { (fact("Type", "management (unrestricted access)")) }
             @if let Some(details) = &token.details {
-                (fact("Valid in", name(details.local_to.as_deref().map_or("all datacenters", |only| if only.is_empty() { "its local datacenter" } else { only }))))
+                (fact("Valid in", name(details.local_to.as_deref().map_or("all datacenters", |only| {
+                    if only.is_empty() { "the datacenter that created it" } else { only }
+                }))))
                 @if !details.created.is_zero() { (fact("Created", time_of_day(details.created))) }
                 (fact("Expires", details.expires.map_or_else(|| html! { "never" }, time_of_day)))
                 (grants(place, &details.grants))

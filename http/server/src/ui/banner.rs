@@ -59,7 +59,7 @@ impl<'b> Banner<'b> {
         self.has_stopped = false;
         let (finding, consequence) = match reader.leader().await {
             Err(_) if !self.visitor.is_local() => {
-                ("This datacenter is unreachable.", "It may still be serving requests from its own agents.")
+                ("This datacenter is unreachable.", "It may still be serving its local clients.")
             }
             Err(_) => ("No server is responding.", "Reads and writes are failing."),
             Ok(None) => ("There is no leader.", "Writes are failing, and this page may be out of date."),
@@ -75,7 +75,7 @@ impl<'b> Banner<'b> {
                 }
                 Err(_) => (
                     "The leader is not responding.",
-                    "Writes are blocked until it responds or a new leader is elected.",
+                    "Writes are blocked until the leader responds or a new leader is elected.",
                 ),
             },
         };
@@ -143,12 +143,14 @@ impl Verdict {
             }
             (Some(0), 0) => (Status::Warning, "Writes work, but will stop if one server fails.".to_owned()),
             (Some(0), _) => (Status::Critical, "Writes work, but will stop if one more server fails.".to_owned()),
-            (Some(spare), 0) => {
-                (Status::Passing, format!("Writes work, and can tolerate {}.", count(spare, "server failure")))
-            }
-            (Some(spare), _) => {
-                (Status::Warning, format!("Writes work, and can tolerate {}.", count(spare, "more server failure")))
-            }
+            (Some(spare), 0) => (
+                Status::Passing,
+                format!("Writes work, and the cluster can tolerate {}.", count(spare, "server failure")),
+            ),
+            (Some(spare), _) => (
+                Status::Warning,
+                format!("Writes work, and the cluster can tolerate {}.", count(spare, "more server failure")),
+            ),
         };
         Self { status, finding, consequence }
     }
@@ -195,10 +197,17 @@ mod tests {
         for (servers, unhealthy, writes, tolerance, status, consequence) in [
             (1, 0, Writes::Working, 0, Status::Unchecked, "Writes work, but will stop if this server fails."),
             (2, 0, Writes::Working, 0, Status::Warning, "Writes work, but will stop if one server fails."),
-            (3, 0, Writes::Working, 1, Status::Passing, "Writes work, and can tolerate 1 server failure."),
+            (3, 0, Writes::Working, 1, Status::Passing, "Writes work, and the cluster can tolerate 1 server failure."),
             (3, 1, Writes::Working, 0, Status::Critical, "Writes work, but will stop if one more server fails."),
             (3, 2, Writes::AtRisk, 0, Status::Critical, "Writes may stall: too few voters are healthy for a quorum."),
-            (5, 1, Writes::Working, 1, Status::Warning, "Writes work, and can tolerate 1 more server failure."),
+            (
+                5,
+                1,
+                Writes::Working,
+                1,
+                Status::Warning,
+                "Writes work, and the cluster can tolerate 1 more server failure.",
+            ),
         ] {
             let verdict = Verdict::of(servers, unhealthy, writes, tolerance);
             assert_eq!((verdict.status, &*verdict.consequence), (status, consequence), "{verdict:?}");

@@ -141,8 +141,8 @@ async fn facts(reader: &Reader<'_>, entry: &Entry) -> Markup {
         }
         @if let Some(holder) = holder {
             dl { (fact("Locked by", holder)) (fact("Lock index", entry.lock_index)) }
-            p.notice.warn { "The lock holder may depend on this value. Saving does not release the lock, but resets \
-                             the lock index to 0." }
+            p.notice.warn { "The lock holder may depend on this value. If you save a new value, the key stays locked, \
+                             but its lock index (the number of times it has been locked) is reset to 0." }
         }
     }
 }

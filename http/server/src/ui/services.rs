@@ -62,8 +62,8 @@ async fn list(
     rows.sort_by_key(|(_, row)| !row.is_alarming);
     Ok(html! {
         (search_field(place, "Filter by name or tag"))
-        @if !is_complete { p.notice.warn { "This list is only partly sorted by health, because too many nodes are \
-            failing. Some affected services appear further down." } }
+        @if !is_complete { p.notice.warn { "Because so many nodes are failing, this list is only partly sorted by \
+            health. Some unhealthy services may appear among the healthy ones." } }
         @if found.is_empty() { (nothing(place, "services")) }
         (health::grouped(rows, found.partition_point(|(status, _)| status.needs_attention()), found.len()))
         (paged.links)

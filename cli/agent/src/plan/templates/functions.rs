@@ -97,7 +97,7 @@ fn printf(format: &str, arguments: &[Value]) -> Result<String, String> {
             ('s' | 'v' | 'd', value) => text.push_str(&value.shown()?),
             ('q', value) => text.push_str(&format!("{:?}", value.shown()?)),
             ('x', Value::Number(number)) => text.push_str(&format!("{number:x}")),
-            _ => return Err(format!("printf does not support %{verb} for this argument")),
+            _ => return Err(format!("printf cannot format this type of argument with %{verb}")),
         }
     }
     if arguments.next().is_some() { Err("printf has too many arguments".to_owned()) } else { Ok(text) }
@@ -116,7 +116,7 @@ fn find(name: &str, arguments: &[&str], mut all: Vec<Found>) -> Result<Value, St
             all.retain(|found| reachable(found) && !is_private(found.address));
         }
         ("GetInterfaceIP" | "GetInterfaceIPs", [interface]) => all.retain(|found| found.interface == *interface),
-        _ => return Err(format!("unknown function {name} with {} arguments", arguments.len())),
+        _ => return Err(format!("there is no template function {name} that takes {} arguments", arguments.len())),
     }
     all.sort_by_key(|found| (!found.is_default, found.address.is_ipv6(), found.prefix));
     Ok(match name {
@@ -128,7 +128,8 @@ fn find(name: &str, arguments: &[&str], mut all: Vec<Found>) -> Result<Value, St
 
 /// Calls a function that filters, sorts, transforms or describes a list of addresses.
 fn refine(name: &str, arguments: &[&str], mut found: Vec<Found>) -> Result<Value, String> {
-    let count = |text: &str| text.parse::<usize>().map_err(|_| format!("{name} needs a number, not \"{text}\""));
+    let count =
+        |text: &str| text.parse::<usize>().map_err(|_| format!("the function {name} expects a number, not \"{text}\""));
     match (name, arguments) {
         ("include" | "exclude", [selector, wanted]) => {
             let mut kept = Vec::new();
@@ -196,7 +197,7 @@ fn with_bits(one: &Found, bits: u128) -> Found {
 
 /// Applies an arithmetic operation to an address: `"address" "+1"`, `"network" "-2"` or `"mask" "24"`.
 fn calculated(one: &Found, operation: &str, value: &str) -> Result<Found, String> {
-    let malformed = || format!("invalid arguments for math: \"{operation}\" \"{value}\"");
+    let malformed = || format!("invalid arguments for the function math: \"{operation}\" \"{value}\"");
     let (address, network) = bits(one);
     if operation.eq_ignore_ascii_case("mask") {
         let prefix: u8 = value.trim_start_matches('/').parse().map_err(|_| malformed())?;
@@ -291,7 +292,7 @@ fn is_selected(one: &Found, selector: &str, wanted: &str) -> Result<bool, String
         ("rfc" | "rfcs", "1918") => Ok(matches!(one.address, IpAddr::V4(address) if address.is_private())),
         ("rfc" | "rfcs", "6890") => Ok(is_private(one.address) || !is_forwardable(one.address)),
         ("flag" | "flags", flags) => flags.split('|').try_fold(true, |all, flag| Ok(is_flagged(flag)? && all)),
-        _ => Err(format!("unsupported selector: {selector} \"{wanted}\"")),
+        _ => Err(format!("cannot filter addresses by {selector} \"{wanted}\": this selector is not supported")),
     }
 }
 

@@ -73,7 +73,7 @@ fn fill(text: &str, addresses: &[Found]) -> Result<String, String> {
     let filled = syntax::parse(text).and_then(|nodes| Runner::new(addresses).run(&nodes)).map_err(named)?;
     let mut words = filled.split_whitespace().filter(|word| *word != NOTHING).peekable();
     if words.peek().is_none() || words.any(|word| word.contains(NOTHING)) {
-        return Err(named("no address matches".to_owned()));
+        return Err(named("no address of this machine matches".to_owned()));
     }
     Ok(filled.replace(NOTHING, "").trim().to_owned())
 }
@@ -164,17 +164,17 @@ mod tests {
         for (template, why) in [
             (
                 "{{ GetInterfaceIP \"eth9\" }}",
-                "cannot expand the template {{ GetInterfaceIP \"eth9\" }}: no address matches",
+                "cannot expand the template {{ GetInterfaceIP \"eth9\" }}: no address of this machine matches",
             ),
             ("{{ GetPrivateIP", "missing closing braces"),
             ("{{ | }}", "a function or value is missing"),
-            ("{{ }}", "no address matches"),
-            ("{{ GetInterfaceIP \"eth9\" }}:8301", "no address matches"),
+            ("{{ }}", "no address of this machine matches"),
+            ("{{ GetInterfaceIP \"eth9\" }}:8301", "no address of this machine matches"),
             ("{{ range GetAllInterfaces }}", "an {{end}} is missing"),
             ("{{ end }}", "unexpected {{end}}"),
             ("{{ $x }}", "undefined variable $x"),
             ("{{ printf \"%s\" }}", "printf is missing an argument"),
-            ("{{ GetMyIP }}", "unknown function GetMyIP with 0 arguments"),
+            ("{{ GetMyIP }}", "there is no template function GetMyIP that takes 0 arguments"),
             ("{{ GetAllInterfaces }}", "end the pipeline with attr \"address\""),
             ("{{ GetAllInterfaces | include \"network\" \"10\" | attr \"address\" }}", "is not a network"),
             ("{{ GetPrivateIP | limit 1 }}", "expects a list of addresses"),

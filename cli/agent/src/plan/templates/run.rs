@@ -81,7 +81,7 @@ impl<'a> Runner<'a> {
         for node in nodes {
             self.steps += 1;
             if self.steps > MOST_STEPS {
-                return Err("evaluation takes too many steps".to_owned());
+                return Err("the template takes too many steps to evaluate".to_owned());
             }
             match node {
                 Node::Text(text) => self.output.push_str(text),
@@ -118,7 +118,7 @@ impl<'a> Runner<'a> {
         }
         let items = match (kind, value) {
             (BlockKind::Range, Value::Addresses(all)) => all.into_iter().map(Value::Address).collect(),
-            (BlockKind::Range, _) => return Err("range needs a list of addresses".to_owned()),
+            (BlockKind::Range, _) => return Err("{{range}} can only iterate over a list of addresses".to_owned()),
             (_, value) => vec![value],
         };
         let outer = self.variables.len();

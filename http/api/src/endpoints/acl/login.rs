@@ -22,8 +22,8 @@ pub(crate) fn list(form: Form<'_>) -> Parsing {
 
 /// Parses a request about one auth method or binding rule.
 pub(crate) fn one(form: Form<'_>) -> Parsing {
-    const WHY: &str = "Lictor has no auth methods or binding rules: create tokens with PUT /v1/acl/token, or use Vault \
-        to create them";
+    const WHY: &str = "Lictor does not support auth methods or binding rules: create tokens with PUT /v1/acl/token, \
+        or have Vault create the tokens";
     admit(form)?;
     let (permission, shape) = match *form.method {
         Method::GET => (
@@ -52,5 +52,9 @@ pub(crate) fn login(form: Form<'_>) -> Parsing {
 pub(crate) fn logout(form: Form<'_>) -> Parsing {
     admit(form)?;
     let error = if form.token.is_some() { Error::PermissionDenied } else { Error::NoSuchAclRecord };
-    Err(Refusal::new(StatusCode::FORBIDDEN, format!("{error}: the token was not created by a login")).into())
+    Err(Refusal::new(
+        StatusCode::FORBIDDEN,
+        format!("{error}: cannot log out, because the token was not created by a login"),
+    )
+    .into())
 }

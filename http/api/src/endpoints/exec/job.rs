@@ -43,7 +43,9 @@ pub fn read(body: &Bytes, params: &Params<'_>, token: Option<String>) -> Result<
     let canary = match &*job.canary {
         "" => None,
         text => Some(Canary::parse(text).ok_or_else(|| {
-            Refusal::bad_request("Canary must be a string with a positive number, or with a percentage from 1% to 100%")
+            Refusal::bad_request(
+                "Canary must be a string that contains a positive number or a percentage from 1% to 100%",
+            )
         })?),
     };
     let max_parallel = match job.max_parallel {
