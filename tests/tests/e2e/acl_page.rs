@@ -88,7 +88,7 @@ fn only_the_reset_opens_the_bootstrap_again() {
     agent.end(Signal::KILL);
 
     let (agent, index) = (Agent::start(&options), first["CreateIndex"].as_u64().unwrap());
-    wait_for_line(&agent, &format!("write {index} to the file"));
+    wait_for_line(&agent, &format!("write the number {index} to the file"));
     assert!(bootstrap(&agent).text().ends_with(&format!("(reset index: {index})")));
     let file = path.join(NAMES[0]).join("acl-bootstrap-reset");
     for (written, status) in [(index + 1, 403), (index, 200), (index, 403)] {

@@ -97,7 +97,7 @@ fn configuration_files_act_warn_and_refuse() {
     assert_eq!(shown["Config"]["NodeName"], "fromflag");
     assert_eq!(shown["Config"]["Datacenter"], "dc7");
     let said = agent.output();
-    assert!(said.contains("ignoring disable_update_check (no effect in this release): Lictor reports"), "{said}");
+    assert!(said.contains("ignoring disable_update_check (no effect in this release): Lictor sends"), "{said}");
     drop(agent);
 
     let wrong = [

@@ -294,7 +294,7 @@ fn an_agent_may_keep_out_of_it() {
     assert!(output.status.success(), "{output:?}");
     assert!(out(&output).contains("\n0 / 0 node(s) completed / acknowledged\n"), "{output:?}");
     let notes = String::from_utf8_lossy(&output.stderr);
-    assert!(notes.contains("[INFO] exec: no live node matches the filters"), "{notes}");
+    assert!(notes.contains("[INFO] exec: none of the live nodes that match the filters"), "{notes}");
     assert!(notes.contains("[INFO] exec: remote exec disabled: "), "{notes}");
     let tags = |target: &str| agent.get(target).json()[0]["Tags"]["exec"].clone();
     assert_eq!((tags("/v1/agent/members?all-tags"), tags("/v1/agent/members")), ("0".into(), Value::Null));

@@ -265,8 +265,8 @@ fn settings_that_promise_too_much_prevent_the_start() {
         process.output()
     };
     for (settings, why) in [
-        (json!({ "verify_incoming": true }), "verify_incoming needs ca_file or ca_path"),
-        (json!({ "verify_outgoing": true }), "verify_outgoing needs ca_file or ca_path"),
+        (json!({ "verify_incoming": true }), "verify_incoming is enabled, so ca_file or ca_path must be set"),
+        (json!({ "verify_outgoing": true }), "verify_outgoing is enabled, so ca_file or ca_path must be set"),
         (json!({ "ca_file": "/nosuch.pem" }), "cannot read /nosuch.pem: no such file or directory"),
         (json!({ "tls_min_version": "tls10" }), "tls10 is no longer secure"),
         (json!({ "auto_encrypt": { "tls": true } }), "'auto_encrypt.tls' is not supported"),
@@ -310,10 +310,10 @@ fn agents_with_certificates_form_a_cluster_and_others_are_refused() {
     cluster::wait_for_members(&stranger, &["s1", "s2", "c1"]);
     assert_ne!(stranger.get("/v1/kv/a").status, 200);
     until("the stranger is refused", || {
-        let told = |agent: &Agent| agent.output().contains("verify_incoming requires TLS");
+        let told = |agent: &Agent| agent.output().contains("TLS, which verify_incoming requires");
         (told(&first) || told(&second)).then_some(())
     });
-    let why = "the peer requires the gossip key (encrypt) or TLS (verify_outgoing)";
+    let why = "the peer requires authentication: set encrypt (the gossip key) or verify_outgoing (TLS)";
     until(why, || stranger.output().contains(why).then_some(()));
 }
 

@@ -69,7 +69,8 @@ fn pages_follow_a_cluster_whose_checks_and_servers_fail() {
 
     let tab = browser.open_with(&url(&s1, "/"), &window(1180, 620, "light"));
     tab.evaluate("window.isTheSameLoad = true");
-    tab.wait_for_text("#banner", "All 3 servers are healthy. Writes work, and can tolerate 1 server failure.");
+    let healthy = "All 3 servers are healthy. Writes work, and the cluster can tolerate 1 server failure.";
+    tab.wait_for_text("#banner", healthy);
     tab.wait_for_text(".master li", "c2: the index takes 93 % of its disk");
     tab.assert_sound();
     visit(&tab, "nav >> text=Nodes", "Nodes");

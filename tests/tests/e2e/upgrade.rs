@@ -628,8 +628,8 @@ fn upgrade(release: Release, first_address: u8) {
     assert_eq!(
         below,
         format!(
-            "The active protocol version is {old}. Version 10 becomes active once all servers support it: \
-             s1 supports only up to version {old}, s2 supports only up to version {old}."
+            "The active protocol version is {old}. Version 10 becomes active once all servers support it. \
+             Currently, server s1 supports only versions up to {old}, server s2 supports only versions up to {old}."
         )
     );
     for at in [1, LEAVES, 2] {
