@@ -1,0 +1,28 @@
+//! The `-format` option of commands that list or show something.
+
+use serde::Serialize;
+
+/// Output format of a command. Add it to the command's arguments with `#[command(flatten)]`.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct Format {
+    /// Output format: pretty or json.
+    #[arg(long, value_name = "format", default_value = "pretty", value_parser = ["pretty", "json"])]
+    format: String,
+}
+
+impl Format {
+    /// Returns whether the user asked for JSON.
+    pub(crate) fn is_json(&self) -> bool {
+        self.format == "json"
+    }
+
+    /// Prints `value` as JSON, or else the text that `pretty` returns. The text includes its final newline.
+    pub(crate) fn print<T: Serialize + ?Sized>(&self, value: &T, pretty: impl FnOnce(&T) -> String) {
+        if self.is_json() { print_json(value) } else { show!("{}", pretty(value)) }
+    }
+}
+
+/// Prints `value` as one indented JSON document on standard output.
+pub(crate) fn print_json<T: Serialize + ?Sized>(value: &T) {
+    say!("{}", serde_json::to_string_pretty(value).expect("the output types of commands serialize to JSON"));
+}
