@@ -28,6 +28,7 @@
 //! |---|---|
 //! | [`acl`] | rules of access control tokens |
 //! | [`hcl`] | parser of rules and configurations in HCL |
+//! | [`jwt`] | verification of the JSON Web Tokens with which workloads log in |
 //!
 //! | the replicated state, in `state/` | |
 //! |---|---|
@@ -87,7 +88,7 @@ pub mod text_file;
 // These are the public paths. Code inside the crate imports each module through its folder.
 pub use disk::{file, state_file, wal};
 pub use peers::{keyring, rpc, server_info, wire};
-pub use rules::{acl, hcl};
+pub use rules::{acl, hcl, jwt};
 pub use services::{check_run, dns, event, exec, registrations};
 pub use state::{prepared, snapshot, store, view, watch};
 

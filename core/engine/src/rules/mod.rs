@@ -2,4 +2,5 @@
 
 pub mod acl;
 pub mod hcl;
+pub mod jwt;
 pub mod pattern;

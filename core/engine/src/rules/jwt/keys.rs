@@ -1,0 +1,142 @@
+//! The public keys of an auth method, read from PEM or from a JSON Web Key Set (JWKS, RFC 7517).
+
+use base64::Engine as _;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::signature::{PublicKey, UNSUPPORTED_P521, UNSUPPORTED_TYPE};
+use super::{Error, Jwt, MAX_KEYS, decode_base64url, der, parse_document};
+
+/// The public keys with which an auth method verifies JWTs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeySet {
+    keys: Vec<Key>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Key {
+    /// The `kid` of the key. A key without one is tried for every JWT.
+    id: Option<String>,
+    public: PublicKey,
+}
+
+impl KeySet {
+    /// Reads `JWTValidationPubKeys`. The first PEM block of each text is a public key or a certificate. The remaining
+    /// blocks are ignored, because the issuers in a certificate chain must not be trusted to sign JWTs.
+    ///
+    /// # Errors
+    /// Fails if a text has no supported key, or if there are more than [`MAX_KEYS`] texts.
+    pub fn from_pem(texts: &[String]) -> Result<Self, Error> {
+        if texts.len() > MAX_KEYS {
+            return Err(Error::TooManyKeys);
+        }
+        let keys = texts.iter().zip(1..).map(|(text, position)| match pem_key(text) {
+            Ok(public) => Ok(Key { id: None, public }),
+            Err(problem) => Err(Error::InvalidKey { position, problem }),
+        });
+        Ok(Self { keys: keys.collect::<Result<_, _>>()? })
+    }
+
+    /// Reads a JWKS. Keys that are unsupported or meant for encryption are skipped.
+    ///
+    /// # Errors
+    /// Fails if the document is malformed or too large, has no usable key, or has more than [`MAX_KEYS`] usable keys.
+    pub fn from_jwks(body: &[u8]) -> Result<Self, Error> {
+        #[derive(Deserialize)]
+        struct Document {
+            keys: Vec<Value>,
+        }
+        const WHAT: &str = "key set";
+
+        let document: Document = parse_document(WHAT, body)?;
+        let mut keys = Vec::new();
+        let mut problem = "the list is empty";
+        for entry in &document.keys {
+            match json_key(entry) {
+                Ok(_) if keys.len() == MAX_KEYS => return Err(Error::TooManyKeys),
+                Ok(public) => keys.push(Key { id: entry["kid"].as_str().map(str::to_owned), public }),
+                Err(reason) => problem = reason,
+            }
+        }
+        if keys.is_empty() {
+            return Err(Error::InvalidDocument { what: WHAT, problem: format!("it has no usable key: {problem}") });
+        }
+        Ok(Self { keys })
+    }
+
+    /// Returns the number of keys that [`Jwt::verify`] would try, which is the most signature checks that it performs.
+    #[must_use]
+    pub fn candidates(&self, jwt: &Jwt) -> usize {
+        self.matching(jwt).count()
+    }
+
+    /// Returns the keys whose ID and type fit the header of the JWT.
+    pub(super) fn matching<'a>(&'a self, jwt: &'a Jwt) -> impl Iterator<Item = &'a PublicKey> {
+        let has_id = |key: &&Key| jwt.key_id.is_none() || key.id.is_none() || key.id == jwt.key_id;
+        self.keys.iter().filter(has_id).map(|key| &key.public).filter(|key| key.fits(jwt.algorithm))
+    }
+}
+
+/// Checks that a text consists of PEM certificates, as `JWKSCACert` and `OIDCDiscoveryCACert` must.
+///
+/// # Errors
+/// Fails if the text has no certificate, a damaged one, or another kind of block.
+pub fn check_ca_pem(text: &str) -> Result<(), Error> {
+    let check = || {
+        for (label, data) in pem_blocks(text)? {
+            if label != "CERTIFICATE" {
+                return Err("every PEM block must be a CERTIFICATE");
+            }
+            der::certificate_key_info(&data)?;
+        }
+        Ok(())
+    };
+    check().map_err(Error::InvalidCa)
+}
+
+/// Returns the label and the data of each PEM block. The list is never empty.
+fn pem_blocks(text: &str) -> Result<Vec<(&str, Vec<u8>)>, &'static str> {
+    const INCOMPLETE: &str = "a PEM block has no END line";
+    let mut blocks = Vec::new();
+    for block in text.split("-----BEGIN ").skip(1) {
+        let (label, rest) = block.split_once("-----").ok_or(INCOMPLETE)?;
+        if label.contains("PRIVATE") {
+            return Err("it contains a private key: supply only the public part");
+        }
+        let (body, _) = rest.split_once("-----END ").ok_or(INCOMPLETE)?;
+        let body: String = body.split_whitespace().collect();
+        let data = base64::engine::general_purpose::STANDARD.decode(body);
+        blocks.push((label, data.map_err(|_| "a PEM block is not valid base64")?));
+    }
+    if blocks.is_empty() {
+        return Err("it is not PEM: supply the content of the file, including the -----BEGIN line");
+    }
+    Ok(blocks)
+}
+
+fn pem_key(text: &str) -> Result<PublicKey, &'static str> {
+    match pem_blocks(text)?.first() {
+        Some(("PUBLIC KEY", data)) => der::public_key(data),
+        // Some tools put a `SubjectPublicKeyInfo` under this label.
+        Some(("RSA PUBLIC KEY", data)) => der::public_key(data).or_else(|_| der::rsa_key(data)),
+        Some(("CERTIFICATE", data)) => der::public_key(der::certificate_key_info(data)?),
+        _ => Err("the PEM block must be a PUBLIC KEY or a CERTIFICATE"),
+    }
+}
+
+fn json_key(entry: &Value) -> Result<PublicKey, &'static str> {
+    let text = |name: &str| entry[name].as_str().unwrap_or_default();
+    let bytes = |name: &str| decode_base64url(text(name)).ok_or("a key is not valid base64url");
+    let point = || Ok::<_, &'static str>([vec![4], bytes("x")?, bytes("y")?].concat());
+    if !matches!(text("use"), "" | "sig") {
+        return Err("a key is not meant for signatures");
+    }
+    match (text("kty"), text("crv")) {
+        ("RSA", _) => PublicKey::rsa(&bytes("n")?, &bytes("e")?),
+        ("EC", "P-256") => PublicKey::p256(&point()?),
+        ("EC", "P-384") => PublicKey::p384(&point()?),
+        ("EC", "P-521") => Err(UNSUPPORTED_P521),
+        ("OKP", "Ed25519") => PublicKey::ed25519(&bytes("x")?),
+        _ => Err(UNSUPPORTED_TYPE),
+    }
+}
