@@ -5,7 +5,7 @@ use std::env;
 use std::path::Path;
 use std::process::Command;
 
-/// The sources of the binary, relative to this package.
+/// The sources of the binary, relative to this package. They are used only in a checkout of the repository.
 const SOURCES: [&str; 7] =
     ["../../Cargo.toml", "../../Cargo.lock", "../../core", "../../http", "../../runtime", "../src", "src"];
 
@@ -14,6 +14,10 @@ fn main() {
     println!("cargo::rerun-if-env-changed=LICTOR_REVISION");
     // Debug builds skip the revision, so that a commit does not rebuild the tests.
     if env::var_os("LICTOR_REVISION").is_some() || env::var("PROFILE").as_deref() != Ok("release") {
+        return;
+    }
+    if let Some(revision) = packaged_revision() {
+        println!("cargo::rustc-env=LICTOR_REVISION={revision}");
         return;
     }
     // The sources may be vendored in another project's repository.
@@ -28,6 +32,13 @@ fn main() {
     for path in SOURCES.into_iter().chain(log.as_deref()) {
         println!("cargo::rerun-if-changed={path}");
     }
+}
+
+/// Returns the commit that `cargo package` has recorded, or `None` if this is not a package.
+fn packaged_revision() -> Option<String> {
+    let info = std::fs::read_to_string(".cargo_vcs_info.json").ok()?;
+    let commit = info.split_once(r#""sha1": ""#)?.1.get(..7)?;
+    Some(format!("{commit}{}", if info.contains(r#""dirty": true"#) { "-dirty" } else { "" }))
 }
 
 /// Returns the output of git, or `None` if git fails or is not installed.

@@ -8,6 +8,7 @@ mod agent;
 mod catalog;
 mod completion;
 mod configtest;
+mod dev;
 mod error;
 mod event;
 mod exec;
@@ -67,6 +68,7 @@ enum Commands {
     Catalog(catalog::Args),
     Completion(completion::Args),
     Configtest(configtest::Args),
+    Dev(dev::Args),
     Event(event::Args),
     Exec(exec::Args),
     ForceLeave(force_leave::Args),
@@ -138,6 +140,7 @@ fn run(args: Vec<OsString>) -> ExitCode {
         Commands::Catalog(args) => catalog::run(args),
         Commands::Completion(args) => completion::run(&args),
         Commands::Configtest(args) => configtest::run(args),
+        Commands::Dev(args) => dev::run(&args),
         Commands::Event(args) => event::run(args),
         Commands::Exec(args) => exec::run(args),
         Commands::ForceLeave(args) => force_leave::run(args),
@@ -159,7 +162,7 @@ fn run(args: Vec<OsString>) -> ExitCode {
         Commands::Status(args) => status::run(args),
         Commands::Tls(args) => tls::run(args),
         Commands::Validate(args) => configtest::validate(args),
-        Commands::Version(_) => version::run(),
+        Commands::Version(args) => version::run_with(&args),
         Commands::Watch(args) => watch::run(args),
     }
 }

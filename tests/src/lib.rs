@@ -9,6 +9,7 @@ pub mod browser;
 pub mod client;
 pub mod cluster;
 pub mod http;
+pub mod installed;
 pub mod load;
 pub mod netns;
 pub mod wait;

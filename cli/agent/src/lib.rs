@@ -14,14 +14,15 @@
 
 // Each module imports only modules that come before it in this order:
 //
-// 1. `version`, `blocking`, `support`, `notify`, `pid_file`: small helpers
+// 1. `version`, `blocking`, `support`, `notify`, `pid_file`, `registered`: small helpers
 // 2. `watch`: watch definitions and handlers
 // 3. `settings`: the table of settings, and the parsers of files and options
 // 4. `log`, `metrics`
-// 5. `plan`, `inputs`: defaults and validation
+// 5. `plan`, `inputs`, `auto_ports`: defaults and validation
 // 6. `running`, `configtest`: sockets, certificates, and the start of the servers
 // 7. `instance`: reloads
 // 8. `embedded`, `daemon`: the two entry points
+mod auto_ports;
 mod blocking;
 mod configtest;
 pub mod daemon;
@@ -33,6 +34,7 @@ mod metrics;
 mod notify;
 mod pid_file;
 mod plan;
+mod registered;
 mod running;
 mod settings;
 #[doc(hidden)]
@@ -45,3 +47,5 @@ pub use embedded::{Agent, Builder, Error};
 #[cfg(test)]
 use lictor_test_signals as _;
 pub use version::{REVISION, VERSION};
+#[doc(hidden)]
+pub use version::{consul_version, is_named_consul};

@@ -1,4 +1,8 @@
-//! The version of this build.
+//! The version of this build, and the name under which it runs.
+
+use std::path::Path;
+
+use lictor_core::config::COMPATIBLE_BUILD;
 
 /// The version of this build.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -8,3 +12,16 @@ pub const REVISION: &str = match option_env!("LICTOR_REVISION") {
     Some(revision) => revision,
     None => "",
 };
+
+/// Returns the version of Consul that this build is compatible with, which the HTTP API also reports.
+#[must_use]
+pub fn consul_version() -> &'static str {
+    COMPATIBLE_BUILD.split_once(':').map_or(COMPATIBLE_BUILD, |(version, _)| version)
+}
+
+/// Returns whether this program was started under the name `consul`. It then prints the version and startup lines that
+/// deployment tools and test libraries expect from Consul.
+#[must_use]
+pub fn is_named_consul() -> bool {
+    std::env::args_os().next().is_some_and(|name| Path::new(&name).file_name().is_some_and(|name| name == "consul"))
+}

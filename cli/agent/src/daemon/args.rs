@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::ArgAction;
 
+use crate::auto_ports;
 use crate::inputs::Inputs;
 use crate::settings::PartialConfig;
 
@@ -34,6 +35,12 @@ pub struct Args {
     /// times.
     #[arg(long, value_name = "text")]
     hcl: Vec<String>,
+    /// With the value auto, the agent listens on free ports, except for ports that are set explicitly.
+    #[arg(long, value_name = "auto", value_parser = ["auto"])]
+    pub(super) ports: Option<String>,
+    /// File that receives the agent's addresses as JSON once the agent can serve writes. It is removed at exit.
+    #[arg(long, value_name = "path")]
+    pub(super) ready_file: Option<PathBuf>,
     #[command(flatten)]
     settings: PartialConfig,
 }
@@ -54,7 +61,8 @@ impl Args {
 
     pub(super) fn into_inputs(self) -> Inputs {
         let options = self.partial_config();
-        Inputs { files: self.config_file, format: self.config_format, options, hcl: self.hcl, ..Inputs::default() }
+        let defaults = if self.ports.is_some() { auto_ports::defaults() } else { PartialConfig::default() };
+        Inputs { defaults, files: self.config_file, format: self.config_format, options, hcl: self.hcl }
     }
 }
 

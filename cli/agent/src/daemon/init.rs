@@ -32,7 +32,10 @@ pub(crate) fn run() -> Result<ExitCode, String> {
         let mut signals = Signals::new(&HANDLED).map_err(failed)?;
         let program = this_program().map_err(failed)?;
         let mut command = Command::new(program);
-        let child = command.args(std::env::args_os().skip(1)).process_group(0).spawn().map_err(failed)?;
+        let mut arguments = std::env::args_os();
+        // The child keeps the program's name, which may be `consul`.
+        command.arg0(arguments.next().unwrap_or_default());
+        let child = command.args(arguments).process_group(0).spawn().map_err(failed)?;
         let number = i32::try_from(child.id())
             .ok()
             .and_then(Pid::from_raw)

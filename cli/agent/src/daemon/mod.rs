@@ -6,6 +6,7 @@
 mod allocator;
 mod args;
 mod init;
+mod ready;
 mod statistics;
 
 use std::convert::Infallible;
@@ -23,6 +24,8 @@ use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
+use crate::auto_ports;
+pub use crate::auto_ports::gossip_port;
 use crate::blocking::unblock;
 pub use crate::configtest::validate;
 use crate::inputs::Inputs;
@@ -35,8 +38,9 @@ use crate::plan::Plan;
 use crate::running::{Process, REST_TIMEOUT, Running};
 pub use crate::settings::{ignored_options, with_ignored_options};
 use crate::support::line::one_line;
+use crate::support::ready_file::ReadyFile;
 use crate::support::signals::{ENDING, Signals, go_name};
-use crate::version::VERSION;
+use crate::version::{VERSION, consul_version, is_named_consul};
 
 /// The timeout for leaving the cluster. It covers both gossip steps, which have their own timeouts, and the removal of
 /// a server from raft.
@@ -58,6 +62,16 @@ enum ExitReason {
     Stopped,
     /// Fatal error.
     Failed(String),
+}
+
+/// The options that concern the agent's process and are not settings.
+struct Startup {
+    /// Whether the operating system chooses the ports.
+    has_auto_ports: bool,
+    ready_file: Option<ReadyFile>,
+    /// The limit of open files for child processes, if the agent has raised its own.
+    files: Option<u64>,
+    release_memory: fn(),
 }
 
 /// Runs an agent until it is stopped. As with Consul, only an agent that has left the cluster exits with status 0.
@@ -85,18 +99,25 @@ pub fn run(args: Args, ignored: &[&'static str], release_memory: fn()) -> ExitCo
 }
 
 fn try_run(args: Args, ignored: &[&str], release_memory: fn()) -> Result<ExitReason, String> {
-    let (deprecation, inputs) = (args.deprecation(), args.into_inputs());
+    let (has_auto_ports, ready_file) = (args.ports.is_some(), args.ready_file.clone());
+    let (deprecation, mut inputs) = (args.deprecation(), args.into_inputs());
     let mut plan = inputs.plan().inspect_err(|_| {
         if inputs.asks_for_json() {
             json_line::enable();
         }
     })?;
+    if has_auto_ports && let Some(data_dir) = &plan.data_dir {
+        auto_ports::reuse(data_dir, &mut inputs.defaults);
+        plan = inputs.plan()?;
+    }
     if plan.given.0.log_json()? {
         json_line::enable();
     }
     if let Some(file) = &plan.log_file {
         file.open().and_then(console::copy_to).map_err(|why| format!("Error starting agent: {why}"))?;
     }
+    let ready_file =
+        ready_file.map(ReadyFile::prepare).transpose().map_err(|why| format!("Error starting agent: {why}"))?;
     plan.warnings.splice(0..0, deprecation.map(str::to_owned));
     if !ignored.is_empty() {
         plan.warnings.push(format!("ignoring options that have no effect in this release: -{}", ignored.join(", -")));
@@ -105,20 +126,23 @@ fn try_run(args: Args, ignored: &[&str], release_memory: fn()) -> Result<ExitRea
         say(&format!("==> WARNING: {warning}"));
     }
     // Programs may wait for these lines, so their form is that of Consul's.
-    say("==> Starting Lictor agent...");
+    say(&format!("==> Starting {} agent...", product()));
     let log = Log::start(plan.log_level);
     console::print_panics();
-    let last = log.clone();
+    let (last, file) = (log.clone(), ready_file.clone());
     Runtime::before_fatal_exit(move || {
+        ready::withdraw(file.as_ref());
         last.release();
         console::flush();
     });
-    let files = raise_file_limit();
+    let startup = Startup { has_auto_ports, ready_file: ready_file.clone(), files: raise_file_limit(), release_memory };
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = runtime.map_err(|error| format!("Error starting agent: {error}"))?;
     let plan = Arc::new(plan);
-    let ended = runtime.block_on(start(inputs, plan.clone(), log.clone(), files, release_memory));
+    let ended = runtime.block_on(start(inputs, plan.clone(), log.clone(), startup));
     runtime.shutdown_timeout(REST_TIMEOUT);
+    // A write of the file may have been in progress when the agent began to stop.
+    ready::withdraw(ready_file.as_ref());
     if let Some(path) = &plan.pid_file {
         pid_file::remove(path);
     }
@@ -129,13 +153,8 @@ fn try_run(args: Args, ignored: &[&str], release_memory: fn()) -> Result<ExitRea
 
 /// Starts an agent and runs it until it exits. SIGINT and SIGTERM are handled from here on, so this task must not
 /// block: blocking work goes to [`unblock`], and a signal cancels the wait for it.
-async fn start(
-    inputs: Inputs,
-    plan: Arc<Plan>,
-    log: Log,
-    files: Option<u64>,
-    release_memory: fn(),
-) -> Result<ExitReason, String> {
+async fn start(inputs: Inputs, plan: Arc<Plan>, log: Log, startup: Startup) -> Result<ExitReason, String> {
+    let Startup { has_auto_ports, ready_file, files, release_memory } = startup;
     let failed = |why: String| format!("Error starting agent: {why}");
     let handle = |signals: &[Signal]| Signals::new(signals).map_err(|error| failed(error.to_string()));
     let (requests, mut ending) = (handle(&REQUESTS)?, handle(&ENDING)?);
@@ -144,14 +163,20 @@ async fn start(
     let process = Process { log: log.clone(), guard: guard.with_file_limit(files) };
     let starting = {
         let (plan, process) = (plan.clone(), process.clone());
-        move || allocator::on_own_thread(|| Running::start(&plan, Some(&process)))
+        move || {
+            let running = allocator::on_own_thread(|| Running::start(&plan, Some(&process)))?;
+            if has_auto_ports && let Some(data_dir) = &plan.data_dir {
+                auto_ports::remember(data_dir, running.ports)?;
+            }
+            Ok::<_, String>(running)
+        }
     };
     let running = tokio::select! {
         running = unblock(starting) => running.map_err(failed)?,
         signal = ending.next_ending() => return Ok(interrupted(signal)),
     };
     tokio::spawn(allocator::collect(release_memory));
-    let daemon = Daemon { agent: Instance::new(inputs, plan, running, Some(process)), log, requests };
+    let daemon = Daemon { agent: Instance::new(inputs, plan, running, Some(process)), log, requests, ready_file };
     Ok(daemon.run(ending).await)
 }
 
@@ -167,6 +192,7 @@ struct Daemon {
     log: Log,
     /// The signals that do not stop the agent.
     requests: Signals,
+    ready_file: Option<ReadyFile>,
 }
 
 impl Daemon {
@@ -187,6 +213,7 @@ impl Daemon {
             notify::tell(State::Ready);
             end = Some(self.wait_for_end(&mut ending).await);
         }
+        ready::withdraw(self.ready_file.as_ref());
         notify::tell(State::Stopping);
         let end = end.unwrap_or(ExitReason::Stopped);
         if end == ExitReason::Left && !self.agent.plan.leaving.drain.is_zero() {
@@ -240,8 +267,10 @@ impl Daemon {
     /// exit.
     async fn wait_for_end(&mut self, ending: &mut Signals) -> ExitReason {
         let ended = self.agent.running.runtime.ended();
+        let published = ready::publish(self.ready_file.clone(), &self.agent.running);
         let signal = tokio::select! {
             why = ended => return exit_reason(&why),
+            why = published => return ExitReason::Failed(why),
             signal = ending.next_ending() => signal,
             never = self.serve() => match never {},
         };
@@ -332,6 +361,11 @@ fn raise_file_limit() -> Option<u64> {
     current
 }
 
+/// Returns the name in the startup lines. Testcontainers waits for Consul's name.
+fn product() -> &'static str {
+    if is_named_consul() { "Consul" } else { "Lictor" }
+}
+
 /// Returns the startup banner, which lists only the ports on which the agent listens.
 fn banner(plan: &Plan, running: &Running) -> String {
     let server = running.ports.server.map_or_else(String::new, |port| format!(", Server: {port}"));
@@ -340,8 +374,13 @@ fn banner(plan: &Plan, running: &Running) -> String {
     // The note is part of an existing row, because programs that read the banner know only Consul's rows.
     let build =
         if cfg!(debug_assertions) { " (debug build, several times slower than a build with --release)" } else { "" };
+    let version = if is_named_consul() {
+        format!("'v{}' (Lictor v{VERSION})", consul_version())
+    } else {
+        format!("'v{VERSION}'")
+    };
     let rows = [
-        ("Version", format!("'v{VERSION}'{build}")),
+        ("Version", format!("{version}{build}")),
         ("Node name", format!("'{}'", settings.node_name)),
         ("Datacenter", format!("'{}'", settings.datacenter)),
         ("Server", format!("{} (bootstrap: {})", settings.server, settings.bootstrap)),
@@ -353,5 +392,5 @@ fn banner(plan: &Plan, running: &Running) -> String {
         ),
     ];
     let rows: String = rows.iter().map(|(name, value)| format!("{name:>18}: {value}\n")).collect();
-    format!("==> Lictor agent running!\n{rows}\n==> Log data will now stream in as it occurs:\n")
+    format!("==> {} agent running!\n{rows}\n==> Log data will now stream in as it occurs:\n", product())
 }

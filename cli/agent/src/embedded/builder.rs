@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 
 use lictor_runtime::random_seed;
 
-use super::{Agent, Error, ports, thread};
+use super::{Agent, Error, thread};
+use crate::auto_ports;
 use crate::inputs::Inputs;
 use crate::plan::Plan;
 use crate::settings::PartialConfig;
@@ -33,16 +34,8 @@ pub struct Builder {
 
 impl Builder {
     pub(super) fn new() -> Self {
-        let defaults = PartialConfig {
-            bind_addr: Some("127.0.0.1".into()),
-            http_port: Some(0),
-            dns_port: Some(0),
-            server_port: Some(0),
-            serf_lan_port: Some(0),
-            serf_wan_port: Some(0),
-            raft_multiplier: Some(1),
-            ..PartialConfig::default()
-        };
+        let defaults =
+            PartialConfig { bind_addr: Some("127.0.0.1".into()), raft_multiplier: Some(1), ..auto_ports::defaults() };
         Self { inputs: Inputs { defaults, ..Inputs::default() }, data_dir: None }
     }
 
@@ -103,7 +96,7 @@ impl Builder {
         let Self { mut inputs, data_dir } = self;
         inputs.defaults.node_name = Some(node_name(data_dir.as_deref()));
         if let Some(data_dir) = &data_dir {
-            ports::reuse(data_dir, &mut inputs.defaults);
+            auto_ports::reuse(data_dir, &mut inputs.defaults);
         }
         inputs.options.dev = Some(data_dir.is_none());
         let data_dir = data_dir.map(|path| path.into_os_string().into_string()).transpose();

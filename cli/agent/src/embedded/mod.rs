@@ -2,7 +2,6 @@
 
 mod builder;
 mod error;
-mod ports;
 mod thread;
 
 use std::net::SocketAddr;

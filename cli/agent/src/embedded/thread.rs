@@ -6,17 +6,18 @@ use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
+use lictor_core::api::Call;
 use lictor_core::api::agent::Request;
-use lictor_core::api::{Call, Response, status};
 use lictor_http::Connector;
 use lictor_runtime::Handle;
 use tokio::sync::oneshot;
 use tracing::warn;
 
-use super::ports;
+use crate::auto_ports;
 use crate::inputs::Inputs;
 use crate::instance::Instance;
 use crate::plan::Plan;
+use crate::registered::is_registered;
 use crate::running::{Addresses, REST_TIMEOUT, Running};
 
 /// The number of tokio worker threads. It is fixed, because a test may start many agents.
@@ -52,15 +53,8 @@ impl Started {
     pub(super) fn is_registered(&self, deadline: Instant) -> bool {
         let (agent, (sender, answer)) = (self.agent.clone(), mpsc::channel());
         self.runtime.spawn(async move {
-            let leader = agent.call(Call::new(status::Request::Leader)).await;
-            let view = agent.view();
-            let is_listed = if view.config().server {
-                view.store().node(&view.config().settings.node_name).is_some()
-            } else {
-                agent.statistics().await.is_some_and(|statistics| statistics.is_in_sync)
-            };
             // The caller may have timed out.
-            let _ = sender.send(matches!(leader, Ok(Response::Leader(Some(_)))) && is_listed);
+            let _ = sender.send(is_registered(&agent).await);
         });
         answer.recv_timeout(deadline.saturating_duration_since(Instant::now())) == Ok(true)
     }
@@ -101,7 +95,7 @@ async fn run(
     let running = Running::start(&plan, None)?;
     let mut instance = Instance::new(inputs, Arc::new(plan), running, None);
     let data_dir = instance.plan.data_dir.as_deref();
-    let joined = match data_dir.map_or(Ok(()), |data_dir| ports::remember(data_dir, instance.running.ports)) {
+    let joined = match data_dir.map_or(Ok(()), |data_dir| auto_ports::remember(data_dir, instance.running.ports)) {
         Ok(()) => join(&instance.plan, &instance.running.handle()).await,
         failed => failed,
     };

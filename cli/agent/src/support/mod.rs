@@ -3,5 +3,6 @@
 pub mod child;
 pub mod go;
 pub mod line;
+pub mod ready_file;
 pub mod regexp;
 pub mod signals;

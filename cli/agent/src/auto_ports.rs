@@ -1,0 +1,62 @@
+//! Ports that the operating system chooses, for embedded agents and for `-ports=auto`.
+//!
+//! An agent with a data directory remembers these ports. The raft log lists the servers by address, so servers that all
+//! came back on new ports could not find each other.
+
+use std::fs;
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::path::Path;
+
+use crate::plan::Ports;
+use crate::settings::PartialConfig;
+
+/// The file in the data directory. It contains the server, LAN gossip and WAN gossip ports, with 0 for an unused one.
+const FILE: &str = "embedded-ports";
+
+/// Returns defaults that let the operating system choose every port that is enabled by default.
+pub(crate) fn defaults() -> PartialConfig {
+    PartialConfig {
+        http_port: Some(0),
+        dns_port: Some(0),
+        server_port: Some(0),
+        serf_lan_port: Some(0),
+        serf_wan_port: Some(0),
+        ..PartialConfig::default()
+    }
+}
+
+/// Makes the ports of the previous run the defaults, as far as they are still free.
+pub(crate) fn reuse(data_dir: &Path, defaults: &mut PartialConfig) {
+    let settings = [&mut defaults.server_port, &mut defaults.serf_lan_port, &mut defaults.serf_wan_port];
+    for (setting, port) in settings.into_iter().zip(remembered(data_dir).unwrap_or_default()) {
+        if is_free(port) {
+            *setting = Some(port.into());
+        }
+    }
+}
+
+/// Stores the ports for the next run.
+pub(crate) fn remember(data_dir: &Path, ports: Ports) -> Result<(), String> {
+    let (path, [server, wan]) = (data_dir.join(FILE), [ports.server, ports.wan].map(Option::unwrap_or_default));
+    fs::write(&path, format!("{server} {} {wan}\n", ports.gossip))
+        .map_err(|error| format!("cannot write {}: {error}", path.display()))
+}
+
+/// Returns the LAN gossip port of the agent that runs on `data_dir` with `-ports=auto`, once that agent listens.
+#[doc(hidden)]
+#[must_use]
+pub fn gossip_port(data_dir: &Path) -> Option<u16> {
+    remembered(data_dir).map(|[_, lan, _]| lan)
+}
+
+/// Reads the stored ports. Returns `None` if the file is missing or incomplete.
+fn remembered(data_dir: &Path) -> Option<[u16; 3]> {
+    let text = fs::read_to_string(data_dir.join(FILE)).ok()?;
+    let ports: Option<Vec<u16>> = text.strip_suffix('\n')?.split_whitespace().map(|port| port.parse().ok()).collect();
+    ports?.try_into().ok()
+}
+
+fn is_free(port: u16) -> bool {
+    let address = (Ipv4Addr::LOCALHOST, port);
+    TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok()
+}

@@ -1,0 +1,78 @@
+//! Writes the agent's addresses to the file of `-ready-file` once the agent can serve writes.
+
+use std::future::pending;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use lictor_runtime::Handle;
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+
+use crate::blocking::{self, unblock};
+use crate::plan::Address;
+use crate::registered::is_registered;
+use crate::running::Running;
+use crate::support::ready_file::ReadyFile;
+
+/// The interval between checks while the agent is likely to become ready soon.
+const FAST_POLL: Duration = Duration::from_millis(10);
+/// The time after which the agent logs why it is not ready.
+const WARN_AFTER: Duration = Duration::from_secs(30);
+/// The interval between checks after that warning.
+const SLOW_POLL: Duration = Duration::from_millis(500);
+
+/// Returns a future that writes the file when the agent is ready. It completes only if that fails, with the error.
+pub(super) fn publish(file: Option<ReadyFile>, running: &Running) -> impl Future<Output = String> + use<> {
+    let task = file.map(|file| (file, content(running), running.handle()));
+    async move {
+        let Some((file, content, agent)) = task else { return pending().await };
+        if timeout(WARN_AFTER, registered(&agent, FAST_POLL)).await.is_err() {
+            warn!(
+                "agent: the ready file is not written until the cluster has a leader and the catalog lists this node: \
+                 run 'lictor status', and check that the agent's ACL token may register the node"
+            );
+            registered(&agent, SLOW_POLL).await;
+        }
+        match unblock(move || file.write(content)).await {
+            Ok(()) => pending().await,
+            Err(why) => why,
+        }
+    }
+}
+
+/// Removes the file, if there is one. Gives up after a timeout if the disk hangs.
+pub(super) fn withdraw(file: Option<&ReadyFile>) {
+    if let Some(file) = file.cloned() {
+        blocking::run_with_timeout(move || file.remove());
+    }
+}
+
+async fn registered(agent: &Handle, interval: Duration) {
+    while !is_registered(agent).await {
+        sleep(interval).await;
+    }
+}
+
+fn content(running: &Running) -> Value {
+    let view = running.handle().view();
+    let first = |addresses: &[Address]| match addresses.iter().find_map(Address::tcp) {
+        Some(address) => Some(connectable(address)),
+        None => addresses.first().map(Address::to_string),
+    };
+    json!({
+        "node": view.config().settings.node_name,
+        "http": first(&running.addresses.http),
+        "https": first(&running.addresses.https),
+        "dns": running.dns_addresses.first().copied().map(connectable),
+        "gossip": view.config().gossip.address.to_string(),
+    })
+}
+
+/// Formats the address at which a local client reaches a listener, which is loopback for a wildcard address.
+fn connectable(mut address: SocketAddr) -> String {
+    if address.ip().is_unspecified() {
+        address.set_ip(if address.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
+    }
+    address.to_string()
+}

@@ -1,0 +1,62 @@
+//! The entrypoint of the container image, run without a container. `.ci/packages` runs it inside the image.
+
+use std::fs;
+
+use lictor_tests::agent::{Process, Signal};
+use lictor_tests::installed::{Installed, ask, finished, ready_file};
+
+const ENTRYPOINT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../cli/packaging/container/docker-entrypoint.sh");
+
+fn start(installed: &Installed, variables: &[(&str, &str)], arguments: &[&str]) -> Process {
+    fs::create_dir_all(installed.path("config dir")).unwrap();
+    let mut command = installed.command(ENTRYPOINT, arguments);
+    command.env("CONSUL_DATA_DIR", "data dir").env("CONSUL_CONFIG_DIR", "config dir");
+    // The tests may run as root, and another user may not be allowed to read the binary.
+    command.env("CONSUL_DISABLE_PERM_MGMT", "").envs(variables.iter().copied());
+    Process::run(command)
+}
+
+#[test]
+fn agent_gets_the_directories_the_local_configuration_and_signals() {
+    let installed = Installed::create();
+    let config = r#"{"datacenter": "boxed", "server": true, "bootstrap": true, "node_meta": {"note": "a\\b $HOME"}}"#;
+    let variables = [("CONSUL_LOCAL_CONFIG", config), ("CONSUL_BIND", "-bind=127.0.0.1")];
+    let mut agent = start(&installed, &variables, &["agent", "-ports=auto", "-ready-file=ready"]);
+    // The file has the ID of the entrypoint's process, so no shell remains in between.
+    let own = ask(&ready_file(&agent, &installed.path("ready")), "GET", "/v1/agent/self", b"").json();
+    assert_eq!([&own["Config"]["Datacenter"], &own["Meta"]["note"]], ["boxed", r"a\b $HOME"]);
+    assert!(installed.path("data dir/node-id").exists());
+    agent.signal(Signal::TERM);
+    agent.wait();
+    assert!(agent.output().contains("Consul agent running!"), "{}", agent.output());
+}
+
+#[test]
+fn subcommands_and_options_go_to_the_binary_and_other_programs_run_unchanged() {
+    let installed = Installed::create();
+    for (arguments, expected_status, expected) in [
+        (&["version"][..], 0, "Consul v"),
+        (&["--version"], 0, "Consul v"),
+        (&["consul", "version"], 0, "Consul v"),
+        (&["lictor", "version"], 0, "Lictor v"),
+        (&["sh", "-c", "echo own; exit 3"], 3, "own"),
+    ] {
+        let (status, output) = finished(start(&installed, &[], arguments));
+        assert!(status == Some(expected_status) && output.starts_with(expected), "{arguments:?}: {output}");
+    }
+}
+
+#[test]
+fn bad_variables_stop_the_agent_with_the_cause() {
+    let installed = Installed::create();
+    for (variables, expected) in [
+        (&[("CONSUL_BIND_INTERFACE", "nosuch0")][..], "nosuch0"),
+        (&[("CONSUL_CLIENT_INTERFACE", "nosuch1")], "nosuch1"),
+        (&[("CONSUL_BIND_INTERFACE", "eth0\" }}")], "CONSUL_BIND_INTERFACE must be the name of a network interface"),
+        (&[("CONSUL_LOCAL_CONFIG", "{}"), ("CONSUL_CONFIG_DIR", "missing")], "cannot write CONSUL_LOCAL_CONFIG"),
+        (&[("CONSUL_LOCAL_CONFIG", "{")], "local.json"),
+    ] {
+        let (status, output) = finished(start(&installed, variables, &["agent", "-dev", "-ports=auto"]));
+        assert!(status == Some(1) && output.contains(expected), "{variables:?}: {output}");
+    }
+}
