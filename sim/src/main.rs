@@ -1,8 +1,7 @@
 //! The `lictor-sim` command: runs one seed, or many.
 
-// All binaries print in one way.
+// A symbolic link to the module of the `lictor` binary. `cargo package` replaces the link with a copy.
 #[macro_use]
-#[path = "../../cli/src/out.rs"]
 mod out;
 mod hunt;
 mod line_coverage;

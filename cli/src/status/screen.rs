@@ -352,7 +352,9 @@ mod tests {
             vec![check("s3", SERF_CHECK_ID, "", "Agent not live"), check("c1", "service:pay", "pay", refused)];
         cluster.catalog = Some(Catalog { services: 4, critical });
         let screen = of(&cluster).replace("1.2.3", "0.3.0");
-        assert!(include_str!("../../../docs/guide/monitoring.md").contains(&screen), "{screen}");
+        let page =
+            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guide/monitoring.md")).unwrap();
+        assert!(page.contains(&screen), "{screen}");
     }
 
     #[test]

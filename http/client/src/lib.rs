@@ -58,7 +58,7 @@ pub use transport::Transport;
 pub use watch::Watch;
 pub use {bytes, http};
 
-/// Compiles the examples of the guide.
+/// Compiles the examples of the guide, through a symbolic link that `cargo package` replaces with a copy.
 #[cfg(all(doctest, feature = "hyper"))]
-#[doc = include_str!("../../../docs/guide/rust-client.md")]
+#[doc = include_str!("../guide.markdown")]
 struct Guide;

@@ -206,7 +206,8 @@ mod tests {
 
     #[test]
     fn page_is_what_the_code_says() {
-        let page = include_str!("../../../docs/internals/faults.md");
+        let page =
+            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/internals/faults.md")).unwrap();
         assert!(page == markdown(), "run `lictor-sim faults --markdown > docs/internals/faults.md`");
     }
 }

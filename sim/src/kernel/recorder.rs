@@ -442,7 +442,9 @@ mod tests {
 
     #[test]
     fn stale_read_is_held_against_the_write_that_it_misses() {
-        let plan: Plan = serde_json::from_str(include_str!("../../../docs/plans/slow-clock.json")).unwrap();
+        let file =
+            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/plans/slow-clock.json")).unwrap();
+        let plan: Plan = serde_json::from_str(&file).unwrap();
         let (workloads, checkers) = (crate::workload::of(&plan).unwrap(), crate::check::standard(&plan));
         let mut world = World::new(&plan, Some(Level::Cluster), workloads, checkers);
         // That checker would end the run before any client is harmed.

@@ -250,7 +250,7 @@ fn faults_that_can_never_fire_are_errors() {
 
 #[test]
 fn examples_in_the_guide_are_valid() {
-    let page = include_str!("../../../docs/guide/plans.md");
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guide/plans.md")).unwrap();
     let blocks: Vec<&str> = page.split("```json").skip(1).filter_map(|rest| rest.split("```").next()).collect();
     assert!(blocks.len() >= 3);
     for block in blocks {
