@@ -78,6 +78,14 @@ impl Client {
         Self::with_environment(options, options::variable)
     }
 
+    /// Makes a client as [`new`](Self::new) does, but ignores any token. A token file need not exist before a login.
+    pub fn without_token(mut options: Options) -> Result<Self, Error> {
+        (options.agent.token, options.agent.token_file) = (None, None);
+        Self::with_environment(options, |name| {
+            options::variable(name).filter(|_| !name.starts_with("CONSUL_HTTP_TOKEN"))
+        })
+    }
+
     /// Makes a client for a command that concerns the agent itself.
     pub fn of_agent(options: AgentOptions) -> Result<Self, Error> {
         Self::of_agent_with(options, options::variable)

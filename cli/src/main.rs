@@ -24,6 +24,7 @@ mod keyring;
 mod kv;
 mod lifecycle;
 mod lock;
+mod login;
 mod maint;
 mod man;
 mod members;
@@ -79,6 +80,8 @@ enum Commands {
     Kv(kv::Args),
     Leave(lifecycle::LeaveArgs),
     Lock(lock::Args),
+    Login(login::LoginArgs),
+    Logout(login::LogoutArgs),
     Maint(maint::Args),
     Man(man::Args),
     Members(members::Args),
@@ -151,6 +154,8 @@ fn run(args: Vec<OsString>) -> ExitCode {
         Commands::Kv(args) => kv::run(args),
         Commands::Leave(args) => lifecycle::leave(args),
         Commands::Lock(args) => lock::run(args),
+        Commands::Login(args) => login::login(args),
+        Commands::Logout(args) => login::logout(args),
         Commands::Maint(args) => maint::run(args),
         Commands::Man(args) => man::run(args),
         Commands::Members(args) => members::run(args),

@@ -1,4 +1,4 @@
-//! What the commands for tokens, policies and roles do alike.
+//! Options and requests that the `acl` commands share.
 
 pub(super) use api_client::endpoints::acl::Kind;
 use api_client::endpoints::acl::{Acl, Record};
@@ -8,19 +8,20 @@ use serde_json::ser::{PrettyFormatter, Serializer};
 use super::{Outcome, print};
 use crate::client::{Client, Options};
 use crate::error::CommandError;
+use crate::format::Format;
+use crate::hint;
 use crate::line::printable_json;
 
 /// Length of an ID.
-const ID_CHARS: usize = 36;
+pub(super) const ID_CHARS: usize = 36;
 
 /// Options of all commands.
 #[derive(Debug, clap::Args)]
 pub(super) struct Common {
     #[command(flatten)]
     client: Options,
-    /// Output format: pretty or json.
-    #[arg(long, value_name = "format", default_value = "pretty", value_parser = ["pretty", "json"])]
-    format: String,
+    #[command(flatten)]
+    format: Format,
     /// Also print hashes and indexes.
     #[arg(long)]
     meta: bool,
@@ -82,7 +83,7 @@ impl Api {
     pub(super) fn new(common: Common, kind: Kind) -> Result<Self, CommandError> {
         let client = Client::new(common.client)
             .map_err(|error| CommandError(format!("Error connecting to Lictor agent: {error}")))?;
-        Ok(Self { client, kind, is_json: common.format == "json", has_meta: common.meta })
+        Ok(Self { client, kind, is_json: common.format.is_json(), has_meta: common.meta })
     }
 
     /// Runs a request. `failure` starts the message of its error.
@@ -116,6 +117,9 @@ impl Api {
 
     pub(super) fn list(&self) -> Outcome {
         let all = self.all(self.kind)?;
+        if all.is_empty() {
+            hint::hint(format!("no {} exists", self.kind.name()));
+        }
         Ok(match self.is_json {
             true => indented(&all.iter().map(Record::as_received).collect::<Vec<_>>()),
             false => print::list(self.kind, &all, self.has_meta),
@@ -123,7 +127,13 @@ impl Api {
     }
 
     pub(super) fn delete(&self, id: &str) -> Outcome {
-        self.call(&format!("Error deleting {} {id:?}", self.kind.name()), |acl| acl.delete(self.kind, id))?;
+        let name = self.kind.name();
+        // The agent reports a missing record as "ACL not found", but accepts its deletion.
+        let is_missing = self.fetch(id).is_err_and(|CommandError(why)| why.contains("not found"));
+        self.call(&format!("Error deleting {name} {id:?}"), |acl| acl.delete(self.kind, id))?;
+        if is_missing {
+            hint::always(format!("nothing was deleted, because the {name} {id:?} did not exist"));
+        }
         Ok(format!("{:?} {id:?} deleted successfully", self.kind))
     }
 
@@ -149,14 +159,7 @@ impl Api {
     }
 
     fn id_where(&self, kind: Kind, sought: &str, fits: impl Fn(&Record) -> bool) -> Outcome {
-        let (all, name) = (self.all(kind)?, kind.name());
-        match all.iter().filter(|record| fits(record)).collect::<Vec<_>>()[..] {
-            [one] => Ok(id_of(one)),
-            [] => Err(CommandError(format!("Error determining {name} ID: no such {name}: {sought}"))),
-            _ => Err(CommandError(format!(
-                "Error determining {name} ID: more than one ID starts with {sought}; give a longer prefix"
-            ))),
-        }
+        only_id(kind.name(), sought, self.all(kind)?.iter().filter(|record| fits(record)).map(id_of))
     }
 
     fn all(&self, kind: Kind) -> Result<Vec<Record>, CommandError> {
@@ -166,6 +169,22 @@ impl Api {
     /// Formats a record as `-format` asks.
     pub(super) fn shown(&self, record: &Record) -> String {
         if self.is_json { indented(record.as_received()) } else { print::record(self.kind, record, self.has_meta) }
+    }
+
+    /// Formats a value as `-format` asks. `pretty` also receives whether `-meta` was given.
+    pub(super) fn render<T: Serialize + ?Sized>(&self, value: &T, pretty: impl FnOnce(&T, bool) -> String) -> String {
+        if self.is_json { indented(&value) } else { pretty(value, self.has_meta) }
+    }
+}
+
+/// Returns the only ID among the matches for `sought`. `name` is the kind of record.
+pub(super) fn only_id(name: &str, sought: &str, mut matches: impl Iterator<Item = String>) -> Outcome {
+    match (matches.next(), matches.next()) {
+        (Some(id), None) => Ok(id),
+        (None, _) => Err(CommandError(format!("Error determining {name} ID: no such {name}: {sought}"))),
+        _ => Err(CommandError(format!(
+            "Error determining {name} ID: more than one ID starts with {sought}; give a longer prefix"
+        ))),
     }
 }
 

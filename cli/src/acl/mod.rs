@@ -1,6 +1,8 @@
-//! `lictor acl`: tokens, policies and roles.
+//! `lictor acl`: tokens, policies, roles, auth methods and binding rules.
 
 mod api;
+mod auth_method;
+mod binding_rule;
 mod grants;
 mod policy;
 mod print;
@@ -18,7 +20,7 @@ use crate::line::printable;
 use crate::{help, kv};
 use api::{Api, Common, Kind};
 
-/// Manages tokens, policies and roles
+/// Manages tokens, policies, roles and auth methods
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
@@ -35,6 +37,16 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Commands {
+    /// Manages auth methods, which let workloads log in with a JWT
+    AuthMethod {
+        #[command(subcommand)]
+        command: Option<auth_method::Commands>,
+    },
+    /// Manages binding rules, which determine the permissions of a login
+    BindingRule {
+        #[command(subcommand)]
+        command: Option<binding_rule::Commands>,
+    },
     /// Creates the first management token
     Bootstrap {
         #[command(flatten)]
@@ -95,6 +107,10 @@ pub(crate) fn run(args: Args) -> ExitCode {
 fn execute(command: Option<Commands>) -> Outcome {
     let missing = |path: &[&str]| help::after("A subcommand must be specified", path);
     match command.ok_or_else(|| missing(&["acl"]))? {
+        Commands::AuthMethod { command } => auth_method::run(command.ok_or_else(|| missing(&["acl", "auth-method"]))?),
+        Commands::BindingRule { command } => {
+            binding_rule::run(command.ok_or_else(|| missing(&["acl", "binding-rule"]))?)
+        }
         Commands::Policy { command } => policy::run(command.ok_or_else(|| missing(&["acl", "policy"]))?),
         Commands::Role { command } => role::run(command.ok_or_else(|| missing(&["acl", "role"]))?),
         Commands::Token { command } => token::run(command.ok_or_else(|| missing(&["acl", "token"]))?),
@@ -124,6 +140,12 @@ fn execute(command: Option<Commands>) -> Outcome {
         }
         Commands::TranslateRules { rules, .. } => translated(&argument(rules)?),
     }
+}
+
+/// Parses an option of the form `key=value`.
+pub(crate) fn key_and_value(given: &str) -> Result<(String, String), &'static str> {
+    let (key, value) = given.split_once('=').ok_or("expected the form key=value")?;
+    Ok((key.to_owned(), value.to_owned()))
 }
 
 fn translated(rules: &str) -> Outcome {

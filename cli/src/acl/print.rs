@@ -1,6 +1,6 @@
-//! Tokens, policies and roles as text, with Consul's labels: scripts look for them.
+//! ACL records as text, with Consul's labels: scripts look for them.
 
-use api_client::endpoints::acl::{Link, Record};
+use api_client::endpoints::acl::{AuthMethod, BindingRule, Link, Record};
 
 use super::api::Kind;
 use crate::line::one_line;
@@ -18,7 +18,7 @@ pub(super) fn list(kind: Kind, records: &[Record], has_meta: bool) -> String {
             return lines.join("\n") + "\n\n";
         }
         lines.retain(|line| !line.starts_with("Name:"));
-        format!("{}:\n   {}\n", text(record.name.as_ref()), lines.join("\n   "))
+        list_entry(&text(record.name.as_ref()), &lines)
     };
     records.iter().map(entry).collect()
 }
@@ -34,6 +34,7 @@ fn lines(kind: Kind, record: &Record, has_meta: bool) -> Vec<String> {
             ("SecretID", record.secret_id.clone()),
             description,
             ("Local", shown(record.local)),
+            ("Auth Method", record.auth_method.clone().filter(|name| !name.is_empty())),
             ("Create Time", record.create_time.clone()),
             ("Expiration Time", record.expiration_time.clone()),
             ("Legacy", shown(record.legacy)),
@@ -48,9 +49,7 @@ fn lines(kind: Kind, record: &Record, has_meta: bool) -> Vec<String> {
         fields.extend([("Hash", record.hash.clone())].into_iter().chain(indexes));
     }
     let width = if kind == Kind::Token { 18 } else { 14 };
-    let line =
-        |(label, value): (&str, Option<String>)| Some(format!("{:width$}{}", format!("{label}:"), one_line(&value?)));
-    let mut lines: Vec<_> = fields.into_iter().filter_map(line).collect();
+    let mut lines = aligned(fields, width);
 
     let links = |links: &[Link]| links.iter().map(|link| format!("{} - {}", link.id, link.name)).collect::<Vec<_>>();
     let services = record.service_identities.iter().map(|service| {
@@ -70,6 +69,69 @@ fn lines(kind: Kind, record: &Record, has_meta: bool) -> Vec<String> {
     }
     lines.extend(record.rules.as_ref().map(|rules| format!("Rules:\n{rules}")));
     lines
+}
+
+/// Returns the text of an auth method.
+pub(super) fn auth_method(method: &AuthMethod, has_meta: bool) -> String {
+    let fields = [("Name", Some(method.name.clone()))].into_iter().chain(method_fields(method, has_meta));
+    let config = serde_json::Value::Object(method.config.clone());
+    format!("{}\nConfig:\n{config:#}", aligned(fields, 15).join("\n"))
+}
+
+/// Returns the text of a list of auth methods.
+pub(super) fn auth_methods(methods: &[AuthMethod], has_meta: bool) -> String {
+    let entry = |method: &AuthMethod| list_entry(&method.name, &aligned(method_fields(method, has_meta), 14));
+    methods.iter().map(entry).collect()
+}
+
+fn method_fields(method: &AuthMethod, has_meta: bool) -> [Field; 7] {
+    let unless_empty = |text: &String| (!text.is_empty()).then(|| text.clone());
+    [
+        ("Type", Some(method.kind.clone())),
+        ("DisplayName", unless_empty(&method.display_name)),
+        ("Description", Some(method.description.clone())),
+        ("MaxTokenTTL", unless_empty(&method.max_token_ttl)),
+        ("TokenLocality", unless_empty(&method.token_locality)),
+        ("Create Index", has_meta.then(|| method.create_index.to_string())),
+        ("Modify Index", has_meta.then(|| method.modify_index.to_string())),
+    ]
+}
+
+/// Returns the text of a binding rule.
+pub(super) fn binding_rule(rule: &BindingRule, has_meta: bool) -> String {
+    aligned([("ID", Some(rule.id.clone()))].into_iter().chain(rule_fields(rule, has_meta)), 14).join("\n")
+}
+
+/// Returns the text of a list of binding rules.
+pub(super) fn binding_rules(rules: &[BindingRule], has_meta: bool) -> String {
+    rules.iter().map(|rule| list_entry(&rule.id, &aligned(rule_fields(rule, has_meta), 14))).collect()
+}
+
+fn rule_fields(rule: &BindingRule, has_meta: bool) -> [Field; 8] {
+    let variables = rule.bind_vars.iter().map(|(name, value)| format!("{name}={value}"));
+    [
+        ("AuthMethod", Some(rule.auth_method.clone())),
+        ("Description", Some(rule.description.clone())),
+        ("BindType", Some(rule.bind_type.clone())),
+        ("BindName", Some(rule.bind_name.clone())),
+        ("BindVars", variables.reduce(|all, next| format!("{all}, {next}"))),
+        ("Selector", Some(rule.selector.clone())),
+        ("Create Index", has_meta.then(|| rule.create_index.to_string())),
+        ("Modify Index", has_meta.then(|| rule.modify_index.to_string())),
+    ]
+}
+
+/// A label and its value. A field without a value is not printed.
+type Field = (&'static str, Option<String>);
+
+/// Returns one line for each field that has a value. The values begin at column `width` if their labels fit.
+fn aligned(fields: impl IntoIterator<Item = Field>, width: usize) -> Vec<String> {
+    let line = |(label, value): Field| Some(format!("{:width$}{}", format!("{label}: "), one_line(&value?)));
+    fields.into_iter().filter_map(line).collect()
+}
+
+fn list_entry(title: &str, lines: &[String]) -> String {
+    format!("{}:\n   {}\n", one_line(title), lines.join("\n   "))
 }
 
 /// Returns a field on one line, or an empty string if it is absent.

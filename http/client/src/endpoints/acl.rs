@@ -1,4 +1,4 @@
-//! Access control: tokens, policies and roles.
+//! Access control: tokens, policies, roles and login.
 
 use http::Method;
 use lictor_api::types::AclReplication;
@@ -127,6 +127,10 @@ macro_rules! sparse {
     };
 }
 
+// Declared after `sparse!`, which the module uses.
+mod login;
+pub use login::{AuthMethod, BindingRule};
+
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
@@ -164,6 +168,8 @@ sparse! {
         "NodeIdentities" node_identities: Vec<NodeIdentity>,
         /// Whether a token is valid only in its own datacenter.
         "Local" local: Option<bool>,
+        /// The auth method whose login created a token.
+        "AuthMethod" auth_method: Option<String>,
         /// Whether a listed token has rules of its own.
         "Legacy" legacy: Option<bool>,
         /// The creation time of a token, in RFC 3339 format.

@@ -1,0 +1,147 @@
+//! Login by JWT: auth methods, binding rules, and the exchange of a JWT for an ACL token.
+
+use std::collections::BTreeMap;
+
+use http::{Method, StatusCode};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+use super::{Acl, Record, is_default, or_default};
+use crate::client::Response;
+use crate::error::Result;
+use crate::query::Query;
+
+impl Acl<'_> {
+    /// Exchanges a JWT for a new ACL token, and returns the token with its secret. `meta` is added to the token's
+    /// description. The client needs no token of its own.
+    ///
+    /// ```no_run
+    /// # async fn example(client: lictor_client::Client, jwt: &str) -> lictor_client::Result<()> {
+    /// let token = client.acl().login("ci", jwt, &Default::default()).await?;
+    /// let client = client.with_token(token.secret_id.unwrap_or_default());
+    /// client.acl().logout().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn login(self, method: &str, jwt: &str, meta: &BTreeMap<String, String>) -> Result<Record> {
+        let body = json!({ "AuthMethod": method, "BearerToken": jwt, "Meta": meta });
+        Record::decode(self.0.request(Method::POST, "acl/login").json(&body).send().await?)
+    }
+
+    /// Deletes the client's own token, which must come from a login.
+    pub async fn logout(self) -> Result<()> {
+        self.0.request(Method::POST, "acl/logout").done().await
+    }
+
+    /// Creates an auth method, or replaces the method of the same name.
+    pub async fn set_auth_method(self, method: &AuthMethod) -> Result<AuthMethod> {
+        self.0.put("acl/auth-method").json(method).send().await?.json()
+    }
+
+    /// Reads an auth method. Returns `None` if the method does not exist.
+    pub fn auth_method(self, name: &str) -> Query<Option<AuthMethod>> {
+        self.0.query_with(format!("acl/auth-method/{name}"), optional)
+    }
+
+    /// Lists the auth methods, without their configurations.
+    pub fn auth_methods(self) -> Query<Vec<AuthMethod>> {
+        self.0.query_all("acl/auth-methods")
+    }
+
+    /// Deletes an auth method together with its binding rules and the tokens of its logins.
+    pub async fn delete_auth_method(self, name: &str) -> Result<()> {
+        self.0.request(Method::DELETE, format!("acl/auth-method/{name}")).done().await
+    }
+
+    /// Creates a binding rule if its ID is empty, and otherwise replaces the rule with that ID.
+    pub async fn set_binding_rule(self, rule: &BindingRule) -> Result<BindingRule> {
+        let separator = if rule.id.is_empty() { "" } else { "/" };
+        self.0.put(format!("acl/binding-rule{separator}{}", rule.id)).json(rule).send().await?.json()
+    }
+
+    /// Reads a binding rule. Returns `None` if the rule does not exist.
+    pub fn binding_rule(self, id: &str) -> Query<Option<BindingRule>> {
+        self.0.query_with(format!("acl/binding-rule/{id}"), optional)
+    }
+
+    /// Lists the binding rules of one auth method, or of all methods.
+    pub fn binding_rules(self, method: Option<&str>) -> Query<Vec<BindingRule>> {
+        method.into_iter().fold(self.0.query_all("acl/binding-rules"), |query, name| query.param("authmethod", name))
+    }
+
+    /// Deletes a binding rule. The tokens of earlier logins keep their permissions.
+    pub async fn delete_binding_rule(self, id: &str) -> Result<()> {
+        self.0.request(Method::DELETE, format!("acl/binding-rule/{id}")).done().await
+    }
+}
+
+/// Decodes a record. The status 404 means that the record does not exist.
+fn optional<T: DeserializeOwned>(response: Response) -> Result<Option<T>> {
+    if response.status == StatusCode::NOT_FOUND { Ok(None) } else { response.json() }
+}
+
+sparse! {
+    /// A trusted issuer of JWTs, whose holders can log in.
+    AuthMethod {
+        /// The name that logins and binding rules refer to.
+        "Name" name: String,
+        /// The type. Lictor supports `jwt`.
+        "Type" kind: String,
+        /// A name for user interfaces.
+        "DisplayName" display_name: String,
+        /// The description.
+        "Description" description: String,
+        /// The lifetime of the method's tokens, such as `1h`. If it is empty, the tokens do not expire.
+        "MaxTokenTTL" max_token_ttl: String,
+        /// `global` for tokens that are valid in all datacenters. Empty means `local`.
+        "TokenLocality" token_locality: String,
+        /// The keys, the requirements for JWTs, and the claim mappings. It is empty in a list of methods.
+        "Config" config: Map<String, Value>,
+        /// The index of the write that created the method.
+        "CreateIndex" create_index: u64,
+        /// The index of the last write that changed the method.
+        "ModifyIndex" modify_index: u64,
+    }
+}
+
+impl AuthMethod {
+    /// Creates a method of the type `jwt`.
+    pub fn jwt(name: impl Into<String>, config: Map<String, Value>) -> Self {
+        Self { name: name.into(), kind: "jwt".to_owned(), config, ..Self::default() }
+    }
+}
+
+/// A rule that grants permissions to the logins whose claims match a selector.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+#[non_exhaustive]
+pub struct BindingRule {
+    /// The ID, which is empty in a new rule.
+    #[serde(rename = "ID")]
+    pub id: String,
+    /// The description.
+    pub description: String,
+    /// The name of the auth method.
+    pub auth_method: String,
+    /// A filter expression on the mapped claims. An empty selector matches every login.
+    pub selector: String,
+    /// `service`, `node`, `role`, `policy` or `templated-policy`.
+    pub bind_type: String,
+    /// The name to bind, which may contain `${value.NAME}`.
+    pub bind_name: String,
+    /// The variables of a templated policy, such as `Name`.
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "or_default")]
+    pub bind_vars: BTreeMap<String, String>,
+    /// The index of the write that created the rule.
+    pub create_index: u64,
+    /// The index of the last write that changed the rule.
+    pub modify_index: u64,
+}
+
+impl BindingRule {
+    /// Creates a rule that matches every login by `method`.
+    pub fn new(method: impl Into<String>, bind_type: impl Into<String>, bind_name: impl Into<String>) -> Self {
+        Self { auth_method: method.into(), bind_type: bind_type.into(), bind_name: bind_name.into(), ..Self::default() }
+    }
+}
