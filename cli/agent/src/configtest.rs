@@ -16,7 +16,13 @@ pub fn validate(paths: &[PathBuf], format: &str) -> Result<Vec<String>, String> 
     let mut config = files.config;
     // The data directory may be given on the command line instead.
     config.data_dir.get_or_insert_with(|| ".".to_owned());
-    let plan = Plan::of(config)?;
+    let plan = Plan::of(config.clone()).or_else(|why| {
+        // Files are often validated on another machine than the agent's, such as a build container without a network.
+        config.advertise_addr.get_or_insert_with(|| "127.0.0.1".into());
+        let mut plan = Plan::of(config)?;
+        plan.warnings.push(format!("an agent with this configuration cannot start on this machine: {why}"));
+        Ok::<_, String>(plan)
+    })?;
     if let Some(why) = plan.start_error {
         return Err(why);
     }
