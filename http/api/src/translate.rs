@@ -201,6 +201,10 @@ impl Api {
             }
             Found::Moved(to) => response::moved(&head.method, format!("/v1/{to}").as_bytes(), head.query()),
             Found::Nothing if path == b"/" => response::plain(StatusCode::OK, "Lictor Agent: the API is under /v1/\n"),
+            Found::Nothing if path == b"/ui" || path.starts_with(b"/ui/") => response::plain(
+                StatusCode::NOT_FOUND,
+                "the web UI is disabled: start the agent with -ui, or set ui_config.enabled to true\n",
+            ),
             Found::Nothing => response::plain(StatusCode::NOT_FOUND, "there is no such endpoint\n"),
         };
         Err(Box::new(response))
