@@ -1,12 +1,10 @@
-//! `lictor agent`: connects the daemon of `lictor-agent` to this program's allocator and help texts.
+//! `lictor agent`: connects the daemon of `lictor-agent` to this program's allocator.
 
 use std::process::ExitCode;
 
 use clap::{ArgMatches, Command};
 use lictor_agent::daemon;
 pub(crate) use lictor_agent::daemon::Args;
-
-use crate::help;
 
 /// Runs the agent. `matches` is the whole command line.
 pub(crate) fn run(args: Args, matches: &ArgMatches) -> ExitCode {
@@ -16,7 +14,7 @@ pub(crate) fn run(args: Args, matches: &ArgMatches) -> ExitCode {
 
 /// Adds the options that are accepted and ignored to the command.
 pub(crate) fn with_ignored_options(command: Command) -> Command {
-    daemon::with_ignored_options(command, |name| help::dashed("agent", name))
+    daemon::with_ignored_options(command, |name| format!("-{name}"))
 }
 
 /// Makes mimalloc return unused memory to the operating system.

@@ -9,6 +9,8 @@ use clap::Subcommand;
 
 use crate::client::{Client, Error, Options};
 use crate::error::{self, CommandError};
+use crate::format::Format;
+use crate::hint;
 use crate::line::one_line;
 use crate::table::table;
 
@@ -45,6 +47,8 @@ enum Commands {
 struct Datacenters {
     #[command(flatten)]
     client: Options,
+    #[command(flatten)]
+    format: Format,
 }
 
 /// Lists the nodes of a datacenter
@@ -57,9 +61,15 @@ struct Datacenters {
 struct Nodes {
     #[command(flatten)]
     client: Options,
+    #[command(flatten)]
+    format: Format,
     /// Show the tagged addresses and metadata of each node.
     #[arg(long)]
     detailed: bool,
+    /// List only nodes that match this expression, such as 'Meta.rack == a7'. With -service, the expression applies
+    /// to the service's instances.
+    #[arg(long, value_name = "expression", default_value = "")]
+    filter: String,
     /// Sort by estimated round-trip time from this node. Use _agent for the agent's own node.
     #[arg(long, value_name = "node", default_value = "")]
     near: String,
@@ -81,6 +91,8 @@ struct Nodes {
 struct Services {
     #[command(flatten)]
     client: Options,
+    #[command(flatten)]
+    format: Format,
     /// List only the services on this node.
     #[arg(long, value_name = "name", default_value = "")]
     node: String,
@@ -98,35 +110,46 @@ pub(crate) fn run(args: Args) -> ExitCode {
         Commands::Nodes(args) => nodes(args),
         Commands::Services(args) => services(args),
     };
-    error::status(listed.map(|text| show!("{text}")))
+    error::status(listed)
 }
 
-fn datacenters(args: Datacenters) -> Result<String, CommandError> {
+fn datacenters(args: Datacenters) -> Result<(), CommandError> {
     let names = ask(args.client, "listing datacenters", |api| api.catalog().datacenters())?;
-    Ok(names.iter().map(|name| format!("{}\n", one_line(name))).collect())
+    args.format.print(&names, |names| lines(names.iter()));
+    Ok(())
 }
 
-fn nodes(args: Nodes) -> Result<String, CommandError> {
+fn lines<'n>(names: impl Iterator<Item = &'n String>) -> String {
+    names.map(|name| format!("{}\n", one_line(name))).collect()
+}
+
+fn nodes(args: Nodes) -> Result<(), CommandError> {
     let (meta, doing) = (metas(&args.node_meta)?, "listing nodes");
-    let nodes = if args.service.is_empty() {
-        ask(args.client, doing, |api| narrowed(api.catalog().nodes(), &meta, &args.near))?
+    let mut nodes = if args.service.is_empty() {
+        ask(args.client, doing, |api| narrowed(api.catalog().nodes(), &meta, &args.near, &args.filter))?
     } else {
-        let instances =
-            ask(args.client, doing, |api| narrowed(api.catalog().service(&args.service), &meta, &args.near))?;
+        let instances = ask(args.client, doing, |api| {
+            narrowed(api.catalog().service(&args.service), &meta, &args.near, &args.filter)
+        })?;
         instances.into_iter().map(node_of).collect()
     };
+    // A node with several instances of a service is listed once.
+    nodes.dedup_by(|a, b| a.node == b.node);
+    args.format.print(&nodes, |nodes| node_table(nodes, args.detailed));
+    report_no_match("nodes", nodes.is_empty());
+    Ok(())
+}
+
+fn node_table(nodes: &[Node], detailed: bool) -> String {
     if nodes.is_empty() {
-        return no_match("nodes");
+        return String::new();
     }
     let mut titles = vec!["Node", "ID", "Address", "DC"];
-    if args.detailed {
+    if detailed {
         titles.extend(["TaggedAddresses", "Meta"]);
     }
     let titles = titles.into_iter().map(str::to_owned).collect();
-    let mut rows: Vec<Vec<String>> = nodes.iter().map(|node| row(node, args.detailed)).collect();
-    // A node with several instances of a service has one row.
-    rows.dedup();
-    Ok(table(&std::iter::once(titles).chain(rows).collect::<Vec<_>>()))
+    table(&std::iter::once(titles).chain(nodes.iter().map(|node| row(node, detailed))).collect::<Vec<_>>())
 }
 
 fn row(node: &Node, detailed: bool) -> Vec<String> {
@@ -147,28 +170,25 @@ fn node_of(instance: CatalogService) -> Node {
     node
 }
 
-fn services(args: Services) -> Result<String, CommandError> {
+fn services(args: Services) -> Result<(), CommandError> {
     let meta = metas(&args.node_meta)?;
     let doing = "listing services";
-    let mut services: Vec<(String, Vec<String>)> = if args.node.is_empty() {
-        ask(args.client, doing, |api| narrowed(api.catalog().services(), &meta, ""))?.into_iter().collect()
+    let services: BTreeMap<String, Vec<String>> = if args.node.is_empty() {
+        ask(args.client, doing, |api| narrowed(api.catalog().services(), &meta, "", ""))?.into_iter().collect()
     } else {
-        let node = ask(args.client, doing, |api| narrowed(api.catalog().node(&args.node), &meta, ""))?;
+        let node = ask(args.client, doing, |api| narrowed(api.catalog().node(&args.node), &meta, "", ""))?;
         merged(node.unwrap_or_default().services.into_values().map(|service| (service.service, service.tags)))
     };
-    if services.is_empty() {
-        return no_match("services");
-    }
-    services.sort();
-    if !args.tags {
-        return Ok(services.iter().map(|(name, _)| format!("{}\n", one_line(name))).collect());
-    }
-    let rows: Vec<Vec<String>> = services.into_iter().map(|(name, tags)| vec![name, tags.join(",")]).collect();
-    Ok(table(&rows))
+    args.format.print(&services, |services| match args.tags {
+        true => table(&services.iter().map(|(name, tags)| vec![name.clone(), tags.join(",")]).collect::<Vec<_>>()),
+        false => lines(services.keys()),
+    });
+    report_no_match("services", services.is_empty());
+    Ok(())
 }
 
 /// Merges the instances of each service and their tags.
-fn merged(named: impl Iterator<Item = (String, Vec<String>)>) -> Vec<(String, Vec<String>)> {
+fn merged(named: impl Iterator<Item = (String, Vec<String>)>) -> BTreeMap<String, Vec<String>> {
     let mut all = BTreeMap::<String, std::collections::BTreeSet<String>>::new();
     for (name, tags) in named {
         all.entry(name).or_default().extend(tags);
@@ -177,9 +197,11 @@ fn merged(named: impl Iterator<Item = (String, Vec<String>)>) -> Vec<(String, Ve
 }
 
 /// Reports an empty result, which is not an error, on standard error.
-fn no_match(what: &str) -> Result<String, CommandError> {
-    complain!("No {what} match the given query - try expanding your search.");
-    Ok(String::new())
+fn report_no_match(what: &str, is_empty: bool) {
+    if is_empty {
+        complain!("No {what} match the given query - try expanding your search.");
+        hint::hint(hint::HIDDEN_BY_ACLS);
+    }
 }
 
 /// Splits each `-node-meta` option into key and value.
@@ -188,9 +210,10 @@ fn metas(given: &[String]) -> Result<Vec<(&str, &str)>, CommandError> {
     given.iter().map(|text| text.split_once('=').ok_or_else(|| wrong(text))).collect()
 }
 
-/// Adds the node metadata and, unless it is empty, the node to sort by.
-fn narrowed<T>(query: Query<T>, meta: &[(&str, &str)], near: &str) -> Query<T> {
+/// Adds the node metadata and, unless they are empty, the node to sort by and the filter expression.
+fn narrowed<T>(query: Query<T>, meta: &[(&str, &str)], near: &str, filter: &str) -> Query<T> {
     let query = meta.iter().fold(query, |query, (key, value)| query.node_meta(key, value));
+    let query = if filter.is_empty() { query } else { query.filter(filter) };
     if near.is_empty() { query } else { query.near(near) }
 }
 
@@ -234,6 +257,6 @@ mod tests {
     fn instances_of_a_service_are_merged() {
         let tagged = |name: &str, tag: &str| (name.to_owned(), vec![tag.to_owned()]);
         let merged = merged([tagged("web", "b"), tagged("db", "x"), tagged("web", "a")].into_iter());
-        assert_eq!(merged, [tagged("db", "x"), ("web".to_owned(), vec!["a".to_owned(), "b".to_owned()])]);
+        assert_eq!(merged, [tagged("db", "x"), ("web".to_owned(), vec!["a".to_owned(), "b".to_owned()])].into());
     }
 }

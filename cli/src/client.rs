@@ -5,6 +5,7 @@ mod connection;
 mod error;
 mod options;
 mod process;
+mod refusal;
 mod transport;
 
 use std::io::{Read, Write};
@@ -20,8 +21,9 @@ use hyper::{Method, StatusCode};
 pub use lictor_agent::support::go::file_reason as go_file_reason;
 use lictor_http::Connector;
 pub use lictor_http::parse::go_boolean;
-pub use options::{Agent, AgentOptions, Options};
+pub use options::{Agent, AgentOptions, CONNECTION_OPTIONS, Options};
 pub use process::{Runtime, not_ignored, until_interrupted};
+pub use refusal::Refusal;
 use transport::CommandTransport;
 
 /// The default address of the agent.

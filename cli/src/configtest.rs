@@ -3,7 +3,10 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use lictor_agent::service_files::is_about_unknown_key;
+
 use crate::error::{self, CommandError};
+use crate::hint;
 
 /// Validates configuration files without starting an agent
 #[derive(Debug, clap::Args)]
@@ -35,6 +38,9 @@ pub(crate) struct Validate {
     /// Print nothing if the configuration is valid.
     #[arg(long)]
     quiet: bool,
+    /// Treat an unknown key in a service or check as an error. An agent only warns about such a key.
+    #[arg(long)]
+    strict: bool,
     /// Configuration file or directory. The file extension selects JSON or HCL. Can be specified multiple times.
     #[arg(long, value_name = "path", visible_alias = "config-dir")]
     config_file: Vec<PathBuf>,
@@ -51,11 +57,18 @@ pub(crate) fn run(args: Args) -> ExitCode {
 
 pub(crate) fn validate(args: Validate) -> ExitCode {
     let checked = check(&[args.config_file, args.path].concat(), &args.config_format);
+    let unknown_key = checked.iter().flatten().find(|warning| is_about_unknown_key(warning));
+    if let Some(why) = unknown_key.filter(|_| args.strict) {
+        return error::status(Err(CommandError(format!("Config validation failed: {why}"))));
+    }
     if let (Ok(warnings), false) = (&checked, args.quiet) {
         for warning in warnings {
             say!("==> WARNING: {warning}");
         }
         say!("Configuration is valid!");
+        if unknown_key.is_some() {
+            hint::hint("The agent ignores unknown keys in services and checks. To reject them here, use -strict.");
+        }
     }
     error::status(checked.map(drop))
 }

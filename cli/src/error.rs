@@ -3,6 +3,9 @@
 use std::fmt::Display;
 use std::process::ExitCode;
 
+use crate::explain;
+use crate::format::Format;
+
 /// Message of a failed command.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct CommandError(pub(crate) String);
@@ -21,9 +24,15 @@ pub(crate) fn status_on_stdout(done: Result<(), CommandError>) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(CommandError(why)) => {
             say!("{why}");
+            explain::failure(&why);
             ExitCode::FAILURE
         }
     }
+}
+
+/// Like [`status_on_stdout`], unless standard output is reserved for JSON.
+pub(crate) fn status_for(format: &Format, done: Result<(), CommandError>) -> ExitCode {
+    if format.is_json() { status(done) } else { status_on_stdout(done) }
 }
 
 /// Reports an error on standard error and returns the exit status.
@@ -32,6 +41,7 @@ pub(crate) fn status(done: Result<(), CommandError>) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(CommandError(why)) => {
             complain!("{why}");
+            explain::failure(&why);
             ExitCode::FAILURE
         }
     }

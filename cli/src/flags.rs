@@ -9,6 +9,20 @@ pub(crate) use lictor_agent::support::go::number;
 pub(crate) use lictor_http::spelling::nearest;
 
 use crate::client::go_boolean;
+use crate::missing::{self, MissingOption};
+
+/// Commands whose arguments are another command line, with options of its own.
+const RUN_OTHER_COMMANDS: [&str; 3] = ["exec", "lock", "watch"];
+
+/// Words that other tools use for the same subcommand.
+const SYNONYMS: [&[&str]; 6] = [
+    &["put", "set", "write", "update"],
+    &["get", "read", "show", "cat"],
+    &["delete", "deregister", "del", "rm", "remove"],
+    &["create", "register", "add", "new"],
+    &["list", "list-peers", "ls"],
+    &["save", "backup"],
+];
 
 /// Command line in clap's syntax.
 #[derive(Debug, PartialEq, Eq)]
@@ -21,12 +35,15 @@ pub(crate) struct CommandLine {
     pub(crate) help: bool,
     /// Whether the path names a command that can run.
     pub(crate) complete: bool,
+    /// The first argument that names an option of the command, and is therefore probably a mistake.
+    pub(crate) misplaced: Option<String>,
 }
 
 /// Rewrites a command line. The error is a message for the user.
 pub(crate) fn read(definition: &Command, line: Vec<OsString>) -> Result<CommandLine, String> {
     let mut command = definition;
-    let mut parsed = CommandLine { path: Vec::new(), args: vec!["lictor".into()], help: false, complete: false };
+    let mut parsed =
+        CommandLine { path: Vec::new(), args: vec!["lictor".into()], help: false, complete: false, misplaced: None };
     let mut line = line.into_iter();
     while let Some(word) = line.next() {
         let Some(text) = word.to_str().filter(|text| *text != "-") else {
@@ -65,6 +82,13 @@ fn all_arguments(
 ) -> CommandLine {
     parsed.args.push("--".into());
     parsed.args.push(first);
+    let rest: Vec<_> = rest.collect();
+    if !parsed.path.first().is_some_and(|name| RUN_OTHER_COMMANDS.contains(&name.as_str())) {
+        let options = rest.iter().filter_map(|word| word.to_str()?.strip_prefix('-'));
+        let mut names = options.filter_map(|option| option.trim_start_matches('-').split('=').next());
+        let is_option = |name: &&str| matches!(*name, "h" | "help") || find(command, name).is_some();
+        parsed.misplaced = names.find(is_option).map(|name| format!("-{name}"));
+    }
     parsed.args.extend(rest);
     parsed.complete = is_runnable(command);
     parsed
@@ -83,7 +107,11 @@ fn read_option(
     parsed: &mut CommandLine,
 ) -> Result<(), String> {
     let (name, value) = option.split_once('=').map_or((option, None), |(name, value)| (name, Some(value)));
-    let known = find(command, name).ok_or_else(|| unknown_option(command, &parsed.path, name))?;
+    let Some(known) = find(command, name) else {
+        let absent = missing::options(&parsed.path.join(" "), command).find(|option| option.name == name);
+        let absent = absent.ok_or_else(|| unknown_option(command, &parsed.path, name))?;
+        return skip_missing(absent, value, line).map_err(|why| format!("{}: {why}", full_name(&parsed.path)));
+    };
     let mut word = OsString::from(format!("--{name}"));
     if takes_value(known) {
         word.push("=");
@@ -110,6 +138,28 @@ fn read_option(
     Ok(())
 }
 
+/// Skips an option that Lictor does not have. Fails unless its value asks for what Lictor does anyway.
+fn skip_missing(
+    option: &MissingOption,
+    value: Option<&str>,
+    line: &mut impl Iterator<Item = OsString>,
+) -> Result<(), String> {
+    let value = match value {
+        _ if option.is_switch => Some(value.and_then(go_boolean).unwrap_or(true).to_string()),
+        Some(value) => Some(value.to_owned()),
+        None => line.next().and_then(|word| word.into_string().ok()),
+    };
+    match value.is_some_and(|value| option.accepted.contains(&value.as_str())) {
+        true => Ok(()),
+        false => Err(format!("the option -{} is not supported. {}", option.name, option.why)),
+    }
+}
+
+/// Returns the options and arguments of a command and of all its subcommands.
+pub(crate) fn all_options(command: &Command) -> Vec<&Arg> {
+    command.get_arguments().chain(command.get_subcommands().flat_map(all_options)).collect()
+}
+
 fn find<'c>(command: &'c Command, name: &str) -> Option<&'c Arg> {
     command.get_arguments().find(|arg| names(arg).any(|n| n == name))
 }
@@ -126,7 +176,10 @@ pub(crate) fn takes_value(arg: &Arg) -> bool {
 
 fn unknown_option(command: &Command, path: &[String], name: &str) -> String {
     let known = command.get_arguments().filter(|arg| !arg.is_hide_set()).flat_map(names);
-    let hint = nearest(name, known).map_or_else(String::new, |near| format!(" Did you mean -{near}?"));
+    let hint = match all_options(command).into_iter().flat_map(names).any(|other| other == name) {
+        true => " Options go after the name of the command.".to_owned(),
+        false => nearest(name, known).map_or_else(String::new, |near| format!(" Did you mean -{near}?")),
+    };
     let command = full_name(path);
     format!("{command}: unknown option -{name}.{hint}\nSee: {command} -h")
 }
@@ -135,10 +188,25 @@ fn unknown_command(command: &Command, path: &[String], name: &str) -> String {
     if path == ["operator"] {
         return format!("Operator \"{name}\" subcommand failed: unknown subcommand \"{name}\"");
     }
-    let known = command.get_subcommands().map(Command::get_name);
-    let hint = nearest(name, known).map_or_else(String::new, |near| format!(" Did you mean \"{near}\"?"));
+    if let Some(why) = missing::command(name).filter(|_| path.is_empty()) {
+        return format!("lictor: the command \"{name}\" is not supported. {why}.");
+    }
+    let hint = suggestion(command, path, name).map_or_else(String::new, |near| format!(" Did you mean \"{near}\"?"));
     let command = full_name(path);
     format!("{command}: unknown command \"{name}\".{hint}\nSee: {command} -h")
+}
+
+/// Returns the subcommand that the user probably meant by `name`: a synonym, or else a similar spelling.
+fn suggestion<'c>(command: &'c Command, path: &[String], name: &str) -> Option<&'c str> {
+    let known = || command.get_subcommands().map(Command::get_name);
+    match (&*path.join(" "), name) {
+        ("kv", "list" | "ls") => Some("get -keys"),
+        ("services", "list" | "ls") => Some("lictor catalog services"),
+        _ => {
+            let synonyms = SYNONYMS.into_iter().find(|words| words.contains(&name)).unwrap_or_default();
+            known().find(|other| synonyms.contains(other)).or_else(|| nearest(name, known()))
+        }
+    }
 }
 
 /// Returns a command as users write it, beginning with the program's name.
@@ -211,9 +279,31 @@ mod tests {
         assert!(rewritten("agetn -dev").unwrap_err().contains("Did you mean \"agent\"?"));
         assert!(rewritten("nosuch").unwrap_err().ends_with("See: lictor -h"));
         let before_the_command = rewritten("-http-addr=x members").unwrap_err();
-        assert_eq!(before_the_command, "lictor: unknown option -http-addr.\nSee: lictor -h");
+        assert!(before_the_command.contains("-http-addr. Options go after the name of the command."));
+        assert!(rewritten("kv set a b").unwrap_err().contains("Did you mean \"put\"?"));
+        assert!(rewritten("kv rm a").unwrap_err().contains("Did you mean \"delete\"?"));
         assert!(rewritten("kv get -nosuch a").unwrap_err().ends_with("-nosuch.\nSee: lictor kv get -h"));
         assert!(rewritten("kv get -http-addr").unwrap_err().contains("-http-addr requires a value"));
+    }
+
+    #[test]
+    fn missing_options_are_refused_unless_they_change_nothing() {
+        assert_eq!(rewritten("kv get -namespace default a").unwrap(), "kv get -- a");
+        assert_eq!(rewritten("keyring -list-primary=0 -list").unwrap(), "keyring --list");
+        for line in ["kv get -namespace=team a", "kv get -namespace", "keyring -list-primary", "connect proxy"] {
+            assert!(rewritten(line).unwrap_err().contains(" is not supported. Lictor "), "{line}");
+        }
+        assert!(rewritten("members -namespace=a").unwrap_err().contains("unknown option"));
+    }
+
+    #[test]
+    fn options_among_the_arguments_are_noticed() {
+        let misplaced =
+            |line: &str| read(&crate::definition(), line.split(' ').map(OsString::from).collect()).unwrap().misplaced;
+        assert_eq!(misplaced("kv get a/ --token=secret").as_deref(), Some("-token"));
+        for line in ["kv put a -5", "kv put -- a -cas", "lock job head -n 1"] {
+            assert_eq!(misplaced(line), None, "{line}");
+        }
     }
 
     #[test]

@@ -2,9 +2,12 @@
 
 use std::process::ExitCode;
 
-use crate::client::{AgentOptions, Client};
+use api_client::endpoints::agent::Pool;
+use api_client::types::Member;
+
+use crate::client::{AgentOptions, Client, Error};
 use crate::error::{self, CommandError};
-use crate::help;
+use crate::{help, hint};
 
 /// Forces a failed member into the left state
 #[derive(Debug, clap::Args)]
@@ -32,7 +35,24 @@ fn force_leave(args: Args) -> Result<(), CommandError> {
     let [node] = &args.node[..] else {
         return Err(help::after("A single node name must be specified to force leave.", &["force-leave"]));
     };
-    Client::of_agent(args.client)
-        .and_then(|client| client.call(|api| api.agent().force_leave(node, args.prune)))
-        .map_err(|error| CommandError(error.message("force leaving")))
+    let failed = |error: Error| CommandError(error.message("force leaving"));
+    let client = Client::of_agent(args.client).map_err(failed)?;
+    let before = hint::is_shown().then(|| status_of(&client, node));
+    client.call(|api| api.agent().force_leave(node, args.prune)).map_err(failed)?;
+    match before {
+        Some(Ok(None)) => hint::hint(format_args!("\"lictor members\" lists no member named {node:?}.")),
+        Some(Ok(Some("alive"))) => {
+            hint::hint(format_args!("{node} is alive, so it will rejoin. To remove it, run \"lictor leave\" there."));
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Returns the status of a member in either pool, because the agent reports success for an unknown name, too.
+fn status_of(client: &Client, node: &str) -> Result<Option<&'static str>, Error> {
+    let lan = client.call(|api| api.agent().members(Pool::Lan))?;
+    // A client agent has no WAN pool.
+    let wan = client.call(|api| api.agent().members(Pool::Wan)).unwrap_or_default();
+    Ok(lan.iter().chain(&wan).find(|member| member.name == node).map(Member::status_name))
 }

@@ -2,8 +2,10 @@
 
 use serde::Serialize;
 
+use crate::line::printable_json;
+
 /// Output format of a command. Add it to the command's arguments with `#[command(flatten)]`.
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct Format {
     /// Output format: pretty or json.
     #[arg(long, value_name = "format", default_value = "pretty", value_parser = ["pretty", "json"])]
@@ -24,5 +26,14 @@ impl Format {
 
 /// Prints `value` as one indented JSON document on standard output.
 pub(crate) fn print_json<T: Serialize + ?Sized>(value: &T) {
-    say!("{}", serde_json::to_string_pretty(value).expect("the output types of commands serialize to JSON"));
+    let json = serde_json::to_string_pretty(value).expect("the output types of commands serialize to JSON");
+    say!("{}", printable_json(&json));
+}
+
+/// The `-format` option of a command that always prints JSON, so that scripts can pass it to every command.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub(crate) struct JsonOnly {
+    /// Output format. This command supports only json.
+    #[arg(long = "format", value_name = "format", value_parser = ["json"])]
+    _format: Option<String>,
 }

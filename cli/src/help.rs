@@ -1,33 +1,30 @@
-//! Help texts in Consul's format, where options have one dash.
+//! Help texts, generated from the definition of the commands. Options are shown with one dash, as in Consul.
 //!
-//! `-h` is also for programs, which expect Consul's commands and options and no others: what Consul does not have is listed apart.
-//! `lictor help` is for people, and has one list.
+//! An option with a `help_heading` is listed under that heading. The connection options are listed by name only, and
+//! `lictor help connection` describes them.
 
 use std::fmt::Write as _;
+use std::io::{self, IsTerminal as _};
 use std::process::ExitCode;
 
 use clap::{Arg, Command};
 
+use crate::client::CONNECTION_OPTIONS;
 use crate::error::CommandError;
-use crate::{flags, out};
+use crate::{flags, missing, out};
 
-mod classic;
+mod groups;
 
-/// Titles for commands and options that Consul 0.7 does not have.
-const MORE_COMMANDS: &str = "Additional commands";
-const MORE_OPTIONS: &str = "Additional options (one or two dashes are accepted)";
+/// The argument of `lictor help` that selects the description of the connection options.
+pub(crate) const CONNECTION_TOPIC: &str = "connection";
 
-/// Whom a help text is for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Reader {
-    Person,
-    Program,
-}
+/// The column at which descriptions are wrapped.
+const WIDTH: usize = 100;
 
-/// Prints the help of the command at `path`. Like Consul, it exits with status 1 and prints the list of all commands on
-/// standard error.
+/// Prints the help of the command at `path` for an incomplete command line, and returns status 1. As in Consul, the list
+/// of all commands goes to standard error.
 pub(crate) fn show(definition: &Command, path: &[String]) -> ExitCode {
-    let text = help(definition, path, Reader::Program);
+    let text = help(definition, path);
     if path.is_empty() {
         out::print_error(format_args!("{text}"));
     } else {
@@ -36,21 +33,36 @@ pub(crate) fn show(definition: &Command, path: &[String]) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Prints the help of a command for `lictor help`: who asks for it has made no mistake.
+/// Prints the help that the user asked for on standard output, and returns status 0.
 pub(crate) fn on_request(definition: &Command, path: &[String]) -> ExitCode {
-    show!("{}", help(definition, path, Reader::Person));
+    show!("{}", help(definition, path));
     ExitCode::SUCCESS
 }
 
-fn help(definition: &Command, path: &[String], reader: Reader) -> String {
-    let command = path.iter().fold(definition, |command, name| command.find_subcommand(name).unwrap_or(command));
-    text(&program(), command, path, reader)
+/// Prints the descriptions of the connection options of all commands.
+pub(crate) fn connection(definition: &Command) -> ExitCode {
+    let mut options: Vec<_> = flags::all_options(definition).into_iter().filter(|arg| is_for_connection(arg)).collect();
+    options.sort_by_key(|option| option.get_long());
+    options.dedup_by_key(|option| option.get_long());
+    let mut text = format!(
+        "{CONNECTION_OPTIONS} select an agent and authenticate to it. Each command lists those it accepts.\n\n"
+    );
+    for option in options {
+        write_option(&mut text, option);
+    }
+    show!("{text}");
+    ExitCode::SUCCESS
 }
 
 /// Makes the error for invalid arguments: the message and the help of the command at `path`, as Consul prints them.
 pub(crate) fn after(message: &str, path: &[&str]) -> CommandError {
     let path: Vec<_> = path.iter().map(|name| (*name).to_owned()).collect();
-    CommandError(format!("{message}\n\n{}", help(&crate::definition(), &path, Reader::Program).trim_end()))
+    CommandError(format!("{message}\n\n{}", help(&crate::definition(), &path).trim_end()))
+}
+
+fn help(definition: &Command, path: &[String]) -> String {
+    let command = path.iter().fold(definition, |command, name| command.find_subcommand(name).unwrap_or(command));
+    text(&program(), command, path, io::stdout().is_terminal())
 }
 
 /// Returns the name under which the program was called. Some users call it `consul`.
@@ -58,129 +70,188 @@ fn program() -> String {
     std::env::args_os().next().map_or_else(|| "lictor".to_owned(), |name| name.to_string_lossy().into_owned())
 }
 
-fn text(program: &str, command: &Command, path: &[String], reader: Reader) -> String {
+fn text(program: &str, command: &Command, path: &[String], is_for_terminal: bool) -> String {
     let name: String = std::iter::once(program).chain(path.iter().map(String::as_str)).collect::<Vec<_>>().join(" ");
+    let arguments: Vec<_> = command.get_positionals().filter(|arg| !arg.is_hide_set()).collect();
     let mut text = format!("Usage: {name}");
-    if command.has_subcommands() {
-        text.push_str(" <command> [options] [arguments]");
-    } else {
-        text.push_str(" [options]");
-        for positional in command.get_positionals().filter(|arg| !arg.is_hide_set()) {
-            let _ = write!(text, " [{}]", positional.get_id().as_str().to_uppercase());
+    text.push_str(if command.has_subcommands() { " <command> [options] [arguments]" } else { " [options]" });
+    for argument in &arguments {
+        for name in argument_names(argument) {
+            let _ = if argument.is_required_set() { write!(text, " {name}") } else { write!(text, " [{name}]") };
         }
     }
     text.push('\n');
     if let Some(about) = command.get_long_about().or(command.get_about()) {
         let _ = write!(text, "\n{about}\n");
     }
-    if command.has_subcommands() {
-        write_commands(&mut text, command, path, reader);
+    write_commands(&mut text, command, path);
+    if !arguments.is_empty() {
+        text.push_str("\nArguments:\n\n");
+        for argument in arguments {
+            let _ = writeln!(text, "  {}", argument_names(argument).join(" "));
+            write_description(&mut text, argument);
+        }
     }
-    write_options(&mut text, command, path, reader);
+    write_options(&mut text, command, is_for_terminal);
+    write_missing_options(&mut text, &path.join(" "), command);
     if let Some(more) = command.get_after_help() {
         let _ = write!(text, "\n{more}");
+    }
+    if path.is_empty() {
+        text.push_str("\nRun \"lictor <command> -h\" for the options of a command.\n");
     }
     text
 }
 
-/// Writes the commands. Programs parse the list that is indented by four spaces and expect Consul's commands there, so
-/// all others have a list of their own.
-fn write_commands(text: &mut String, command: &Command, path: &[String], reader: Reader) {
-    let mut names: Vec<_> = command.get_subcommands().map(|sub| (sub.get_name(), sub.get_about())).collect();
-    names.sort_unstable_by_key(|(name, _)| *name);
-    let known = |name: &str| reader == Reader::Person || !path.is_empty() || classic::COMMANDS.contains(&name);
-    let (classic, more): (Vec<_>, Vec<_>) = names.into_iter().partition(|(name, _)| known(name));
-    for (title, indent, names) in [("Commands", "    ", classic), (MORE_COMMANDS, "  ", more)] {
-        if names.is_empty() {
-            continue;
-        }
-        let _ = write!(text, "\n{title}:\n\n");
-        let width = names.iter().map(|(name, _)| name.len()).fold(12, usize::max);
-        for (name, about) in names {
-            let _ = writeln!(text, "{indent}{name:<width$}  {}", about.map(ToString::to_string).unwrap_or_default());
-        }
+fn argument_names(argument: &Arg) -> Vec<String> {
+    match argument.get_value_names() {
+        Some(names) => names.iter().map(|name| name.to_uppercase()).collect(),
+        None => vec![argument.get_id().as_str().to_uppercase()],
     }
 }
 
-/// Writes the sorted options. Options that Consul does not have for this command have a list of their own.
-fn write_options(text: &mut String, command: &Command, path: &[String], reader: Reader) {
-    let command_name = path.join(" ");
-    let is_visible = |arg: &&Arg| arg.get_long().is_some() && !arg.is_hide_set();
-    let mut options: Vec<_> = command.get_arguments().filter(is_visible).collect();
-    options.sort_unstable_by_key(|arg| arg.get_long());
-    let is_classic = |arg: &&Arg| flags::names(arg).any(|name| classic::has(&command_name, name));
-    let known = |arg: &&Arg| reader == Reader::Person || is_classic(arg);
-    let (classic, more): (Vec<_>, Vec<_>) = options.into_iter().partition(known);
-    for (title, options) in [("Options", classic), (MORE_OPTIONS, more)] {
-        if options.is_empty() {
-            continue;
+/// Writes the subcommands. Those of the program itself are grouped by task.
+fn write_commands(text: &mut String, command: &Command, path: &[String]) {
+    let mut rows: Vec<_> = command
+        .get_subcommands()
+        .filter(|sub| !sub.is_hide_set())
+        .map(|sub| (sub.get_name(), sub.get_about().map(ToString::to_string).unwrap_or_default()))
+        .collect();
+    rows.sort_unstable();
+    let width = rows.iter().map(|(name, _)| name.len()).fold(12, usize::max);
+    let mut write_group = |title: &str, rows: &[(&str, String)]| {
+        if !rows.is_empty() {
+            let _ = write!(text, "\n{title}:\n");
         }
-        let _ = write!(text, "\n{title}:\n\n");
-        for option in options {
-            write_option(text, option, &command_name, reader);
+        for (name, about) in rows {
+            let _ = writeln!(text, "    {name:<width$}  {about}");
         }
+    };
+    if !path.is_empty() {
+        return write_group("Commands", &rows);
+    }
+    for (title, names) in groups::GROUPS {
+        let take = |name: &&str| rows.iter().position(|row| row.0 == *name).map(|at| rows.remove(at));
+        write_group(title, &names.iter().filter_map(take).collect::<Vec<_>>());
+    }
+    write_group(groups::OTHERS, &rows);
+    let absent: Vec<_> = missing::COMMANDS.iter().map(|(name, why)| (*name, (*why).to_owned())).collect();
+    write_group("Consul commands that are not supported", &absent);
+}
+
+fn is_for_connection(option: &Arg) -> bool {
+    option.get_help_heading() == Some(CONNECTION_OPTIONS)
+}
+
+/// Writes the options, sorted by name within each heading.
+fn write_options(text: &mut String, command: &Command, is_for_terminal: bool) {
+    let visible = command.get_arguments().filter(|arg| arg.get_long().is_some() && !arg.is_hide_set());
+    let (connection, mut options): (Vec<_>, Vec<_>) = visible.partition(|arg| is_for_connection(arg));
+    let mut headings = vec![None];
+    for heading in options.iter().map(|option| option.get_help_heading()) {
+        if !headings.contains(&heading) {
+            headings.push(heading);
+        }
+    }
+    options.sort_unstable_by_key(|option| option.get_long());
+    for heading in headings {
+        for (at, option) in options.iter().filter(|option| option.get_help_heading() == heading).enumerate() {
+            if at == 0 {
+                let _ = write!(text, "\n{}:\n\n", heading.unwrap_or("Options"));
+            }
+            write_option(text, option);
+        }
+    }
+    if connection.is_empty() {
+        return;
+    }
+    let _ = write!(text, "\n{CONNECTION_OPTIONS} (see \"lictor help {CONNECTION_TOPIC}\"):\n\n");
+    let names: Vec<_> = connection.iter().filter_map(|option| option.get_long()).map(|it| format!("-{it}")).collect();
+    // Scripts that read the help, such as completions, expect one option per line.
+    if is_for_terminal {
+        write_wrapped(text, "  ", &names.join(" "));
+    } else {
+        let _ = writeln!(text, "  {}", names.join("\n  "));
     }
 }
 
-fn write_option(text: &mut String, option: &Arg, command_name: &str, reader: Reader) {
+fn write_option(text: &mut String, option: &Arg) {
     let value = match flags::takes_value(option) {
         true => format!("=<{}>", option.get_value_names().map_or("value", |names| &names[0]).to_lowercase()),
         false => String::new(),
     };
-    let long = option.get_long().into_iter();
-    for name in long.chain(option.get_visible_aliases().unwrap_or_default()) {
-        let name = if reader == Reader::Person { format!("-{name}") } else { dashed(command_name, name) };
-        let _ = writeln!(text, "  {name}{value}");
+    for name in option.get_long().into_iter().chain(option.get_visible_aliases().unwrap_or_default()) {
+        let _ = writeln!(text, "  -{name}{value}");
     }
-    for line in option.get_long_help().or(option.get_help()).map(ToString::to_string).unwrap_or_default().lines() {
-        let _ = writeln!(text, "      {line}");
+    write_description(text, option);
+}
+
+fn write_description(text: &mut String, arg: &Arg) {
+    for line in arg.get_long_help().or(arg.get_help()).map(ToString::to_string).unwrap_or_default().lines() {
+        write_wrapped(text, "      ", line);
     }
 }
 
-/// Returns an option's name for a list. It has two dashes if Consul has the command without this option, so that nobody
-/// takes it for one of Consul's. Command lines accept either form.
-pub(crate) fn dashed(command_name: &str, name: &str) -> String {
-    if classic::has(command_name, name) { format!("-{name}") } else { format!("--{name}") }
+fn write_missing_options(text: &mut String, name: &str, command: &Command) {
+    for (at, option) in missing::options(name, command).enumerate() {
+        if at == 0 {
+            text.push_str("\nConsul options that are not supported:\n\n");
+        }
+        let _ = writeln!(text, "  -{}", option.name);
+        write_wrapped(text, "      ", option.why);
+    }
+}
+
+/// Writes an indented line, and breaks it between words where it would exceed [`WIDTH`].
+fn write_wrapped(text: &mut String, indent: &str, line: &str) {
+    let mut words = line.split(' ');
+    let mut row = format!("{indent}{}", words.next().unwrap_or_default());
+    for word in words {
+        if row.chars().count() + word.chars().count() < WIDTH {
+            row.push(' ');
+        } else {
+            let _ = writeln!(text, "{row}");
+            indent.clone_into(&mut row);
+        }
+        row.push_str(word);
+    }
+    let _ = writeln!(text, "{}", row.trim_end());
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn options_are_shown_with_one_dash() {
+    fn help_of(path: &[&str], is_for_terminal: bool) -> String {
         let definition = crate::definition();
-        let path = ["kv".to_owned(), "get".to_owned()];
-        let get = definition.find_subcommand("kv").unwrap().find_subcommand("get").unwrap();
-        let text = text("lictor", get, &path, Reader::Program);
-        assert!(text.starts_with("Usage: lictor kv get [options] [KEY]\n"), "{text}");
-        assert!(text.contains("\n  -http-addr=<address>\n      "), "{text}");
-        assert!(text.contains("\n  -recurse\n      "), "{text}");
+        let command = path.iter().fold(&definition, |command, name| command.find_subcommand(name).unwrap());
+        let path: Vec<_> = path.iter().map(|name| (*name).to_owned()).collect();
+        text("lictor", command, &path, is_for_terminal)
     }
 
     #[test]
-    fn additional_options_have_a_list_of_their_own() {
-        let definition = crate::definition();
-        let help = |reader| text("lictor", definition.find_subcommand("exec").unwrap(), &["exec".to_owned()], reader);
-        let exec = help(Reader::Program);
-        let (classic, more) = exec.split_once("\nAdditional options").unwrap();
-        assert!(classic.contains("\n  -wait-repl=<time>\n") && !classic.contains("canary=<"), "{exec}");
-        assert!(more.contains("\n  --canary=<number>\n"), "{exec}");
-        let for_people = help(Reader::Person);
-        assert_eq!(for_people.matches("ptions:\n").count(), 1, "{for_people}");
-        let (canary, wait) = (for_people.find("\n  -canary=<number>\n"), for_people.find("\n  -wait=<time>\n"));
-        assert!(canary.is_some() && canary < wait && !for_people.contains("\n  --"), "{for_people}");
-        let all = text("lictor", &definition, &[], Reader::Program);
-        let (classic, more) = all.split_once("\nAdditional commands").unwrap();
-        assert!(classic.contains("\n    exec    ") && more.contains("\n  catalog  "), "{all}");
+    fn arguments_and_options_are_described() {
+        let text = help_of(&["kv", "put"], false);
+        assert!(text.starts_with("Usage: lictor kv put [options] [KEY] [DATA]\n"), "{text}");
+        assert!(text.contains("\n  -flags=<number>\n      ") && text.contains("\n  -cas\n      "), "{text}");
+        assert!(text.contains("not supported:\n\n  -namespace\n      "), "{text}");
+        assert!(text.lines().all(|line| line.len() <= WIDTH), "{text}");
     }
 
     #[test]
-    fn all_commands_of_consul_exist() {
-        let definition = crate::definition();
-        for name in classic::COMMANDS {
-            assert!(definition.find_subcommand(name).is_some(), "{name}");
-        }
+    fn connection_options_are_folded() {
+        let (terminal, piped) = (help_of(&["members"], true), help_of(&["members"], false));
+        assert!(terminal.contains("\n  -http-addr -token -token-file "), "{terminal}");
+        assert!(piped.contains("\n  -http-addr\n  -token\n  -token-file\n"), "{piped}");
+        assert!(!help_of(&["agent"], false).contains("help connection"));
+    }
+
+    #[test]
+    fn options_with_a_heading_have_their_own_section() {
+        let option = |name: &'static str| Arg::new(name).long(name);
+        let command = Command::new("c").args([option("b").help_heading("Rollout"), option("z"), option("a")]);
+        let text = text("lictor", &command, &["c".to_owned()], false);
+        assert!(text.ends_with("\nOptions:\n\n  -a\n  -z\n\nRollout:\n\n  -b\n"), "{text}");
     }
 
     #[test]
@@ -193,10 +264,12 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_listed_in_order() {
-        let text = text("lictor", &crate::definition(), &[], Reader::Program);
-        let at =
-            |name: &str| text.find(&format!("\n    {name}  ")).unwrap_or_else(|| panic!("{name} is not in {text}"));
-        assert!(at("agent      ") < at("kv         ") && at("kv         ") < at("version    "));
+    fn every_command_is_listed_once_under_its_task() {
+        let text = help_of(&[], false);
+        for command in crate::definition().get_subcommands().filter(|command| !command.is_hide_set()) {
+            assert_eq!(text.matches(&format!("\n    {} ", command.get_name())).count(), 1, "{text}");
+        }
+        assert!(text.contains("\nInspect a cluster:\n    status "), "{text}");
+        assert!(text.contains("\nOther commands:\n    completion "), "{text}");
     }
 }

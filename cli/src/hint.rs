@@ -5,6 +5,9 @@ use std::io::{self, IsTerminal as _};
 
 use crate::line::one_line;
 
+/// The hint for an empty list that access control may have filtered.
+pub(crate) const HIDDEN_BY_ACLS: &str = "If ACLs are enabled, the list contains only what your token may read.";
+
 /// Returns whether [`hint`] prints anything. Use it to skip a request that only a hint needs.
 pub(crate) fn is_shown() -> bool {
     io::stderr().is_terminal()

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use crate::client::{AgentOptions, Client, Error};
 use crate::error::{self, CommandError};
+use crate::format::Format;
 use crate::line::one_line;
 
 /// Prints the agent's statistics
@@ -19,31 +20,36 @@ use crate::line::one_line;
 pub(crate) struct Args {
     #[command(flatten)]
     client: AgentOptions,
+    #[command(flatten)]
+    format: Format,
     /// Extra arguments are ignored.
     #[arg(hide = true)]
     _rest: Vec<String>,
 }
 
 pub(crate) fn run(args: Args) -> ExitCode {
-    error::status_on_stdout(ask(args.client).map(|stats| show!("{stats}")))
+    error::status_for(&args.format, ask(args.client).map(|stats| args.format.print(&stats, formatted)))
 }
 
-fn ask(options: AgentOptions) -> Result<String, CommandError> {
+/// Values by section and name.
+type Stats = BTreeMap<String, BTreeMap<String, String>>;
+
+fn ask(options: AgentOptions) -> Result<Stats, CommandError> {
     let failed = |error: Error| CommandError(error.message("querying agent"));
     let client = Client::of_agent(options).map_err(failed)?;
-    Ok(formatted(&client.call(|api| api.agent().info()).map_err(failed)?.stats))
+    Ok(client.call(|api| api.agent().info()).map_err(failed)?.stats)
 }
 
-/// Statistics that Consul does not have. They are available over HTTP only, because tools parse this command's lines.
-const HTTP_ONLY: [(&str, Option<&str>); 4] =
+/// Statistics that Consul does not have. They are available as JSON only, because tools parse this command's lines.
+const JSON_ONLY: [(&str, Option<&str>); 4] =
     [("exec", None), ("peers", None), ("raft", Some("durable_index")), ("raft", Some("protocol_in_force"))];
 
 /// Formats sections and lines, sorted by name.
-fn formatted(stats: &BTreeMap<String, BTreeMap<String, String>>) -> String {
+fn formatted(stats: &Stats) -> String {
     let mut text = String::new();
-    for (section, lines) in stats.iter().filter(|(section, _)| !HTTP_ONLY.contains(&(section, None))) {
+    for (section, lines) in stats.iter().filter(|(section, _)| !JSON_ONLY.contains(&(section, None))) {
         let _ = writeln!(text, "{section}:");
-        for (name, value) in lines.iter().filter(|(name, _)| !HTTP_ONLY.contains(&(section, Some(name)))) {
+        for (name, value) in lines.iter().filter(|(name, _)| !JSON_ONLY.contains(&(section, Some(name)))) {
             let _ = writeln!(text, "\t{name} = {}", one_line(value));
         }
     }

@@ -8,10 +8,11 @@ use hyper::StatusCode;
 
 use crate::client::{AgentOptions, Client, Error};
 use crate::error::{self, CommandError};
+use crate::format::Format;
 use crate::help;
 
 /// Manages gossip encryption keys
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 #[command(
     disable_help_flag = true,
     long_about = "Manages the gossip encryption keys. To rotate a key, install the new key, make it the primary key\n\
@@ -23,9 +24,17 @@ use crate::help;
 pub(crate) struct Args {
     #[command(flatten)]
     client: AgentOptions,
+    #[command(flatten)]
+    format: Format,
     /// List all keys, with the number of members that have each key.
     #[arg(long)]
     list: bool,
+    /// With -list, show only the LAN pool of the agent's datacenter.
+    #[arg(long)]
+    local_only: bool,
+    /// Has no effect, because Lictor repeats a request until each member answers. Must be between 0 and 5.
+    #[arg(long = "relay-factor", value_name = "number", value_parser = clap::value_parser!(u8).range(..=5))]
+    _relay_factor: Option<u8>,
     /// Install a new key, without using it yet.
     #[arg(long, value_name = "key", default_value = "")]
     install: String,
@@ -63,19 +72,26 @@ impl Operation {
 
 pub(crate) fn run(args: Args) -> ExitCode {
     match operation(&args) {
-        Ok(Some(operation)) => error::status(run_operation(args.client, &operation)),
+        Ok(Some(operation)) => error::status(run_operation(args, &operation)),
         Ok(None) => help::show(&crate::definition(), &["keyring".to_owned()]),
         Err(failed) => error::status(Err(failed)),
     }
 }
 
 /// Runs an operation and prints its progress, once the agent is known to be reachable.
-fn run_operation(options: AgentOptions, operation: &Operation) -> Result<(), CommandError> {
-    let client = Client::of_agent(options).and_then(|client| client.check_connection().map(|()| client));
+fn run_operation(args: Args, operation: &Operation) -> Result<(), CommandError> {
+    let client = Client::of_agent(args.client).and_then(|client| client.check_connection().map(|()| client));
     let client = client.map_err(|error| connection_error(&error))?;
-    say!("==> {}...", operation.title());
-    let text = execute(&client, operation)?;
-    say!("==> Done!\n{text}");
+    if !args.format.is_json() {
+        say!("==> {}...", operation.title());
+    }
+    let mut pools = execute(&client, operation)?;
+    if args.local_only {
+        // The agent's own datacenter is the nearest, and so the first.
+        let datacenters = client.call(|api| api.catalog().datacenters()).map_err(|error| connection_error(&error))?;
+        pools.retain(|pool| !pool.wan && datacenters.first() == Some(&pool.datacenter));
+    }
+    args.format.print(&pools, |pools| format!("==> Done!\n{}\n", format_keys(pools)));
     Ok(())
 }
 
@@ -85,6 +101,9 @@ fn connection_error(error: &Error) -> CommandError {
 
 /// Returns the requested operation, if there is one.
 fn operation(args: &Args) -> Result<Option<Operation>, CommandError> {
+    if args.local_only && !args.list {
+        return Err(CommandError("-local-only requires -list: a key change applies to all datacenters".to_owned()));
+    }
     let given = |key: &String| Some(key.clone()).filter(|key| !key.is_empty());
     let tasks = [
         args.list.then_some(Operation::List),
@@ -100,8 +119,8 @@ fn operation(args: &Args) -> Result<Option<Operation>, CommandError> {
     }
 }
 
-/// Runs an operation and returns the text to print.
-fn execute(client: &Client, operation: &Operation) -> Result<String, CommandError> {
+/// Runs an operation and returns the listed pools, of which a change has none.
+fn execute(client: &Client, operation: &Operation) -> Result<Vec<Keyring>, CommandError> {
     let operator = client.api().operator();
     let pools = client.call(|_| async {
         match operation {
@@ -113,7 +132,7 @@ fn execute(client: &Client, operation: &Operation) -> Result<String, CommandErro
         Ok(Vec::new())
     });
     match pools {
-        Ok(pools) => Ok(format_keys(&pools)),
+        Ok(pools) => Ok(pools),
         Err(Error::Status { status: StatusCode::INTERNAL_SERVER_ERROR, text }) => {
             Err(CommandError(format_errors(&text).unwrap_or_else(|| format!("error: {text}"))))
         }
@@ -163,7 +182,7 @@ mod tests {
 
     fn args(list: bool, keys: [&str; 3]) -> Args {
         let [install, used, remove] = keys.map(str::to_owned);
-        Args { client: AgentOptions::default(), list, install, used, remove, _rest: Vec::new() }
+        Args { list, install, used, remove, ..Args::default() }
     }
 
     #[test]

@@ -12,6 +12,7 @@ mod dev;
 mod error;
 mod event;
 mod exec;
+mod explain;
 mod flags;
 mod force_leave;
 mod format;
@@ -28,9 +29,11 @@ mod login;
 mod maint;
 mod man;
 mod members;
+mod missing;
 mod monitor;
 mod operator;
 mod rtt;
+mod services;
 mod snapshot;
 mod status;
 mod table;
@@ -89,6 +92,7 @@ enum Commands {
     Operator(operator::Args),
     Reload(lifecycle::ReloadArgs),
     Rtt(rtt::Args),
+    Services(Box<services::Args>),
     Snapshot(snapshot::Args),
     Status(status::Args),
     Tls(tls::Args),
@@ -117,6 +121,9 @@ fn run(args: Vec<OsString>) -> ExitCode {
     if let Some((first, path)) = args.split_first()
         && *first == *"help"
     {
+        if path == [help::CONNECTION_TOPIC] {
+            return help::connection(&definition);
+        }
         return match flags::read(&definition, path.to_vec()) {
             Ok(parsed) => help::on_request(&definition, &parsed.path),
             Err(message) => refuse(&message),
@@ -126,10 +133,22 @@ fn run(args: Vec<OsString>) -> ExitCode {
         Ok(parsed) => parsed,
         Err(message) => return refuse(&message),
     };
-    if parsed.help || !parsed.complete {
+    if parsed.help {
+        return help::on_request(&definition, &parsed.path);
+    }
+    if !parsed.complete {
         return help::show(&definition, &parsed.path);
     }
-    let matches = match definition.try_get_matches_from(parsed.args) {
+    let status = execute(definition, parsed.args);
+    if let Some(option) = parsed.misplaced {
+        hint::hint(format_args!("{option} was read as an argument. Options go before the first argument."));
+    }
+    status
+}
+
+/// Parses a command line in clap's syntax, and runs the command.
+fn execute(definition: Command, args: Vec<OsString>) -> ExitCode {
+    let matches = match definition.try_get_matches_from(args) {
         Ok(matches) => matches,
         Err(error) => return refuse(&flags::sentence(&error)),
     };
@@ -163,6 +182,7 @@ fn run(args: Vec<OsString>) -> ExitCode {
         Commands::Operator(args) => operator::run(args),
         Commands::Reload(args) => lifecycle::reload(args),
         Commands::Rtt(args) => rtt::run(args),
+        Commands::Services(args) => services::run(*args),
         Commands::Snapshot(args) => snapshot::run(args),
         Commands::Status(args) => status::run(args),
         Commands::Tls(args) => tls::run(args),

@@ -5,9 +5,12 @@ use std::fmt::Write as _;
 use std::process::ExitCode;
 
 use api_client::types::Check;
+use serde_json::json;
 
 use crate::client::{Agent, Client, Error, Options};
 use crate::error::{self, CommandError};
+use crate::format::Format;
+use crate::hint;
 use crate::line::one_line;
 
 /// ID of the check that marks a node in maintenance.
@@ -29,6 +32,8 @@ const SERVICE_CHECK: &str = "_service_maintenance:";
 pub(crate) struct Args {
     #[command(flatten)]
     client: Agent,
+    #[command(flatten)]
+    format: Format,
     /// Disable maintenance mode.
     #[arg(long)]
     disable: bool,
@@ -47,11 +52,11 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> ExitCode {
-    error::status(maintain(args).map(|text| show!("{text}")))
+    error::status(maintain(args))
 }
 
-/// Changes or lists maintenance modes and returns the text to print.
-fn maintain(args: Args) -> Result<String, CommandError> {
+/// Changes or lists maintenance modes.
+fn maintain(args: Args) -> Result<(), CommandError> {
     if args.enable && args.disable {
         return Err(CommandError("Only one of -enable or -disable may be provided".to_owned()));
     }
@@ -65,7 +70,7 @@ fn maintain(args: Args) -> Result<String, CommandError> {
     let failed = |error: Error| CommandError(format!("Error querying Lictor agent: {error}"));
     let client = Client::new(Options::from(args.client)).map_err(failed)?;
     if !change {
-        return list(&client).map_err(failed);
+        return list(&client, &args.format).map_err(failed);
     }
     let (changed, what, of) = match &*args.service {
         "" => (client.call(|api| api.agent().node_maintenance(args.enable, &args.reason)), "Node", String::new()),
@@ -77,31 +82,56 @@ fn maintain(args: Args) -> Result<String, CommandError> {
     let (begins, doing) = if args.enable { ("enabled", "enabling") } else { ("disabled", "disabling") };
     let doing = format!("{doing} {} maintenance", what.to_lowercase());
     changed.map_err(|error| CommandError(error.http_message(&doing)))?;
-    Ok(format!("{what} maintenance is now {begins}{of}\n"))
+    let changed = json!({ "Enabled": args.enable, "ServiceID": Some(&args.service).filter(|id| !id.is_empty()) });
+    args.format.print(&changed, |_| format!("{what} maintenance is now {begins}{of}\n"));
+    Ok(())
 }
 
-fn list(client: &Client) -> Result<String, Error> {
-    let agent = client.call(|api| api.agent().info())?;
-    Ok(formatted(&agent.config.node_name, &client.call(|api| api.agent().checks())?))
+/// A node or service in maintenance mode.
+#[derive(serde::Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Maintenance<'a> {
+    node: &'a str,
+    /// `None` for the node itself.
+    #[serde(rename = "ServiceID")]
+    service: Option<&'a str>,
+    reason: &'a str,
 }
 
-/// Formats the node and the services in maintenance, according to the agent's checks.
-fn formatted(node: &str, checks: &BTreeMap<String, Check>) -> String {
+fn list(client: &Client, format: &Format) -> Result<(), Error> {
+    let (agent, checks) = (client.call(|api| api.agent().info())?, client.call(|api| api.agent().checks())?);
+    let node = &agent.config.node_name;
+    let found = in_maintenance(node, &checks);
+    format.print(found.as_slice(), formatted);
+    if found.is_empty() {
+        hint::hint(format_args!("Neither node {node} nor any of its services is in maintenance mode."));
+    }
+    Ok(())
+}
+
+/// Returns the node and the services in maintenance, according to the agent's checks.
+fn in_maintenance<'a>(node: &'a str, checks: &'a BTreeMap<String, Check>) -> Vec<Maintenance<'a>> {
+    let marks = checks.iter().filter(|(id, _)| *id == NODE_CHECK || id.starts_with(SERVICE_CHECK));
+    marks
+        .map(|(id, check)| Maintenance { node, service: id.strip_prefix(SERVICE_CHECK), reason: &check.notes })
+        .collect()
+}
+
+fn formatted(found: &[Maintenance<'_>]) -> String {
     let mut text = String::new();
-    for (id, check) in checks {
-        let reason = one_line(&check.notes);
-        if id == NODE_CHECK {
-            let _ = writeln!(text, "Node:\n  Name:   {node}\n  Reason: {reason}\n");
-        } else if let Some(service) = id.strip_prefix(SERVICE_CHECK) {
-            let _ = writeln!(text, "Service:\n  ID:     {}\n  Reason: {reason}\n", one_line(service));
-        }
+    for Maintenance { node, service, reason } in found {
+        let reason = one_line(reason);
+        let _ = match service {
+            None => writeln!(text, "Node:\n  Name:   {node}\n  Reason: {reason}\n"),
+            Some(service) => writeln!(text, "Service:\n  ID:     {}\n  Reason: {reason}\n", one_line(service)),
+        };
     }
     text
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{from_value, json};
+    use serde_json::from_value;
 
     use super::*;
 
@@ -109,9 +139,17 @@ mod tests {
     fn invalid_requests_are_refused_without_a_call() {
         let refused = |enable, disable, reason: &str, service: &str| {
             let (reason, service) = (reason.to_owned(), service.to_owned());
-            maintain(Args { client: Agent::default(), disable, enable, reason, service, _rest: Vec::new() })
-                .unwrap_err()
-                .0
+            maintain(Args {
+                client: Agent::default(),
+                format: Format::default(),
+                disable,
+                enable,
+                reason,
+                service,
+                _rest: Vec::new(),
+            })
+            .unwrap_err()
+            .0
         };
         assert_eq!(refused(true, true, "", ""), "Only one of -enable or -disable may be provided");
         assert_eq!(refused(false, true, "x", ""), "Reason may only be provided with -enable");
@@ -125,9 +163,9 @@ mod tests {
             "_node_maintenance": { "Notes": "broken disk" }, "_service_maintenance:m1": { "Notes": "why" }, "mem": {}
         });
         assert_eq!(
-            formatted("foobar", &from_value(checks).unwrap()),
+            formatted(&in_maintenance("foobar", &from_value(checks).unwrap())),
             "Node:\n  Name:   foobar\n  Reason: broken disk\n\nService:\n  ID:     m1\n  Reason: why\n\n"
         );
-        assert_eq!(formatted("foobar", &BTreeMap::new()), "");
+        assert_eq!(formatted(&[]), "");
     }
 }

@@ -1,17 +1,22 @@
 //! `lictor members`: members of the cluster.
 
+use std::io::{self, IsTerminal as _};
 use std::process::ExitCode;
 
 use api_client::endpoints::agent::Pool;
 use api_client::types::Member;
-use lictor_core::config::OTHER_DATACENTER_TAG;
+use lictor_core::config::{BUILD_TAG, OTHER_DATACENTER_TAG};
 
 use crate::client::{AgentOptions, Client, Error};
 use crate::error::{self, CommandError};
-use crate::regexp;
+use crate::format::{Format, print_json};
 use crate::table::table;
+use crate::{hint, regexp};
 
 mod versions;
+
+/// Exit status if no member matches.
+const NO_MATCH: u8 = 2;
 
 /// Lists the members of the cluster
 #[derive(Debug, clap::Args)]
@@ -27,6 +32,8 @@ mod versions;
 pub(crate) struct Args {
     #[command(flatten)]
     client: AgentOptions,
+    #[command(flatten)]
+    format: Format,
     /// Show all tags of each member.
     #[arg(long)]
     detailed: bool,
@@ -44,48 +51,59 @@ pub(crate) struct Args {
     _rest: Vec<String>,
 }
 
-pub(crate) fn run(args: Args) -> ExitCode {
-    match listed(args) {
-        Ok(Some(text)) => {
-            show!("{text}");
-            ExitCode::SUCCESS
-        }
-        Ok(None) => ExitCode::from(2),
-        Err(failed) => error::status_on_stdout(Err(failed)),
-    }
+/// A member in JSON: the object of the HTTP API, and its status as a word.
+#[derive(serde::Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct MemberJson<'m> {
+    #[serde(flatten)]
+    member: &'m Member,
+    status_name: &'static str,
 }
 
-/// Returns the table; `None` if no member matches.
-fn listed(args: Args) -> Result<Option<String>, CommandError> {
+pub(crate) fn run(args: Args) -> ExitCode {
+    let format = args.format.clone();
+    list(args).unwrap_or_else(|failed| error::status_for(&format, Err(failed)))
+}
+
+/// Prints the members, and returns the exit status.
+fn list(args: Args) -> Result<ExitCode, CommandError> {
     let status = regexp::compile(&args.status)
         .map_err(|error| CommandError(format!("Failed to compile status regexp: {error}")))?;
+    // Scripts expect the version of Consul in the Build column, and people expect that of Lictor.
+    let shows_own_build = !args.detailed && io::stdout().is_terminal();
     // Versions and the IDs of datacenters, which tell two of one name apart, are in tags that Consul's members do not have.
-    let all_tags = args.versions || args.wan && args.detailed;
+    let all_tags = args.versions || args.wan && args.detailed || shows_own_build || args.format.is_json();
     let failed = |error: Error| CommandError(error.message("retrieving members"));
     let client = Client::of_agent(args.client).map_err(failed)?;
     let query = client.api().agent().members(if args.wan { Pool::Wan } else { Pool::Lan });
     let mut all = client.call(|_| if all_tags { query.all_tags() } else { query }).map_err(failed)?;
     all.sort_by(|a, b| a.name.cmp(&b.name));
     let members: Vec<_> = all.iter().filter(|member| status.is_match(member.status_name())).collect();
-    if members.is_empty() {
-        return Ok(None);
+    if args.format.is_json() {
+        let json = members.iter().map(|member| MemberJson { member, status_name: member.status_name() });
+        print_json(&json.collect::<Vec<_>>());
+    } else if !members.is_empty() {
+        let (titles, row): (_, fn(&Member) -> _) = match (args.versions, args.detailed) {
+            (true, _) => (versions::TITLES, versions::row),
+            (false, true) => (&["Node", "Address", "Status", "Tags"], detailed),
+            (false, false) => (&["Node", "Address", "Status", "Type", "Build", "Protocol", "DC"], standard),
+        };
+        let titles = titles.iter().map(|title| (*title).to_owned()).collect();
+        show!("{}", table(&std::iter::once(titles).chain(members.iter().copied().map(row)).collect::<Vec<_>>()));
+        // Each datacenter has its own version in force.
+        if args.versions
+            && !args.wan
+            && let Some(reason) = protocol_in_force(&client).and_then(|in_force| versions::held_back(&all, in_force))
+        {
+            say!("\n{reason}");
+        }
     }
-    let (titles, row): (_, fn(&Member) -> _) = match (args.versions, args.detailed) {
-        (true, _) => (versions::TITLES, versions::row),
-        (false, true) => (&["Node", "Address", "Status", "Tags"], detailed),
-        (false, false) => (&["Node", "Address", "Status", "Type", "Build", "Protocol", "DC"], standard),
-    };
-    let titles = titles.iter().map(|title| (*title).to_owned()).collect();
-    let rows: Vec<_> = std::iter::once(titles).chain(members.into_iter().map(row)).collect();
-    let mut text = table(&rows);
-    // Each datacenter has its own version in force.
-    if args.versions
-        && !args.wan
-        && let Some(reason) = protocol_in_force(&client).and_then(|in_force| versions::held_back(&all, in_force))
-    {
-        text = format!("{text}\n{reason}\n");
+    if all.is_empty() {
+        hint::hint(format_args!("There are no members. {}", hint::HIDDEN_BY_ACLS));
+    } else if members.is_empty() {
+        hint::hint(format_args!("No member has a status that matches {:?}.", args.status));
     }
-    Ok(Some(text))
+    Ok(if members.is_empty() { ExitCode::from(NO_MATCH) } else { ExitCode::SUCCESS })
 }
 
 /// Asks the agent which version of the protocol is in force. `None` if it does not know, or may not tell.
@@ -105,8 +123,9 @@ fn standard(member: &Member) -> Vec<String> {
         "node" => "client",
         _ => "unknown",
     };
-    // The commit follows the colon.
-    let build = member.tag("build").split(':').next().unwrap_or_default();
+    // Lictor's own tag is present only if all tags were requested. In either tag, the commit follows the version.
+    let build = Some(member.tag(BUILD_TAG)).filter(|build| !build.is_empty()).unwrap_or(member.tag("build"));
+    let build = build.split([':', ' ']).next().unwrap_or_default();
     let datacenter = match member.tag(OTHER_DATACENTER_TAG) {
         "" => member.tag("dc").to_owned(),
         _ => {

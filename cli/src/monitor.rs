@@ -3,8 +3,9 @@
 use std::io;
 use std::process::ExitCode;
 
-use crate::client::{self, AgentOptions, Client, Error};
+use crate::client::{AgentOptions, Answer, Client, Error};
 use crate::error::{self, CommandError};
+use crate::format::Format;
 
 /// Streams the agent's log
 #[derive(Debug, clap::Args)]
@@ -17,6 +18,11 @@ use crate::error::{self, CommandError};
 pub(crate) struct Args {
     #[command(flatten)]
     client: AgentOptions,
+    #[command(flatten)]
+    format: Format,
+    /// Print each line as a JSON object. Same as -format=json.
+    #[arg(long)]
+    log_json: bool,
     /// Log level: trace, debug, info, warn or err.
     #[arg(long, value_name = "level", default_value = "info")]
     log_level: String,
@@ -32,15 +38,16 @@ pub(crate) fn run(args: Args) -> ExitCode {
 fn follow(args: Args) -> Result<(), CommandError> {
     let failed = |error: Error| CommandError(error.message("starting monitor"));
     let client = Client::of_agent(args.client).map_err(failed)?;
-    let mut out = io::stdout().lock();
-    let log = async { client::copy(client.api().agent().monitor(&args.log_level).await?, &mut out).await };
-    match client::runtime().and_then(|runtime| runtime.block_on(client::until_interrupted(log)).transpose()) {
+    let mut query = vec![("loglevel", args.log_level.as_str())];
+    query.extend((args.log_json || args.format.is_json()).then_some(("logjson", "true")));
+    let followed = client.follow("agent/monitor", &query, &mut io::stdout().lock());
+    match followed.and_then(|answer| answer.map(Answer::ok).transpose()) {
         Ok(None) => Ok(()),
         // The reader has closed the pipe.
         Err(Error::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         // An invalid level is reported in the wording of the RPC protocol.
         Err(error @ Error::Status { .. }) => Err(CommandError(format!("Error starting monitor: {}", error.text()))),
-        Ok(Some(())) | Err(Error::Broken { .. }) => Err(ended()),
+        Ok(Some(_)) | Err(Error::Broken { .. }) => Err(ended()),
         Err(error) => Err(failed(error)),
     }
 }

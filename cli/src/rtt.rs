@@ -4,9 +4,11 @@ use std::process::ExitCode;
 
 use api_client::types::{self, AgentConfig, DatacenterCoordinates, NodeCoordinate};
 use lictor_core::coordinate::{Coordinate, DIMENSIONS, distance};
+use serde_json::json;
 
 use crate::client::{Client, Error, Options};
 use crate::error::{self, CommandError};
+use crate::format::Format;
 use crate::help;
 
 /// Estimates the round-trip time between two nodes
@@ -22,18 +24,21 @@ use crate::help;
 pub(crate) struct Args {
     #[command(flatten)]
     client: Options,
+    #[command(flatten)]
+    format: Format,
     /// Use the coordinates of servers in the WAN pool.
     #[arg(long)]
     wan: bool,
-    /// Node names.
+    /// One or two node names.
+    #[arg(value_name = "NODE...")]
     node: Vec<String>,
 }
 
 pub(crate) fn run(args: Args) -> ExitCode {
-    error::status(estimate(args).map(|estimate| say!("{estimate}")))
+    error::status(estimate(args))
 }
 
-fn estimate(args: Args) -> Result<String, CommandError> {
+fn estimate(args: Args) -> Result<(), CommandError> {
     let (first, second) = match &args.node[..] {
         [first] => (first, None),
         [first, second] => (first, Some(second)),
@@ -66,7 +71,10 @@ fn estimate(args: Args) -> Result<String, CommandError> {
         coordinate_of.ok_or_else(|| CommandError(format!("Could not find a coordinate for node \"{node}\"")))
     };
     let rtt = distance(coordinate_of(first)?, coordinate_of(&second)?).as_secs_f64() * 1e3;
-    Ok(format!("Estimated {first} <-> {second} rtt: {rtt:.3} ms (using {kind} coordinates)"))
+    let estimate = json!({ "From": first, "To": second, "Milliseconds": rtt, "Pool": kind });
+    args.format
+        .print(&estimate, |_| format!("Estimated {first} <-> {second} rtt: {rtt:.3} ms (using {kind} coordinates)\n"));
+    Ok(())
 }
 
 /// Checks that a name is one of the WAN pool.
@@ -103,7 +111,7 @@ fn coordinate(given: &types::Coordinate) -> Option<Coordinate> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{from_value, json};
+    use serde_json::from_value;
 
     use super::*;
 

@@ -11,6 +11,7 @@ use lictor_runtime::guard::Guard;
 
 use crate::client::{self, Client, Error, Options};
 use crate::error::{self, CommandError};
+use crate::format::JsonOnly;
 use crate::help;
 use crate::signals::{ENDING, Signals};
 
@@ -27,6 +28,8 @@ use crate::signals::{ENDING, Signals};
 pub(crate) struct Args {
     #[command(flatten)]
     client: Options,
+    #[command(flatten)]
+    _format: JsonOnly,
     /// Key to watch. Requires -type=key.
     #[arg(long, value_name = "key", default_value = "")]
     key: String,
@@ -78,7 +81,7 @@ fn failed(error: &Error) -> CommandError {
 }
 
 fn plan(args: Args) -> Result<Watch, CommandError> {
-    let Args { client, key, name, passingonly, prefix, service, shell, state, tag, r#type, command } = args;
+    let Args { client, key, name, passingonly, prefix, service, shell, state, tag, r#type, command, .. } = args;
     if r#type.is_empty() {
         return Err(help::after("Watch type must be specified", &["watch"]));
     }

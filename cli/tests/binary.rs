@@ -67,10 +67,43 @@ fn help_says_what_the_filters_of_events_look_at() {
 
 #[test]
 fn help_that_was_asked_for_is_no_failure() {
-    for (args, expected) in [(&["help"][..], "Commands:"), (&["help", "kv", "get"], " kv get [options] [KEY]")] {
+    for (args, expected) in [(&["help"][..], "Run an agent:"), (&["help", "kv", "get"], " kv get [options] [KEY]")] {
         let output = lictor(args);
         assert_eq!(output.status.code(), Some(0), "{args:?}");
         assert!(String::from_utf8_lossy(&output.stdout).contains(expected), "{output:?}");
     }
     assert_eq!(lictor(&["help", "nosuch"]).status.code(), Some(1));
+}
+
+#[test]
+fn strict_validation_rejects_an_unknown_key_of_a_service() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), r#"{"service": {"name": "web", "prot": 80}}"#).unwrap();
+    let path = file.path().to_str().unwrap();
+    assert!(lictor(&["validate", path]).status.success());
+    let strict = lictor(&["validate", "-strict", path]);
+    assert!(!strict.status.success() && output_of(&strict).contains("unknown key prot"), "{strict:?}");
+}
+
+#[test]
+fn certificates_take_the_options_of_consul() {
+    let directory = tempfile::tempdir().unwrap();
+    let tls = |args: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_lictor"));
+        let output = command.arg("tls").args(args.split(' ')).current_dir(directory.path()).output().unwrap();
+        (output.status.success(), output_of(&output))
+    };
+    let contains = |file: &str, text: &str| {
+        let certificates = lictor_runtime::tls::certificates(&directory.path().join(file)).unwrap();
+        certificates[0].windows(text.len()).any(|window| window == text.as_bytes())
+    };
+    assert!(tls("ca create -additional-name-constraint=a.test").1.contains("requires -name-constraint"));
+    assert!(tls("ca create -name-constraint -additional-name-constraint=a.test -cluster-id=c1 -common-name=Ours").0);
+    for text in ["a.test", "localhost", "spiffe://c1.consul", "Ours"] {
+        assert!(contains("consul-agent-ca.pem", text), "{text}");
+    }
+    assert!(tls("cert create -client -node=n1").1.contains("-node requires -server"));
+    assert!(!tls("cert create -server -node=*").0);
+    assert!(tls("cert create -server -node=n1").0);
+    assert!(contains("dc1-server-consul-0.pem", "n1.server.dc1.consul"));
 }

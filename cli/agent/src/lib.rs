@@ -46,6 +46,8 @@ pub mod watch;
 pub use embedded::{Agent, Builder, Error};
 #[cfg(test)]
 use lictor_test_signals as _;
+#[doc(hidden)]
+pub use settings::service_files;
 pub use version::{REVISION, VERSION};
 #[doc(hidden)]
 pub use version::{consul_version, is_named_consul};

@@ -7,33 +7,36 @@ use lictor_runtime::tls::Files;
 
 use super::Error;
 
+/// The heading of the connection options in help texts.
+pub const CONNECTION_OPTIONS: &str = "Connection options";
+
 /// Options of all commands that connect to an agent.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Agent {
     /// Address of the agent: host:port, https://host:port or unix:///path. [default: $CONSUL_HTTP_ADDR or
     /// 127.0.0.1:8500]
-    #[arg(long, value_name = "address")]
+    #[arg(long, value_name = "address", help_heading = CONNECTION_OPTIONS)]
     pub(super) http_addr: Option<String>,
     /// ACL token. [default: $CONSUL_HTTP_TOKEN, or the agent's default token]
-    #[arg(long, value_name = "token")]
+    #[arg(long, value_name = "token", help_heading = CONNECTION_OPTIONS)]
     pub(super) token: Option<String>,
     /// File that contains the ACL token. Overrides any other token. [default: $CONSUL_HTTP_TOKEN_FILE]
-    #[arg(long, value_name = "path")]
+    #[arg(long, value_name = "path", help_heading = CONNECTION_OPTIONS)]
     pub(super) token_file: Option<PathBuf>,
     /// File of CA certificates to trust for HTTPS. [default: $CONSUL_CACERT, or the system's CA certificates]
-    #[arg(long, value_name = "path")]
+    #[arg(long, value_name = "path", help_heading = CONNECTION_OPTIONS)]
     pub(super) ca_file: Option<PathBuf>,
     /// Directory of CA certificate files to trust for HTTPS. [default: $CONSUL_CAPATH]
-    #[arg(long, value_name = "path")]
+    #[arg(long, value_name = "path", help_heading = CONNECTION_OPTIONS)]
     pub(super) ca_path: Option<PathBuf>,
     /// Client certificate file, for agents that set verify_incoming. [default: $CONSUL_CLIENT_CERT]
-    #[arg(long, value_name = "path")]
+    #[arg(long, value_name = "path", help_heading = CONNECTION_OPTIONS)]
     pub(super) client_cert: Option<PathBuf>,
     /// Private key file for the client certificate. [default: $CONSUL_CLIENT_KEY]
-    #[arg(long, value_name = "path")]
+    #[arg(long, value_name = "path", help_heading = CONNECTION_OPTIONS)]
     pub(super) client_key: Option<PathBuf>,
     /// Name to verify in the agent's certificate. [default: $CONSUL_TLS_SERVER_NAME, or the host in the address]
-    #[arg(long, value_name = "name")]
+    #[arg(long, value_name = "name", help_heading = CONNECTION_OPTIONS)]
     pub(super) tls_server_name: Option<String>,
 }
 
@@ -92,10 +95,10 @@ pub struct Options {
     #[command(flatten)]
     pub(super) agent: Agent,
     /// Datacenter to query. [default: the agent's datacenter]
-    #[arg(long, value_name = "name", default_value = "")]
+    #[arg(long, value_name = "name", default_value = "", help_heading = CONNECTION_OPTIONS)]
     pub(super) datacenter: String,
     /// Allow any server to respond, not only the leader. This is faster, but the result may be stale.
-    #[arg(long)]
+    #[arg(long, help_heading = CONNECTION_OPTIONS)]
     pub(super) stale: bool,
 }
 
@@ -130,7 +133,7 @@ pub struct AgentOptions {
     pub(super) agent: Agent,
     /// RPC address, as used by older Consul releases. Lictor uses HTTP instead: if no HTTP address is given, it
     /// connects to port 8500 of the host in this address. [default: $CONSUL_RPC_ADDR]
-    #[arg(long, value_name = "address")]
+    #[arg(long, value_name = "address", help_heading = CONNECTION_OPTIONS)]
     pub(super) rpc_addr: Option<String>,
 }
 

@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 
 use super::connection::{Failure, Stream, Target, dial};
 use super::error::Error;
+use super::refusal::Refusal;
 
 /// A transport whose errors have an [`Error`] as their cause.
 #[derive(Clone, Debug)]
@@ -98,11 +99,11 @@ type Exchange<'a> = BoxFuture<'a, Result<Response<Body>, TransportError>>;
 
 impl Transport for CommandTransport {
     fn send(&self, request: Request<Bytes>) -> Exchange<'_> {
-        self.context(&request).wrap(self.http.send(request))
+        self.context(&request).wrap(Refusal::of(&request), self.http.send(request))
     }
 
     fn upload(&self, request: Request<Body>) -> Exchange<'_> {
-        self.context(&request).wrap(self.http.upload(request))
+        self.context(&request).wrap(Refusal::of(&request), self.http.upload(request))
     }
 
     fn now(&self) -> Duration {
@@ -125,10 +126,10 @@ struct Context {
 }
 
 impl Context {
-    /// Rewords the errors of an exchange, including those of its response body.
-    fn wrap(self, exchange: Exchange<'_>) -> Exchange<'_> {
+    /// Rewords the errors of an exchange, including those of its response body, and records a refusal.
+    fn wrap(self, refusal: Refusal, exchange: Exchange<'_>) -> Exchange<'_> {
         Box::pin(async move {
-            let response = exchange.await.map_err(|error| self.reword(error))?;
+            let response = refusal.record(exchange.await.map_err(|error| self.reword(error))?);
             Ok(response.map(|body| Body::from_stream(body.into_stream().map_err(move |error| self.reword(error)))))
         })
     }

@@ -1,8 +1,8 @@
 //! `lictor kv delete`: removes entries of the key-value store.
 
-use super::{CommandError, normalized, only_argument};
+use super::{CommandError, folder, normalized, only_argument};
 use crate::client::{Client, Error, Options};
-use crate::flags;
+use crate::{flags, hint};
 
 /// Removes a key, or all keys with a prefix
 #[derive(Debug, clap::Args)]
@@ -49,6 +49,7 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     let subject = if args.recurse { "prefix" } else { "key" };
     let failed = |error: Error| CommandError::error(format!("Did not delete {subject} {key}: {error}"));
     let client = Client::new(args.client).map_err(failed)?;
+    let before = if hint::is_shown() { keys_before(&client, &key).map_err(failed)? } else { None };
     let done = match (args.recurse, args.cas) {
         (true, _) => client.call(|api| api.kv().delete_tree(&key)),
         (false, true) => client.call(|api| api.kv().delete(&key).cas(args.modify_index)),
@@ -62,5 +63,31 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
         true => say!("Success! Deleted keys with prefix: {key}"),
         false => say!("Success! Deleted key: {key}"),
     }
+    if let Some(why) = before.and_then(|keys| why_nothing(&key, args.recurse, &keys)) {
+        hint::hint(format_args!("Nothing was deleted: {why}"));
+    }
     Ok(())
+}
+
+/// Lists the first level of keys with a prefix, because the agent does not report whether a deletion found anything.
+/// Returns `None` if the keys cannot be listed. Fails only without a leader, for which the deletion would wait again.
+fn keys_before(client: &Client, prefix: &str) -> Result<Option<Vec<String>>, Error> {
+    match client.call(|api| api.kv().keys(prefix, "/")) {
+        Err(error) if error.text() == lictor_core::api::Error::NoLeader.to_string() => Err(error),
+        listed => Ok(listed.ok()),
+    }
+}
+
+/// Returns the reason if a deletion matches none of the `keys`.
+fn why_nothing(key: &str, is_recursive: bool, keys: &[String]) -> Option<String> {
+    if is_recursive {
+        return keys.is_empty().then(|| format!("no key has the prefix {key:?}."));
+    }
+    if keys.iter().any(|other| other == key) {
+        return None;
+    }
+    Some(match folder(key, keys) {
+        Some(folder) => format!("{key:?} is not a key. To delete the keys below it, use -recurse {folder}"),
+        None => format!("the key {key:?} does not exist."),
+    })
 }

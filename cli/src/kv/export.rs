@@ -7,8 +7,9 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use serde_json::ser::{PrettyFormatter, Serializer};
 
-use super::{CommandError, only_key};
+use super::{CommandError, hint_if_empty, only_key};
 use crate::client::{self, Client};
+use crate::format::JsonOnly;
 
 /// Exports a tree of the key-value store as JSON
 #[derive(Debug, clap::Args)]
@@ -20,6 +21,8 @@ use crate::client::{self, Client};
 pub(crate) struct Args {
     #[command(flatten)]
     client: client::Options,
+    #[command(flatten)]
+    _format: JsonOnly,
     /// Key prefix to export. [default: all keys]
     prefix: Vec<String>,
 }
@@ -40,6 +43,7 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     let failed = |error: client::Error| CommandError(format!("Error querying Lictor agent: {error}"));
     let client = Client::new(args.client).map_err(failed)?;
     let entries = client.call(|api| api.kv().list(&prefix)).map_err(failed)?;
+    hint_if_empty(&entries, &prefix);
     let exported: Vec<Exported> = entries
         .into_iter()
         .map(|entry| Exported { key: entry.key, flags: entry.flags, value: STANDARD.encode(entry.value) })

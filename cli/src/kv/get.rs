@@ -6,8 +6,10 @@ use api_client::types::Entry;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use super::{CommandError, only_key};
+use super::{CommandError, folder, hint_if_empty, only_key};
 use crate::client::{self, Client};
+use crate::format::{Format, print_json};
+use crate::hint;
 use crate::line::one_line;
 
 /// Prints a key's value, or all entries or keys with a prefix
@@ -16,6 +18,8 @@ use crate::line::one_line;
 pub(crate) struct Args {
     #[command(flatten)]
     client: client::Options,
+    #[command(flatten)]
+    format: Format,
     /// Print values in base64, as the agent sends them.
     #[arg(long)]
     base64: bool,
@@ -44,18 +48,42 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     let client = Client::new(args.client).map_err(failed)?;
     let unread = |error: client::Error| failed(error.without_text());
     let printed = if args.keys {
-        print_keys(&client.call(|api| api.kv().keys(&key, &args.separator)).map_err(unread)?)
+        let keys = client.call(|api| api.kv().keys(&key, &args.separator)).map_err(unread)?;
+        hint_if_empty(&keys, &key);
+        print_as(&args.format, &keys, || print_keys(&keys))
     } else if args.recurse {
-        print_entries(&client.call(|api| api.kv().list(&key)).map_err(unread)?, form)
+        let entries = client.call(|api| api.kv().list(&key)).map_err(unread)?;
+        hint_if_empty(&entries, &key);
+        print_as(&args.format, &entries, || print_entries(&entries, form))
     } else {
         let entry = client.call(|api| api.kv().get(&key)).map_err(unread)?;
-        print_entries(&[entry.ok_or_else(|| CommandError::error(format!("No key exists at: {key}")))?], form)
+        let entry = entry.ok_or_else(|| not_found(&client, &key))?;
+        print_as(&args.format, &entry, || print_entries(std::slice::from_ref(&entry), form))
     };
     // The reader has closed the pipe.
     printed.or_else(|error| match error.kind() {
         io::ErrorKind::BrokenPipe => Ok(()),
         _ => Err(CommandError::error(format!("Cannot write to standard output: {error}"))),
     })
+}
+
+/// Prints `value` as JSON, or else calls `pretty`, whose output need not be text.
+fn print_as(format: &Format, value: &impl serde::Serialize, pretty: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    if !format.is_json() {
+        return pretty();
+    }
+    print_json(value);
+    Ok(())
+}
+
+/// Makes the error for a key that does not exist, with a hint if there are keys below it.
+fn not_found(client: &Client, key: &str) -> CommandError {
+    if hint::is_shown()
+        && let Some(folder) = client.call(|api| api.kv().keys(key, "/")).ok().and_then(|keys| folder(key, &keys))
+    {
+        hint::hint(format_args!("There are keys below {folder:?}. To list them, use -recurse or -keys."));
+    }
+    CommandError::error(format!("No key exists at: {key}"))
 }
 
 fn failed(why: impl std::fmt::Display) -> CommandError {

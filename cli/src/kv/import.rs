@@ -13,6 +13,7 @@ use serde_json::Value;
 use super::export::Exported;
 use super::{CommandError, normalized, put};
 use crate::client::{self, Client};
+use crate::hint;
 
 /// Most bytes of an export.
 const LONGEST: u64 = 1 << 30;
@@ -50,6 +51,9 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
         .map_err(|why| CommandError(format!("Cannot unmarshal data: {why}")))?;
     let failed = |error: client::Error| CommandError(format!("Error connecting to Lictor agent: {error}"));
     let client = Client::new(args.client).map_err(failed)?;
+    if entries.is_empty() {
+        hint::hint("Nothing was imported: the list of entries is empty.");
+    }
     for Exported { key, flags, mut value } in entries {
         // Tools that encode in base64 break lines.
         value.retain(|c| !c.is_ascii_whitespace());

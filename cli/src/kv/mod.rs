@@ -12,6 +12,7 @@ use clap::Subcommand;
 pub(crate) use lictor_agent::support::go::clean_key as normalized;
 
 use crate::error::{self, CommandError};
+use crate::hint;
 
 /// Reads and writes the key-value store
 #[derive(Debug, clap::Args)]
@@ -39,6 +40,19 @@ pub(crate) fn run(args: Args) -> ExitCode {
         Commands::Import(args) => import::run(args),
     };
     error::status(done)
+}
+
+/// Returns `key` with a final slash if any of the `keys` is below it.
+fn folder(key: &str, keys: &[String]) -> Option<String> {
+    let folder = format!("{}/", key.trim_end_matches('/'));
+    keys.iter().any(|other| other.starts_with(&folder)).then_some(folder)
+}
+
+/// Tells a person that a listing is empty.
+fn hint_if_empty<T>(found: &[T], prefix: &str) {
+    if found.is_empty() {
+        hint::hint(format_args!("No key that you may read has the prefix {prefix:?}."));
+    }
 }
 
 /// Returns the only key argument, [`normalized`].

@@ -4,9 +4,12 @@ use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+
 use super::CommandError;
 use crate::client::{Client, Error, Options, go_file_reason};
-use crate::flags;
+use crate::{flags, hint};
 
 /// Most bytes of a value that is read. Agents take far shorter ones only, and say so.
 const LONGEST: u64 = 64 << 20;
@@ -24,12 +27,18 @@ pub(crate) struct Args {
     /// Acquire the lock on the key for the session given by -session.
     #[arg(long)]
     acquire: bool,
+    /// Decode DATA from base64 before storing it.
+    #[arg(long)]
+    base64: bool,
     /// Store the value only if the key's modify index equals -modify-index.
     #[arg(long)]
     cas: bool,
     /// Unsigned integer to store with the value. Its meaning is up to the client.
     #[arg(long, value_name = "number", default_value_t = 0, value_parser = flags::number::<u64>)]
     flags: u64,
+    /// Store the value only if the key does not exist yet.
+    #[arg(long, conflicts_with_all = ["acquire", "cas", "release"])]
+    if_absent: bool,
     /// Modify index for -cas.
     #[arg(long, value_name = "number", default_value_t = 0, value_parser = flags::number::<u64>)]
     modify_index: u64,
@@ -39,17 +48,19 @@ pub(crate) struct Args {
     /// Session ID for -acquire and -release.
     #[arg(long, value_name = "id", default_value = "")]
     session: String,
-    /// Key and data.
+    /// Key, followed by its value, @file, or - for standard input.
     #[arg(value_names = ["KEY", "DATA"])]
     key_data: Vec<OsString>,
 }
 
 pub(super) fn run(mut args: Args) -> Result<(), CommandError> {
     let (key, value) = key_and_value(std::mem::take(&mut args.key_data))?;
+    let value = if args.base64 { decoded(&value)? } else { value };
     if (args.acquire || args.release) && args.session.is_empty() {
         return Err(CommandError::error("Missing -session (required with -acquire and -release)"));
     }
     if args.cas && args.modify_index == 0 {
+        hint::hint("To write a key only if it does not exist yet, use -if-absent.");
         return Err(CommandError("Must specify -modify-index with -cas!".to_owned()));
     }
     let failed = |error: Error| match args.cas {
@@ -67,6 +78,7 @@ pub(super) fn run(mut args: Args) -> Result<(), CommandError> {
         (true, ..) => put.cas(args.modify_index),
         (false, true, _) => put.acquire(&args.session),
         (false, false, true) => put.release(&args.session),
+        (false, false, false) if args.if_absent => put.cas(0),
         (false, false, false) => put,
     };
     let done = client.call(|_| put.flags(args.flags)).map_err(failed)?;
@@ -75,10 +87,21 @@ pub(super) fn run(mut args: Args) -> Result<(), CommandError> {
         (true, ..) => done_or(format!("Did not write to {key}: CAS failed")).map(|()| "Data written to"),
         (false, true, _) => done_or("Did not acquire lock".to_owned()).map(|()| "Lock acquired on"),
         (false, false, true) => done_or("Did not release lock".to_owned()).map(|()| "Lock released on"),
+        (false, false, false) if args.if_absent => {
+            done_or(format!("Did not write to {key}: the key already exists")).map(|()| "Data written to")
+        }
         (false, false, false) => done_or(format!("Did not write to {key}")).map(|()| "Data written to"),
     }?;
     say!("Success! {what}: {key}");
     Ok(())
+}
+
+/// Decodes base64, which may be broken into lines.
+fn decoded(data: &[u8]) -> Result<Vec<u8>, CommandError> {
+    let invalid = |why: String| CommandError::error(format!("Cannot base 64 decode data: {why}"));
+    let mut text = lictor_core::text_file::decode(data).map_err(invalid)?;
+    text.retain(|c| !c.is_ascii_whitespace());
+    STANDARD.decode(text).map_err(|error| invalid(error.to_string()))
 }
 
 /// Returns the key and the value for the given data.

@@ -15,10 +15,10 @@ use tokio::time::sleep;
 
 use crate::child::{Child, describe_status, shell_command};
 use crate::client::{self, Client, Options};
-use crate::error::CommandError;
+use crate::error::{self, CommandError};
 use crate::lock_client::{self, Terms};
 use crate::signals::{Signals, stop_this_process};
-use crate::{flags, help};
+use crate::{flags, help, hint};
 
 /// Time between SIGTERM and SIGKILL for the command.
 const GRACE: Duration = Duration::from_secs(5);
@@ -84,7 +84,7 @@ pub(crate) struct Args {
     /// Print each step.
     #[arg(long)]
     verbose: bool,
-    /// Key prefix and command.
+    /// Key prefix of the lock, followed by the command and its arguments. A -- between them is ignored.
     #[arg(value_names = ["PREFIX", "COMMAND"])]
     prefix_command: Vec<String>,
 }
@@ -110,24 +110,24 @@ pub(crate) fn run(args: Args) -> ExitCode {
         let runtime = client::runtime().map_err(|error| CommandError(format!("Lock setup failed: {error}")))?;
         runtime.block_on(plan.run())
     });
-    match held {
-        Ok(code) => code,
-        Err(CommandError(why)) => {
-            complain!("{why}");
-            ExitCode::FAILURE
-        }
-    }
+    held.unwrap_or_else(|failure| error::status(Err(failure)))
 }
 
 fn plan(args: Args) -> Result<LockPlan, CommandError> {
     let Ok(limit @ 1..) = u64::try_from(args.n) else {
         return Err(CommandError("Lock holder limit must be positive".to_owned()));
     };
-    let mut words = args.prefix_command.into_iter();
-    let (prefix, command) = (words.next(), words.collect::<Vec<_>>());
+    let mut words = args.prefix_command.into_iter().peekable();
+    let prefix = words.next();
+    // The separator that other tools need between their own arguments and a command.
+    words.next_if(|word| word == "--");
+    let command: Vec<_> = words.collect();
     let Some(prefix) = prefix.filter(|_| !command.is_empty()) else {
         return Err(help::after("Key prefix and child command must be specified", &["lock"]));
     };
+    if command[0].starts_with('-') {
+        hint::hint(format_args!("The command begins with {}. Options go before the prefix.", command[0]));
+    }
     let prefix = crate::kv::normalized(&prefix);
     let timeout = positive("try", &args.r#try)?;
     let Ok(retries) = u32::try_from(args.monitor_retry) else {
@@ -265,6 +265,9 @@ impl LockPlan {
             Ok(()) => self.say(|| "Cleanup succeeded".to_owned()),
             Err(LockError::InUse(_)) => self.say(|| "Cleanup aborted, lock in use".to_owned()),
             Err(error) => return Err(failed("cleanup", error)),
+        }
+        if !succeeded && !self.child_exit_code {
+            hint::hint("The command failed, but the exit status is 0. With -child-exit-code, it would be 2.");
         }
         Ok(if self.child_exit_code && !succeeded { CHILD_FAILED.into() } else { ExitCode::SUCCESS })
     }
@@ -416,6 +419,7 @@ mod tests {
         assert_eq!(shell.program[1..], ["-c", "echo a  b $X"]);
         assert_eq!(shell.terms.name, "Consul lock for 'echo a  b $X' at 'p'");
         assert_eq!((shell.terms.ttl, shell.terms.retries, shell.timeout), (Duration::from_secs(15), 3, None));
+        assert_eq!(planned(&["--", "p", "--", "echo", "--"]).unwrap().command_line, "echo --");
         let plain = planned(&["--shell=false", "--name=x", "--lock-delay=0s", "p", "echo", "a  b"]).unwrap();
         assert_eq!(plain.program, ["echo", "a  b"]);
         assert_eq!((&*plain.terms.name, plain.terms.lock_delay), ("x", Some(Duration::ZERO)));

@@ -9,6 +9,8 @@ use serde_json::json;
 
 use crate::client::{Client, Options};
 use crate::error::{self, CommandError};
+use crate::format::{Format, print_json};
+use crate::hint;
 use crate::line::one_line;
 
 /// Manages the autopilot settings and displays server health
@@ -41,6 +43,8 @@ enum Commands {
 struct GetConfig {
     #[command(flatten)]
     client: Options,
+    #[command(flatten)]
+    format: Format,
 }
 
 /// Changes the autopilot settings
@@ -83,6 +87,8 @@ struct SetConfig {
 struct State {
     #[command(flatten)]
     client: Options,
+    #[command(flatten)]
+    format: Format,
 }
 
 pub(super) fn run(args: Args) -> ExitCode {
@@ -96,7 +102,7 @@ pub(super) fn run(args: Args) -> ExitCode {
 fn get_config(args: GetConfig) -> Result<(), CommandError> {
     let failed = |why| CommandError(format!("Error querying Autopilot configuration: {why}"));
     let client = Client::new(args.client).map_err(|error| failed(error.to_string()))?;
-    show!("{}", format_settings(&settings(&client).map_err(failed)?));
+    args.format.print(&settings(&client).map_err(failed)?, format_settings);
     Ok(())
 }
 
@@ -145,8 +151,18 @@ fn set_config(args: SetConfig) -> Result<(), CommandError> {
 fn state(args: State) -> Result<(), CommandError> {
     let failed = |why: String| CommandError(format!("Error querying Autopilot state: {why}"));
     let client = Client::new(args.client).map_err(|error| failed(error.to_string()))?;
+    if args.format.is_json() {
+        let state = client.call(|api| api.query::<serde_json::Value>("operator/autopilot/state"));
+        print_json(&state.map_err(|error| failed(error.to_string()))?);
+        return Ok(());
+    }
     let health = client.call(|api| api.operator().health()).map_err(|error| failed(error.to_string()))?;
     show!("{}", format_health(&health));
+    if !health.healthy {
+        hint::hint(
+            "The cluster is not healthy. \"lictor status\" gives the reason, and reports it in its exit status.",
+        );
+    }
     Ok(())
 }
 

@@ -9,6 +9,7 @@ use clap::Subcommand;
 use super::recover;
 use crate::client::{Client, Error, Options};
 use crate::error::{self, CommandError};
+use crate::format::Format;
 use crate::help;
 use crate::table::table;
 
@@ -58,6 +59,8 @@ enum Commands {
 struct ListPeers {
     #[command(flatten)]
     client: Options,
+    #[command(flatten)]
+    format: Format,
 }
 
 /// Removes a raft peer
@@ -102,11 +105,8 @@ pub(super) fn run(args: Args) -> ExitCode {
                 done.map_err(|CommandError(why)| CommandError(format!("Operator \"raft\" subcommand failed: {why}"))),
             )
         }
-        None => {
-            // Consul does not treat this as an error.
-            help::show(&crate::definition(), &["operator".to_owned(), "raft".to_owned()]);
-            ExitCode::SUCCESS
-        }
+        // Consul does not treat this as an error.
+        None => help::on_request(&crate::definition(), &["operator".to_owned(), "raft".to_owned()]),
     }
 }
 
@@ -114,7 +114,7 @@ fn run_command(command: Commands) -> Result<(), CommandError> {
     match command {
         Commands::ListPeers(args) => {
             let failed = |why| CommandError(format!("Error getting peers: {why}"));
-            show!("{}", list_peers(args.client, true).map_err(failed)?);
+            args.format.print(&peers(args.client).map_err(failed)?, |peers| format_peers(peers, true));
         }
         Commands::RemovePeer(args) => {
             let failed = |why| CommandError(format!("Error removing peer: {why}"));
@@ -137,7 +137,7 @@ fn run_command(command: Commands) -> Result<(), CommandError> {
 /// Runs the options of Consul 0.7.
 fn run_options(args: Args) -> Result<(), CommandError> {
     if args.list_peers {
-        show!("{}", list_peers(args.client, false).map_err(CommandError)?);
+        show!("{}", format_peers(&peers(args.client).map_err(CommandError)?, false));
     } else if args.address.is_empty() {
         return Err(CommandError("an address is required for the peer to remove".to_owned()));
     } else {
@@ -146,11 +146,10 @@ fn run_options(args: Args) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn list_peers(options: Options, with_protocol: bool) -> Result<String, String> {
-    let configuration = Client::new(options)
+fn peers(options: Options) -> Result<RaftConfiguration, String> {
+    Client::new(options)
         .and_then(|client| client.call(|api| api.operator().raft_configuration()))
-        .map_err(|error| error.to_string())?;
-    Ok(format_peers(&configuration, with_protocol))
+        .map_err(|error| error.to_string())
 }
 
 /// Formats the servers of a configuration as a table.

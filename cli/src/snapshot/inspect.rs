@@ -2,18 +2,23 @@
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{BufReader, Seek as _};
+use std::io::{self, BufReader, Seek as _};
 use std::process::ExitCode;
 
 use lictor_http::archive::consul::{self, LeftOut};
 use lictor_http::archive::{self, Meta};
+use serde_json::json;
 
-use super::{only_file, open};
-use crate::error;
+use super::{decode, keys, only_file, open};
+use crate::error::{self, CommandError};
+use crate::format::Format;
 use crate::table::table;
 
 /// Exit status for a file that is no valid snapshot, as in Consul 0.7.
 const INVALID_SNAPSHOT: u8 = 2;
+
+/// The default of `-kvdepth`.
+const DEFAULT_DEPTH: u16 = 2;
 
 /// Displays the metadata of a snapshot
 #[derive(Debug, clap::Args)]
@@ -24,33 +29,83 @@ const INVALID_SNAPSHOT: u8 = 2;
                   $ lictor snapshot inspect backup.snap"
 )]
 pub(crate) struct Args {
-    /// Snapshot file.
+    #[command(flatten)]
+    format: Format,
+    /// Also show the number and size of the keys, grouped by prefix.
+    #[arg(long)]
+    kvdetails: bool,
+    /// Number of path segments by which keys are grouped. Implies -kvdetails. [default: 2]
+    #[arg(long, value_name = "number", value_parser = clap::value_parser!(u16).range(1..))]
+    kvdepth: Option<u16>,
+    /// Count only the keys with this prefix. Implies -kvdetails.
+    #[arg(long, value_name = "prefix")]
+    kvfilter: Option<String>,
+    /// Snapshot file, or - for standard input.
     file: Vec<OsString>,
 }
 
-pub(super) fn run(args: Args) -> ExitCode {
-    let file = match only_file(args.file).and_then(|file| open(&file)) {
+pub(super) fn run(mut args: Args) -> ExitCode {
+    let name = only_file(std::mem::take(&mut args.file));
+    let file = match name.and_then(|name| if name == "-" { copy_of_stdin() } else { open(&name) }) {
         Ok(file) => file,
         Err(why) => return error::status(Err(why)),
     };
-    match verified(file) {
-        Ok((meta, left_out)) => {
-            say!("{}", format_meta(&meta));
-            if let Some(left_out) = left_out {
-                say!("Saved by Consul. Unsupported data that a restore would skip: {}", none_if_empty(&left_out));
-            }
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            complain!("Error verifying snapshot: {error}");
+    match inspect(&args, &file) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(why) => {
+            complain!("Error verifying snapshot: {why}");
             ExitCode::from(INVALID_SNAPSHOT)
         }
     }
 }
 
+/// Copies standard input to a temporary file, because an archive is read more than once.
+fn copy_of_stdin() -> Result<File, CommandError> {
+    let copy = || {
+        let mut file = tempfile::tempfile()?;
+        io::copy(&mut io::stdin().lock(), &mut file)?;
+        file.rewind().map(|()| file)
+    };
+    copy().map_err(|error| CommandError(format!("Error copying standard input to a temporary file: {error}")))
+}
+
+fn inspect(args: &Args, file: &File) -> Result<(), String> {
+    let (meta, left_out) = verified(file).map_err(|error| error.to_string())?;
+    let mut text = format_meta(&meta) + "\n";
+    if let Some(left_out) = &left_out {
+        text += &format!("Saved by Consul. Unsupported data that a restore would skip: {}\n", none_if_empty(left_out));
+    }
+    let mut json = json!({
+        "Meta": meta,
+        "SavedBy": if left_out.is_some() { "consul" } else { "lictor" },
+        "Unsupported": left_out.as_ref().filter(|left_out| !left_out.is_empty()).map(ToString::to_string),
+    });
+    if args.kvdetails || args.kvdepth.is_some() || args.kvfilter.is_some() {
+        let groups = key_groups(args, file, left_out.is_some())?;
+        text += &keys::formatted(&groups);
+        (json["StatsKV"], json["TotalSizeKV"]) = (json!(groups), json!(keys::total_size(&groups)));
+    }
+    args.format.print(&json, |_| text);
+    Ok(())
+}
+
+fn key_groups(args: &Args, mut file: &File, is_consuls: bool) -> Result<Vec<keys::Group>, String> {
+    let snapshot = if is_consuls {
+        file.rewind().map_err(|error| error.to_string())?;
+        let converted = consul::convert(BufReader::new(file), u64::MAX, &std::env::temp_dir());
+        decode(&converted.map_err(|error| error.to_string())?.0)?
+    } else {
+        decode(file)?
+    };
+    let (entries, prefix) = (snapshot.store.contents().entries, args.kvfilter.as_deref().unwrap_or_default());
+    let sizes = entries.iter().map(|entry| (&entry.key[..], entry.value.len()));
+    let depth = usize::from(args.kvdepth.unwrap_or(DEFAULT_DEPTH));
+    Ok(keys::grouped(sizes.filter(|(key, _)| key.starts_with(prefix.as_bytes())), depth))
+}
+
 /// Verifies an archive as the agent does when it restores it. One of Consul may have what Lictor has not.
-fn verified(mut file: File) -> Result<(Meta, Option<LeftOut>), archive::Error> {
-    let is_consuls = consul::is_one(BufReader::new(&file));
+fn verified(mut file: &File) -> Result<(Meta, Option<LeftOut>), archive::Error> {
+    let is_consuls = consul::is_one(BufReader::new(file));
     file.rewind().map_err(archive::Error::Io)?;
     if !is_consuls {
         return archive::verify_state(BufReader::new(file), u64::MAX).map(|meta| (meta, None));

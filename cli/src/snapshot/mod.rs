@@ -1,15 +1,18 @@
 //! `lictor snapshot`: saves the replicated state to a file and restores it.
 
 mod inspect;
+mod keys;
 mod restore;
 mod save;
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
-use std::io;
+use std::io::{self, BufReader, Seek as _};
 use std::process::ExitCode;
 
 use clap::Subcommand;
+use lictor_core::snapshot::{Decoder, Snapshot};
+use lictor_http::archive;
 
 use crate::client::go_file_reason;
 use crate::error::CommandError;
@@ -57,6 +60,15 @@ fn only_file(args: Vec<OsString>) -> Result<OsString, CommandError> {
 
 fn open(file: &OsStr) -> Result<File, CommandError> {
     File::open(file).map_err(|error| CommandError(file_error("opening", file, &error)))
+}
+
+/// Decodes the state in a Lictor archive.
+fn decode(mut file: &File) -> Result<Snapshot, String> {
+    let mut decoder = Decoder::new();
+    file.rewind().map_err(|error| error.to_string())?;
+    archive::read(BufReader::new(file), u64::MAX, |chunk| decoder.feed(chunk).map_err(|error| error.to_string()))
+        .map_err(|error| error.to_string())?;
+    decoder.finish().map_err(|error| error.to_string())
 }
 
 fn file_error(what: &str, file: &OsStr, error: &io::Error) -> String {

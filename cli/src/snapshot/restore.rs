@@ -21,7 +21,7 @@ use crate::error::{self, CommandError};
 pub(crate) struct Args {
     #[command(flatten)]
     client: Options,
-    /// Snapshot file.
+    /// Snapshot file, or - for standard input.
     file: Vec<OsString>,
 }
 

@@ -2,13 +2,13 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
-use std::io::{self, BufReader, Seek as _};
+use std::io::{self, BufReader, IsTerminal as _, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use lictor_http::archive;
 
-use super::{file_error, only_file};
+use super::{decode, file_error, only_file};
 use crate::client::{self, Client, Error, Options};
 use crate::error::{self, CommandError};
 
@@ -17,7 +17,8 @@ use crate::error::{self, CommandError};
 #[command(
     disable_help_flag = true,
     long_about = "Saves a snapshot of the cluster's state to a file. An existing file is replaced only after the\n\
-                  new snapshot is complete and verified.\n\n    \
+                  new snapshot is complete and verified. With - as the file name, the verified snapshot is written\n\
+                  to standard output.\n\n    \
                   $ lictor snapshot save backup.snap\n    \
                   $ lictor snapshot save -stale backup.snap\n    \
                   $ lictor snapshot save -format=consul moving-out.snap"
@@ -28,7 +29,7 @@ pub(crate) struct Args {
     /// Format of the file: lictor, or consul for a snapshot that Consul 0.7 to 1.10 can restore.
     #[arg(long, value_name = "format", default_value = "lictor")]
     format: String,
-    /// Snapshot file.
+    /// Snapshot file, or - for standard output.
     file: Vec<OsString>,
 }
 
@@ -37,26 +38,54 @@ pub(super) fn run(args: Args) -> ExitCode {
 }
 
 fn save(args: Args) -> Result<(), CommandError> {
-    let failed = |error: Error| CommandError(format!("Error saving snapshot: {error}"));
     let is_for_consul = match &*args.format {
         "lictor" | "" => false,
         "consul" => true,
         other => return Err(CommandError(format!("Unknown format {other:?}: use lictor or consul"))),
     };
     let name = only_file(args.file)?;
+    if name == "-" {
+        return save_to_stdout(args.client, is_for_consul);
+    }
     let name = target(&name)?;
-    let mut partial = PartialFile::create_beside(&name)?;
-    let client = Client::new(args.client).map_err(failed)?;
+    let (partial, meta) = download(args.client, &name, is_for_consul)?;
+    partial.persist(&name).map_err(|error| CommandError(format!("Error writing snapshot file: {error}")))?;
+    say!("Saved and verified snapshot to index {}", meta.index);
+    Ok(())
+}
+
+/// Writes a snapshot to standard output. It goes through a temporary file, so that only a verified snapshot is written.
+fn save_to_stdout(options: Options, is_for_consul: bool) -> Result<(), CommandError> {
+    let failed = |why: String| CommandError(format!("Error writing snapshot to standard output: {why}"));
+    if io::stdout().is_terminal() {
+        return Err(failed("it is a terminal. Redirect it to a file or a pipe, or name a file".to_owned()));
+    }
+    let directory =
+        tempfile::tempdir().map_err(|error| failed(format!("{error}. Set TMPDIR to a writable directory")))?;
+    let (partial, meta) = download(options, directory.path().join("snapshot").as_os_str(), is_for_consul)?;
+    // The open file stays readable, and nothing is left behind if the command is killed while it waits for the reader.
+    drop(directory);
+    let (mut file, mut out) = (&partial.file, io::stdout().lock());
+    // A closed pipe is an error here, because the backup is incomplete.
+    let copied = file.rewind().and_then(|()| io::copy(&mut file, &mut out)).and_then(|_| out.flush());
+    copied.map_err(|error| failed(error.to_string()))?;
+    complain!("Saved and verified snapshot to index {}", meta.index);
+    Ok(())
+}
+
+/// Downloads a snapshot to a temporary file beside `name`, and verifies it.
+fn download(options: Options, name: &OsStr, is_for_consul: bool) -> Result<(PartialFile, archive::Meta), CommandError> {
+    let failed = |error: Error| CommandError(format!("Error saving snapshot: {error}"));
+    let mut partial = PartialFile::create_beside(name)?;
+    let client = Client::new(options).map_err(failed)?;
     let download = async { client::copy(client.api().operator().save_snapshot().await?, &mut partial.file).await };
     client::runtime().and_then(|runtime| runtime.block_on(download)).map_err(failed)?;
     let meta = partial.verify().map_err(|error| CommandError(format!("Error verifying snapshot file: {error}")))?;
     if is_for_consul {
         let datacenter = client.datacenter().map_or_else(|| own_datacenter(&client), str::to_owned);
-        partial = partial.for_consul(&name, &datacenter)?;
+        partial = partial.for_consul(name, &datacenter)?;
     }
-    partial.persist(&name).map_err(|error| CommandError(format!("Error writing snapshot file: {error}")))?;
-    say!("Saved and verified snapshot to index {}", meta.index);
-    Ok(())
+    Ok((partial, meta))
 }
 
 /// Returns the agent's datacenter, which is the first in its list. Returns an empty name if the agent does not answer.
@@ -104,15 +133,9 @@ impl PartialFile {
     }
 
     /// Writes the state of this archive as Consul does, to another file beside the final name.
-    fn for_consul(mut self, name: &OsStr, datacenter: &str) -> Result<Self, CommandError> {
+    fn for_consul(self, name: &OsStr, datacenter: &str) -> Result<Self, CommandError> {
         let failed = |why: String| CommandError(format!("Error converting snapshot: {why}"));
-        let mut decoder = lictor_core::snapshot::Decoder::new();
-        self.file.rewind().map_err(|error| failed(error.to_string()))?;
-        let read = archive::read(BufReader::new(&self.file), u64::MAX, |piece| {
-            decoder.feed(piece).map_err(|error| error.to_string())
-        });
-        read.map_err(|error| failed(error.to_string()))?;
-        let snapshot = decoder.finish().map_err(|error| failed(error.to_string()))?;
+        let snapshot = decode(&self.file).map_err(failed)?;
         drop(self);
         let converted = Self::create_beside(name)?;
         let directory = Path::new(name).parent().filter(|directory| !directory.as_os_str().is_empty());
@@ -140,8 +163,6 @@ impl Drop for PartialFile {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write as _;
-
     use super::*;
 
     #[test]

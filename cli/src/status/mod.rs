@@ -1,5 +1,6 @@
 //! `lictor status`: the health of the cluster on one screen.
 
+mod json;
 mod screen;
 
 use std::collections::BTreeSet;
@@ -13,6 +14,8 @@ use lictor_core::api::health::SERVER_SERVICE;
 use lictor_core::api::operator::Writes;
 
 use crate::client::{AgentOptions, Client, Error};
+use crate::explain;
+use crate::format::Format;
 
 /// Exit status if the health is unknown. With the others, it is what monitoring programs expect of a check.
 const UNKNOWN: u8 = 3;
@@ -37,6 +40,8 @@ const NODES_ASKED: usize = 100;
 pub(crate) struct Args {
     #[command(flatten)]
     client: AgentOptions,
+    #[command(flatten)]
+    format: Format,
 }
 
 /// State of a cluster.
@@ -92,17 +97,19 @@ struct Catalog {
 pub(crate) fn run(args: Args) -> ExitCode {
     match Client::of_agent(args.client).and_then(|client| Cluster::ask(&client)) {
         Ok(cluster) => {
-            show!("{}", screen::of(&cluster));
+            args.format.print(&json::of(&cluster), |_| screen::of(&cluster));
             ExitCode::from(cluster.verdict().exit_status())
         }
         Err(error) => {
-            complain!("{}", error.message("querying the health of the cluster"));
+            let message = error.message("querying the health of the cluster");
+            complain!("{message}");
             if matches!(error, Error::Status { status: StatusCode::FORBIDDEN, .. }) {
                 complain!(
                     "The ACL token needs operator = \"read\", and read access to the nodes and services that you \
                      want to see."
                 );
             }
+            explain::failure(&message);
             ExitCode::from(UNKNOWN)
         }
     }

@@ -26,13 +26,7 @@ pub(super) fn of(cluster: &Cluster) -> String {
         Verdict::ReadOnly => "READ-ONLY",
         Verdict::NoLeader => "NO LEADER",
     };
-    let (summary, rows) = match &cluster.leadership {
-        Leadership::Led(health) => (summary(cluster, health), led_servers(cluster, health)),
-        Leadership::Lost { voters } => (without_leader(cluster, voters), gossiping_servers(cluster, Some(voters))),
-        Leadership::Unreachable(why) => {
-            (format!("This agent cannot reach any server: {why}"), gossiping_servers(cluster, None))
-        }
-    };
+    let (summary, rows) = servers(cluster);
     let mut screen = format!("{}\n\n", one_line(&format!("{}: {verdict}. {summary}", cluster.datacenter)));
     if !rows.is_empty() {
         let titles = ["SERVER", "ADDRESS", "ROLE", "STATE", "VERSION"].map(str::to_owned).to_vec();
@@ -51,6 +45,17 @@ pub(super) fn of(cluster: &Cluster) -> String {
             writeln!(screen, "This datacenter is failing to replicate ACL tokens from datacenter {source}: {cause}");
     }
     screen
+}
+
+/// Returns the summary, and a row for each server with its name, address, role, state and version.
+pub(super) fn servers(cluster: &Cluster) -> (String, Vec<Vec<String>>) {
+    match &cluster.leadership {
+        Leadership::Led(health) => (summary(cluster, health), led_servers(cluster, health)),
+        Leadership::Lost { voters } => (without_leader(cluster, voters), gossiping_servers(cluster, Some(voters))),
+        Leadership::Unreachable(why) => {
+            (format!("This agent cannot reach any server: {why}"), gossiping_servers(cluster, None))
+        }
+    }
 }
 
 /// Tells how the servers are, and what the next loss would do.
@@ -150,10 +155,14 @@ const fn role(is_voter: bool) -> &'static str {
     if is_voter { "voter" } else { "non-voter" }
 }
 
-fn clients(cluster: &Cluster) -> String {
+/// Returns the numbers of alive and of failed client agents.
+pub(super) fn count_clients(cluster: &Cluster) -> (usize, usize) {
     let clients = || cluster.members.iter().filter(|member| !member.is_server());
-    let (alive, failed) =
-        (clients().filter(|it| it.is_alive()).count(), clients().filter(|it| it.has_failed()).count());
+    (clients().filter(|it| it.is_alive()).count(), clients().filter(|it| it.has_failed()).count())
+}
+
+fn clients(cluster: &Cluster) -> String {
+    let (alive, failed) = count_clients(cluster);
     let all = counted(alive + failed, "client agent");
     match (alive, failed) {
         (0, 0) => "No client agents.".to_owned(),

@@ -1,8 +1,8 @@
 //! `lictor tls ca create`: makes a certificate authority.
 
-use rcgen::{BasicConstraints, IsCa, KeyPair, KeyUsagePurpose};
+use rcgen::{BasicConstraints, GeneralSubtree, IsCa, KeyPair, KeyUsagePurpose, NameConstraints, SanType};
 
-use super::{files, parameters};
+use super::{dns_name, files, parameters};
 use crate::error::CommandError;
 use crate::flags;
 
@@ -16,6 +16,18 @@ use crate::flags;
                   $ lictor tls ca create"
 )]
 pub(super) struct Args {
+    /// Additional domain that -name-constraint permits. Can be specified multiple times.
+    #[arg(long, value_name = "domain")]
+    additional_name_constraint: Vec<String>,
+    /// ID of the cluster, which the certificate contains as the URI spiffe://ID.DOMAIN.
+    #[arg(long, value_name = "id", default_value = "")]
+    cluster_id: String,
+    /// Common name of the CA. [default: "Lictor Agent CA", followed by a random number]
+    #[arg(long, value_name = "name", default_value = "")]
+    common_name: String,
+    /// Limit the CA to DNS names in the cluster's domain, localhost, and the domains of -additional-name-constraint.
+    #[arg(long)]
+    name_constraint: bool,
     /// Number of days for which the CA is valid.
     #[arg(long, value_name = "number", default_value = "1825", value_parser = flags::number::<u32>)]
     days: u32,
@@ -26,7 +38,7 @@ pub(super) struct Args {
 
 pub(super) fn create(args: &Args) -> Result<(), CommandError> {
     let (certificate, key) = files::authority(&args.domain);
-    let (certificate_text, key_text) = make(args.days).map_err(CommandError)?;
+    let (certificate_text, key_text) = make(args).map_err(CommandError)?;
     match files::write_new(&certificate, &certificate_text, &key, &key_text).map_err(CommandError)? {
         Some(existing) => Err(CommandError(format!("{existing} already exists."))),
         None => {
@@ -37,15 +49,38 @@ pub(super) fn create(args: &Args) -> Result<(), CommandError> {
 }
 
 /// Makes an authority, and returns its certificate and key in PEM format.
-pub(super) fn make(days: u32) -> Result<(String, String), String> {
+fn make(args: &Args) -> Result<(String, String), String> {
     let failed = |error: rcgen::Error| format!("cannot create the CA: {error}");
-    // Two authorities of one name could not be told apart.
-    let name = format!("Lictor Agent CA {:016x}", lictor_runtime::random_seed());
-    let mut parameters = parameters(name, days)?;
+    let name = match &*args.common_name {
+        // Two authorities of one name could not be told apart.
+        "" => format!("Lictor Agent CA {:016x}", lictor_runtime::random_seed()),
+        name => name.to_owned(),
+    };
+    let mut parameters = parameters(name, args.days)?;
+    parameters.name_constraints = name_constraints(args)?;
+    if !args.cluster_id.is_empty() {
+        let uri = format!("spiffe://{}.{}", dns_name("cluster-id", &args.cluster_id)?, args.domain);
+        parameters.subject_alt_names.push(SanType::URI(uri.try_into().map_err(failed)?));
+    }
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     parameters.key_usages =
         vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
     let key = KeyPair::generate().map_err(failed)?;
     let certificate = parameters.self_signed(&key).map_err(failed)?;
     Ok((certificate.pem(), key.serialize_pem()))
+}
+
+fn name_constraints(args: &Args) -> Result<Option<NameConstraints>, String> {
+    if !args.name_constraint {
+        return match args.additional_name_constraint.is_empty() {
+            true => Ok(None),
+            false => Err("-additional-name-constraint requires -name-constraint".to_owned()),
+        };
+    }
+    let mut domains = vec![dns_name("domain", &args.domain)?, "localhost"];
+    for domain in &args.additional_name_constraint {
+        domains.push(dns_name("additional-name-constraint", domain)?);
+    }
+    let permitted_subtrees = domains.into_iter().map(|domain| GeneralSubtree::DnsName(domain.to_owned())).collect();
+    Ok(Some(NameConstraints { permitted_subtrees, excluded_subtrees: Vec::new() }))
 }

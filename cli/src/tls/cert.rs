@@ -8,7 +8,7 @@ use lictor_runtime::tls::rustls::server::ParsedCertificate;
 use rcgen::{ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType};
 
 use super::signer::Signer;
-use super::{files, parameters};
+use super::{dns_name, files, parameters};
 use crate::error::CommandError;
 use crate::{flags, help};
 
@@ -43,6 +43,9 @@ pub(super) struct Args {
     /// Domain of the cluster.
     #[arg(long, value_name = "name", default_value = "consul")]
     domain: String,
+    /// Node name of the server. Adds the DNS name NODE.server.DC.DOMAIN. Requires -server.
+    #[arg(long, value_name = "name", default_value = "")]
+    node: String,
     /// Additional DNS name that clients use to reach the agent. Can be specified multiple times.
     #[arg(long, value_name = "name")]
     additional_dnsname: Vec<String>,
@@ -91,6 +94,9 @@ pub(super) fn create(args: &Args) -> Result<(), CommandError> {
     let Some(role) = Role::of(args) else {
         return Err(help::after("Please provide either -server, -client, or -cli", &["tls", "cert", "create"]));
     };
+    if role != Role::Server && !args.node.is_empty() {
+        return Err(CommandError("-node requires -server".to_owned()));
+    }
     if role == Role::Server {
         say!("{WARNING}");
     }
@@ -134,7 +140,11 @@ fn make(args: &Args, role: Role, issuer: &Issuer<'_, Signer>) -> Result<(String,
     }
     let own_name = format!("{}.{}.{}", role.name(), args.dc, args.domain);
     let mut parameters = parameters(own_name.clone(), args.days)?;
-    let names = args.additional_dnsname.iter().cloned().chain([own_name, "localhost".to_owned()]);
+    let node_name = match &*args.node {
+        "" => None,
+        node => Some(format!("{}.{server_name}", dns_name("node", node)?)),
+    };
+    let names = args.additional_dnsname.iter().cloned().chain(node_name).chain([own_name, "localhost".to_owned()]);
     for name in names {
         let parsed =
             name.clone().try_into().map_err(|_| format!("\"{name}\" is not a valid DNS name for a certificate"))?;

@@ -87,3 +87,11 @@ fn parameters(common_name: String, days: u32) -> Result<CertificateParams, Strin
     parameters.not_after = now + Duration::from_secs(u64::from(days) * 86_400);
     Ok(parameters)
 }
+
+/// Returns the value of an option if it can be part of a DNS name.
+fn dns_name<'n>(option: &str, name: &'n str) -> Result<&'n str, String> {
+    match !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_')) {
+        true => Ok(name),
+        false => Err(format!("-{option} must consist of letters, digits, dots, dashes and underscores, not {name:?}")),
+    }
+}

@@ -218,7 +218,7 @@ fn who_does_not_read_on_hears_nothing_and_what_is_lost_is_told() {
         let output = child.unwrap().wait_with_output().unwrap();
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     };
-    for (args, code) in [(&["version"][..], 0), (&["kv", "get", "-h"], 1), (&["keygen"], 0)] {
+    for (args, code) in [(&["version"][..], 0), (&["kv", "get", "-h"], 0), (&["keygen"], 0)] {
         let (ours, reader) = UnixStream::pair().unwrap();
         drop(reader);
         assert_eq!(run(args, OwnedFd::from(ours).into()), (Some(code), String::new()), "{args:?}");

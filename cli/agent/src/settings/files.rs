@@ -41,7 +41,7 @@ impl Format {
     }
 
     /// Returns the format that a file's extension indicates.
-    fn of(file: &Path) -> Option<Self> {
+    pub(super) fn of(file: &Path) -> Option<Self> {
         match &*file.extension()?.to_str()?.to_ascii_lowercase() {
             "json" => Some(Self::Json),
             "hcl" => Some(Self::Hcl),
@@ -139,15 +139,19 @@ fn is_lock(link: &Path) -> bool {
 }
 
 fn read_file(file: &Path, format: Option<Format>) -> Result<ParsedFile, String> {
+    parse(&file.display().to_string(), &read_text(file)?, format.or(Format::of(file)).unwrap_or(Format::Json))
+}
+
+/// Reads and decodes the text of a file. An error names the file.
+pub(super) fn read_text(file: &Path) -> Result<String, String> {
     let name = file.display();
     let text = lictor_runtime::read_file(file, LONGEST)
         .map_err(|error| format!("Error reading '{name}': {}", reason(file, &error)))?;
-    let text = text_file::decode(&text).map_err(|why| format!("Error decoding '{name}': {why}"))?;
-    parse(&name.to_string(), &text, format.or(Format::of(file)).unwrap_or(Format::Json))
+    text_file::decode(&text).map_err(|why| format!("Error decoding '{name}': {why}"))
 }
 
 /// Parses the text of a file, which may be empty. An error names the file.
-fn parse(name: &str, text: &str, format: Format) -> Result<ParsedFile, String> {
+pub(super) fn parse(name: &str, text: &str, format: Format) -> Result<ParsedFile, String> {
     if text.trim().is_empty() {
         return Ok(ParsedFile::default());
     }

@@ -21,6 +21,7 @@ mod kinds;
 mod options;
 #[cfg(test)]
 mod reference;
+pub mod service_files;
 mod table;
 mod without_effect;
 

@@ -1,0 +1,113 @@
+//! Reads the services in configuration files as requests for the HTTP API, for `lictor services`.
+
+use std::path::PathBuf;
+
+use lictor_core::registrations::Origin;
+use lictor_http::definition;
+use serde_json::{Map, Value};
+
+use super::files::{self, Format};
+use super::hcl;
+
+/// A service that a configuration file defines.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct ServiceInFile {
+    /// The ID, which defaults to the name.
+    pub id: String,
+    /// The name.
+    pub name: String,
+    /// The body for `/v1/agent/service/register`.
+    pub body: Value,
+    /// A message about the first unknown key of the definition, if it has one.
+    pub unknown_key: Option<String>,
+}
+
+/// Returns whether a warning about a file reports an unknown key in a service or check.
+#[must_use]
+pub fn is_about_unknown_key(warning: &str) -> bool {
+    warning.contains(": unknown key ")
+}
+
+/// Returns the services in files and directories, and the warnings about those files.
+///
+/// # Errors
+/// A message for the user if a file is unreadable or is not a valid configuration file.
+pub fn read(paths: &[PathBuf]) -> Result<(Vec<ServiceInFile>, Vec<String>), String> {
+    let (mut services, mut warnings) = (Vec::new(), Vec::new());
+    for path in paths {
+        for file in files::list_files(path, None, &mut warnings)? {
+            let (name, text) = (file.display().to_string(), files::read_text(&file)?);
+            let remarks = files::parse(&name, &text, Format::of(&file).unwrap_or(Format::Json))?.remarks;
+            let remarks = remarks.into_iter().filter(|remark| !is_about_unknown_key(remark));
+            warnings.extend(remarks.map(|remark| format!("{name}: {remark}")));
+            let Value::Object(settings) = hcl::parse(&text)?.value else { continue };
+            for (key, value) in settings {
+                match (&*key, value) {
+                    ("service", one) => services.push(service(&name, one)?),
+                    ("services", Value::Array(all)) => {
+                        for one in all {
+                            services.push(service(&name, one)?);
+                        }
+                    }
+                    _ => warnings.push(format!("{name}: ignoring {key}, which is not part of a service definition")),
+                }
+            }
+        }
+    }
+    Ok((services, warnings))
+}
+
+fn service(file: &str, mut body: Value) -> Result<ServiceInFile, String> {
+    let service = definition::service_in_file(&body, true)?;
+    let remarks = definition::judge_service(&body, &service, Origin::File)?;
+    let unknown_key = remarks.iter().find(|remark| is_about_unknown_key(remark)).map(|it| format!("{file}: {it}"));
+    if let Some(fields) = body.as_object_mut() {
+        adapt_to_api(fields);
+    }
+    let id = if service.id.is_empty() { service.name.clone() } else { service.id };
+    Ok(ServiceInFile { id, name: service.name, body, unknown_key })
+}
+
+/// Rewrites the fields that mean something else in a request than in a file.
+fn adapt_to_api(service: &mut Map<String, Value>) {
+    for (key, value) in service {
+        let objects = match value {
+            Value::Array(all) => all.as_mut_slice(),
+            one => std::slice::from_mut(one),
+        };
+        for object in objects.iter_mut().filter_map(Value::as_object_mut) {
+            if key == "weights" {
+                // An omitted weight is 1 in a file, and 0 in a request.
+                for weight in ["passing", "warning"] {
+                    object.entry(weight).or_insert(Value::from(1));
+                }
+            } else if matches!(&**key, "check" | "checks")
+                && let Some(id) = object.remove("id")
+            {
+                // A request ignores the `ID` of a service's check.
+                object.insert("checkid".to_owned(), id);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_defines_the_same_service_as_the_file() {
+        let text = r#"service {
+            name = "web"
+            weights { passing = 5 }
+            meta { id = "kept" }
+            check { id = "a", name = "first", ttl = "10s" }
+            check { name = "second", tcp = "localhost:1", interval = "10s" }
+        }"#;
+        let in_file = hcl::parse(text).unwrap().value["service"].take();
+        let read = service("web.hcl", in_file.clone()).unwrap();
+        assert_eq!((&*read.id, read.unknown_key), ("web", None));
+        assert_eq!(definition::service(&read.body), definition::service_in_file(&in_file, false));
+    }
+}
