@@ -13,7 +13,7 @@ use super::Options;
 use super::writer::{HEADER_BYTES, MIN_RECORD_BYTES, Section, Writer};
 
 /// Largest UDP message, received or sent, whatever a client says that it takes.
-pub const MAX_UDP_BYTES: usize = 4096;
+pub const MAX_UDP_BYTES: usize = 8192;
 
 /// Largest UDP message to a client that says nothing.
 const PLAIN_UDP_BYTES: usize = 512;

@@ -211,7 +211,7 @@ fn answers_are_cut_to_what_the_client_takes() {
     let (answers, additionals, length, truncated) = answered(200, Some(1232), Transport::Udp);
     assert!(answers > 10 && answers == additionals && length <= 1232 && truncated, "{answers} {additionals} {length}");
     let (answers, _, length, _) = answered(200, Some(u16::MAX), Transport::Udp);
-    assert!(answers < 200 && length <= 4096, "nobody is sent more over UDP: {length}");
+    assert!(answers < 200 && (4097..=8192).contains(&length), "nobody is sent more over UDP: {length}");
     let (answers, additionals, _, truncated) = answered(200, None, Transport::Tcp);
     assert_eq!((answers, additionals, truncated), (200, 200, false));
 }
@@ -295,7 +295,7 @@ fn random_answers_arrive_as_far_as_they_fit() {
 
         let most_bytes = match (transport, asked.edns.is_some()) {
             (Transport::Tcp, _) => 65_535,
-            (Transport::Udp, true) => usize::from(payload).min(4096),
+            (Transport::Udp, true) => usize::from(payload).min(8192),
             (Transport::Udp, false) => 512,
         };
         assert!(bytes.len() <= most_bytes);

@@ -94,6 +94,11 @@ fn names_of_the_cluster_are_answered_on_servers_and_clients() {
         assert_eq!(short(agent, "+tcp many.service.consul SRV").len(), 50);
         let fitting = short(agent, "+bufsize=4096 +ignore most.service.consul").len();
         assert!((200..300).contains(&fitting), "{fitting} of 500 addresses fit into 4096 bytes");
+        assert_eq!(short(agent, "+bufsize=8192 +ignore most.service.consul").len(), 500);
+        // 500 SRV records need more than 8 KiB, which is the limit however much the client accepts.
+        let records = |size: u16| short(agent, &format!("+bufsize={size} +ignore most.service.consul SRV")).len();
+        let (small, large, largest) = (records(4096), records(8192), records(32_000));
+        assert!(large > small * 3 / 2 && largest.abs_diff(large) < 10, "{small}, {large} and {largest} records");
         assert_eq!(short(agent, "+tcp most.service.consul").len(), 500);
         // The name exists with another type, or not at all; the zone says so.
         let other_type = dig(agent, "web.service.consul AAAA");
