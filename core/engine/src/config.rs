@@ -8,11 +8,10 @@ use crate::api::acl::AgentToken;
 use crate::api::agent::{Definitions, Settings};
 use crate::api::catalog::Meta;
 use crate::api::operator::Autopilot;
-use crate::api::{Error, txn};
+use crate::api::rate_limit::RateLimits;
 use crate::disk::wal;
 use crate::gossip;
 use crate::id::PeerId;
-use crate::peers::wire;
 use crate::protocol::Protocol;
 pub use crate::protocol::{BUILD_TAG, GOSSIP_TAG, PROTOCOL_TAG};
 use crate::raft::{self, Configuration};
@@ -580,7 +579,7 @@ impl Default for Snapshots {
 /// Limits that keep memory bounded. A call beyond one of them is answered with a clear error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The size of a value in bytes (Consul's 512 KiB).
+    /// The size of a value in bytes (Consul's 512 KiB), at most [`Limits::MAX_VALUE_BYTES`].
     pub value_bytes: usize,
     /// The size of a key in bytes.
     pub key_bytes: usize,
@@ -598,7 +597,7 @@ pub struct Limits {
     pub max_wait: Duration,
     /// How long a server must be silent before the leader considers it dead and may replace it.
     pub dead_after: Duration,
-    /// The number of operations in a transaction (Consul's 64).
+    /// The number of operations in a transaction (Consul's 128).
     pub txn_ops: usize,
     /// The size in bytes of all keys, values and other texts of a transaction together: it is one log entry.
     pub txn_bytes: usize,
@@ -616,43 +615,8 @@ pub struct Limits {
     pub large_change: usize,
     /// The number of rows that are written or cleared away in one step: a matter of a few milliseconds.
     pub sweep_rows: usize,
-}
-
-impl Limits {
-    /// Checks that a transaction is not too long and not too large.
-    ///
-    /// # Errors
-    /// Returns the limit that is exceeded, in Consul's words where it has the same limit.
-    pub fn check_txn(&self, txn: &txn::Request) -> Result<(), Error> {
-        let (count, limit) = (txn.ops.len(), self.txn_ops);
-        if count > limit {
-            return Err(Error::TxnTooLong { count, limit });
-        }
-        let mut total: usize = 0;
-        for op in &txn.ops {
-            let size = match op {
-                txn::Op::Kv(op) => self.check_kv_op(op)?,
-                txn::Op::Catalog(op) => wire::size(op),
-            };
-            total = total.saturating_add(size);
-        }
-        if total > self.txn_bytes { Err(Error::TxnTooLarge { limit: self.txn_bytes }) } else { Ok(()) }
-    }
-
-    /// Checks an operation on a key, and returns the size of its texts.
-    fn check_kv_op(&self, op: &txn::KvOp) -> Result<usize, Error> {
-        let txn::KvOp { verb, key, value, session, .. } = op;
-        let (size, limit) = (value.len(), self.value_bytes);
-        if size > limit {
-            let key = String::from_utf8_lossy(key).into_owned();
-            return Err(Error::TxnValueTooLarge { key, size, limit });
-        }
-        if key.len() > self.key_bytes {
-            return Err(Error::KeyTooLarge { limit: self.key_bytes });
-        }
-        let word = if let txn::Verb::Unknown(word) = verb { word.len() } else { 0 };
-        Ok(key.len() + size + session.len() + word)
-    }
+    /// The limits on the rate of requests.
+    pub rates: RateLimits,
 }
 
 impl Default for Limits {
@@ -667,7 +631,7 @@ impl Default for Limits {
             forward_wait: Duration::from_secs(7),
             max_wait: Duration::from_secs(600),
             dead_after: Duration::from_secs(30),
-            txn_ops: 64,
+            txn_ops: 128,
             txn_bytes: 2 << 20,
             session_ttl_min: Duration::from_secs(10),
             session_ttl_max: Duration::from_secs(86_400),
@@ -676,6 +640,7 @@ impl Default for Limits {
             token_ttl_max: Duration::from_secs(24 * 3600),
             large_change: 1024,
             sweep_rows: 1024,
+            rates: RateLimits::default(),
         }
     }
 }
@@ -688,6 +653,7 @@ impl crate::api::agent::Reloadable {
             tokens: config.acl.agent_tokens().collect(),
             node_meta: config.local.node_meta.clone(),
             dns_recursors: config.settings.dns_recursors.clone(),
+            rate_limits: config.limits.rates,
         }
     }
 }

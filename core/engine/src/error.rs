@@ -174,7 +174,7 @@ pub enum Error {
         limit: usize,
     },
     /// A limited resource is exhausted; the client should retry later.
-    #[error("too many {what}: the limit of {limit} is reached, try again later")]
+    #[error("{}", what.message(*limit))]
     Busy {
         /// The resource.
         what: Busy,
@@ -418,6 +418,26 @@ pub enum Busy {
     KeyOperations,
     /// Snapshots that other agents read.
     Snapshots,
+    /// The rate of requests from a client agent to the servers. For all rates, the error's limit is the burst size.
+    ClientRate,
+    /// The rate of requests to one server. Another server may accept the request.
+    ServerRate,
+    /// The rate of writes to the leader.
+    LeaderRate,
+}
+
+impl Busy {
+    /// Returns the text of the error. The texts for rates are Consul's.
+    fn message(self, limit: u64) -> String {
+        match self {
+            Self::ClientRate => "RPC rate limit exceeded".to_owned(),
+            Self::ServerRate => "rate limit exceeded, try again later or against a different server".to_owned(),
+            Self::LeaderRate => {
+                "rate limit exceeded for operation that can only be performed by the leader, try again later".to_owned()
+            }
+            _ => format!("too many {self}: the limit of {limit} is reached, try again later"),
+        }
+    }
 }
 
 impl std::fmt::Display for Busy {
@@ -432,6 +452,7 @@ impl std::fmt::Display for Busy {
             Self::Inboxes => "jobs collecting output on this agent",
             Self::KeyOperations => "gossip keyring operations",
             Self::Snapshots => "snapshot downloads by other agents",
+            Self::ClientRate | Self::ServerRate | Self::LeaderRate => "requests per second",
         })
     }
 }

@@ -25,6 +25,7 @@
 //! | `endpoints` | the parsers and the JSON of each group of endpoints |
 //! | `read_params`, `cache_headers` | filters, `?max_stale` and `?cached` |
 //! | `cross_origin` | protection against requests from other sites' pages |
+//! | [`restrictions`] | blocked endpoints, and the addresses that may write |
 //! | `form`, [`params`], [`path`] | the parts of a request, as the parsers see them |
 //! | [`definition`], `unsupported_fields`, `fields`, [`go_json`] | decoding of JSON bodies by Consul's lenient rules |
 //! | [`response`], `json_writer`, [`body_writer`] | status codes, headers and bodies |
@@ -46,6 +47,7 @@ mod read_params;
 mod reference;
 mod respond;
 pub mod response;
+pub mod restrictions;
 pub mod routes;
 mod translate;
 pub mod types;

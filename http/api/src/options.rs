@@ -6,6 +6,8 @@ use std::time::SystemTime;
 
 use serde_json::{Map, Value};
 
+use crate::restrictions::Restrictions;
+
 /// The settings of an agent that affect how requests are parsed and responses are shown.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
@@ -16,6 +18,8 @@ pub struct Options {
     pub acl_datacenter: Option<String>,
     /// The host names by which browsers may reach the agent, besides its addresses.
     pub allowed_hosts: Vec<String>,
+    /// The blocked endpoints, and the addresses that may write.
+    pub restrictions: Restrictions,
     /// Whether clients on other machines may register checks that run programs.
     pub remote_scripts: bool,
     /// Whether nodes of other datacenters are shown with their WAN addresses (`translate_wan_addrs`).

@@ -136,9 +136,9 @@ fn status_of(error: &Error) -> StatusCode {
         | Error::TxnTooLarge { .. }
         | Error::TxnValueTooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
         Error::KeyTooLarge { .. } => StatusCode::URI_TOO_LONG,
-        Error::Busy { what: Busy::UncommittedBytes, .. } | Error::ShuttingDown | Error::NotYet { .. } => {
-            StatusCode::SERVICE_UNAVAILABLE
-        }
+        Error::Busy { what: Busy::UncommittedBytes | Busy::LeaderRate, .. }
+        | Error::ShuttingDown
+        | Error::NotYet { .. } => StatusCode::SERVICE_UNAVAILABLE,
         Error::Busy { .. } => StatusCode::TOO_MANY_REQUESTS,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
     }

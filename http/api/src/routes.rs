@@ -42,7 +42,7 @@ pub(crate) static SUBJECTS: Table = &[
         row("DELETE", "kv/<key>", kv::delete, "dc recurse cas", "`key:write`", "internals/reads.md#writes",
             "Deletes the key. With `?recurse`, deletes all keys with the prefix `<key>`."),
         row("PUT", "txn", txn::apply, "dc stale consistent", "depends on each operation", "internals/reads.md#writes",
-            "Applies up to 64 operations atomically. If one fails, none is applied and the status is 409. Body: \
+            "Applies up to 128 operations atomically. If one fails, none is applied and the status is 409. Body: \
              `[{\"KV\": {\"Verb\": \"set\", \"Key\": \"a\", \"Value\": \"dGVzdA==\"}}]`. `Node`, `Service` and `Check` \
              operations are also supported."),
     ]),

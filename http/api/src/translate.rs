@@ -165,7 +165,8 @@ impl Api {
     /// Returns the decoded path of a request.
     ///
     /// # Errors
-    /// Returns the response if the request comes from another site's page, or its path is malformed or not clean.
+    /// Returns the response if the request comes from another site's page, its path is malformed or not clean, or the
+    /// agent's [`Restrictions`](crate::restrictions::Restrictions) forbid it.
     pub fn path<'h>(&self, head: &'h Head) -> Result<Cow<'h, [u8]>, Box<HttpResponse>> {
         let refuse = |refusal: Refusal| Err(Box::new(refusal.into_response()));
         match head.sender {
@@ -180,7 +181,11 @@ impl Api {
         };
         match path::clean(&decoded) {
             Some(clean) => Err(Box::new(response::moved(&head.method, &clean, head.query()))),
-            None => Ok(decoded),
+            None if self.options.restrictions.is_empty() => Ok(decoded),
+            None => match self.options.restrictions.check(&head.method, &decoded, head.peer.ip) {
+                Ok(()) => Ok(decoded),
+                Err(refusal) => refuse(refusal),
+            },
         }
     }
 

@@ -11,6 +11,7 @@ use futures_util::{Stream, StreamExt as _};
 use hyper::body::Incoming;
 use hyper::service::{Service, service_fn};
 use lictor_api::{Api, Head, Parsed, Peer, Question, Route, Unparsed};
+use lictor_core::api::Error;
 use tracing::warn;
 use warp::Filter;
 use warp::http::header::{CONTENT_LENGTH, EXPECT};
@@ -32,6 +33,9 @@ use crate::response::{self, HttpResponse, Refusal};
 use crate::served::Served;
 use crate::ui::{self, Ui, Visit};
 
+/// The maximum size of a body that is neither a key's value, a transaction nor a snapshot.
+const BODY_BYTES: usize = 512 << 10;
+
 /// A request without its body. It travels in the request's extensions, because warp would move a filter's values at every
 /// step of the chain.
 struct Arrival {
@@ -50,6 +54,8 @@ struct Handler {
     endpoints: Endpoints,
     /// The number of requests that were refused with status 403.
     refused: Arc<AtomicU64>,
+    /// The limits of a key's value.
+    value_limits: request_body::Limits,
     /// The limits of a transaction's body.
     txn_limits: request_body::Limits,
     /// The headers that every response has.
@@ -92,6 +98,7 @@ fn api_options(options: &Options, hooks: &Hooks) -> lictor_api::Options {
     api.acl_datacenter.clone_from(&options.acl_datacenter);
     api.allowed_hosts.clone_from(&options.allowed_hosts);
     api.remote_scripts = options.remote_scripts;
+    api.restrictions = options.restrictions.clone();
     api.translates_addresses = options.translates_addresses;
     api.connections_per_client = options.max_connections_per_client;
     api.tls = options.tls.clone();
@@ -102,7 +109,7 @@ fn api_options(options: &Options, hooks: &Hooks) -> lictor_api::Options {
 
 impl Handler {
     fn new(call: Backend, options: &Options, hooks: Hooks, refused: Arc<AtomicU64>) -> Self {
-        let limits = request_body::Limits { bytes: options.value_bytes, stall: options.body_stall };
+        let limits = request_body::Limits { bytes: BODY_BYTES, stall: options.body_stall };
         let memory = Memory::new();
         let headers = options.response_headers.iter().filter_map(|(name, value)| {
             let header = HeaderName::from_bytes(name.as_bytes()).ok().zip(HeaderValue::from_str(value).ok());
@@ -118,6 +125,7 @@ impl Handler {
             context: Context { call, hooks, memory, limits, has_acl: options.acl_datacenter.is_some() },
             endpoints: Endpoints::new(options),
             refused,
+            value_limits: request_body::Limits { bytes: options.value_bytes, ..limits },
             txn_limits: request_body::Limits { bytes: options.txn_bytes, ..limits },
             headers: headers.collect(),
             remarks: Remarks::default(),
@@ -190,11 +198,18 @@ impl Handler {
                     };
                     return Box::pin(serving).await;
                 }
+                Err(Unparsed::NeedsBody) if routed.route.path() == "kv/" => self.value_limits,
                 Err(Unparsed::NeedsBody) => self.context.limits,
                 Err(Unparsed::NeedsTransaction) => self.txn_limits,
                 Err(Unparsed::Refused(refusal)) => return Err(refusal.into_response()),
             };
-            read = Some(request_body::read(body.as_mut(), *announced, limits, memory).await?);
+            read = match request_body::read(body.as_mut(), *announced, limits, memory).await {
+                Ok(bytes) => Some(bytes),
+                Err(failure) if failure.status() == StatusCode::PAYLOAD_TOO_LARGE && routed.route.path() == "txn" => {
+                    return Err(response::failed(&Error::TxnTooLarge { limit: limits.bytes }));
+                }
+                Err(failure) => return Err(failure),
+            };
         };
         if question.has_expression() {
             Box::pin(self.validate(question.clone())).await?;

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use lictor_api::TlsSettings;
+use lictor_api::restrictions::Restrictions;
 
 /// Limits of the HTTP server, and the directory for data that does not fit into memory.
 #[derive(Clone, Debug)]
@@ -29,6 +30,8 @@ pub struct Options {
     pub acl_datacenter: Option<String>,
     /// The host names that browsers may use for the agent in addition to its IP addresses. Pages from these hosts may call the API.
     pub allowed_hosts: Vec<String>,
+    /// The blocked endpoints, and the addresses that may write.
+    pub restrictions: Restrictions,
     /// TLS settings that `/v1/agent/self` shows.
     pub tls: TlsSettings,
     /// Headers that are added to every response.
@@ -58,6 +61,7 @@ impl Default for Options {
             datacenter: String::new(),
             acl_datacenter: None,
             allowed_hosts: Vec::new(),
+            restrictions: Restrictions::default(),
             tls: TlsSettings::default(),
             response_headers: Vec::new(),
             remote_scripts: false,

@@ -202,6 +202,19 @@ impl Rows {
             Verb::Unlock if holder.is_some() && holder == id => (locks, None),
             Verb::Unlock => return Err(format!("failed to unlock key {quoted}, lock isn't held")),
             Verb::Get => return existing(true),
+            Verb::GetOrEmpty => {
+                let (key, value, none) = (key.clone(), Bytes::new(), Index(0));
+                let empty = Entry {
+                    key,
+                    value,
+                    flags: 0,
+                    create_index: none,
+                    modify_index: none,
+                    lock_index: 0,
+                    session: None,
+                };
+                return Ok(vec![result(before.as_ref().unwrap_or(&empty), true)]);
+            }
             Verb::GetTree => {
                 return Ok(self
                     .keys

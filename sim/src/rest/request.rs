@@ -253,6 +253,7 @@ fn operation(op: &Op) -> Option<Value> {
                 Verb::Lock => "lock",
                 Verb::Unlock => "unlock",
                 Verb::Get => "get",
+                Verb::GetOrEmpty => "get-or-empty",
                 Verb::GetTree => "get-tree",
                 Verb::CheckIndex => "check-index",
                 Verb::CheckSession => "check-session",

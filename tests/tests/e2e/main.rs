@@ -43,6 +43,7 @@ mod resolvers;
 mod restarts;
 mod round_trip;
 mod security_page;
+mod settings;
 mod start_page;
 mod status;
 mod tls;

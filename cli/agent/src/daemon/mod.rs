@@ -116,6 +116,9 @@ fn try_run(args: Args, ignored: &[&str], release_memory: fn()) -> Result<ExitRea
     if let Some(file) = &plan.log_file {
         file.open().and_then(console::copy_to).map_err(|why| format!("Error starting agent: {why}"))?;
     }
+    if let Some(syslog) = plan.syslog.clone() {
+        console::copy_to_syslog(syslog).map_err(|why| format!("Error starting agent: {why}"))?;
+    }
     let ready_file =
         ready_file.map(ReadyFile::prepare).transpose().map_err(|why| format!("Error starting agent: {why}"))?;
     plan.warnings.splice(0..0, deprecation.map(str::to_owned));

@@ -1,4 +1,4 @@
-//! Writes the agent's output to standard output, standard error and the log file.
+//! Writes the agent's output to standard output, standard error, the log file and syslog.
 //!
 //! Dedicated threads do the writing, so a paused terminal, an unread pipe or a hanging disk can neither block the agent
 //! nor prevent its exit. When a queue is full, lines are dropped, and their number is reported once the reader catches
@@ -7,6 +7,7 @@
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
+use std::os::unix::net::UnixDatagram;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, TrySendError, channel, sync_channel};
 use std::sync::{Arc, OnceLock};
@@ -17,6 +18,7 @@ use tracing::Level;
 
 use super::file::RotatingFile;
 use super::json_line::json_line;
+use super::syslog::Syslog;
 use crate::blocking;
 
 /// The maximum number of queued writes per destination.
@@ -39,6 +41,7 @@ struct Sink {
 }
 
 static FILE: OnceLock<Sink> = OnceLock::new();
+static SYSLOG: OnceLock<(Syslog, Sink)> = OnceLock::new();
 
 /// Prints text, without an additional newline. Never blocks.
 pub(crate) fn print(text: String) {
@@ -65,26 +68,64 @@ pub(crate) fn copy_to(mut file: RotatingFile) -> Result<(), String> {
     Ok(())
 }
 
+/// Copies all further log records, warnings and errors to syslog. When sending starts to fail, a warning goes to the other outputs.
+pub(crate) fn copy_to_syslog(syslog: Syslog) -> Result<(), String> {
+    let socket = UnixDatagram::unbound().map_err(|error| format!("cannot create a socket for syslog: {error}"))?;
+    let (path, mut is_failing) = (syslog.socket.clone(), false);
+    // The socket stays unconnected, so that a daemon that starts late or restarts is found again.
+    let write = move |message: &str| {
+        let sent = socket.send_to(message.as_bytes(), &path);
+        if let (Err(error), false) = (&sent, is_failing) {
+            print(said(&format!(
+                "==> WARNING: cannot send the log to syslog at {} ({error}): start the syslog daemon, or set syslog_socket",
+                path.display()
+            )));
+        }
+        is_failing = sent.is_err();
+    };
+    let format = syslog.clone();
+    let sink = Sink::start_with("lictor-syslog", write, move |warning| format.message(Level::WARN, warning));
+    let sink = sink.map_err(|error| format!("cannot start logging to syslog: {error}"))?;
+    SYSLOG.get_or_init(|| (syslog, sink));
+    Ok(())
+}
+
+/// Sends a message to syslog, if that is enabled. Never blocks.
+pub(super) fn send_to_syslog(level: Level, text: &str) {
+    if let Some((syslog, sink)) = SYSLOG.get() {
+        sink.send(syslog.message(level, text));
+    }
+}
+
 /// Prints a status line, which is not a log record.
 pub(crate) fn say(line: &str) {
     print(said(line));
+    if let (Level::WARN, warning) = classify(line) {
+        send_to_syslog(Level::WARN, warning);
+    }
+}
+
+/// Returns the level and the text of a status line.
+fn classify(line: &str) -> (Level, &str) {
+    match line.strip_prefix("==> WARNING: ") {
+        Some(warning) => (Level::WARN, warning),
+        None => (Level::INFO, line.trim_start_matches("==> ").trim()),
+    }
 }
 
 fn said(line: &str) -> String {
-    let (level, text) = match line.strip_prefix("==> WARNING: ") {
-        Some(warning) => (Level::WARN, warning),
-        None => (Level::INFO, line.trim_start_matches("==> ").trim()),
-    };
+    let (level, text) = classify(line);
     json_line(level, text).unwrap_or_else(|| format!("{line}\n"))
 }
 
 /// Waits until all queued output is written, or until the timeout if the reader is stuck.
 pub(crate) fn flush() {
-    FILE.get().into_iter().chain(stdout()).for_each(Sink::flush);
+    FILE.get().into_iter().chain(stdout()).chain(SYSLOG.get().map(|(_, sink)| sink)).for_each(Sink::flush);
 }
 
-/// Writes a line to standard error and to the log file, and waits for both with a timeout.
+/// Writes a line to standard error, the log file and syslog, and waits for each with a timeout.
 pub(crate) fn print_error(line: &str) {
+    send_to_syslog(Level::ERROR, line.trim_start_matches("==> "));
     let json = json_line(Level::ERROR, line.trim_start_matches("==> "));
     let line = json.as_deref().map_or(line, str::trim_end);
     if let Some(file) = FILE.get() {
@@ -94,6 +135,9 @@ pub(crate) fn print_error(line: &str) {
     let text = line.to_owned();
     if !blocking::run_with_timeout(move || write_to_stderr(&text)) {
         write_to_stderr(line);
+    }
+    if let Some((_, sink)) = SYSLOG.get() {
+        sink.flush();
     }
 }
 
@@ -129,9 +173,18 @@ fn stdout() -> Option<&'static Sink> {
 
 impl Sink {
     fn start(thread: &str, write: impl FnMut(&str) + Send + 'static) -> io::Result<Self> {
+        Self::start_with(thread, write, |warning| said(&format!("==> WARNING: {warning}")))
+    }
+
+    /// Starts a writer thread. `warning` formats the report of dropped lines for this destination.
+    fn start_with(
+        thread: &str,
+        write: impl FnMut(&str) + Send + 'static,
+        warning: impl Fn(&str) -> String + Send + 'static,
+    ) -> io::Result<Self> {
         let ((queue, tasks), dropped) = (sync_channel(WAITING), Arc::default());
         let counted = Arc::clone(&dropped);
-        thread::Builder::new().name(thread.to_owned()).spawn(move || carry_out(&tasks, &counted, write))?;
+        thread::Builder::new().name(thread.to_owned()).spawn(move || carry_out(&tasks, &counted, write, warning))?;
         Ok(Self { queue, dropped })
     }
 
@@ -157,15 +210,20 @@ impl Sink {
     }
 }
 
-fn carry_out(tasks: &Receiver<Task>, dropped: &AtomicU64, mut write: impl FnMut(&str)) {
+fn carry_out(
+    tasks: &Receiver<Task>,
+    dropped: &AtomicU64,
+    mut write: impl FnMut(&str),
+    warning: impl Fn(&str) -> String,
+) {
     for task in tasks {
         match task {
             Task::Print(text) => {
                 write(&text);
                 let dropped = dropped.swap(0, Ordering::Relaxed);
                 if dropped > 0 {
-                    write(&said(&format!(
-                        "==> WARNING: {dropped} log lines were dropped because the output was not read fast enough"
+                    write(&warning(&format!(
+                        "{dropped} log lines were dropped because the output was not read fast enough"
                     )));
                 }
             }

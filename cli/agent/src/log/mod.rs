@@ -1,11 +1,12 @@
-//! The agent's log, in Consul's format: time, level in brackets, message. Lines go to standard output, the log file and
-//! the listeners (`lictor monitor`). Each listener has its own level.
+//! The agent's log, in Consul's format: time, level in brackets, message. Lines go to standard output, the log file,
+//! syslog and the listeners (`lictor monitor`). Each listener has its own level.
 
 pub(crate) mod console;
 mod file;
 pub(crate) mod json_line;
 mod listeners;
 mod rate_limit;
+mod syslog;
 mod time;
 
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -17,6 +18,7 @@ use lictor_core::log_text::{RATE_LIMITED, redact, truncate};
 use listeners::Listeners;
 pub(crate) use listeners::Subscription;
 use rate_limit::RateLimit;
+pub(crate) use syslog::Syslog;
 pub(crate) use time::go_time;
 use time::timestamp;
 use tracing::level_filters::LevelFilter;
@@ -208,6 +210,7 @@ impl<S: Subscriber> Layer<S> for Printer {
         let Log(shared) = &self.0;
         if self.0.console().includes(event.metadata()) {
             self.0.print(json_line(severity, &text).unwrap_or_else(|| line.clone()));
+            console::send_to_syslog(severity, &text);
         }
         if shared.listeners.send(event.metadata(), &line) {
             // A listener has disconnected, so the callsites that only it needed can be disabled.

@@ -254,8 +254,11 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
             "Number of RPCs that failed because no server or leader responded, or because the leader could not \
              commit."),
         row(Counter, "consul.client.rpc.exceeded", "", |r| count(r, Operation::RpcExceeded),
-            "Number of RPCs that were rejected because too many requests were in progress or the leader had too many \
-             uncommitted writes."),
+            "Number of RPCs that were rejected because they exceeded a rate limit, too many requests were in \
+             progress, or the leader had too many uncommitted writes."),
+        row(Counter, "consul.rpc.rate_limit.exceeded", "limit_type mode", rates_exceeded,
+            "Number of requests that exceeded this server's `limits.request_limits`. `limit_type` is `global/read` or \
+             `global/write`, and `mode` is `enforcing` (rejected) or `permissive` (served)."),
     ]),
     ("DNS", &[
         row(Counter, "lictor.dns.questions_total", "kind code", |r| each(r.dns.all().into_iter().map(|(kind, code, count)| ([kind, code], count))),
@@ -377,6 +380,18 @@ fn operation(readings: &Readings<'_>, operation: Operation) -> Vec<Series> {
 
 fn count(readings: &Readings<'_>, operation: Operation) -> Vec<Series> {
     one(readings.agent.activity.of(operation).histogram.get_sample_count())
+}
+
+fn rates_exceeded(readings: &Readings<'_>) -> Vec<Series> {
+    let series = |(is_write, is_enforced): (bool, bool)| {
+        let labels = [
+            if is_write { "global/write" } else { "global/read" },
+            if is_enforced { "enforcing" } else { "permissive" },
+        ];
+        let times = readings.agent.activity.of(Operation::RateExceeded { is_write, is_enforced });
+        (labels, times.histogram.get_sample_count())
+    };
+    each([(false, true), (false, false), (true, true), (true, false)].map(series))
 }
 
 /// Creates one series for each follower to which this leader replicates.

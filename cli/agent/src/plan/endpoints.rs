@@ -1,5 +1,7 @@
 //! The addresses on which an agent listens, for clients and for other agents.
 
+use lictor_api::restrictions::Restrictions;
+
 use super::addresses::{Address, PeerAddresses, api_addresses};
 use super::node::Node;
 use super::tls::{self, Tls};
@@ -12,6 +14,7 @@ pub(super) struct Endpoints {
     pub(super) client_addr: AddressTemplate,
     pub(super) http: Vec<Address>,
     pub(super) https: Vec<Address>,
+    pub(super) restrictions: Restrictions,
     pub(super) tls: Tls,
     pub(super) domain: String,
     pub(super) dns: dns::Plan,
@@ -28,7 +31,11 @@ impl Endpoints {
         let https = https_addresses(config, &client_addr, &tls, warnings)?;
         let dns = dns::plan(config, &client_addr, &domain, &node.datacenter)?;
         let wan = node.role.server.then(|| wan::plan(config, &peers)).transpose()?.flatten();
-        Ok(Self { peers, client_addr, http, https, tls, domain, dns, wan })
+        let restrictions = Restrictions::new(
+            config.block_endpoints.as_deref().unwrap_or_default(),
+            config.allow_write_http_from.as_deref().unwrap_or_default(),
+        )?;
+        Ok(Self { peers, client_addr, http, https, restrictions, tls, domain, dns, wan })
     }
 }
 

@@ -63,6 +63,7 @@ pub(super) fn config(
     addresses: &PeerAddresses,
     settings: Settings,
     acl: Acl,
+    limits: Limits,
 ) -> Result<Config, String> {
     let local = local(config, addresses)?;
     Ok(Config {
@@ -78,7 +79,7 @@ pub(super) fn config(
         raft: raft::Options::with_multiplier(settings.raft_multiplier),
         // A limit that was written for a later release does not restrict this one.
         protocol: Protocol(config.max_protocol()?).min(Protocol::NEWEST),
-        limits: limits(config)?,
+        limits,
         settings: settings.clone(),
         ..Config::new(PeerId(Uuid::nil()), settings.node_name, addresses.gossip)
     })
@@ -128,11 +129,4 @@ fn local(config: &PartialConfig, addresses: &PeerAddresses) -> Result<Local, Str
         reap_interval: config.check_reap_interval()?,
         ..Local::default()
     })
-}
-
-fn limits(config: &PartialConfig) -> Result<Limits, String> {
-    let default = Limits::default();
-    let session_ttl_min =
-        Some(config.session_ttl_min()?).filter(|min| !min.is_zero()).unwrap_or(default.session_ttl_min);
-    Ok(Limits { session_ttl_min, ..default })
 }

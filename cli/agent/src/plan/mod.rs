@@ -7,6 +7,7 @@ pub(crate) mod dns;
 mod endpoints;
 mod engine;
 mod gossip;
+mod limits;
 mod node;
 mod role;
 pub(crate) mod sources;
@@ -23,6 +24,7 @@ use std::time::SystemTime;
 pub(crate) use addresses::Address;
 use addresses::{PeerAddresses, joinable, socket_permissions};
 use endpoints::Endpoints;
+use lictor_api::restrictions::Restrictions;
 use lictor_core::config::Config;
 use lictor_core::id::PeerId;
 use lictor_core::raft::Configuration;
@@ -32,7 +34,7 @@ use node::{Leaving, Node, host_name};
 use sources::Sources;
 use tls::Tls;
 
-use crate::log::{Level, LogFile};
+use crate::log::{Level, LogFile, Syslog};
 use crate::metrics::Telemetry;
 use crate::settings::PartialConfig;
 
@@ -51,6 +53,7 @@ pub(crate) struct Plan {
     pub(crate) tls: Tls,
     pub(crate) log_level: Level,
     pub(crate) log_file: Option<LogFile>,
+    pub(crate) syslog: Option<Syslog>,
     pub(crate) telemetry: Telemetry,
     pub(crate) node_id: Option<PeerId>,
     pub(crate) pid_file: Option<PathBuf>,
@@ -58,6 +61,9 @@ pub(crate) struct Plan {
     pub(crate) start_join: Vec<String>,
     /// Host names by which browsers may reach the HTTP API.
     pub(crate) allowed_hosts: Vec<String>,
+    pub(crate) restrictions: Restrictions,
+    /// The maximum size of a transaction's request body in bytes.
+    pub(crate) txn_body_bytes: usize,
     /// Behaviour on signals.
     pub(crate) leaving: Leaving,
     pub(crate) dns: dns::Plan,
@@ -130,7 +136,8 @@ impl Plan {
         let settings = engine::shown_settings(&config, &node, &endpoints, leaving, &acl)?;
         let node_id = config.node_id.as_deref().map(validate::node_id).transpose()?;
         let start_join = joinable(&config.start_join)?;
-        let core = engine::config(&config, &endpoints.peers, settings, acl)?;
+        let (limits, txn_body_bytes) = limits::plan(&config, node.role.server, &mut warnings)?;
+        let core = engine::config(&config, &endpoints.peers, settings, acl, limits)?;
         let protocol_error = validate::protocol(config.protocol, node.role.server).err();
         let definition_error = check_definitions(&core.local.definitions, &core.local).err();
         let own_names = [node.name, host_name()];
@@ -144,11 +151,14 @@ impl Plan {
             tls: endpoints.tls,
             log_level: Level::parse(&node.log_level)?,
             log_file: LogFile::of(&config)?,
+            syslog: Syslog::of(&config)?,
             telemetry: Telemetry::of(&config, host_name(), &mut warnings)?,
             node_id,
             pid_file: config.pid_file.as_ref().filter(|path| !path.is_empty()).map(PathBuf::from),
             start_join,
             allowed_hosts: config.http_allowed_hosts.iter().flatten().cloned().chain(own_names).collect(),
+            restrictions: endpoints.restrictions,
+            txn_body_bytes,
             leaving,
             dns: endpoints.dns,
             wan: endpoints.wan,

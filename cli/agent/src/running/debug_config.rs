@@ -31,6 +31,7 @@ impl DebugConfig {
         });
         let keys = Self::default();
         keys.lock().extend([("DNSAddrs".to_owned(), dns.collect()), ("Telemetry".to_owned(), telemetry)]);
+        keys.lock().insert("EnableSyslog".to_owned(), config.enable_syslog()?.into());
         keys.reload(config, tls);
         Ok(keys)
     }

@@ -185,6 +185,8 @@ fn http_options(plan: &Plan, config: &Config) -> lictor_http::Options {
         remote_scripts: given.enable_script_checks == Some(true) || config.acl.guards_checks(),
         translates_addresses: plan.dns.options.names.translates_addresses,
         value_bytes: config.limits.value_bytes,
+        txn_bytes: plan.txn_body_bytes,
+        restrictions: plan.restrictions.clone(),
         datacenter: config.datacenter.clone(),
         acl_datacenter: config.acl.datacenter.clone(),
         allowed_hosts: plan.allowed_hosts.clone(),

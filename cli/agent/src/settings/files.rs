@@ -204,7 +204,7 @@ mod tests {
     fn later_files_of_a_directory_take_precedence() {
         let directory = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| fs::write(directory.path().join(name), text).unwrap();
-        write("b.json", "\u{feff}{\"Node_Name\": \"b\", \"ui_dir\": \"u\", \"syslog_facility\": \"x\"}");
+        write("b.json", "\u{feff}{\"Node_Name\": \"b\", \"ui_dir\": \"u\", \"segment\": \"x\"}");
         write("a.hcl", "node_name = \"a\"\ndatacenter = \"dc9\"");
         write("c.txt", "not read");
         write("d.json", "");
@@ -217,7 +217,7 @@ mod tests {
             skipped.ends_with("c.txt: skipping this file, because its name does not end in .json or .hcl"),
             "{skipped}"
         );
-        assert!(explained.contains("ignoring syslog_facility (no effect in this release): the log is"), "{explained}");
+        assert!(explained.contains("ignoring segment (no effect in this release): Lictor has no"), "{explained}");
         assert!(
             warning.ends_with(
                 "b.json: ignoring ui_dir (no effect in this release): the web UI is built in, and its path is \

@@ -13,6 +13,7 @@
 //! bounds, or the default. The compiler warns about a default that is never used. The `plan` module consumes the
 //! settings, and `kinds.rs` defines their types.
 
+mod decimal;
 mod definitions;
 mod file;
 pub(crate) mod files;
@@ -29,6 +30,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+pub(crate) use decimal::Decimal;
 pub(crate) use file::{NAMED, ParsedFile};
 use kinds::ABOVE_ZERO;
 pub(crate) use kinds::{AddressTemplate, Kind, wrong};
@@ -72,6 +74,12 @@ settings! {
         log_rotate_duration: Duration = 24 * HOUR, "-log-rotate-duration=<duration>";
         /// Number of rotated log files to keep. 0 keeps all of them, and -1 keeps none.
         log_rotate_max_files: i32 = 0, "-log-rotate-max-files=<number>";
+        /// Also sends the log to the local syslog daemon.
+        enable_syslog: bool = false, "-syslog";
+        /// Facility of syslog messages, such as `DAEMON` or `LOCAL0` to `LOCAL7` (case-insensitive).
+        syslog_facility: String = "LOCAL0".into();
+        /// Unix datagram socket of the syslog daemon.
+        syslog_socket: String = "/dev/log".into();
     }
     "Metrics" {
         /// Enables the Prometheus format of `/v1/agent/metrics` if greater than 0s. The exact value does not matter,
@@ -166,6 +174,10 @@ settings! {
         ui as "ui_config.enabled" | "ui": bool, default "false, or true with `-dev`", "-ui";
         /// Host names that web browsers may use to reach the API, in addition to `localhost` and the node name.
         http_allowed_hosts: Vec<String>;
+        /// Path prefixes, such as `/v1/acl`, for which every request gets status 403.
+        block_endpoints as "http_config.block_endpoints": Vec<String>;
+        /// Networks in CIDR notation whose clients may write through the HTTP API. Other clients may only read.
+        allow_write_http_from as "http_config.allow_write_http_from": Vec<String>, default "all addresses", "-allow-write-http-from=<network>";
         /// Headers that the API adds to each response.
         http_api_response_headers | "http_config.response_headers": BTreeMap<String, String>;
         /// Maximum number of open connections from one IP address to the HTTP API.
@@ -177,6 +189,25 @@ settings! {
         socket_group as "unix_sockets.group": String, default "the agent's group";
         /// Permissions of the Unix sockets, in octal. For example, `"0660"` gives the group access.
         socket_mode as "unix_sockets.mode": String, default "set by the umask";
+    }
+    "Request limits" {
+        /// Maximum size of a key's value in bytes, up to 4194304 (4 MiB). Set it on every agent that a request passes
+        /// through.
+        kv_max_value_size as "limits.kv_max_value_size": usize, default "524288";
+        /// Maximum size of a transaction's request body in bytes, up to 8388608 (8 MiB). If `limits.kv_max_value_size`
+        /// is set to more, that size applies.
+        txn_max_req_len as "limits.txn_max_req_len": usize, default "4194304, of which keys and values may take half";
+        /// Average number of requests per second that a client agent sends to the servers for its API clients.
+        rpc_rate as "limits.rpc_rate": Decimal, default "no limit", on reload;
+        /// Number of requests that a client agent may send at once before `limits.rpc_rate` applies.
+        rpc_max_burst as "limits.rpc_max_burst": u32 = 1000, on reload;
+        /// What a server does with requests beyond its read and write rates: `enforcing` rejects them, `permissive`
+        /// only counts them in a metric, and `disabled` ignores the rates.
+        request_limits_mode as "limits.request_limits.mode": String = "disabled".into(), on reload;
+        /// Average number of reads per second that a server accepts. A burst may use the allowance of ten seconds.
+        read_rate as "limits.request_limits.read_rate": Decimal, default "no limit", on reload;
+        /// Average number of writes per second that a server accepts. A burst may use the allowance of ten seconds.
+        write_rate as "limits.request_limits.write_rate": Decimal, default "no limit", on reload;
     }
     "DNS" {
         /// DNS domain that the agent serves. With the default, the node `web` has the name `web.node.consul`.

@@ -43,9 +43,6 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
     because("Lictor does not have these metrics", &[
         "telemetry.disable_compat_1.9", "telemetry.disable_per_tenancy_usage_metrics", "telemetry.enable_host_metrics",
     ], &[]),
-    because("the log is written only to standard output and to log_file", &[
-        "enable_syslog", "syslog_facility",
-    ], &["syslog"]),
     because("Lictor does not discover agents through cloud providers; use retry_join", &[
         "retry_join_azure", "retry_join_ec2", "retry_join_gce",
     ], &["retry-join-ec2-region=", "retry-join-ec2-tag-key=", "retry-join-ec2-tag-value="]),
@@ -96,12 +93,9 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
         "dns_config.a_record_limit", "dns_config.cache_max_age", "dns_config.enable_additional_node_meta_txt",
         "dns_config.prefer_namespace", "dns_config.recursor_strategy", "dns_config.soa", "dns_config.use_cache",
     ], &[]),
-    because("Lictor does not rate-limit requests", &[
-        "limits.request_limits", "limits.rpc_max_burst", "limits.rpc_rate",
-    ], &[]),
     because("these limits are not configurable", &[
-        "http_config.max_header_bytes", "limits.https_handshake_timeout", "limits.kv_max_value_size", "limits.rpc_client_timeout",
-        "limits.rpc_handshake_timeout", "limits.txn_max_req_len", "performance.grpc_keepalive_interval",
+        "http_config.max_header_bytes", "limits.https_handshake_timeout", "limits.rpc_client_timeout",
+        "limits.rpc_handshake_timeout", "performance.grpc_keepalive_interval",
         "performance.grpc_keepalive_timeout", "performance.rpc_hold_timeout",
     ], &[]),
     because("the command-line tools connect to the agent over HTTP", &["addresses.rpc", "ports.rpc", "rpc"], &[]),
@@ -141,8 +135,6 @@ pub(super) struct Promise {
 #[rustfmt::skip]
 pub(super) const PROMISES: &[Promise] = &[
     Promise { key: "auto_config", names: &["enabled"], instead: "give each agent its own settings and certificate" },
-    Promise { key: "http_config.allow_write_http_from", names: &[], instead: "restrict API access with ACL tokens" },
-    Promise { key: "http_config.block_endpoints", names: &[], instead: "restrict API access with ACL tokens" },
     Promise { key: "tls_cipher_suites", names: &[], instead: SUITES },
     Promise { key: "tls.defaults.tls_cipher_suites", names: &[], instead: SUITES },
     Promise { key: "tls.https.tls_cipher_suites", names: &[], instead: SUITES },
@@ -219,17 +211,14 @@ mod tests {
 
     #[test]
     fn only_promises_are_refused() {
-        for (key, value) in [
-            ("auto_config", json!({ "enabled": true })),
-            ("http_config.block_endpoints", json!(["/v1/agent"])),
-            ("tls_cipher_suites", json!("TLS_RSA_WITH_AES_128_CBC_SHA")),
-        ] {
+        for (key, value) in
+            [("auto_config", json!({ "enabled": true })), ("tls_cipher_suites", json!("TLS_RSA_WITH_AES_128_CBC_SHA"))]
+        {
             assert!(refuse_promise(key, &value).unwrap_err().contains("is not supported"), "{key}");
         }
         for (key, value) in [
             ("auto_config", json!({ "enabled": false, "intro_token": "a" })),
             ("auto_config", json!(null)),
-            ("http_config.block_endpoints", json!([])),
             ("tls_cipher_suites", json!("")),
             ("ui_dir", json!("/ui")),
         ] {

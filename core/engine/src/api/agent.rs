@@ -124,6 +124,8 @@ pub struct Reloadable {
     pub node_meta: BTreeMap<String, String>,
     /// The DNS recursors, for [`Settings::dns_recursors`].
     pub dns_recursors: Vec<String>,
+    /// The limits on the rate of requests.
+    pub rate_limits: super::rate_limit::RateLimits,
 }
 
 impl Request {

@@ -18,6 +18,7 @@ mod kind;
 pub mod kv;
 pub mod operator;
 pub mod prepared;
+pub mod rate_limit;
 pub mod refined;
 mod service;
 pub mod session;

@@ -112,16 +112,19 @@ pub enum Verb {
     DeleteCas,
     /// An unknown verb, which fails.
     Unknown(String),
+    /// Reads the key. If the key does not exist, the result has the key's name, no value, and 0 for all numbers.
+    GetOrEmpty,
 }
 
 impl Verb {
     /// All verbs with their names.
-    const NAMES: [(&str, Self); 12] = [
+    const NAMES: [(&str, Self); 13] = [
         ("set", Self::Set),
         ("cas", Self::Cas),
         ("lock", Self::Lock),
         ("unlock", Self::Unlock),
         ("get", Self::Get),
+        ("get-or-empty", Self::GetOrEmpty),
         ("get-tree", Self::GetTree),
         ("check-index", Self::CheckIndex),
         ("check-session", Self::CheckSession),
@@ -141,7 +144,10 @@ impl Verb {
     /// Returns whether the operation only reads.
     #[must_use]
     pub const fn is_read_only(&self) -> bool {
-        matches!(self, Self::Get | Self::GetTree | Self::CheckIndex | Self::CheckSession | Self::CheckNotExists)
+        matches!(
+            self,
+            Self::Get | Self::GetOrEmpty | Self::GetTree | Self::CheckIndex | Self::CheckSession | Self::CheckNotExists
+        )
     }
 }
 

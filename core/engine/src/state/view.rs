@@ -179,6 +179,10 @@ impl View {
         if !is_certain(read.consistency, now, self.lease_until) {
             return None;
         }
+        if self.config.limits.rates.reads.is_some() {
+            // The engine counts the read.
+            return None;
+        }
         if let Some(datacenter) = call.datacenter.as_ref().filter(|name| **name != self.config.datacenter) {
             // The engine knows the way.
             let is_known = self.pool_view.datacenters.contains(datacenter);

@@ -110,6 +110,11 @@ impl Op {
         Self(Target::Kv(KvOp::new("get", key)))
     }
 
+    /// Reads a key. If it does not exist, the result has no value, and its indexes are 0.
+    pub fn get_or_empty(key: &str) -> Self {
+        Self(Target::Kv(KvOp::new("get-or-empty", key)))
+    }
+
     /// Reads all keys that start with `prefix`.
     pub fn get_tree(prefix: &str) -> Self {
         Self(Target::Kv(KvOp::new("get-tree", prefix)))

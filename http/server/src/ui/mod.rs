@@ -10,6 +10,7 @@
 //! | `render` | rendering the page for a URL |
 //! | `live` | live updates by long polling |
 //! | `forms` | form submissions |
+//! | `blocked` | `http_config.block_endpoints` for the calls of pages and forms |
 //! | `clock` | the wall-clock time at which an index was reached |
 //! | `frame`, `banner` | the layout around each page; the banner that shows whether writes work |
 //! | `widgets`, `health` | components that pages share |
@@ -18,6 +19,7 @@
 
 mod access;
 mod banner;
+mod blocked;
 mod clock;
 mod editor;
 mod find;
@@ -117,7 +119,7 @@ impl Ui {
         // One byte of a value can take six in a form: browsers send a line break as `%0D%0A`.
         let form_bytes = options.value_bytes.saturating_mul(6).saturating_add(FORM_FIELDS);
         Some(Self {
-            call: Arc::clone(call),
+            call: blocked::restrict(call, &options.restrictions),
             memory: memory.clone(),
             options: own,
             datacenter: options.datacenter.clone(),

@@ -105,6 +105,7 @@ impl From<Error> for Failure {
         match error {
             Error::UnknownToken | Error::RootToken => Self::UnknownToken,
             Error::PermissionDenied | Error::Lacks { .. } => Self::Denied,
+            Error::Invalid(why) if why == lictor_api::restrictions::BLOCKED => Self::Other(StatusCode::FORBIDDEN, why),
             error => Self::Other(crate::response::Refusal::of(&error).status, error.to_string()),
         }
     }

@@ -18,7 +18,8 @@ const NODES: [(&str, &str); 3] = [
     ("ext-txn-b", "00000000-0000-4000-8000-00000000000b"),
 ];
 
-const READING_VERBS: [&str; 5] = ["get", "get-tree", "check-index", "check-session", "check-not-exists"];
+const READING_VERBS: [&str; 6] =
+    ["get", "get-or-empty", "get-tree", "check-index", "check-session", "check-not-exists"];
 const WRITING_VERBS: [&str; 12] =
     ["set", "set", "set", "set", "cas", "cas", "lock", "lock", "unlock", "delete", "delete-cas", "delete-tree"];
 

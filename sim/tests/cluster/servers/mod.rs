@@ -10,6 +10,7 @@ mod exec;
 mod filters;
 mod full_disks;
 mod guarded;
+mod limits;
 mod linearizability;
 mod operator;
 mod reconcile;

@@ -35,6 +35,13 @@ pub enum Operation {
     RpcFailed,
     /// Such a call was refused by a limit.
     RpcExceeded,
+    /// A request exceeded a rate limit of this server.
+    RateExceeded {
+        /// Whether the request was a write.
+        is_write: bool,
+        /// Whether the request was rejected.
+        is_enforced: bool,
+    },
 }
 
 /// The operations that the owner has not collected yet, each with its start if it took time.
@@ -77,7 +84,7 @@ impl Activity {
         }
     }
 
-    fn note(&mut self, operation: Operation, start: Option<Instant>) {
+    pub(super) fn note(&mut self, operation: Operation, start: Option<Instant>) {
         if let Some(recorded) = &mut self.0 {
             recorded.push((operation, start));
         }

@@ -28,6 +28,11 @@ impl InternalCalls {
         self.open.extract_if(.., |_, call| unwanted(call)).map(|(id, _)| id).collect()
     }
 
+    /// Returns whether a call fetches a response for the cache of reads.
+    pub(crate) fn is_for_cache(&self, id: InternalCallId) -> bool {
+        matches!(self.open.get(&id), Some(InternalCall::Cache(_)))
+    }
+
     /// Queues a reply until the end of the batch.
     pub(crate) fn handle_reply(&mut self, id: InternalCallId, reply: Reply) {
         self.answered.push((id, reply));

@@ -1,8 +1,10 @@
-//! Limits on the size of requests, checked before a call is routed.
+//! Limits on the size of requests, checked before a call is routed. `rate.rs` limits the rate of requests.
+
+pub(super) mod rate;
 
 use super::write::{check_query, check_session, check_token};
 use crate::api::snapshot::Step;
-use crate::api::{Error, Request, catalog, kv, snapshot};
+use crate::api::{Error, Request, catalog, kv, snapshot, txn};
 use crate::config::Limits;
 use crate::peers::wire;
 
@@ -61,4 +63,49 @@ fn check_key(limits: &Limits, request: &kv::Request) -> Result<(), Error> {
         return Err(Error::KeyTooLarge { limit: limits.key_bytes });
     }
     Ok(())
+}
+
+impl Limits {
+    /// The highest supported [`value_bytes`](Self::value_bytes). A larger value is a snapshot chunk of its own, and all chunks in
+    /// flight to one server must fit into half of a connection's send queue.
+    pub const MAX_VALUE_BYTES: usize = 4 << 20;
+
+    /// The highest supported [`txn_bytes`](Self::txn_bytes). A transaction is one log entry, which is never split across messages, so a
+    /// heartbeat may have to wait for it.
+    pub const MAX_TXN_BYTES: usize = 8 << 20;
+
+    /// Checks that a transaction is not too long and not too large.
+    ///
+    /// # Errors
+    /// Returns the limit that is exceeded, in Consul's words where it has the same limit.
+    pub fn check_txn(&self, txn: &txn::Request) -> Result<(), Error> {
+        let (count, limit) = (txn.ops.len(), self.txn_ops);
+        if count > limit {
+            return Err(Error::TxnTooLong { count, limit });
+        }
+        let mut total: usize = 0;
+        for op in &txn.ops {
+            let size = match op {
+                txn::Op::Kv(op) => self.check_kv_op(op)?,
+                txn::Op::Catalog(op) => wire::size(op),
+            };
+            total = total.saturating_add(size);
+        }
+        if total > self.txn_bytes { Err(Error::TxnTooLarge { limit: self.txn_bytes }) } else { Ok(()) }
+    }
+
+    /// Checks an operation on a key, and returns the size of its texts.
+    fn check_kv_op(&self, op: &txn::KvOp) -> Result<usize, Error> {
+        let txn::KvOp { verb, key, value, session, .. } = op;
+        let (size, limit) = (value.len(), self.value_bytes);
+        if size > limit {
+            let key = String::from_utf8_lossy(key).into_owned();
+            return Err(Error::TxnValueTooLarge { key, size, limit });
+        }
+        if key.len() > self.key_bytes {
+            return Err(Error::KeyTooLarge { limit: self.key_bytes });
+        }
+        let word = if let txn::Verb::Unknown(word) = verb { word.len() } else { 0 };
+        Ok(key.len() + size + session.len() + word)
+    }
 }

@@ -3,7 +3,7 @@
 //! | file | subject |
 //! |---|---|
 //! | `target.rs` | where a request runs: here, on any server, or on the leader |
-//! | `limits.rs` | what is too large, wherever it would run |
+//! | `limits.rs` | what is too large, wherever it would run; `limits/rate.rs` has the rate limits |
 //! | `write/` | the last checks before the log, and the command for a write |
 //! | `failover.rs` | prepared queries in other datacenters |
 //! | `shared.rs` | the answer to a long read that others ask for as well |
@@ -173,6 +173,7 @@ pub(super) struct Calls {
     pub(super) tokens: KnownTokens,
     pub(super) permissions: PermissionWatches,
     pub(super) activity: Activity,
+    rates: limits::rate::Buckets,
     last: Ticket,
     open: BTreeMap<Ticket, OpenCall>,
     by_caller: BTreeMap<Caller, Ticket>,

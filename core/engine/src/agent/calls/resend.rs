@@ -6,7 +6,7 @@
 use std::net::SocketAddr;
 
 use crate::api::{Error, Reply, Response};
-use crate::error::CommitFailure;
+use crate::error::{Busy, CommitFailure};
 use crate::id::{PeerId, Term};
 use crate::peers::layout;
 use crate::peers::wire;
@@ -123,6 +123,11 @@ pub(crate) fn fit(reply: Reply, reads: Protocol) -> Reply {
                 CommitFailure::NoSpace(_) => Error::DiskFull,
                 CommitFailure::Stalled(_) => Error::NoLeader,
             });
+        }
+        // Older agents retry after these errors, and give them the same status.
+        Err(Error::Busy { what: what @ (Busy::ServerRate | Busy::LeaderRate), limit }) if reads < Protocol::V10 => {
+            let what = if *what == Busy::LeaderRate { Busy::UncommittedBytes } else { Busy::OpenCalls };
+            return Err(Error::Busy { what, limit: *limit });
         }
         // Every version can decode this error, which is plain text.
         Err(error) if layout::needed(error) > reads => return Err(Error::BadQuery(error.to_string())),

@@ -82,6 +82,11 @@ impl Agent {
             let busy = Error::Busy { what: Busy::OpenCalls, limit: limit as u64 };
             return self.calls.reply_to(caller, Err(busy));
         }
+        if self.cx.config.limits.rates.is_on()
+            && let Err(busy) = self.calls.check_rate(&self.cx, (&self.raft, &self.membership.gossip), caller, &call)
+        {
+            return self.calls.reply_to(caller, Err(busy));
+        }
         let deadline = self.leader_deadline();
         let ticket = self.calls.open(caller, call, refinement, (self.cx.now, deadline), asked_in);
         self.advance(ticket);

@@ -87,7 +87,8 @@ impl Agent {
 
     /// Applies reloaded settings. Returns whether all changed tokens took effect.
     fn reconfigure(&mut self, settings: agent::Reloadable) -> bool {
-        let agent::Reloadable { tokens, node_meta, dns_recursors } = settings;
+        let agent::Reloadable { tokens, node_meta, dns_recursors, rate_limits } = settings;
+        Arc::make_mut(&mut self.cx.config).limits.rates = rate_limits;
         let before = Arc::clone(&self.cx.config);
         let is_complete = self.access.reload_tokens(&mut self.cx, tokens);
         if self.cx.config.acl != before.acl {

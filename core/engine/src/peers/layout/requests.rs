@@ -8,6 +8,7 @@ use crate::api::exec::{self, Progress};
 use crate::api::filter::Criteria;
 use crate::api::kv::{self, PutMode};
 use crate::api::operator::{self, Peer};
+use crate::api::rate_limit::{Rate, RateLimits};
 use crate::api::session::{self, NewSession};
 use crate::api::snapshot::{self, Step};
 use crate::api::txn::{self, CatalogOp, CatalogVerb, KvOp, Verb};
@@ -30,7 +31,9 @@ structs! {
     KvOp { verb, key, value, flags, index, session }
     CatalogOp { verb, record }
     Definitions { services, checks }
-    agent::Reloadable { tokens, node_meta, dns_recursors }
+    agent::Reloadable { tokens, node_meta, dns_recursors, rate_limits }
+    RateLimits { client, reads, writes, is_permissive }
+    Rate { interval, burst }
     CheckDefinition {
         id, name, notes, service_id, status, script, args, http, method, header, body, tls_skip_verify, tcp,
         docker_container_id, shell, interval, timeout, ttl, deregister_critical_service_after, token;
@@ -151,7 +154,8 @@ enums! {
         9 Delete,
         10 DeleteTree,
         11 DeleteCas,
-        12 Unknown(verb),
+        12 Unknown(verb);
+        V10: 13 GetOrEmpty
     }
     CatalogVerb { 0 Get, 1 Set, 2 Cas, 3 Delete, 4 DeleteCas, 5 Unknown(verb) }
     prepared::Request {

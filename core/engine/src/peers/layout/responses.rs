@@ -134,7 +134,8 @@ enums! {
         5 Checks,
         6 Inboxes,
         7 KeyOperations,
-        8 Snapshots,
+        8 Snapshots;
+        V10: 9 ClientRate, 10 ServerRate, 11 LeaderRate
     }
     Error {
         0 NoLeader,

@@ -196,7 +196,7 @@ fn txn_operations_need_their_own_permission() {
         let ops = ["own/a", "pub/b", "secret"].map(|key| op(verb.clone(), key)).to_vec();
         assert_eq!(denied(ops), [1, 2], "{verb:?}");
     }
-    for verb in [Verb::Get, Verb::CheckIndex, Verb::CheckSession, Verb::CheckNotExists] {
+    for verb in [Verb::Get, Verb::GetOrEmpty, Verb::CheckIndex, Verb::CheckSession, Verb::CheckNotExists] {
         let ops = ["own/a", "pub/b", "secret"].map(|key| op(verb.clone(), key)).to_vec();
         assert_eq!(denied(ops), [2], "{verb:?}");
     }

@@ -42,6 +42,7 @@ fn may_operate(authority: &Authority, op: &KvOp) -> bool {
         Verb::Set | Verb::Cas | Verb::Lock | Verb::Unlock | Verb::Delete | Verb::DeleteCas | Verb::Unknown(_) => {
             authority.may_write_key(&op.key)
         }
+        Verb::GetOrEmpty => authority.may_read_key(&op.key),
     }
 }
 

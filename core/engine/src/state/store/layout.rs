@@ -98,7 +98,8 @@ enums! {
         4 CheckSession { key, session },
         5 CheckNotExists(key),
         6 Refused(why),
-        7 Catalog(op),
+        7 Catalog(op);
+        V10: 8 GetOrEmpty(key)
     }
     prepared::Command { 0 Create(query), 1 Update(query), 2 Delete(id) }
     acl::Command {

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use lictor_base::codec;
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +20,7 @@ use super::kv::{self, Mode, Refusal, Table};
 use super::rows::{Fields, Row};
 use super::session::Sessions;
 use super::{Applied, QueryResult, Store, StoreChange, done};
-use crate::api::kv::Key;
+use crate::api::kv::{Entry, Key};
 use crate::api::txn::{self, CatalogOp, CatalogVerb, KvOp, OpError, OpResult, Outcome, Verb};
 use crate::api::{Error, Response};
 use crate::id::{Index, SessionId, UuidError};
@@ -60,6 +61,8 @@ pub enum Op {
     Refused(String),
     /// Reads or changes a record of the catalog.
     Catalog(CatalogOp),
+    /// Reads a key, or an empty entry if the key does not exist.
+    GetOrEmpty(Key),
 }
 
 /// Converts the operations of a transaction for the log. `lock` returns the mode of a put that acquires the lock for a
@@ -115,6 +118,7 @@ fn prepare_kv(op: &KvOp, lock: impl Fn(&Key, SessionId) -> Option<Mode>) -> Resu
             Some(session) => put(key, Mode::Unlock(session)),
         },
         Verb::Get => Ok(Op::Get(key)),
+        Verb::GetOrEmpty => Ok(Op::GetOrEmpty(key)),
         Verb::GetTree => Ok(Op::GetTree(key)),
         Verb::CheckIndex => Ok(Op::CheckIndex { key, index: *index }),
         Verb::CheckSession => {
@@ -221,6 +225,10 @@ impl<'a> Draft<'a> {
                 let entry = self.table.entry(&key).ok_or_else(|| format!("key {} doesn't exist", quoted(&key)))?;
                 self.results.add(&entry)
             }
+            Op::GetOrEmpty(key) => match self.table.entry(&key) {
+                Some(entry) => self.results.add(&entry),
+                None => self.results.add_empty(key),
+            },
             Op::GetTree(prefix) => self.table.entries_under(&prefix).try_for_each(|entry| self.results.add(&entry)),
             Op::CheckIndex { key, index } => {
                 let quoted_key = || quoted(&key);
@@ -295,6 +303,20 @@ impl Results {
         self.push(OpResult::Kv { entry: Arc::new(entry.without_value()), with_value: false })
     }
 
+    /// Adds the entry that stands for a missing key.
+    fn add_empty(&mut self, key: Key) -> Result<(), String> {
+        let entry = Entry {
+            key,
+            value: Bytes::new(),
+            flags: 0,
+            create_index: Index(0),
+            modify_index: Index(0),
+            lock_index: 0,
+            session: None,
+        };
+        self.push(OpResult::Kv { entry: Arc::new(entry), with_value: true })
+    }
+
     fn push(&mut self, result: OpResult) -> Result<(), String> {
         self.bytes += match &result {
             OpResult::Kv { entry, .. } => ENTRY_BYTES + entry.key.len() + entry.value.len(),
@@ -356,6 +378,7 @@ impl fmt::Display for Op {
         match self {
             Self::Write(command) => command.fmt(f),
             Self::Get(key) => write!(f, "get {}", key.escape_ascii()),
+            Self::GetOrEmpty(key) => write!(f, "get-or-empty {}", key.escape_ascii()),
             Self::GetTree(prefix) => write!(f, "get-tree {}", prefix.escape_ascii()),
             Self::CheckIndex { key, index } => write!(f, "check-index {} {index}", key.escape_ascii()),
             Self::CheckSession { key, session } => write!(f, "check-session {} {session:?}", key.escape_ascii()),

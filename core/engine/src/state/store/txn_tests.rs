@@ -281,7 +281,7 @@ fn play(map: &mut Plain, index: Index, op: &KvOp) -> Option<()> {
             map.retain(|other, _| !other.starts_with(&key));
             Some(())
         }
-        Verb::GetTree => Some(()),
+        Verb::GetTree | Verb::GetOrEmpty => Some(()),
         Verb::Unknown(_) => None,
     }
 }

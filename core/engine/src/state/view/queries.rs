@@ -26,6 +26,10 @@ impl View {
         {
             return None;
         }
+        if self.config.limits.rates.reads.is_some() {
+            // The engine counts the read.
+            return None;
+        }
         let mut call = call.clone();
         call.request.name_this_agent(&self.config.name);
         let given = call.token.take().filter(|token| !token.is_empty());

@@ -22,6 +22,7 @@ pub(crate) fn agent_info(info: &AgentInfo, options: &Options) -> Value {
     let mut debug = debug_config(&info.config, options);
     debug["SerfAdvertiseAddrLAN"] = format!("tcp://{}", SocketAddr::new(info.member.address, info.member.port)).into();
     let mut config = config(&info.config, &options.tls);
+    config["EnableSyslog"] = (debug["EnableSyslog"] == true).into();
     // A reload may have changed these settings.
     for key in ["VerifyIncoming", "VerifyOutgoing"] {
         config[key] = debug[key].clone();
@@ -137,7 +138,6 @@ fn config(settings: &Settings, tls: &TlsSettings) -> Value {
         "StartJoin": settings.start_join,
         "UiDir": "",
         "PidFile": settings.pid_file,
-        "EnableSyslog": false,
         "RejoinAfterLeave": settings.rejoin_after_leave,
         "PrimaryDatacenter": primary_datacenter(settings),
         "Version": api_version(),

@@ -39,7 +39,7 @@ impl<'a> Draft<'a> {
         match op {
             Op::Write(command) => self.write(command),
             Op::Get(key) => self.row(key).is_some(),
-            Op::GetTree(_) => true,
+            Op::GetTree(_) | Op::GetOrEmpty(_) => true,
             Op::CheckIndex { key, index } => self.row(key).is_some_and(|(modified, _)| modified == *index),
             Op::CheckSession { key, session } => self
                 .row(key)

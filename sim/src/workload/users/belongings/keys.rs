@@ -117,7 +117,8 @@ impl Belongings {
             Verb::Cas => PutMode::Cas(*index),
             Verb::Lock => PutMode::Acquire(session.clone()),
             Verb::Unlock => PutMode::Release(session.clone()),
-            Verb::Unknown(_) => return None,
+            // This workload does not draw `get-or-empty`.
+            Verb::Unknown(_) | Verb::GetOrEmpty => return None,
         };
         let is_done = self.put(number, (key, value, *flags), &mode) == Ok(true);
         is_done.then(|| vec![without_value(&self.keys[key])])

@@ -1,0 +1,58 @@
+//! The settings for syslog, and the format of its messages. `console.rs` sends them.
+
+use std::path::PathBuf;
+
+use lictor_core::log_text::truncate;
+use tracing::Level;
+
+use super::json_line::json_line;
+use crate::settings::PartialConfig;
+use crate::support::line::one_line;
+
+/// The names of the facilities with their codes (RFC 5424, section 6.2.1).
+#[rustfmt::skip]
+const FACILITIES: [(&str, u8); 20] = [
+    ("KERN", 0), ("USER", 1), ("MAIL", 2), ("DAEMON", 3), ("AUTH", 4), ("SYSLOG", 5), ("LPR", 6), ("NEWS", 7), ("UUCP", 8),
+    ("CRON", 9), ("AUTHPRIV", 10), ("FTP", 11), ("LOCAL0", 16), ("LOCAL1", 17), ("LOCAL2", 18), ("LOCAL3", 19), ("LOCAL4", 20),
+    ("LOCAL5", 21), ("LOCAL6", 22), ("LOCAL7", 23),
+];
+
+/// The maximum length of a message's text. Common daemons accept 8 KiB, including the header and any escapes.
+const TEXT_BYTES: usize = 4 << 10;
+
+/// The validated settings for syslog.
+#[derive(Clone, Debug)]
+pub(crate) struct Syslog {
+    pub(super) socket: PathBuf,
+    facility: u8,
+}
+
+impl Syslog {
+    /// Returns the settings, or `None` if syslog is disabled. Fails if the facility is unknown.
+    pub(crate) fn of(config: &PartialConfig) -> Result<Option<Self>, String> {
+        if !config.enable_syslog()? {
+            return Ok(None);
+        }
+        let name = config.syslog_facility()?;
+        let Some(&(_, facility)) = FACILITIES.iter().find(|(known, _)| known.eq_ignore_ascii_case(&name)) else {
+            let names = FACILITIES.map(|(known, _)| known).join(", ");
+            return Err(format!("syslog_facility {name:?} is unknown: use one of {names}"));
+        };
+        Ok(Some(Self { socket: config.syslog_socket()?.into(), facility }))
+    }
+
+    /// Formats one datagram. The daemon adds the time and the host name.
+    pub(super) fn message(&self, level: Level, text: &str) -> String {
+        // These are Consul's severities, on which existing filter rules rely.
+        let severity = match level {
+            Level::ERROR => 3,
+            Level::WARN => 4,
+            Level::INFO => 5,
+            Level::DEBUG => 6,
+            Level::TRACE => 7,
+        };
+        let text = truncate(text, TEXT_BYTES);
+        let line = json_line(level, &text).unwrap_or_else(|| one_line(&text).into_owned());
+        format!("<{}>lictor[{}]: {}", self.facility * 8 + severity, std::process::id(), line.trim_end())
+    }
+}

@@ -1,0 +1,26 @@
+//! The type of settings that take a number with a fraction.
+
+use serde_json::Value;
+
+use super::kinds::{Kind, wrong};
+
+/// A finite number.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Decimal(f64);
+
+/// JSON has no NaN, so every value equals itself.
+impl Eq for Decimal {}
+
+impl Decimal {
+    pub(crate) const fn get(self) -> f64 {
+        self.0
+    }
+}
+
+impl Kind for Decimal {
+    const NAME: &'static str = "decimal number";
+
+    fn read(key: &str, value: &Value, _: &mut Vec<String>) -> Result<Self, String> {
+        value.as_f64().map(Self).ok_or_else(|| wrong(key, "a number such as 100 or 0.5", value))
+    }
+}

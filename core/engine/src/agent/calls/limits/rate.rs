@@ -1,0 +1,143 @@
+//! Rate limits: token buckets for the reads and writes of API clients.
+//!
+//! A call takes one token when it is admitted, however long it blocks and however often it is retried. Requests that keep the cluster
+//! running take no token. A forwarded call does not say whether an agent made it for itself, so a server recognizes such calls by their
+//! content. That also works for agents of earlier releases.
+
+use crate::agent::calls::activity::Operation;
+use crate::agent::calls::{Caller, Calls};
+use crate::agent::context::Context;
+use crate::api::rate_limit::Rate;
+use crate::api::{Call, Error, Kind, Request, Source, catalog, coordinate, health, session};
+use crate::error::Busy;
+use crate::gossip::Gossip;
+use crate::raft::Raft;
+use crate::time::Instant;
+
+/// The token buckets of an agent.
+#[derive(Debug, Default)]
+pub(in crate::agent::calls) struct Buckets {
+    client: Bucket,
+    reads: Bucket,
+    writes: Bucket,
+}
+
+/// A token bucket, stored as the time at which it is full again.
+#[derive(Debug, Default)]
+struct Bucket {
+    /// The rate at which the last token was taken. The bucket is refilled when a reload changes the rate.
+    rate: Option<Rate>,
+    /// In nanoseconds. The type is wide enough for any interval times any burst.
+    full_at: u128,
+}
+
+impl Bucket {
+    /// Takes a token. Returns false, and changes nothing, if the bucket is empty.
+    fn take(&mut self, now: Instant, rate: Rate) -> bool {
+        if self.rate != Some(rate) {
+            *self = Self { rate: Some(rate), full_at: 0 };
+        }
+        let (now, interval) = (u128::from(now.as_nanos()), rate.interval.as_nanos().max(1));
+        let full_at = self.full_at.max(now) + interval;
+        let has_token = full_at - now <= interval * u128::from(rate.burst);
+        if has_token {
+            self.full_at = full_at;
+        }
+        has_token
+    }
+}
+
+impl Calls {
+    /// Counts a new call against the rate limit that applies to it.
+    ///
+    /// # Errors
+    /// Returns [`Error::Busy`] if the call exceeds a limit that is enforced.
+    pub(in crate::agent) fn check_rate(
+        &mut self,
+        cx: &Context,
+        (raft, gossip): (&Raft, &Gossip),
+        caller: Caller,
+        call: &Call,
+    ) -> Result<(), Error> {
+        let is_write = match call.request.kind() {
+            Kind::Read(Source::Table | Source::PreparedQuery, _) => false,
+            // A restore consists of many writes, and must not fail halfway.
+            Kind::Write if !matches!(call.request, Request::Snapshot(_) | Request::Operator(_)) => true,
+            // These include session renewals, and the requests with which operators repair a cluster.
+            _ => return Ok(()),
+        };
+        let is_exempt = match caller {
+            Caller::Client(_) => false,
+            // The cache reads on behalf of API clients.
+            Caller::Internal(id) => !self.internal.is_for_cache(id),
+            Caller::Peer { .. } => is_upkeep(gossip, &call.request),
+        };
+        if is_exempt || is_index_probe(&call.request) {
+            return Ok(());
+        }
+        let limits = &cx.config.limits.rates;
+        let (rate, bucket, what) = match (cx.config.server, is_write) {
+            (false, _) => (limits.client, &mut self.rates.client, Busy::ClientRate),
+            (true, false) => (limits.reads, &mut self.rates.reads, Busy::ServerRate),
+            (true, true) if raft.is_leader() => (limits.writes, &mut self.rates.writes, Busy::LeaderRate),
+            (true, true) => (limits.writes, &mut self.rates.writes, Busy::ServerRate),
+        };
+        let Some(rate) = rate.filter(|rate| !bucket.take(cx.now, *rate)) else { return Ok(()) };
+        let is_enforced = !cx.config.server || !limits.is_permissive;
+        let operation =
+            if cx.config.server { Operation::RateExceeded { is_write, is_enforced } } else { Operation::RpcExceeded };
+        self.activity.note(operation, None);
+        if is_enforced { Err(Error::Busy { what, limit: rate.burst.into() }) } else { Ok(()) }
+    }
+}
+
+/// Returns whether a forwarded request is of a kind that agents make for themselves: for anti-entropy, alias checks, network
+/// coordinates, and the resolution and replication of tokens.
+fn is_upkeep(gossip: &Gossip, request: &Request) -> bool {
+    match request {
+        Request::Catalog(catalog::Request::Register(what) | catalog::Request::RegisterKeepingNode(what)) => {
+            gossip.member(&what.node.name).is_some()
+        }
+        Request::Catalog(catalog::Request::Deregister(what)) => gossip.member(&what.node).is_some(),
+        Request::Catalog(catalog::Request::Node { .. })
+        | Request::Health(health::Request::Node { .. })
+        | Request::Coordinate(coordinate::Request::Update(_)) => true,
+        Request::Acl(_) => request.read_options().is_some(),
+        _ => false,
+    }
+}
+
+/// Returns whether a read names no object, and so reports only the current index. The web UI makes such reads in the background.
+fn is_index_probe(request: &Request) -> bool {
+    match request {
+        Request::Txn(txn) => txn.ops.is_empty(),
+        Request::Health(health::Request::Node { name, .. }) => name.is_empty(),
+        Request::Session(session::Request::Info { id, .. }) => uuid::Uuid::try_parse(id).is_ok_and(|id| id.is_nil()),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns how many of 100 requests at one moment get a token.
+    fn taken(bucket: &mut Bucket, millis: u64, rate: Rate) -> usize {
+        (0..100).filter(|_| bucket.take(Instant::from_millis(millis), rate)).count()
+    }
+
+    #[test]
+    fn bucket_refills_at_its_rate_up_to_its_burst() {
+        let (mut bucket, rate) = (Bucket::default(), Rate::new(4.0, 10));
+        assert_eq!([0, 249, 250, 1250, 60_000].map(|millis| taken(&mut bucket, millis, rate)), [10, 0, 1, 4, 10]);
+    }
+
+    #[test]
+    fn extreme_rates_do_not_overflow() {
+        let mut bucket = Bucket::default();
+        assert_eq!(taken(&mut bucket, 0, Rate::new(0.0, 0)), 0);
+        assert_eq!(taken(&mut bucket, 0, Rate::new(1e-300, u32::MAX)), 100);
+        assert_eq!(taken(&mut bucket, 0, Rate::new(1e-300, 3)), 3);
+        assert_eq!(taken(&mut bucket, 0, Rate::new(1e300, u32::MAX)), 100);
+    }
+}

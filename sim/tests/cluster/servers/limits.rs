@@ -1,0 +1,123 @@
+//! Limits on the rate and the size of requests, and transactions that need protocol 10.
+
+use lictor_core::api::agent::{self, Reloadable, ServiceDefinition};
+use lictor_core::api::rate_limit::{Rate, RateLimits};
+use lictor_core::api::session::{self, NewSession, Ttl};
+use lictor_core::api::txn::{self, KvOp, Op, Verb};
+use lictor_core::api::{Consistency, Error, ReadOptions, Reply, Response};
+use lictor_core::config::{Config, DownPolicy};
+use lictor_core::error::Busy;
+use lictor_core::id::Index;
+use lictor_core::protocol::Protocol;
+use lictor_sim::Cluster;
+use lictor_sim::cluster::{client, expecting_server};
+
+use super::guarded::{CLIENT, ROOT, guarded};
+use crate::support::{ClusterExt as _, DONE, SECOND, get, put, three_servers};
+
+/// Reloads agents with other rate limits.
+fn set_rates(cluster: &mut Cluster, hosts: &[u64], change: impl Fn(&mut RateLimits)) {
+    for host in hosts {
+        let mut settings = Reloadable::of(cluster.agent(*host).view().config());
+        change(&mut settings.rate_limits);
+        cluster.ask_as(*host, ROOT, agent::Request::Reconfigure(Box::new(settings))).unwrap();
+    }
+}
+
+fn admit_nothing(rates: &mut RateLimits) {
+    let nothing = Some(Rate::new(0.0, 0));
+    (rates.client, rates.reads, rates.writes) = (nothing, nothing, nothing);
+}
+
+fn exceeded(reply: &Reply) -> Option<Busy> {
+    if let Err(Error::Busy { what, .. }) = reply { Some(*what) } else { None }
+}
+
+#[test]
+fn client_agent_sends_a_burst_and_then_keeps_to_its_rate() {
+    let mut cluster = guarded(1, DownPolicy::ExtendCache);
+    set_rates(&mut cluster, &[CLIENT], |rates| rates.client = Some(Rate::new(0.5, 3)));
+    let accepted =
+        |cluster: &mut Cluster| (0..6).filter(|_| cluster.ask_as(CLIENT, ROOT, put("k", "v")) == DONE).count();
+    assert_eq!(accepted(&mut cluster), 3);
+    assert_eq!(exceeded(&cluster.ask_as(CLIENT, ROOT, get("k", Consistency::Stale))), Some(Busy::ClientRate));
+    cluster.run(SECOND * 4);
+    assert_eq!(accepted(&mut cluster), 2);
+    set_rates(&mut cluster, &[CLIENT], |rates| rates.client = None);
+    assert_eq!(accepted(&mut cluster), 6);
+}
+
+#[test]
+fn servers_limit_reads_and_writes_separately() {
+    let mut cluster = three_servers(2);
+    let (leader, follower) = (cluster.run_until_leader(), cluster.follower());
+    set_rates(&mut cluster, &[leader], |rates| rates.writes = Some(Rate::new(0.001, 1)));
+    assert_eq!(cluster.ask(follower, put("k", "v")), DONE);
+    assert_eq!(exceeded(&cluster.ask(follower, put("rejected", "v"))), Some(Busy::LeaderRate));
+    assert_eq!(cluster.get("rejected"), Ok(None));
+
+    set_rates(&mut cluster, &[follower], |rates| rates.reads = Some(Rate::new(0.001, 1)));
+    let read = |cluster: &mut Cluster, host| exceeded(&cluster.ask(host, get("k", Consistency::Stale)));
+    assert_eq!([follower, follower, leader].map(|host| read(&mut cluster, host)), [None, Some(Busy::ServerRate), None]);
+
+    set_rates(&mut cluster, &[leader, follower], |rates| rates.is_permissive = true);
+    assert_eq!((read(&mut cluster, follower), cluster.ask(follower, put("k", "w"))), (None, DONE));
+}
+
+#[test]
+fn agents_keep_working_while_every_request_is_rejected() {
+    let mut cluster = guarded(3, DownPolicy::Deny);
+    let ttl = Ttl { text: "10s".to_owned(), nanos: 10_000_000_000 };
+    let create = session::Request::Create(NewSession { ttl, checks: Some(Vec::new()), ..NewSession::default() });
+    let Ok(Response::SessionCreated(id)) = cluster.ask_as(CLIENT, ROOT, create) else { panic!("no session") };
+    set_rates(&mut cluster, &[1, 2, 3, CLIENT], admit_nothing);
+    assert_eq!(exceeded(&cluster.ask_as(CLIENT, ROOT, put("k", "v"))), Some(Busy::ClientRate));
+
+    let leader = cluster.run_until_leader();
+    cluster.power_off(leader);
+    cluster.run(SECOND * 8);
+    assert_ne!(cluster.run_until_leader(), leader);
+
+    // The client agent's copy of the token has expired, so this also needs a server to resolve the token.
+    let web = ServiceDefinition { name: "web".to_owned(), ..ServiceDefinition::default() };
+    cluster.ask_as(CLIENT, ROOT, agent::Request::RegisterService(Box::new(web))).unwrap();
+    cluster.wait_for("the service is in the catalog", SECOND * 5, |cluster| {
+        cluster.leading_agent().store().service("n9", "web").is_some()
+    });
+    let renewed = cluster.ask_as(CLIENT, ROOT, session::Request::Renew { id: id.to_string() });
+    assert!(matches!(renewed, Ok(Response::Renewed(_))), "{renewed:?}");
+    cluster.wait_for("the session expires", SECOND * 30, |cluster| !cluster.leading_agent().store().session_exists(id));
+}
+
+#[test]
+fn older_client_agent_gets_an_error_that_it_retries() {
+    let mut cluster = three_servers(4);
+    cluster.start(Config { protocol: Protocol::V9, ..client(CLIENT) });
+    cluster.join(CLIENT, 1);
+    cluster.run(SECOND * 2);
+    set_rates(&mut cluster, &[1, 2, 3], admit_nothing);
+    assert_eq!(exceeded(&cluster.ask(CLIENT, put("k", "v"))), Some(Busy::UncommittedBytes));
+    assert_eq!(exceeded(&cluster.ask(CLIENT, get("k", Consistency::Stale))), Some(Busy::OpenCalls));
+}
+
+#[test]
+fn get_or_empty_enters_the_log_only_after_the_upgrade() {
+    let op = |verb| {
+        Op::from(KvOp { verb, key: "k".into(), value: "".into(), flags: 0, index: Index(0), session: String::new() })
+    };
+    let request = |ops| txn::Request { ops, read: ReadOptions::default() };
+    let mixed = || request(vec![op(Verb::GetOrEmpty), op(Verb::Set)]);
+    let mut cluster = Cluster::servers_with(5, 3, |config| config.protocol = Protocol::V9);
+    for host in [1, 2] {
+        cluster.start(expecting_server(host, 3));
+        cluster.run(SECOND * 5);
+    }
+    assert!(matches!(cluster.ask(1, mixed()), Err(Error::NotYet { .. })));
+    // The number of operations is no matter of the protocol, so the older server applies the entry.
+    assert!(
+        matches!(cluster.ask(1, request(vec![op(Verb::Set); 128])), Ok(Response::Txn(done)) if done.results.len() == 128)
+    );
+    cluster.start(expecting_server(3, 3));
+    cluster.run(SECOND * 8);
+    assert!(matches!(cluster.ask(1, mixed()), Ok(Response::Txn(done)) if done.results.len() == 2));
+}
