@@ -1,0 +1,122 @@
+# Three servers with a gossip key and without access control. Pods reach the API at lictor:8500.
+# Create the secret and set the image first. See docs/guide/containers.md.
+apiVersion: v1
+kind: Service
+metadata:
+  name: lictor-servers
+spec:
+  # Gives each pod a DNS name. The servers need these names before any of them is ready.
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: { app.kubernetes.io/name: lictor }
+  ports:
+    - { name: server, port: 8300 }
+    - { name: gossip-tcp, port: 8301 }
+    - { name: gossip-udp, port: 8301, protocol: UDP }
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: lictor
+spec:
+  selector: { app.kubernetes.io/name: lictor }
+  ports:
+    - { name: http, port: 8500 }
+    - { name: dns-tcp, port: 8600 }
+    - { name: dns-udp, port: 8600, protocol: UDP }
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: lictor
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: { app.kubernetes.io/name: lictor }
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: lictor
+spec:
+  serviceName: lictor-servers
+  replicas: 3
+  # No server is ready until all three have started.
+  podManagementPolicy: Parallel
+  # Gives a restarted server time to catch up before an update stops the next one.
+  minReadySeconds: 15
+  selector:
+    matchLabels: { app.kubernetes.io/name: lictor }
+  template:
+    metadata:
+      labels: { app.kubernetes.io/name: lictor }
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 100
+        runAsGroup: 1000
+        fsGroup: 1000
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: { type: RuntimeDefault }
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: { app.kubernetes.io/name: lictor }
+      containers:
+        - name: lictor
+          image: localhost/lictor:latest
+          imagePullPolicy: IfNotPresent
+          args:
+            - agent
+            - -server
+            - -bootstrap-expect=3
+            - -advertise=$(POD_IP)
+            - -client=0.0.0.0
+            - -ui
+            - -retry-join=lictor-0.lictor-servers
+            - -retry-join=lictor-1.lictor-servers
+            - -retry-join=lictor-2.lictor-servers
+            - -retry-interval=5s
+          env:
+            - name: POD_IP
+              valueFrom:
+                fieldRef: { fieldPath: status.podIP }
+            - name: GOSSIP_KEY
+              valueFrom:
+                secretKeyRef: { name: lictor, key: gossip-key }
+            - name: CONSUL_LOCAL_CONFIG
+              value: '{"encrypt": "$(GOSSIP_KEY)"}'
+          ports:
+            - { name: http, containerPort: 8500 }
+          readinessProbe:
+            exec:
+              # The leader's address contains a colon. Without a leader, the response is an empty string.
+              command: [sh, -c, "curl -sf http://127.0.0.1:8500/v1/status/leader | grep -q ':'"]
+            periodSeconds: 3
+            timeoutSeconds: 3
+          resources:
+            requests: { cpu: 100m, memory: 128Mi }
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: data, mountPath: /consul/data }
+            - { name: config, mountPath: /consul/config }
+            - { name: tmp, mountPath: /tmp }
+      volumes:
+        - { name: config, emptyDir: { medium: Memory } }
+        - { name: tmp, emptyDir: {} }
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: { storage: 10Gi }
