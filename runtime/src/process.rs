@@ -40,10 +40,15 @@ fn shell_of(given: Option<String>) -> String {
 /// busy"). So starting a process takes the lock shared, and writing a program takes it exclusively.
 static STARTING: RwLock<()> = RwLock::new(());
 
+/// Environment variables, each with its name and value.
+type Env = [(String, String)];
+
 /// Process group whose leader has not been reaped, so that its ID cannot be reused yet. Dropping it kills all processes
 /// in the group.
 pub(crate) struct Group {
     leader: Option<Leader>,
+    /// Whether the group has been sent a signal to end it. No process of such a group outlives the leader.
+    is_ending: bool,
     tasks: TaskTracker,
 }
 
@@ -58,14 +63,19 @@ enum Leader {
 impl Group {
     /// Starts a program with both outputs in one pipe, so that they stay in order, and without input.
     pub(crate) async fn start(tasks: &TaskTracker, program: &[&str]) -> io::Result<(Self, pipe::Receiver)> {
+        Self::start_with_env(tasks, program, &[]).await
+    }
+
+    /// Starts a program as [`start`](Self::start) does, with additional environment variables.
+    async fn start_with_env(tasks: &TaskTracker, program: &[&str], env: &Env) -> io::Result<(Self, pipe::Receiver)> {
         let (name, arguments) = program.split_first().ok_or_else(|| invalid("there is no command to run"))?;
         let (reader, writer) = io::pipe()?;
         let reader = pipe::Receiver::from_owned_fd(reader.into())?;
         let leader = match tasks.guard() {
-            None => start(name, arguments, writer)?,
-            Some(guard) => Leader::Guarded(start_guarded(guard, name, arguments, writer)?),
+            None => start(name, arguments, env, writer)?,
+            Some(guard) => Leader::Guarded(start_guarded(guard, name, arguments, env, writer)?),
         };
-        let mut group = Self { leader: Some(leader), tasks: tasks.clone() };
+        let mut group = Self { leader: Some(leader), is_ending: false, tasks: tasks.clone() };
         if let Some(Leader::Guarded(guarded)) = &mut group.leader {
             guarded.started().await?;
         }
@@ -73,7 +83,8 @@ impl Group {
     }
 
     /// Sends a signal to all processes in the group.
-    pub(crate) fn signal(&self, signal: Signal) {
+    pub(crate) fn signal(&mut self, signal: Signal) {
+        self.is_ending = true;
         let sent = match &self.leader {
             Some(Leader::Child(_, number)) => kill_process_group(*number, signal).map_err(io::Error::from),
             Some(Leader::Guarded(guarded)) => guarded.signal(signal),
@@ -91,8 +102,18 @@ impl Group {
             Some(Leader::Guarded(guarded)) => guarded.wait().await?,
             None => return Err(io::Error::other("the process has already been reaped")),
         };
-        if let Some(Leader::Guarded(guarded)) = self.leader.take() {
-            self.end_guard(guarded);
+        // These signals fail if no process is left in the group. While one is left, the group's ID cannot be reused.
+        match self.leader.take() {
+            Some(Leader::Child(_, number)) if self.is_ending => {
+                let _ = kill_process_group(number, Signal::KILL);
+            }
+            Some(Leader::Guarded(guarded)) => {
+                if self.is_ending {
+                    let _ = guarded.signal(Signal::KILL);
+                }
+                self.end_guard(guarded);
+            }
+            _ => {}
         }
         Ok(status)
     }
@@ -123,9 +144,9 @@ impl Drop for Group {
     }
 }
 
-fn start(name: &str, arguments: &[&str], output: io::PipeWriter) -> io::Result<Leader> {
+fn start(name: &str, arguments: &[&str], env: &Env, output: io::PipeWriter) -> io::Result<Leader> {
     let mut command = Command::new(name);
-    command.args(arguments).process_group(0).kill_on_drop(true);
+    command.args(arguments).envs(env.iter().cloned()).process_group(0).kill_on_drop(true);
     command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
     let child = {
         let _starting = STARTING.read().unwrap_or_else(PoisonError::into_inner);
@@ -136,13 +157,19 @@ fn start(name: &str, arguments: &[&str], output: io::PipeWriter) -> io::Result<L
     Ok(Leader::Child(child, number))
 }
 
-fn start_guarded(guard: &Guard, name: &str, arguments: &[&str], output: io::PipeWriter) -> io::Result<Guarded> {
+fn start_guarded(
+    guard: &Guard,
+    name: &str,
+    arguments: &[&str],
+    env: &Env,
+    output: io::PipeWriter,
+) -> io::Result<Guarded> {
     let arguments: Vec<OsString> = arguments.iter().map(OsString::from).collect();
     let order = Order { program: OsStr::new(name), arguments: &arguments, group: true, input: None };
     let error_output = output.try_clone()?;
     let _starting = STARTING.read().unwrap_or_else(PoisonError::into_inner);
     Guarded::spawn(guard, &order, |command| {
-        command.stdout(output).stderr(error_output);
+        command.envs(env.iter().cloned()).stdout(output).stderr(error_output);
     })
 }
 

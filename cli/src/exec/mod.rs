@@ -251,6 +251,7 @@ fn prepare(args: &Args) -> Result<Coordinator, Refused> {
         stale: args.client.is_stale(),
         max_parallel: number(args.max_parallel.as_deref()).map_err(refused)?,
         canary: canary(args.canary.as_deref()).map_err(refused)?,
+        ..coordinator::Options::default()
     };
     let command = command(args, || read_script().map_err(|why| CommandError(format!("Failed to read stdin: {why}"))))?;
     Ok(Coordinator::new(command, options)?)

@@ -71,7 +71,12 @@ async fn exchange(client: &Client, request: &Request) -> Result<Response, Error>
             Response::NodeServices(query(client.catalog().node(name), read, |node| node.map(node_services)).await?)
         }
         Request::Health(health::Request::State { state, read, .. }) => {
-            let check = |check: types::Check| catalog::Check { node: check.node, id: check.id, ..Default::default() };
+            let check = |check: types::Check| catalog::Check {
+                node: check.node,
+                id: check.id,
+                status: check.status.to_string(),
+                ..Default::default()
+            };
             let checks = |checks: Vec<_>| checks.into_iter().map(check).map(Arc::new).collect();
             Response::Checks(query(client.health().state(&state.to_string()), read, checks).await?)
         }

@@ -526,6 +526,8 @@ pub struct Exec {
     /// The size in bytes of the buffer for one job's output that a client of this agent has not fetched yet. All nodes
     /// share it. At least 64 KiB.
     pub inbox_bytes: usize,
+    /// The named commands, and whether the agent runs only those.
+    pub commands: crate::api::exec::Commands,
 }
 
 impl Default for Exec {
@@ -538,6 +540,7 @@ impl Default for Exec {
             direct_after: 64 << 10,
             direct_rate: 4 << 20,
             inbox_bytes: 4 << 20,
+            commands: crate::api::exec::Commands::default(),
         }
     }
 }
@@ -652,6 +655,7 @@ impl crate::api::agent::Reloadable {
         Self {
             tokens: config.acl.agent_tokens().collect(),
             node_meta: config.local.node_meta.clone(),
+            exec_commands: config.exec.commands.clone(),
             dns_recursors: config.settings.dns_recursors.clone(),
             rate_limits: config.limits.rates,
         }

@@ -18,7 +18,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use super::{Group, shell as system_shell, write_program};
+use super::{Env, Group, shell as system_shell, write_program};
 use crate::error::describe;
 use crate::task_tracker::TaskTracker;
 
@@ -51,7 +51,7 @@ impl Children {
     /// Carries out a request of the core.
     pub(crate) fn carry_out(&mut self, action: Action) {
         match action {
-            Action::Start { id, order, credit } => self.start(id, order, credit),
+            Action::Start { id, order, credit, env } => self.start(id, order, credit, env),
             Action::Read { id, bytes } => self.request(id, Request::Read(bytes)),
             Action::Discard { id } => self.request(id, Request::Discard),
             Action::Signal { id, signal } => self.request(id, Request::Signal(signal)),
@@ -63,12 +63,12 @@ impl Children {
         self.running.remove(&id);
     }
 
-    fn start(&mut self, id: RunId, order: CommandSpec, credit: usize) {
+    fn start(&mut self, id: RunId, order: CommandSpec, credit: usize, env: Vec<(String, String)>) {
         let (queue, requests) = unbounded_channel();
         self.running.insert(id, queue);
         let tasks = self.tasks.clone();
         self.tasks.spawn(async move {
-            let outcome = match Command::start(&tasks, id, order, credit).await {
+            let outcome = match Command::start(&tasks, id, order, credit, &env).await {
                 Ok(command) => command.follow(requests).await,
                 Err(error) => Err(error),
             };
@@ -110,10 +110,11 @@ enum Reading {
 }
 
 impl Command {
-    async fn start(tasks: &TaskTracker, id: RunId, order: CommandSpec, credit: usize) -> io::Result<Self> {
+    async fn start(tasks: &TaskTracker, id: RunId, order: CommandSpec, credit: usize, env: &Env) -> io::Result<Self> {
         let (program, file) = match order {
             CommandSpec::Command(line) => (shell(line), None),
             CommandSpec::Program(words) => (words, None),
+            CommandSpec::Named { .. } => return Err(super::invalid("the named command has not been resolved")),
             CommandSpec::Script(bytes) => {
                 let (program, file) = script(bytes).await?;
                 (program, Some(file))
@@ -124,7 +125,7 @@ impl Command {
             let name = program.first().copied().unwrap_or_default();
             io::Error::new(error.kind(), format!("{name}: {}", describe(&error)))
         };
-        let (group, output) = Group::start(tasks, &program).await.map_err(named)?;
+        let (group, output) = Group::start_with_env(tasks, &program, env).await.map_err(named)?;
         Ok(Self { id, tasks: tasks.clone(), group, output, credit, discards: false, _program: file })
     }
 

@@ -38,7 +38,7 @@ pub(crate) fn command_of(job: u64) -> CommandSpec {
 pub(crate) fn job_of(order: &CommandSpec) -> Option<u64> {
     match order {
         CommandSpec::Command(line) => line.strip_prefix("job ")?.parse().ok(),
-        CommandSpec::Program(_) | CommandSpec::Script(_) => None,
+        CommandSpec::Program(_) | CommandSpec::Script(_) | CommandSpec::Named { .. } => None,
     }
 }
 

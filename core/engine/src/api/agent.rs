@@ -122,6 +122,9 @@ pub struct Reloadable {
     pub tokens: Vec<(super::acl::AgentToken, String)>,
     /// The node's metadata.
     pub node_meta: BTreeMap<String, String>,
+    /// The named commands of remote execution.
+    #[serde(skip)]
+    pub exec_commands: super::exec::Commands,
     /// The DNS recursors, for [`Settings::dns_recursors`].
     pub dns_recursors: Vec<String>,
     /// The limits on the rate of requests.

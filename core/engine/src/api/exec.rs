@@ -2,6 +2,8 @@
 //!
 //! Whoever may read a job's keys may read its output: each request names the prefix of these keys.
 
+mod commands;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
@@ -9,7 +11,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+pub(crate) use commands::check_call;
+pub use commands::{Commands, NamedCommand, Parameter};
+
 use crate::id::{PeerId, SessionId};
+pub use crate::rules::acl::{NAMED_EVENT_PREFIX, NAMED_KEY_PREFIX, NAMED_SESSION_PREFIX};
 use crate::time::Duration;
 
 /// An operation on the collected output of a job.

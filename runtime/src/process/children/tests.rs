@@ -25,7 +25,8 @@ impl Fixture {
     }
 
     fn start(&mut self, order: CommandSpec, credit: usize) {
-        self.children.carry_out(Action::Start { id: ID, order, credit });
+        let env = vec![("LICTOR_PARAM_V".to_owned(), "$(echo injected); `id`".to_owned())];
+        self.children.carry_out(Action::Start { id: ID, order, credit, env });
     }
 
     fn signal(&mut self, signal: Signal) {
@@ -100,6 +101,26 @@ async fn lines_programs_and_scripts_run() {
     assert_eq!(run(shebang).await, ("#!/bin/cat\nline\n".to_owned(), exited(0)));
     assert_eq!(run(line("kill -9 $$")).await, (String::new(), Ended::Exited { code: None }));
     assert_eq!(run(line("exec >&- 2>&-; sleep 0.1; exit 6")).await, (String::new(), exited(6)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn environment_reaches_the_command_as_text() {
+    assert_eq!(run(line("echo \"$LICTOR_PARAM_V\"")).await, ("$(echo injected); `id`\n".to_owned(), exited(0)));
+}
+
+/// The background process ignores SIGTERM and does not hold the output, so the command ends without it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn terminated_command_takes_its_group_along() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("pid");
+    let text = format!("sh -c 'trap \"\" TERM; echo $$ >{}; exec sleep 1000' >/dev/null 2>&1 & wait", file.display());
+    let mut fixture = Fixture::new();
+    fixture.start(line(&text), PLENTY);
+    let background = numbers(&file, 1).await[0];
+    fixture.signal(Signal::Terminate);
+    assert_eq!(fixture.follow_through().1, Ended::Exited { code: None });
+    gone(background).await;
+    fixture.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -74,7 +74,9 @@ impl Executors {
     pub(super) fn carry_out_action(&mut self, world: &mut World, host: usize, action: &Action) -> CheckOutcome {
         log_event!(world, event_log::Kind::Detail, "{} requests a child process action: {action:?}", name(host));
         match action {
-            Action::Start { id, order, credit } => return self.start_child(world, host, *id, order, *credit as u64),
+            Action::Start { id, order, credit, .. } => {
+                return self.start_child(world, host, *id, order, *credit as u64);
+            }
             Action::Read { id, bytes } => self.with_child(world, host, *id, |child| child.credit += *bytes as u64),
             Action::Discard { id } => self.with_child(world, host, *id, |child| child.is_discarded = true),
             Action::Signal { id, signal } => self.with_child(world, host, *id, |child| {

@@ -37,6 +37,8 @@ pub(super) struct Judge {
     lookup_failed: bool,
     /// The live nodes that match the filters, according to the replies.
     matching: Names,
+    /// The nodes that the replies list as alive.
+    live: Names,
     /// The members that have remote execution disabled.
     disabled: Names,
     /// The nodes that the user was told to expect.
@@ -67,6 +69,7 @@ impl Judge {
             expected: Names::new(),
             fired: Names::new(),
             silent_since: BTreeMap::new(),
+            live: Names::new(),
             is_stopped: false,
             session: Session::Absent,
             shown: BTreeMap::new(),
@@ -138,14 +141,15 @@ impl Judge {
                 }
             }
             (_, Ok(Response::Checks(checks))) => {
-                for check in checks.value.iter().filter(|check| check.id == SERF_CHECK_ID) {
+                for check in checks.value.iter().filter(|check| check.id == SERF_CHECK_ID && check.status == "passing")
+                {
                     self.add_live_node(&check.node);
                 }
             }
             (Request::Catalog(catalog::Request::Node { name, .. }), Ok(Response::NodeServices(read))) => {
                 let service = read.value.iter().flat_map(|node| &node.services).find(|it| it.id == SERVICE);
                 let tags = service.map(|service| service.tags.as_deref().unwrap_or_default());
-                if self.spec.matches_name(name) && self.spec.matches_service(tags) {
+                if self.live.contains(name) && self.spec.matches_name(name) && self.spec.matches_service(tags) {
                     self.matching.insert(name.clone());
                 }
             }
@@ -156,6 +160,7 @@ impl Judge {
     }
 
     fn add_live_node(&mut self, name: &str) {
+        self.live.insert(name.to_owned());
         if self.spec.matches_name(name) && self.spec.options.service.is_empty() {
             self.matching.insert(name.to_owned());
         }
@@ -213,7 +218,10 @@ impl Judge {
                 self.outcome.get_or_insert(Outcome::Failed);
             }
             CoordinatorEvent::LeftBehind(_) => self.session = Session::Settled,
-            CoordinatorEvent::Session(_) | CoordinatorEvent::JobWritten => {}
+            CoordinatorEvent::Session(_)
+            | CoordinatorEvent::JobWritten
+            | CoordinatorEvent::Skipped(_)
+            | CoordinatorEvent::Reported(_) => {}
         }
         Ok(())
     }
@@ -271,7 +279,7 @@ impl Judge {
             silent: addressed.difference(&acknowledged).cloned().collect(),
             disabled: disabled.into_iter().collect(),
             not_started: self.expected.difference(addressed).cloned().collect(),
-            took: summary.took,
+            ..summary.clone()
         };
         require!(*summary == expected, "rollouts/summary", [], "the summary is {summary:?}, expected {expected:?}");
         // The catalog of another datacenter does not say which nodes have remote execution enabled.

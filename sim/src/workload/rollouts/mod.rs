@@ -374,7 +374,7 @@ impl Workload for Users {
 
     fn handle_child(&mut self, world: &mut World, host: usize, action: &Action) -> CheckOutcome {
         match action {
-            Action::Start { id, order, credit } => {
+            Action::Start { id, order, credit, .. } => {
                 let (output, code) = self.check_start(world, host, order)?;
                 self.counts.commands += 1;
                 self.children.insert((host, *id), Child { output: output.into(), code: Some(code), credit: *credit });

@@ -84,6 +84,7 @@ impl Spec {
             canary: canary.and_then(|(count, is_percent)| {
                 Canary::parse(&format!("{count}{}", if is_percent { "%" } else { "" }))
             }),
+            ..Options::default()
         };
         Self { id, command, options, prefix: normal_prefix, canary, nodes }
     }

@@ -203,7 +203,7 @@ impl OwnDatacenter {
 impl Membership {
     /// Shows the ID of our datacenter in our tags: to other datacenters only once it is agreed. Our neighbours are also
     /// told by which IDs we know other datacenters whose names are taken, as one of them may have lost its disk.
-    pub(super) fn show_tags(&mut self, cx: &Context) {
+    pub(in crate::agent) fn show_tags(&mut self, cx: &Context) {
         let mut identity = cx.config.identity();
         if let Some(own) = self.own_datacenter.durable {
             let tag = if own.is_agreed { DATACENTER_ID_TAG } else { PROPOSED_DATACENTER_ID_TAG };

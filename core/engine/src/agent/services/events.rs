@@ -12,7 +12,8 @@ use crate::id::LamportTime;
 use crate::io::Notice;
 use crate::rng::Rng;
 use crate::services::event::buffer::Selection;
-use crate::services::event::{self, Audience, REMOTE_EXECUTION, Target};
+use crate::services::event::{self, Audience, Target};
+use crate::services::exec::layout::Announcement;
 
 /// The ID of the service that every server has.
 const CONSUL: &str = "consul";
@@ -71,13 +72,13 @@ impl Services {
         let target = Target { node: &cx.config.name, services: &self.own_services(cx) };
         // The filters of another agent's event may be invalid.
         let is_selected = Audience::of(&event).is_ok_and(|audience| audience.has(&target));
-        let is_listed = is_selected && event.name != REMOTE_EXECUTION;
+        let is_listed = is_selected && !Announcement::is_event(&event.name);
         let mut evicted = None;
         if is_listed {
             cx.notify(Notice::UserEvent { name: event.name.clone(), id: event.id });
             evicted = self.events.push(event.clone());
         } else if is_selected {
-            self.runner.handle_event(cx.now, &event.payload);
+            self.runner.handle_announcement(cx.now, &event.name, &event.payload);
         }
         Some(Delivery { event, is_listed, evicted })
     }

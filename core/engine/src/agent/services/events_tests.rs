@@ -151,7 +151,7 @@ fn events_for_other_nodes_and_exec_events_are_not_listed() {
         (with("^fo+b", "", ""), 1),
         (with("", "consul", ""), 1),
         (with("", "consul", "x"), 0),
-        (named(REMOTE_EXECUTION), 0),
+        (named(crate::services::event::REMOTE_EXECUTION), 0),
         (named("_other"), 1),
     ] {
         let before = lone.list("").events.len();

@@ -12,11 +12,16 @@ use crate::io::{Notice, Output};
 use crate::peers::rpc::{Body, ExecMessage};
 use crate::rng::Rng;
 use crate::services::exec::layout::JobPath;
-use crate::services::exec::{RunnerOutput, collector};
+use crate::services::exec::{RunnerOutput, ServiceHealth, collector};
+use crate::services::registrations::Registrations;
+use crate::time::Instant;
 
 impl Services {
     /// Drains the outputs of the runner and the collector.
     pub(crate) fn poll_exec(&mut self, cx: &mut Context) {
+        if !self.runner.is_empty() {
+            self.runner.observe_health(cx.now, |service, since| health_of(&self.registrations, service, since));
+        }
         loop {
             if let Some(output) = self.runner.poll_output() {
                 match output {
@@ -101,6 +106,21 @@ impl Services {
         self.collector.give_up(&JobPath::new(request.prefix(), request.session()), ticket);
         Response::Collected(Vec::new())
     }
+}
+
+/// Returns the health of all local instances of a service. Only check results that were observed after `since` count.
+fn health_of(registrations: &Registrations, name: &str, since: Instant) -> ServiceHealth {
+    // The catalog, which selected this node, ignores the case of service names.
+    let folded = name.to_lowercase();
+    let instances = || registrations.services().filter(|service| service.name.to_lowercase() == folded);
+    if instances().next().is_none() {
+        return ServiceHealth::Unobservable(format!("the service {name:?} is not registered with the agent"));
+    }
+    if let Some(unchecked) = instances().find(|service| !registrations.has_checks(&service.id)) {
+        return ServiceHealth::Unobservable(format!("the service instance {:?} has no health check", unchecked.id));
+    }
+    let obstacle = instances().find_map(|service| registrations.obstacle_to_health(&service.id, since));
+    obstacle.map_or(ServiceHealth::Healthy, ServiceHealth::Pending)
 }
 
 #[cfg(test)]

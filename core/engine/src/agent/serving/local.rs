@@ -56,7 +56,10 @@ impl Agent {
                 self.services.registrations.handle_new_token(self.cx.now);
                 // A stream may rely on the recovery token.
                 self.calls.permissions.recheck_all();
-                self.access.set_token(&mut self.cx, ticket, which, secret)
+                let served = self.access.set_token(&mut self.cx, ticket, which, secret);
+                // The tag for remote execution depends on the agent's token.
+                self.membership.show_tags(&self.cx);
+                served
             }
             Request::Agent(agent::Request::Service { id, known, wait })
                 if may_wait && self.services.has_hash(&self.cx, authority, &id, &known) =>
@@ -87,19 +90,22 @@ impl Agent {
 
     /// Applies reloaded settings. Returns whether all changed tokens took effect.
     fn reconfigure(&mut self, settings: agent::Reloadable) -> bool {
-        let agent::Reloadable { tokens, node_meta, dns_recursors, rate_limits } = settings;
+        let agent::Reloadable { tokens, node_meta, exec_commands, dns_recursors, rate_limits } = settings;
         Arc::make_mut(&mut self.cx.config).limits.rates = rate_limits;
         let before = Arc::clone(&self.cx.config);
         let is_complete = self.access.reload_tokens(&mut self.cx, tokens);
         if self.cx.config.acl != before.acl {
             self.services.registrations.handle_new_token(self.cx.now);
             self.calls.permissions.recheck_all();
+            self.membership.show_tags(&self.cx);
         }
+        self.services.runner.set_commands(exec_commands.clone());
         self.services.registrations.set_node_meta(self.cx.now, &node_meta);
         let config = Arc::make_mut(&mut self.cx.config);
         config.settings.dns_recursors = dns_recursors;
         config.settings.node_meta.clone_from(&node_meta);
         config.local.node_meta = node_meta;
+        config.exec.commands = exec_commands;
         is_complete
     }
 

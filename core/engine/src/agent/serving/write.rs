@@ -11,6 +11,7 @@ use crate::api::{Error, Request, Response, acl, coordinate, operator};
 use crate::error::Busy;
 use crate::id::{Index, PeerId, Ticket};
 use crate::io::Output;
+use crate::protocol::Protocol;
 use crate::raft::{Change, ChangeError, Entry, Position};
 use crate::rules::acl::Authority;
 use crate::state::authorize;
@@ -74,6 +75,9 @@ impl Agent {
     /// Validates a write, and appends its command to the log.
     fn propose(&mut self, ticket: Ticket, authority: &Authority) {
         let Some(open) = self.calls.get_mut(ticket) else { return };
+        if self.store.protocol() < Protocol::V10 && authorize::stores_command_rules(&open.call.request) {
+            return self.calls.reply(ticket, Err(self.not_yet(Protocol::V10)));
+        }
         open.call.request.fit(self.store.protocol());
         let request = &open.call.request;
         if let Request::Coordinate(coordinate::Request::Update(update)) = request

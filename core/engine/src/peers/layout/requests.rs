@@ -31,7 +31,7 @@ structs! {
     KvOp { verb, key, value, flags, index, session }
     CatalogOp { verb, record }
     Definitions { services, checks }
-    agent::Reloadable { tokens, node_meta, dns_recursors, rate_limits }
+    agent::Reloadable { tokens, node_meta, exec_commands, dns_recursors, rate_limits }
     RateLimits { client, reads, writes, is_permissive }
     Rate { interval, burst }
     CheckDefinition {
@@ -208,6 +208,19 @@ enums! {
         2 Close { prefix, session },
     }
     keyring::Request { 0 List, 1 Install(key), 2 Use(key), 3 Remove(key) }
+}
+
+/// Named commands come only from an agent's own configuration, so no version has a place for them.
+impl Layout for exec::Commands {
+    fn write(&self, out: &mut Writer) {
+        if *self != Self::default() {
+            out.local_variant();
+        }
+    }
+
+    fn read(_: &mut Reader<'_>) -> Result<Self, Invalid> {
+        Ok(Self::default())
+    }
 }
 
 /// A filter and its read. Only reads of the catalog are accepted inside, so a peer cannot nest requests without bound.

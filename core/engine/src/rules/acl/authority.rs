@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::commands::{NAMED_EVENT_PREFIX, command_of_job_key, command_of_key};
 use super::policy::{Access, Policy, Prefixes, stricter, without_case};
 use crate::time::Duration;
 
@@ -100,13 +101,14 @@ impl Authority {
     /// Returns whether the caller may read a key.
     #[must_use]
     pub fn may_read_key(&self, key: &[u8]) -> bool {
-        self.access(|policy| &policy.keys, key) >= Access::Read
+        self.access(|policy| &policy.keys, key) >= Access::Read || self.grants_keys_of_command(key, Access::Read)
     }
 
-    /// Returns whether the caller may write a key.
+    /// Returns whether the caller may write a key. Only a `command` rule allows writing the job of a named command.
     #[must_use]
     pub fn may_write_key(&self, key: &[u8]) -> bool {
-        self.access(|policy| &policy.keys, key) >= Access::Write
+        self.access(|policy| &policy.keys, key) >= Access::Write && command_of_job_key(key).is_none()
+            || self.grants_keys_of_command(key, Access::Write)
     }
 
     /// Returns whether the caller may list the keys with this prefix, as far as it may read them.
@@ -115,6 +117,7 @@ impl Authority {
         match &self.kind {
             Kind::Limited { enforced: Enforced { key_list: true, .. }, .. } => {
                 self.access(|policy| &policy.keys, prefix) >= Access::List
+                    || self.grants_keys_of_command(prefix, Access::Read)
             }
             Kind::Everything | Kind::Limited { .. } => true,
         }
@@ -124,6 +127,25 @@ impl Authority {
     #[must_use]
     pub fn may_write_keys_below(&self, prefix: &[u8]) -> bool {
         self.grants_all(|policy| &policy.keys, prefix, Access::Write)
+            || self.grants_keys_of_command(prefix, Access::Write)
+    }
+
+    /// Returns whether the caller may run a named command.
+    #[must_use]
+    pub fn may_run_command(&self, name: &[u8]) -> bool {
+        self.command_access(name) >= Access::Write
+    }
+
+    /// Returns the access to a named command. Without a rule, only a caller that could grant itself the rule has access.
+    fn command_access(&self, name: &[u8]) -> Access {
+        let Kind::Limited { policies, .. } = &self.kind else { return Access::Write };
+        Prefixes::access(policies.iter().map(|policy| &policy.commands), name)
+            .unwrap_or_else(|| if self.acl_access() == Access::Write { Access::Write } else { Access::Deny })
+    }
+
+    /// Returns whether a key, or a prefix of keys, belongs to a named command to which the caller has the `wanted` access.
+    fn grants_keys_of_command(&self, key: &[u8], wanted: Access) -> bool {
+        command_of_key(key).is_some_and(|command| self.command_access(command) >= wanted)
     }
 
     /// Returns whether the caller may read every possible service.
@@ -184,10 +206,13 @@ impl Authority {
         self.access(|policy| &policy.events, name.as_bytes()) >= Access::Read
     }
 
-    /// Returns whether the caller may fire user events of this name.
+    /// Returns whether the caller may fire user events of this name. Only a `command` rule allows announcing a named command.
     #[must_use]
     pub fn may_write_event(&self, name: &str) -> bool {
-        self.access(|policy| &policy.events, name.as_bytes()) >= Access::Write
+        match name.strip_prefix(NAMED_EVENT_PREFIX) {
+            Some(command) => self.may_run_command(command.as_bytes()),
+            None => self.access(|policy| &policy.events, name.as_bytes()) >= Access::Write,
+        }
     }
 
     /// Returns whether the caller may read a prepared query of this name.

@@ -34,15 +34,25 @@ impl Syntax {
     pub const POLICY: Self = Self(2);
     /// Like [`POLICY`](Self::POLICY), with three more rules of Consul's: the last of several `acl`, `exec`, `keyring` or
     /// `operator` rules applies, an access may have capital letters, and rules for one name are also merged within a block or list.
+    /// It also has rules for named commands (`command`).
     pub const POLICY_LAST_WINS: Self = Self(3);
 
     /// Returns the version for the rules of a new policy. It is the older one unless that gives them another meaning, so that
     /// older agents can read them.
     #[must_use]
     pub fn for_policy(rules: &str) -> Self {
+        if Self::POLICY_LAST_WINS.has_command_rules(rules) {
+            return Self::POLICY_LAST_WINS;
+        }
         let newer = Policy::parse_as(rules, Self::POLICY_LAST_WINS);
         let differs = newer.is_ok() && newer != Policy::parse_as(rules, Self::POLICY);
         if differs { Self::POLICY_LAST_WINS } else { Self::POLICY }
+    }
+
+    /// Returns whether a text in this version has rules for named commands, which need protocol 10.
+    pub(crate) fn has_command_rules(self, rules: &str) -> bool {
+        tree_of(rules, self)
+            .is_ok_and(|tree| meaningful(tree, self).0.iter().any(|(name, _)| kind_of(name) == COMMAND.name))
     }
 
     /// Returns whether this is a version of the language of policies.
@@ -54,6 +64,7 @@ impl Syntax {
     /// Returns whether this version lacks a kind of rule, in small letters, that others have.
     pub(super) fn lacks(self, name: &str) -> bool {
         name == "acl" && !self.is_of_policy()
+            || kind_of(name) == COMMAND.name && self != Self::POLICY_LAST_WINS
             || self == Self::CONSUL_TOKEN && (name == "exec" || name.ends_with(PREFIX))
     }
 }
@@ -74,6 +85,7 @@ const NODE: Kind = Kind { name: "node", go_type: "NodePolicy", go_field: "Name" 
 const SESSION: Kind = Kind { name: "session", go_type: "SessionPolicy", go_field: "Node" };
 const SERVICE: Kind = Kind { name: "service", go_type: "ServicePolicy", go_field: "Name" };
 const EVENT: Kind = Kind { name: "event", go_type: "EventPolicy", go_field: "Event" };
+const COMMAND: Kind = Kind { name: "command", go_type: "CommandPolicy", go_field: "Name" };
 const QUERY: Kind = Kind { name: "query", go_type: "PreparedQueryPolicy", go_field: "Prefix" };
 
 impl Policy {
@@ -159,6 +171,7 @@ impl Policy {
             "service" => (&SERVICE, &mut self.services),
             "event" => (&EVENT, &mut self.events),
             "query" => (&QUERY, &mut self.queries),
+            "command" => (&COMMAND, &mut self.commands),
             _ => return None,
         })
     }

@@ -166,6 +166,8 @@ pub struct Policy {
     pub events: Prefixes,
     /// Rules for prepared queries by name.
     pub queries: Prefixes,
+    /// Rules for named commands of remote execution, to which the default policy gives no access.
+    pub commands: Prefixes,
     /// The rule for the gossip encryption keys.
     pub keyring: Option<Access>,
     /// The rule for the cluster's configuration.
@@ -206,7 +208,8 @@ impl Policy {
 
     /// Adds the rules of another policy, as Consul combines the policies of a token.
     pub fn merge(&mut self, other: Self) {
-        let Self { keys, services, agents, nodes, sessions, events, queries, keyring, operator, exec, acl } = other;
+        let Self { keys, services, agents, nodes, sessions, events, queries, commands, keyring, operator, exec, acl } =
+            other;
         for (own, rules) in [
             (&mut self.keys, keys),
             (&mut self.services, services),
@@ -215,6 +218,7 @@ impl Policy {
             (&mut self.sessions, sessions),
             (&mut self.events, events),
             (&mut self.queries, queries),
+            (&mut self.commands, commands),
         ] {
             own.merge(rules);
         }
@@ -231,8 +235,9 @@ impl Policy {
     /// Returns a policy that denies all of which this one does not allow everything. Whatever it is merged with allows no more than with
     /// this one, nor than without.
     pub(crate) fn restrictions(mut self) -> Self {
-        let Self { keys, services, agents, nodes, sessions, events, queries, keyring, operator, exec, acl } = &mut self;
-        for Prefixes { prefixes, names } in [keys, services, agents, nodes, sessions, events, queries] {
+        let Self { keys, services, agents, nodes, sessions, events, queries, commands, keyring, operator, exec, acl } =
+            &mut self;
+        for Prefixes { prefixes, names } in [keys, services, agents, nodes, sessions, events, queries, commands] {
             for rules in [prefixes, names] {
                 rules.retain(|_, access| std::mem::replace(access, Access::Deny) != Access::Write);
             }
@@ -243,7 +248,7 @@ impl Policy {
         self
     }
 
-    /// Returns rules that [`parse`](Self::parse) reads as this policy, but for `acl`, which they cannot have.
+    /// Returns rules that [`parse`](Self::parse) reads as this policy, except for `acl` and `command`, which they cannot have.
     #[must_use]
     pub fn to_rules(&self) -> String {
         // A rule of this form says that those without `_prefix` are for one name, even if it names no prefix.

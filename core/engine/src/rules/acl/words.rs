@@ -49,11 +49,14 @@ impl Policy {
                  a policy"
                     .to_owned()
             }
+            ("command" | "command_prefix", _) if !syntax.is_of_policy() => {
+                "is not allowed in a token's own rules: put this rule in a policy".to_owned()
+            }
             (name, _) if syntax.lacks(name) => "is not supported in the syntax version of these rules".to_owned(),
             ("namespace" | "namespace_prefix" | "partition" | "partition_prefix", _) => {
                 "is not supported: Lictor has no namespaces or partitions, so remove it".to_owned()
             }
-            _ => "is not a known rule: expected key, service, node, agent, session, event or query (each also with \
+            _ => "is not a known rule: expected key, service, node, agent, session, event, query or command (each also with \
                 _prefix), or operator, keyring or exec"
                 .to_owned(),
         };

@@ -16,6 +16,7 @@ pub use buffer::Buffer;
 pub use filter::{Audience, Target};
 
 use crate::api::event::Event;
+use crate::api::exec::NAMED_EVENT_PREFIX;
 use crate::gossip::{TimedEvent, UserEvent};
 use crate::peers::wire;
 
@@ -28,6 +29,12 @@ pub const REMOTE_EXECUTION: &str = "_rexec";
 
 /// The version of [`Body`]. Events of another version are ignored.
 const VERSION: u8 = 1;
+
+/// Returns the version of an event. Events that announce named commands have their own version. Older agents ignore it, and
+/// cannot produce it: an older server would fire such an event without checking the `command` rule.
+fn version_of(name: &str) -> u8 {
+    VERSION + u8::from(name.starts_with(NAMED_EVENT_PREFIX))
+}
 
 /// The payload of an event in the pool, which follows one byte with its version.
 #[derive(Debug, Serialize, Deserialize)]
@@ -47,7 +54,7 @@ pub fn encode(event: &Event) -> UserEvent {
         service: event.service_filter.clone(),
         tag: event.tag_filter.clone(),
     };
-    let mut bytes = vec![VERSION];
+    let mut bytes = vec![version_of(&event.name)];
     wire::encode_into(&body, &mut bytes);
     UserEvent { id: event.id, name: format!("{PREFIX}{}", event.name), payload: bytes.into() }
 }
@@ -61,7 +68,7 @@ pub fn decode(timed: TimedEvent) -> Option<Event> {
     }
     name.drain(..PREFIX.len());
     let (version, body) = bytes.split_first()?;
-    if *version != VERSION {
+    if *version != version_of(&name) {
         return None;
     }
     let Body { payload, node, service, tag } = wire::decode(body).ok()?;

@@ -19,10 +19,13 @@ pub enum Action {
         id: RunId,
         /// What to run. A command line goes to `/bin/sh -c`. A script goes into a file that only the agent's user can
         /// read, and that exists as long as the command runs; `/bin/sh` reads it, unless it begins with `#!`.
+        /// The agent resolves named commands itself, so this is never [`CommandSpec::Named`].
         order: CommandSpec,
         /// Bytes of output that the owner may report until an [`Action::Read`] allows more. Further output waits in the
         /// pipe, and the command waits with it.
         credit: usize,
+        /// Variables that the command gets in addition to the environment of the agent.
+        env: Vec<(String, String)>,
     },
     /// Allows the owner to report more output of a command.
     Read {
@@ -48,7 +51,7 @@ pub enum Action {
 /// A signal for a process group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Signal {
-    /// `SIGTERM`: asks the command to end.
+    /// `SIGTERM`: asks the command to end. When the command has ended, the owner kills the rest of its process group.
     Terminate,
     /// `SIGKILL`. The command then counts as ended as soon as its process is dead, even if somebody still holds the
     /// pipe. Output that was not reported by then is lost.

@@ -65,6 +65,13 @@ pub enum JobEvent {
         /// The reason, for operators.
         reason: String,
     },
+    /// The command exceeded its timeout, or its service did not become healthy.
+    GaveUp {
+        /// The job.
+        place: JobPath,
+        /// The reason, for operators.
+        reason: String,
+    },
     /// The command has written more than the limit. The rest of its output is dropped.
     Truncated {
         /// The job.
@@ -118,6 +125,7 @@ impl JobEvent {
             | Self::Malformed { .. }
             | Self::InvalidEvent { .. }
             | Self::Failed { .. }
+            | Self::GaveUp { .. }
             | Self::Truncated { .. }
             | Self::Lost { .. } => true,
             Self::Disabled
@@ -147,11 +155,13 @@ impl fmt::Display for JobEvent {
             Self::Started { place, order } => match order {
                 CommandSpec::Command(line) => write!(f, "remote exec {place}: running '{line}'"),
                 CommandSpec::Program(words) => write!(f, "remote exec {place}: running {words:?}"),
+                CommandSpec::Named { name, .. } => write!(f, "remote exec {place}: running the command {name:?}"),
                 CommandSpec::Script(bytes) => {
                     write!(f, "remote exec {place}: running a script of {} bytes", bytes.len())
                 }
             },
             Self::Failed { place, reason } => write!(f, "remote exec {place}: the command could not be run: {reason}"),
+            Self::GaveUp { place, reason } => write!(f, "remote exec {place}: {reason}"),
             Self::Truncated { place, limit } => {
                 write!(f, "remote exec {place}: output truncated after {limit} bytes")
             }

@@ -5,19 +5,22 @@
 //!    The command starts only when that is certain, so the coordinator knows of every agent that runs it.
 //! 3. *Wait*: no more commands run at a time than the agent allows. The coordinator sees signs of life meanwhile.
 //! 4. *Run*: output goes out piece by piece (`output_sender.rs`).
-//! 5. *Exit*: the exit code is written after all output.
+//! 5. *Exit*: the exit code is written after all output, and after the health gate if the job has one (`job/process.rs`).
 //!
 //! Every write is an `acquire` with the job's session. It may be repeated, as it puts the same value under the same
 //! key. A refused write shows that the session has ended; so does the loss of the acknowledgement, which the job
 //! watches. The command then gets SIGTERM, and SIGKILL if it does not end.
+
+mod process;
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
 use super::event::Loss;
-use super::layout::{self, CommandSpec, JobPath, KILLED, NOT_RUN, Spec};
-use super::output_sender::{CREDIT, Delivery, OutputSender, PushResult};
+use super::layout::{self, Announcement, CommandSpec, Extensions, JobKind, JobPath, Spec};
+use super::output_sender::{Delivery, OutputSender, PushResult};
+use super::report::Report;
 use super::{JobEvent, PendingRequest, RequestKind, RunnerOutput, child};
 use crate::api::{Consistency, Error, ReadOptions, Reply, Response, kv};
 use crate::config;
@@ -106,7 +109,11 @@ enum Watch {
 enum ProcessState {
     /// Not before the job is acknowledged, and not before there is a command.
     NotStarted,
+    /// The job has a health gate, and the agent has not verified yet that the service has checks.
+    CheckingService,
     Running,
+    /// The command succeeded at this time, and its service is not healthy yet.
+    AwaitingHealth(Instant),
     Ended(i32),
 }
 
@@ -118,12 +125,19 @@ enum ProcessState {
 pub(super) struct Job {
     id: RunId,
     path: JobPath,
+    kind: JobKind,
+    extensions: Extensions,
     stage: JobStage,
     work: PendingWork,
     /// Time of the first failed write since the last successful one, and the pause before the next attempt.
     failing: Option<(Instant, Duration)>,
     watch: Watch,
     process: ProcessState,
+    timing: process::Timing,
+    /// The latest reason why the awaited service is not healthy.
+    obstacle: String,
+    /// The details of the result, if the job asks for them.
+    report: Option<Report>,
     /// The command, while it waits for its turn.
     waiting: Option<CommandSpec>,
     /// Exists as soon as the job is acknowledged.
@@ -136,15 +150,20 @@ pub(super) struct Job {
 
 impl Job {
     /// Begins the job of an event by reading it.
-    pub(super) fn begin(id: RunId, path: JobPath, context: &mut JobContext<'_>) -> Self {
+    pub(super) fn begin(id: RunId, Announcement { path, kind }: Announcement, context: &mut JobContext<'_>) -> Self {
         let mut job = Self {
             id,
             path,
+            kind,
+            extensions: Extensions::default(),
             stage: JobStage::Reading { consistent: false },
             work: PendingWork::Idle,
             failing: None,
             watch: Watch::Off,
             process: ProcessState::NotStarted,
+            timing: process::Timing::default(),
+            obstacle: String::new(),
+            report: None,
             waiting: None,
             output_sender: None,
             kill_at: None,
@@ -171,7 +190,7 @@ impl Job {
             Watch::Due(at, _) => Some(at),
             Watch::Off | Watch::InFlight => None,
         };
-        [work, watch, self.kill_at].into_iter().flatten().min()
+        [work, watch, self.kill_at, self.process_deadline()].into_iter().flatten().min()
     }
 
     /// Does everything whose time has come.
@@ -180,6 +199,9 @@ impl Job {
         if self.kill_at.is_some_and(|at| at <= now) {
             self.kill_at = None;
             context.child(child::Action::Signal { id: self.id, signal: child::Signal::Kill });
+        }
+        if self.process_deadline().is_some_and(|at| at <= now) {
+            self.time_out(context);
         }
         if let Watch::Due(at, index) = self.watch
             && at <= now
@@ -212,7 +234,7 @@ impl Job {
     fn handle_job_read(&mut self, consistent: bool, reply: Reply, context: &mut JobContext<'_>) {
         let path = self.path.clone();
         match entry_of(reply) {
-            Ok(Some(value)) => match Spec::decode(&value.value) {
+            Ok(Some(value)) => match self.accept_job(&value.value) {
                 Ok(spec) => {
                     self.stage = JobStage::CheckingAck(spec);
                     self.send(get(self.path.ack(context.node), Consistency::Default), context);
@@ -226,6 +248,14 @@ impl Job {
             Ok(None) => context.notify(JobEvent::NoJob { place: path }),
             Err(error) => context.notify(JobEvent::Unread { place: path, error }),
         }
+    }
+
+    /// Decodes the job, and checks that it is the one that the event announced.
+    fn accept_job(&mut self, value: &[u8]) -> Result<Spec, layout::Malformed> {
+        let (spec, extensions) = Spec::decode_with_extensions(value)?;
+        self.kind.verify(value, &spec.order)?;
+        self.extensions = extensions;
+        Ok(spec)
     }
 
     fn handle_ack_read(&mut self, spec: Spec, reply: Reply, context: &mut JobContext<'_>) {
@@ -285,7 +315,7 @@ impl Job {
 
     /// Returns whether the command waits for its turn.
     pub(super) const fn is_waiting(&self) -> bool {
-        self.waiting.is_some()
+        self.waiting.is_some() && matches!(self.process, ProcessState::NotStarted)
     }
 
     /// Holds the command ready, and begins to tell the coordinator that this agent is there.
@@ -298,15 +328,10 @@ impl Job {
         self.output_sender = Some(OutputSender::new(context.now, context.options, wait, inbox));
         self.stage = JobStage::Running;
         self.waiting = Some(order);
+        if self.extensions.health.is_some() {
+            self.process = ProcessState::CheckingService;
+        }
         self.watch_ack(Index(0), context);
-    }
-
-    /// Starts the command, as it is its turn.
-    pub(super) fn start_command(&mut self, context: &mut JobContext<'_>) {
-        let Some(order) = self.waiting.take() else { return };
-        self.process = ProcessState::Running;
-        context.notify(JobEvent::Started { place: self.path.clone(), order: order.clone() });
-        context.child(child::Action::Start { id: self.id, order, credit: CREDIT });
     }
 
     /// Ends the job, as the servers refuse writes with its session.
@@ -352,11 +377,15 @@ impl Job {
                 }
                 (None, ProcessState::Ended(code)) if output_sender.is_empty() => {
                     self.stage = JobStage::WritingExit(code);
-                    self.put(self.path.exit(context.node), layout::encode_exit(code), context);
+                    self.put(self.path.exit(context.node), self.exit_value(code), context);
                 }
                 (None, _) => return,
             }
         }
+    }
+
+    fn exit_value(&self, code: i32) -> Bytes {
+        self.report.as_ref().map_or_else(|| layout::encode_exit(code), |report| report.encode(code))
     }
 
     const fn has_ended(&self) -> bool {
@@ -377,13 +406,7 @@ impl Job {
             child::Event::Wrote(bytes) => self.handle_output(&bytes, context),
             child::Event::Ended(ended) => {
                 self.kill_at = None;
-                self.process = ProcessState::Ended(match ended {
-                    child::Ended::Exited { code } => code.unwrap_or(KILLED),
-                    child::Ended::Failed { reason } => {
-                        context.notify(JobEvent::Failed { place: self.path.clone(), reason });
-                        NOT_RUN
-                    }
-                });
+                self.handle_end(ended, context);
                 if let JobStage::Terminating = self.stage {
                     self.finish(context);
                 }
@@ -444,7 +467,10 @@ impl Job {
             JobStage::Reading { .. } | JobStage::CheckingAck(_) | JobStage::Acknowledging(_) => {
                 self.abandon(Loss::Leaving, context);
             }
-            JobStage::Running if self.is_waiting() => self.abandon(Loss::Leaving, context),
+            JobStage::Running if self.waiting.is_some() => self.abandon(Loss::Leaving, context),
+            JobStage::Running if matches!(self.process, ProcessState::AwaitingHealth(_)) => {
+                self.stop_awaiting_health(context)
+            }
             JobStage::Running => self.terminate(context),
             JobStage::WritingExit(_) | JobStage::Terminating | JobStage::Done => {}
         }

@@ -5,11 +5,12 @@
 //! | `<prefix>/<session>/job` | the job, as JSON ([`Spec`]) |
 //! | `<prefix>/<session>/<node>/ack` | empty: the node has read the job and is about to run it |
 //! | `<prefix>/<session>/<node>/out/00000` … | output, up to [`CHUNK_BYTES`] in each key, numbered in five hexadecimal digits; an empty value is a heartbeat |
-//! | `<prefix>/<session>/<node>/exit` | the exit code, as a decimal number ([`encode_exit`]) |
+//! | `<prefix>/<session>/<node>/exit` | the exit code, as a decimal number ([`encode_exit`]); details may follow (`report.rs`) |
 //!
 //! A user event named [`EVENT`] announces the job to the agents; its payload is JSON (`ExecEvent`). Nothing that others
 //! wrote is trusted: whatever is not exactly of this form is refused.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 
@@ -19,7 +20,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::api::exec::Inbox;
+pub use super::announcement::{Announcement, JobKind, named_event, named_prefix};
+use crate::api::exec::{Inbox, NAMED_KEY_PREFIX};
 use crate::api::kv::Key;
 use crate::id::{PeerId, SessionId};
 use crate::time::Duration;
@@ -39,8 +41,14 @@ pub const NOT_RUN: i32 = 255;
 /// Exit code of a command that a signal killed.
 pub const KILLED: i32 = -1;
 
+/// Exit code of a command that the agent ended at its timeout, as in `timeout(1)`.
+pub const TIMED_OUT: i32 = 124;
+
+/// Exit code of a command that succeeded, but whose service did not become healthy.
+pub const UNHEALTHY: i32 = 125;
+
 /// Limits for an event's payload, a job and an exit code. Stores and pools of others may have other limits.
-const MAX_EVENT_BYTES: usize = 4 << 10;
+pub(super) const MAX_EVENT_BYTES: usize = 4 << 10;
 const MAX_SPEC_BYTES: usize = 1 << 20;
 const MAX_EXIT_BYTES: usize = 16;
 
@@ -68,6 +76,9 @@ pub enum Malformed {
     /// The exit code is no number, or out of range.
     #[error("not a number")]
     Number,
+    /// The job and its event do not belong together.
+    #[error("the event does not authorize this job: only an unaltered job with its own event may run a named command")]
+    NotAuthorized,
 }
 
 /// Common path of one job's keys: the prefix and the session.
@@ -90,6 +101,15 @@ impl JobPath {
     #[must_use]
     pub const fn session(&self) -> SessionId {
         self.session
+    }
+
+    pub(super) fn prefix(&self) -> &str {
+        &self.prefix
+    }
+
+    /// Returns whether the keys are below the prefix that is reserved for named commands.
+    pub(super) fn is_named(&self) -> bool {
+        self.root().starts_with(NAMED_KEY_PREFIX)
     }
 
     /// Returns the common prefix of all keys, with a slash at its end.
@@ -158,9 +178,7 @@ impl JobPath {
     /// If the payload is invalid or names no session.
     pub fn parse_event(payload: &[u8]) -> Result<Self, Malformed> {
         let event: ExecEvent = from_json(payload, MAX_EVENT_BYTES)?;
-        let session = SessionId::parse(&event.session).filter(|id| id.to_string() == event.session);
-        let session = session.ok_or(Malformed::Session(event.session))?;
-        Ok(Self::new(&event.prefix, session))
+        Ok(Self::new(&event.prefix, parse_session(event.session)?))
     }
 }
 
@@ -236,6 +254,31 @@ pub enum CommandSpec {
     Program(Vec<String>),
     /// Content of an executable file, never empty. Without a `#!` line it is a shell script.
     Script(Bytes),
+    /// A command that the configuration of each agent defines.
+    Named {
+        /// The name of the command.
+        name: String,
+        /// The values of its parameters.
+        params: BTreeMap<String, String>,
+    },
+}
+
+/// The fields of a job that Consul and Lictor 0.2.0 ignore.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Extensions {
+    /// Whether the coordinator reads details after the exit code.
+    pub(super) details: bool,
+    /// The longest time for which the command may run.
+    pub(super) timeout: Option<Duration>,
+    pub(super) health: Option<HealthGate>,
+}
+
+/// A service that must be healthy after the command, before the node reports success.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct HealthGate {
+    pub(super) service: String,
+    /// The longest wait, from the end of the command.
+    pub(super) limit: Duration,
 }
 
 /// JSON form of a job. Empty fields are left out.
@@ -254,6 +297,22 @@ struct SpecJson {
     /// An [`InboxJson`]. Any other value is ignored, as Consul's agents ignore all of them.
     #[serde(skip_serializing_if = "Option::is_none")]
     inbox: Option<serde_json::Value>,
+    /// The name of a named command.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    name: Option<String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    params: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    details: bool,
+    /// In nanoseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    timeout: Option<i64>,
+    /// The service of the health gate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    wait_healthy: Option<String>,
+    /// In nanoseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    health_timeout: Option<i64>,
 }
 
 /// JSON form of an inbox. The IDs have no dashes, so that whoever searches for the IDs of sessions and events does not
@@ -272,39 +331,57 @@ impl Spec {
     /// Returns the value of the job's key.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let wait = i64::try_from(self.wait.as_nanos()).unwrap_or(i64::MAX);
+        self.encode_with(Extensions::default())
+    }
+
+    /// Returns the value of the key of a job with extensions.
+    pub(super) fn encode_with(&self, Extensions { details, timeout, health }: Extensions) -> Bytes {
+        let nanos = |time: Duration| i64::try_from(time.as_nanos()).unwrap_or(i64::MAX);
+        let (wait, timeout) = (nanos(self.wait), timeout.map(nanos));
+        let (wait_healthy, health_timeout) = health.map(|gate| (gate.service, nanos(gate.limit))).unzip();
         let inbox = self.inbox.map(|Inbox { id, peer, address }| InboxJson { id, peer: peer.0, address });
         let inbox = inbox.map(|form| serde_json::to_value(form).expect("strings can be encoded as JSON"));
-        let mut form = SpecJson { wait, inbox, ..SpecJson::default() };
+        let mut form = SpecJson { wait, inbox, details, timeout, wait_healthy, health_timeout, ..SpecJson::default() };
         match &self.order {
             CommandSpec::Command(line) => form.command = Some(line.clone()),
             CommandSpec::Program(words) => form.args = Some(words.clone()),
             CommandSpec::Script(bytes) => form.script = Some(BASE64_STANDARD.encode(bytes)),
+            CommandSpec::Named { name, params } => (form.name, form.params) = (Some(name.clone()), params.clone()),
         }
         serde_json::to_vec(&form).expect("strings and numbers can be encoded as JSON").into()
     }
 
-    /// Parses the value of a job's key. A script takes precedence over a program with arguments, and that over a
-    /// command line.
+    /// Parses the value of a job's key. The order of precedence is: named command, script, program with arguments, command
+    /// line.
     ///
     /// # Errors
     /// If the value is invalid or names no command.
     pub fn decode(value: &[u8]) -> Result<Self, Malformed> {
+        Self::decode_with_extensions(value).map(|(spec, _)| spec)
+    }
+
+    /// Parses the value of a job's key, including the extensions.
+    pub(super) fn decode_with_extensions(value: &[u8]) -> Result<(Self, Extensions), Malformed> {
         let form: SpecJson = from_json(value, MAX_SPEC_BYTES)?;
-        let wait = Duration::from_nanos(u64::try_from(form.wait).unwrap_or(0));
+        let time = |nanos: i64| Duration::from_nanos(u64::try_from(nanos).unwrap_or(0));
+        let wait = time(form.wait);
+        let health =
+            form.wait_healthy.map(|service| HealthGate { service, limit: time(form.health_timeout.unwrap_or(0)) });
+        let extensions = Extensions { details: form.details, timeout: form.timeout.map(time), health };
         let inbox = form.inbox.and_then(|inbox| serde_json::from_value(inbox).ok());
         let inbox = inbox.map(|InboxJson { id, peer, address }| Inbox { id, peer: PeerId(peer), address });
         let script = form.script.filter(|script| !script.is_empty());
         let program = form.args.filter(|words| words.first().is_some_and(|program| !program.is_empty()));
-        let order = match (script, program, form.command) {
-            (Some(script), _, _) => {
+        let order = match (form.name, script, program, form.command) {
+            (Some(name), ..) => CommandSpec::Named { name, params: form.params },
+            (None, Some(script), ..) => {
                 CommandSpec::Script(BASE64_STANDARD.decode(script).map_err(|_| Malformed::Script)?.into())
             }
-            (None, Some(words), _) => CommandSpec::Program(words),
-            (None, None, Some(line)) if !line.is_empty() => CommandSpec::Command(line),
-            (None, None, _) => return Err(Malformed::NoCommand),
+            (None, None, Some(words), _) => CommandSpec::Program(words),
+            (None, None, None, Some(line)) if !line.is_empty() => CommandSpec::Command(line),
+            (None, None, None, _) => return Err(Malformed::NoCommand),
         };
-        Ok(Self { order, wait, inbox })
+        Ok((Self { order, wait, inbox }, extensions))
     }
 }
 
@@ -314,11 +391,12 @@ pub fn encode_exit(code: i32) -> Bytes {
     code.to_string().into()
 }
 
-/// Parses the value of an exit code's key.
+/// Parses the value of an exit code's key. Details after the first line are ignored.
 ///
 /// # Errors
 /// If the value is no decimal number of 32 bits.
 pub fn decode_exit(value: &[u8]) -> Result<i32, Malformed> {
+    let value = value.split(|byte| *byte == b'\n').next().unwrap_or_default();
     if value.len() > MAX_EXIT_BYTES {
         return Err(Malformed::TooLong { bytes: value.len() });
     }
@@ -331,7 +409,13 @@ fn parse_number(text: &str) -> Option<u32> {
     (format!("{number:05x}") == text).then_some(number)
 }
 
-fn from_json<T: serde::de::DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, Malformed> {
+/// Parses a session ID in the one spelling that the job's keys have.
+pub(super) fn parse_session(text: String) -> Result<SessionId, Malformed> {
+    let session = SessionId::parse(&text).filter(|id| id.to_string() == text);
+    session.ok_or(Malformed::Session(text))
+}
+
+pub(super) fn from_json<T: serde::de::DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, Malformed> {
     if bytes.len() > limit {
         return Err(Malformed::TooLong { bytes: bytes.len() });
     }

@@ -8,6 +8,9 @@
 //! | file | subject |
 //! |---|---|
 //! | `layout.rs` | keys and values, which both ends know |
+//! | `announcement.rs` | the events that announce plain, extended and named jobs |
+//! | `report.rs` | the details that follow an exit code |
+//! | `launch.rs` | the program and the environment of a job, if the agent allows the job |
 //! | `job.rs` | one job on this agent, from the event to the exit code |
 //! | `output_sender.rs` | sends the output: through the store, or over the direct stream |
 //! | `chunk.rs`, `rate_limiter.rs` | cuts the output into pieces, and limits their rate |
@@ -21,24 +24,28 @@
 //!
 //! | input | method |
 //! |---|---|
-//! | a user event | [`Runner::handle_event`] |
+//! | a user event | [`Runner::handle_announcement`] |
 //! | the reply to a request | [`Runner::handle_answer`] |
 //! | an acknowledgement on the direct stream | [`Runner::handle_acknowledgement`] |
 //! | output or exit of a command | [`Runner::handle_child`] |
+//! | the health of local services | `Runner::observe_health` |
 //! | time | [`Runner::handle_timeout`] |
 //!
 //! [`Runner::poll_output`] returns what the machine wants done. [`Collector`](collector::Collector) is a second machine
 //! beside it.
 
+mod announcement;
 pub mod child;
 mod chunk;
 pub mod collector;
 pub mod coordinator;
 mod event;
 mod job;
+mod launch;
 pub mod layout;
 mod output_sender;
 mod rate_limiter;
+mod report;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -48,13 +55,14 @@ use std::net::SocketAddr;
 
 pub use event::{JobEvent, Loss};
 
+use crate::api::exec::Commands;
 use crate::api::{Reply, kv};
 use crate::config;
 use crate::id::{PeerId, RunId};
 use crate::peers::rpc;
 use crate::time::Instant;
 use job::{Job, JobContext};
-use layout::JobPath;
+use layout::{Announcement, JobPath};
 
 /// Number of recent jobs that the agent recognizes. It runs none of them twice, whoever fires their events again.
 const MAX_SEEN_JOBS: usize = 256;
@@ -108,6 +116,17 @@ pub enum RequestKind {
     Watch,
 }
 
+/// The health of a local service, for a job with a health gate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ServiceHealth {
+    /// All checks have passed recently enough.
+    Healthy,
+    /// A check has not passed yet, as the text explains.
+    Pending(String),
+    /// The service or its checks are missing, as the text explains.
+    Unobservable(String),
+}
+
 /// All jobs on this agent.
 #[derive(Debug)]
 pub struct Runner {
@@ -149,36 +168,60 @@ impl Runner {
         self.jobs.is_empty()
     }
 
-    /// Begins the job that a user event names in its payload. The caller passes each event once, and only those whose
-    /// filters match this agent.
+    /// Replaces the named commands. Running commands are not affected.
+    pub(crate) fn set_commands(&mut self, commands: Commands) {
+        self.options.commands = commands;
+    }
+
+    /// Begins the job that a `_rexec` event names in its payload. See [`handle_announcement`](Self::handle_announcement).
     pub fn handle_event(&mut self, now: Instant, payload: &[u8]) {
-        match self.check_event(payload) {
-            Ok(path) => {
-                self.seen.push_back(path.clone());
+        self.handle_announcement(now, layout::EVENT, payload);
+    }
+
+    /// Begins the job that a user event announces. The caller passes each event once, and only those whose filters match
+    /// this agent.
+    pub fn handle_announcement(&mut self, now: Instant, name: &str, payload: &[u8]) {
+        match self.check_event(name, payload) {
+            Ok(announcement) => {
+                self.seen.push_back(announcement.path.clone());
                 if self.seen.len() > MAX_SEEN_JOBS {
                     self.seen.pop_front();
                 }
                 self.last_run = self.last_run.next();
                 let id = self.last_run;
                 let (_, mut context) = self.split(now);
-                let job = Job::begin(id, path, &mut context);
+                let job = Job::begin(id, announcement, &mut context);
                 self.jobs.insert(id, job);
             }
             Err(event) => self.outputs.push_back(RunnerOutput::Event(event)),
         }
     }
 
-    /// Checks whether this agent accepts the job of an event. Returns the job's path.
-    fn check_event(&self, payload: &[u8]) -> Result<JobPath, JobEvent> {
+    /// Checks whether this agent accepts the job of an event.
+    fn check_event(&self, name: &str, payload: &[u8]) -> Result<Announcement, JobEvent> {
         if !self.options.enabled || self.stopping {
             return Err(JobEvent::Disabled);
         }
-        let path = JobPath::parse_event(payload).map_err(|why| JobEvent::InvalidEvent { why })?;
+        let Announcement { path, kind } =
+            Announcement::parse(name, payload).map_err(|why| JobEvent::InvalidEvent { why })?;
         if self.seen.contains(&path) {
             return Err(JobEvent::Known { place: path });
         }
         let limit = if self.options.jobs == 0 { 0 } else { self.options.jobs.saturating_add(MAX_WAITING_JOBS) };
-        if self.jobs.len() >= limit { Err(JobEvent::TooMany { place: path, limit }) } else { Ok(path) }
+        if self.jobs.len() >= limit {
+            return Err(JobEvent::TooMany { place: path, limit });
+        }
+        Ok(Announcement { path, kind })
+    }
+
+    /// Shows each job with a health gate the health of its service. `health_of` takes the name of the service, and the time
+    /// after which check results count.
+    pub(crate) fn observe_health(&mut self, now: Instant, health_of: impl Fn(&str, Instant) -> ServiceHealth) {
+        let awaited = self.jobs.iter().filter_map(|(id, job)| Some((*id, job.awaited_service()?)));
+        let observed: Vec<_> = awaited.map(|(id, (service, since))| (id, health_of(service, since))).collect();
+        for (id, health) in observed {
+            self.with_job(now, id, |job, context| job.handle_health(health, context));
+        }
     }
 
     /// Takes the reply to a [`RunnerOutput::Request`].

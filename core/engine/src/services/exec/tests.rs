@@ -17,6 +17,7 @@ use crate::id::{Index, SessionId};
 use crate::time::Duration;
 
 mod direct;
+mod extended;
 
 const NODE: &str = "n1";
 
@@ -26,6 +27,10 @@ fn session() -> SessionId {
 
 fn path() -> JobPath {
     JobPath::new("_rexec", session())
+}
+
+fn env(job: SessionId) -> Vec<(String, String)> {
+    vec![("LICTOR_NODE_NAME".to_owned(), NODE.to_owned()), ("LICTOR_JOB_ID".to_owned(), job.to_string())]
 }
 
 fn enabled() -> config::Exec {
@@ -170,7 +175,7 @@ fn order() -> CommandSpec {
 }
 
 fn start() -> Action {
-    Action::Start { id: RunId(1), order: order(), credit: CREDIT }
+    Action::Start { id: RunId(1), order: order(), credit: CREDIT, env: env(session()) }
 }
 
 fn signal(signal: Signal) -> Action {
@@ -553,7 +558,7 @@ fn jobs_beyond_the_limit_wait_for_their_turn_and_give_signs_of_life() {
     });
     assert_eq!(sign, Some((other.output(NODE, 0), Bytes::new())));
     harness.exit(Some(0));
-    assert_eq!(harness.take_actions(), [Action::Start { id: RunId(2), order: order(), credit: CREDIT }]);
+    assert!(matches!(harness.take_actions()[..], [Action::Start { id: RunId(2), .. }]));
     let third = JobPath::new("third", session());
     harness.runner.handle_event(harness.now, &third.event_payload());
     harness.runner.stop(harness.now);

@@ -1,6 +1,7 @@
 //! Maintenance mode of services and nodes: a check that is critical as long as it exists.
 
 use super::definition::StatusSource;
+use super::evidence::Evidence;
 use super::persisted::{PersistedCheck, StateFileChange, persist_check};
 use super::register::InitialStatus;
 use super::registry::{Check, Origin};
@@ -117,6 +118,7 @@ impl Registrations {
             is_persisted: false,
             output_bytes: OUTPUT_BYTES,
             repeats: Repeats::default(),
+            evidence: Evidence::default(),
             awaits_first_result: false,
             is_told: true,
         };

@@ -21,6 +21,7 @@
 //! | `register.rs` | registration and deregistration |
 //! | `maintenance.rs` | maintenance mode |
 //! | `repeats.rs` | results that count only when they are repeated |
+//! | `evidence.rs` | when a passing result was observed |
 //! | `reload.rs` | new definitions in the configuration files |
 //! | `restore.rs`, `persisted.rs` | state files, and what a restart takes from them |
 //! | `state.rs` | states of checks: updates, results, expired TTLs, services that stay critical |
@@ -35,6 +36,7 @@ mod check_status;
 mod compare;
 mod definition;
 mod event;
+mod evidence;
 mod maintenance;
 mod other_nodes;
 mod persisted;

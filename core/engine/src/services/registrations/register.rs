@@ -1,6 +1,7 @@
 //! Registration and deregistration of services and checks.
 
 use super::definition::{self, StatusSource, ValidService, status_source, validate_check, validate_service};
+use super::evidence::Evidence;
 use super::persisted::{
     CHECKS, PersistedCheck, SERVICES, STATES, StateFileChange, delete, persist_check, persist_service,
 };
@@ -169,6 +170,7 @@ impl Registrations {
                 is_persisted: false,
                 output_bytes,
                 repeats,
+                evidence: Evidence::default(),
                 awaits_first_result: true,
                 is_told: false,
             },
@@ -199,6 +201,7 @@ impl Registrations {
         let is_same_source = old.as_ref().is_some_and(|old| old.source == check.source);
         if let Some(old) = old.as_ref().filter(|_| is_same_source) {
             check.repeats.go_on(&old.repeats);
+            check.evidence = old.evidence;
         }
         check.awaits_first_result = !is_same_source || old.as_ref().is_none_or(|old| old.awaits_first_result);
         if old.is_some() && (!is_same_source || !matches!(check.source, StatusSource::Run(_))) {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::definition::StatusSource;
+use super::evidence::Evidence;
 use super::repeats::Repeats;
 use super::sync::folded;
 use crate::api::catalog;
@@ -50,6 +51,8 @@ pub(super) struct Check {
     pub(super) output_bytes: usize,
     /// Which of the results of its runs count.
     pub(super) repeats: Repeats,
+    /// When its latest result was observed.
+    pub(super) evidence: Evidence,
     /// Whether the first result of this definition is still to come.
     pub(super) awaits_first_result: bool,
     /// Whether operators were told of its status. A check that is critical from the start never changes to that.

@@ -36,6 +36,7 @@ impl Registrations {
         let is_unchanged = check.has_result && check.entry.status == status && check.entry.output == output;
         let is_recent = check.persisted_at.is_some_and(|at| !known_time || now.since(at) < ttl / 4);
         check.has_result = true;
+        check.evidence.record(status, Some(now));
         if !(is_unchanged && is_recent) {
             (check.persisted_at, check.is_persisted) = (Some(now), true);
             self.unsaved_states.insert(id.to_owned());
@@ -51,6 +52,7 @@ impl Registrations {
         let Some(check) = self.registry.check_mut(&id) else { return };
         let StatusSource::Run(plan) = &check.source else { return };
         let (status, output) = check_status::of(&plan.kind, plan.timeout, check.output_bytes, result);
+        check.evidence.record(status, check.evidence.run_started);
         let (counts, interval) = (check.repeats.count(status), plan.interval);
         self.schedule.set(Due::Run(id.clone()), now + interval);
         let Some(status) = counts else { return };
@@ -82,6 +84,9 @@ impl Registrations {
                 continue;
             };
             let (kind, timeout) = (plan.kind.clone(), plan.timeout);
+            if let Some(check) = self.registry.check_mut(&check) {
+                check.evidence.run_started = Some(now);
+            }
             self.schedule.expect_result(id, now, timeout);
             self.outputs.push_back(RegistrationsOutput::RunCheck(CheckRun { id, question: kind, timeout }));
         }

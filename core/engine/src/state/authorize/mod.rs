@@ -9,6 +9,7 @@
 //! Without access control all of this is one comparison, and management tokens skip the filters.
 
 mod catalog;
+mod exec;
 mod filter;
 mod need;
 #[cfg(test)]
@@ -17,6 +18,7 @@ mod txn;
 
 use std::sync::Arc;
 
+pub(crate) use exec::stores_command_rules;
 pub(crate) use filter::{
     filter, filter_local, fingerprint, may_read_instance, may_read_target, redact_outcome, rules_index, show_query,
     visible_change,

@@ -1,6 +1,7 @@
 //! The permission that each request needs.
 
 use super::catalog::{Judge, Verdict, require};
+use super::exec::{command_of_new_session, rule_for_event, rule_for_key, runs_command_of};
 use crate::api::acl::Permission;
 use crate::api::catalog::{Deregistration, Registration};
 use crate::api::{
@@ -55,6 +56,8 @@ pub(crate) enum Need<'a> {
     WriteNode(&'a str),
     /// Permission to create sessions of this node.
     WriteSessions(&'a str),
+    /// Permission to run this named command.
+    RunCommand(&'a str),
     /// Permission to write the session with this ID, if it exists.
     WriteSession(&'a str),
     /// Permission to fire events of this name.
@@ -126,9 +129,8 @@ impl<'a> Need<'a> {
             Request::Coordinate(coordinate::Request::Datacenters) => Self::Nothing,
             Request::Coordinate(coordinate::Request::Nodes { .. }) => Self::Token,
             Request::Coordinate(coordinate::Request::Update(update)) => Self::WriteNode(&update.node),
-            Request::Session(session::Request::Create(session)) => {
-                Self::WriteSessions(session.node.as_deref().unwrap_or_default())
-            }
+            Request::Session(session::Request::Create(session)) => command_of_new_session(session)
+                .map_or_else(|| Self::WriteSessions(session.node.as_deref().unwrap_or_default()), Self::RunCommand),
             Request::Session(session::Request::Destroy { id } | session::Request::Renew { id }) => {
                 Self::WriteSession(id)
             }
@@ -163,7 +165,7 @@ impl<'a> Need<'a> {
             Self::ReadAgent => require(authority.agent_access(here) >= Access::Read, || rule("agent", here, "read")),
             Self::WriteAgent => require(authority.agent_access(here) >= Access::Write, || rule("agent", here, "write")),
             Self::ReadKey(key) => require(authority.may_read_key(key), || rule("key", key, "read")),
-            Self::WriteKey(key) => require(authority.may_write_key(key), || rule("key", key, "write")),
+            Self::WriteKey(key) => require(authority.may_write_key(key), || rule_for_key(key)),
             Self::ListKeys(prefix) => require(authority.may_list_keys(prefix), || rule("key_prefix", prefix, "list")),
             Self::WriteKeysBelow(prefix) => require(authority.may_write_keys_below(prefix), || {
                 rule("key_prefix", prefix, "write") + " for every key under the prefix"
@@ -179,7 +181,11 @@ impl<'a> Need<'a> {
             Self::Deregister(what) => Judge::new(authority, store).deregister(what),
             Self::WriteNode(name) => require(authority.may_write_node(name), || rule("node", name, "write")),
             Self::WriteSessions(node) => require(authority.may_write_sessions(node), || rule("session", node, "write")),
+            Self::RunCommand(name) => {
+                require(authority.may_run_command(name.as_bytes()), || rule("command", name, "write"))
+            }
             Self::WriteSession(id) => match SessionId::parse(id).and_then(|id| store.session(id)) {
+                Some(session) if runs_command_of(authority, session) => Ok(()),
                 Some(session) if authority.may_read_sessions(&session.node) => {
                     Need::WriteSessions(&session.node).check(authority, store, here)
                 }
@@ -187,7 +193,7 @@ impl<'a> Need<'a> {
                     require(session.is_none(), || "the session:write permission for the session's node".to_owned())
                 }
             },
-            Self::FireEvent(name) => require(authority.may_write_event(name), || rule("event", name, "write")),
+            Self::FireEvent(name) => require(authority.may_write_event(name), || rule_for_event(name)),
             Self::WriteQuery { name, id } => {
                 write_query(authority, name)?;
                 id.map_or(Ok(()), |id| write_stored_query(authority, store, id))

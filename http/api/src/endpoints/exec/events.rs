@@ -1,18 +1,30 @@
 //! Events of an exec coordinator as JSON: one object for each event and each line of output.
 
-use lictor_core::exec::coordinator::{CoordinatorEvent, Lines, Outcome, Summary};
+use lictor_core::exec::coordinator::{CoordinatorEvent, Lines, NodeResult, Outcome, Skipped, Summary};
+use lictor_core::time::Duration;
 use serde_json::{Value, json};
 
 /// Converter of coordinator events to JSON objects. Each object has an `Event` field, which determines its other fields.
 #[derive(Debug, Default)]
 pub struct EventWriter {
     lines: Lines,
+    /// The details for the `ended` object that comes next.
+    reported: Option<NodeResult>,
 }
 
 impl EventWriter {
     /// Returns the objects for an event, in order. Output that does not complete a line yields no object.
     pub fn write(&mut self, event: &CoordinatorEvent) -> Vec<Value> {
         match event {
+            CoordinatorEvent::Skipped(skipped) => {
+                let mut object = skipped_json(skipped);
+                object["Event"] = "skipped".into();
+                vec![object]
+            }
+            CoordinatorEvent::Reported(result) => {
+                self.reported = Some(result.clone());
+                Vec::new()
+            }
             CoordinatorEvent::Expected { nodes, certain } => {
                 vec![json!({ "Event": "expected", "Nodes": nodes, "Certain": certain })]
             }
@@ -35,7 +47,9 @@ impl EventWriter {
                 objects
             }
             CoordinatorEvent::Ended { node, code } => {
-                let ended = json!({ "Event": "ended", "Node": node, "Code": code });
+                let reported = self.reported.take();
+                let mut ended = reported.as_ref().map_or_else(|| json!({ "Node": node, "Code": code }), result_json);
+                ended["Event"] = "ended".into();
                 self.unfinished_line(node).into_iter().chain([ended]).collect()
             }
             CoordinatorEvent::Stopped { node } => vec![json!({ "Event": "stopped", "Node": node })],
@@ -90,13 +104,48 @@ pub fn summary_json(summary: &Summary) -> Value {
         "Silent": summary.silent,
         "Disabled": summary.disabled,
         "NotStarted": summary.not_started,
-        "Seconds": (summary.took.as_millis() as f64) / 1000.0,
+        "Seconds": seconds(summary.took),
+        "Succeeded": summary.succeeded(),
+        "Results": summary.results.iter().map(result_json).collect::<Vec<_>>(),
+        "Skipped": summary.skipped.iter().map(skipped_json).collect::<Vec<_>>(),
     })
+}
+
+fn result_json(result: &NodeResult) -> Value {
+    json!({
+        "Node": result.node,
+        "Status": result.status.name(),
+        "Code": result.code,
+        "Seconds": result.took.map(seconds),
+        "Reason": result.reason,
+    })
+}
+
+fn skipped_json(skipped: &Skipped) -> Value {
+    json!({ "Node": skipped.node, "Reason": skipped.reason.name(), "Detail": skipped.reason.to_string() })
+}
+
+fn seconds(time: Duration) -> f64 {
+    (time.as_millis() as f64) / 1000.0
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ended_has_the_details_that_the_agent_reported() {
+        let mut result = NodeResult::new("a", lictor_core::exec::coordinator::NodeStatus::TimedOut);
+        (result.code, result.took, result.reason) = (Some(124), Some(Duration::from_millis(1500)), "slow".to_owned());
+        let mut writer = EventWriter::default();
+        assert!(writer.write(&CoordinatorEvent::Reported(result)).is_empty());
+        assert_eq!(
+            writer.write(&CoordinatorEvent::Ended { node: "a".into(), code: 124 }),
+            [
+                json!({ "Event": "ended", "Node": "a", "Code": 124, "Status": "timed out", "Seconds": 1.5, "Reason": "slow" })
+            ]
+        );
+    }
 
     #[test]
     fn output_is_split_into_lines() {

@@ -1,9 +1,11 @@
 //! Body of `PUT /v1/exec`: the job, as JSON.
 
+use std::collections::BTreeMap;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use lictor_core::exec::coordinator::{Canary, DEFAULT_WAIT, DEFAULT_WAIT_REPL, Options};
+use lictor_core::exec::coordinator::{Canary, DEFAULT_HEALTH_WAIT, DEFAULT_WAIT, DEFAULT_WAIT_REPL, Options};
 use lictor_core::exec::layout::{CommandSpec, DEFAULT_PREFIX};
 use lictor_core::time::Duration;
 use serde_json::{Value, json};
@@ -21,10 +23,11 @@ struct JobFields {
     command: String,
     args: Vec<String>,
     script: String,
-    prefix: String,
-    filters: [String; 3],
-    wait: Duration,
-    wait_repl: Duration,
+    name: String,
+    params: BTreeMap<String, String>,
+    /// The options that need no further validation.
+    options: Options,
+    max_failures: i64,
     max_parallel: i64,
     canary: String,
 }
@@ -33,6 +36,15 @@ struct JobFields {
 pub fn read(body: &Bytes, params: &Params<'_>, token: Option<String>) -> Result<(CommandSpec, Options), Refusal> {
     let job = decoded(body, job_fields)?;
     let command = match (job.script.is_empty(), job.args.is_empty()) {
+        (true, true) if job.command.is_empty() && !job.name.is_empty() => {
+            CommandSpec::Named { name: job.name, params: job.params }
+        }
+        _ if !job.name.is_empty() => {
+            return Err(Refusal::bad_request("Name cannot be combined with Command, Args or Script"));
+        }
+        _ if !job.params.is_empty() => {
+            return Err(Refusal::bad_request("Params needs Name, the name of a named command"));
+        }
         (false, _) => {
             let script = STANDARD.decode(&job.script);
             CommandSpec::Script(script.map_err(|_| Refusal::bad_request("Script must be base64-encoded"))?.into())
@@ -52,20 +64,10 @@ pub fn read(body: &Bytes, params: &Params<'_>, token: Option<String>) -> Result<
         0 => None,
         number => Some(usize::try_from(number).map_err(|_| Refusal::bad_request("MaxParallel must not be negative"))?),
     };
-    let [node, service, tag] = job.filters;
-    let options = Options {
-        prefix: job.prefix,
-        node,
-        service,
-        tag,
-        wait: job.wait,
-        wait_repl: job.wait_repl,
-        datacenter: params.datacenter(),
-        token,
-        stale: params.has("stale"),
-        max_parallel,
-        canary,
-    };
+    let max_failures =
+        usize::try_from(job.max_failures).map_err(|_| Refusal::bad_request("MaxFailures must not be negative"))?;
+    let (datacenter, stale) = (params.datacenter(), params.has("stale"));
+    let options = Options { datacenter, token, stale, max_parallel, canary, max_failures, ..job.options };
     Ok((command, options))
 }
 
@@ -78,31 +80,54 @@ fn job_fields(fields: &Fields<'_>) -> JobFields {
         true => Duration::from_nanos(u64::try_from(fields.nanos(name)).unwrap_or(0)),
         false => default,
     };
+    let waits = fields.flag("WaitHealthy");
+    if fields.has("HealthTimeout") && !waits {
+        fields.refuse("HealthTimeout needs WaitHealthy".to_owned());
+    }
+    let options = Options {
+        prefix: text_or("Prefix", DEFAULT_PREFIX),
+        node: fields.text("Node"),
+        service: fields.text("Service"),
+        tag: fields.text("Tag"),
+        wait: time_or("Wait", DEFAULT_WAIT),
+        wait_repl: time_or("WaitRepl", DEFAULT_WAIT_REPL),
+        service_name: fields.text("ServiceName"),
+        node_meta: fields.pairs("NodeMeta").unwrap_or_default(),
+        filter: fields.text("Filter"),
+        dry_run: fields.flag("DryRun"),
+        timeout: (fields.nanos("Timeout") != 0).then(|| time_or("Timeout", Duration::ZERO)),
+        wait_healthy: waits.then(|| time_or("HealthTimeout", DEFAULT_HEALTH_WAIT)),
+        ..Options::default()
+    };
     JobFields {
         command: fields.text("Command"),
         args: fields.texts("Args").unwrap_or_default(),
         script: fields.text("Script"),
-        prefix: text_or("Prefix", DEFAULT_PREFIX),
-        filters: ["Node", "Service", "Tag"].map(|name| fields.text(name)),
-        wait: time_or("Wait", DEFAULT_WAIT),
-        wait_repl: time_or("WaitRepl", DEFAULT_WAIT_REPL),
+        name: fields.text("Name"),
+        params: fields.pairs("Params").unwrap_or_default(),
+        options,
+        max_failures: fields.number("MaxFailures"),
         max_parallel: fields.number("MaxParallel"),
         canary: fields.text("Canary"),
     }
 }
 
-/// Describes a job for the job list. For a script, only the length is included.
+/// Describes a job for the job list. Scripts and the values of parameters are left out.
 pub fn describe(command: &CommandSpec, options: &Options) -> Value {
     let mut description = json!({
         "Node": shortened(&options.node),
         "Service": shortened(&options.service),
         "Tag": shortened(&options.tag),
+        "ServiceName": shortened(&options.service_name),
+        "Filter": shortened(&options.filter),
+        "DryRun": options.dry_run,
         "Datacenter": options.datacenter.as_deref().map(shortened),
     });
     match command {
         CommandSpec::Command(line) => description["Command"] = shortened(line).into(),
         CommandSpec::Program(words) => description["Command"] = shortened(&words.join(" ")).into(),
         CommandSpec::Script(bytes) => description["ScriptBytes"] = bytes.len().into(),
+        CommandSpec::Named { name, .. } => description["Name"] = shortened(name).into(),
     }
     description
 }
@@ -138,6 +163,29 @@ mod tests {
     }
 
     #[test]
+    fn named_rollouts_are_decoded() {
+        let body = r#"{"Name": "deploy", "Params": {"version": "2"}, "ServiceName": "web", "NodeMeta": {"rack": "a"},
+            "Filter": "x", "DryRun": true, "Timeout": "30s", "WaitHealthy": true, "MaxFailures": 2}"#;
+        let (command, options) = read_with(body, "").unwrap();
+        assert_eq!(
+            command,
+            CommandSpec::Named { name: "deploy".into(), params: [("version".into(), "2".into())].into() }
+        );
+        let expected = Options {
+            token: Some("t".into()),
+            service_name: "web".into(),
+            node_meta: [("rack".into(), "a".into())].into(),
+            filter: "x".into(),
+            dry_run: true,
+            timeout: Some(Duration::from_secs(30)),
+            wait_healthy: Some(DEFAULT_HEALTH_WAIT),
+            max_failures: 2,
+            ..Options::default()
+        };
+        assert_eq!(options, expected);
+    }
+
+    #[test]
     fn invalid_fields_are_refused() {
         for (body, why) in [
             ("{", "Request decode failed"),
@@ -145,6 +193,9 @@ mod tests {
             (r#"{"Script": "&"}"#, "base64"),
             (r#"{"Command": "a", "Canary": "0"}"#, "Canary"),
             (r#"{"Command": "a", "MaxParallel": -1}"#, "MaxParallel"),
+            (r#"{"Command": "a", "Name": "b"}"#, "cannot be combined"),
+            (r#"{"Command": "a", "Params": {"b": "c"}}"#, "Params needs Name"),
+            (r#"{"Command": "a", "HealthTimeout": "1s"}"#, "needs WaitHealthy"),
         ] {
             let error = read_with(body, "").unwrap_err();
             assert!(error.contains(why), "{body}: {error}");

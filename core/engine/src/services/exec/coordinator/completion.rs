@@ -2,7 +2,7 @@
 
 use super::expected::Expected;
 use super::rollout::Rollout;
-use super::{Coordinator, CoordinatorEvent, Outcome, Purpose, Summary};
+use super::{Coordinator, CoordinatorEvent, NodeResult, NodeStatus, Outcome, Purpose, SkipReason, Skipped, Summary};
 use crate::time::Instant;
 
 impl Coordinator {
@@ -26,6 +26,8 @@ impl Coordinator {
     pub(super) fn deadline_of(&self, name: &str, started_at: Instant) -> Instant {
         let since =
             self.nodes.last_seen(name).map_or(started_at, |seen| seen.max(started_at)).max(self.listening_since);
+        // Nodes that start together share their deadline, because the events of a large job take a while to spread.
+        let since = if self.options.is_rolling() { since } else { since.max(self.quiet_since) };
         since + if self.nodes.has_acknowledged(name) { 2 * self.options.wait } else { self.options.wait }
     }
 
@@ -79,25 +81,49 @@ impl Coordinator {
         self.failing_since.is_none() && collects && self.undelivered == 0 && self.nodes.is_idle() && !firing
     }
 
+    /// Ends a dry run.
+    pub(super) fn finish_dry_run(&mut self, now: Instant) {
+        self.notify(CoordinatorEvent::Finished(self.summary_of_skipped()));
+        self.start_cleanup(now, Outcome::Success);
+    }
+
+    /// Returns a summary with only the nodes that were skipped from the start. A node that answered all the same is not among them.
+    fn summary_of_skipped(&self) -> Summary {
+        let skipped = self.expected.skipped.iter().filter(|(node, _)| !self.nodes.has_acknowledged(node));
+        let skipped: Vec<Skipped> = skipped.map(|(node, reason)| Skipped::new(node, *reason)).collect();
+        let disabled = skipped.iter().filter(|skipped| skipped.reason == SkipReason::Disabled);
+        Summary { disabled: disabled.map(|skipped| skipped.node.clone()).collect(), skipped, ..Summary::default() }
+    }
+
     pub(super) fn finish(&mut self, now: Instant) {
         let silent = |node: &&String| !self.nodes.has_acknowledged(node);
         let not_started = self.rollout.as_ref().map(Rollout::not_started).unwrap_or_default();
         let expected = self.expected.nodes.iter().filter(silent).filter(|node| !not_started.contains(node));
-        let summary = Summary {
+        let mut summary = Summary {
             completed: self.nodes.completed,
             acknowledged: self.nodes.acknowledged,
             failed: self.nodes.failed,
             unfinished: self.nodes.unfinished(),
             silent: expected.cloned().collect(),
-            disabled: self.expected.disabled.iter().filter(silent).cloned().collect(),
             not_started,
             took: now.since(self.fired_at),
+            results: self.nodes.results().collect(),
+            ..self.summary_of_skipped()
         };
-        // In a rollout, a silent node has failed, even if no other node was to follow it. Elsewhere, one that has not said
-        // that it takes part may have been told not to.
+        // A node that was addressed by name must answer. Otherwise, a node that has not said that it takes part may have
+        // remote execution disabled.
         let must_answer = |node| self.rollout.is_some() || self.expected.willing.contains(node);
-        let all_answered = !summary.silent.iter().any(must_answer);
-        let success = summary.is_success() && all_answered;
+        for node in &summary.silent {
+            match must_answer(node) {
+                true => summary.results.push(NodeResult::new(node, NodeStatus::Silent)),
+                false => summary.skipped.push(Skipped::new(node, SkipReason::NoAnswer)),
+            }
+        }
+        let stopped = summary.not_started.iter().filter(silent);
+        summary.skipped.extend(stopped.map(|node| Skipped::new(node, SkipReason::RolloutStopped)));
+        summary.results.sort_by(|a, b| a.node.cmp(&b.node));
+        summary.skipped.sort_by(|a, b| a.node.cmp(&b.node));
+        let success = summary.is_success() && summary.failures().next().is_none();
         let outcome = if success { Outcome::Success } else { Outcome::Unsuccessful };
         self.notify(CoordinatorEvent::Finished(summary));
         self.start_cleanup(now, outcome);

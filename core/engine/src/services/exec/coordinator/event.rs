@@ -4,8 +4,10 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use super::results::{NodeResult, Skipped};
 use crate::api::{Call, Response};
 use crate::id::SessionId;
+use crate::services::exec::report::NodeStatus;
 use crate::time::Duration;
 
 /// ID of a request, unique within one coordinator.
@@ -50,6 +52,8 @@ pub type Answer = Result<Response, RequestError>;
 /// An event in the course of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CoordinatorEvent {
+    /// A node matches the filters, but will not run the command. These events precede [`Expected`](Self::Expected).
+    Skipped(Skipped),
     /// The coordinator knows which nodes to expect.
     Expected {
         /// Names of the live nodes that match the filters.
@@ -87,6 +91,8 @@ pub enum CoordinatorEvent {
         /// Never empty. It may begin or end within a line: see [`Lines`](super::Lines).
         output: Bytes,
     },
+    /// An agent has reported the details of its result. [`Ended`](Self::Ended) follows directly.
+    Reported(NodeResult),
     /// The command has ended on a node. No further event concerns that node.
     Ended {
         /// Name of the node.
@@ -126,9 +132,24 @@ pub struct Summary {
     pub not_started: Vec<String>,
     /// Time since the job was announced.
     pub took: Duration,
+    /// The results of the nodes that ran the job or should have run it, sorted by name.
+    pub results: Vec<NodeResult>,
+    /// The other nodes that match the filters, sorted by name.
+    pub skipped: Vec<Skipped>,
 }
 
 impl Summary {
+    /// Returns the number of nodes on which the job succeeded.
+    #[must_use]
+    pub fn succeeded(&self) -> usize {
+        self.results.len() - self.failures().count()
+    }
+
+    /// Returns the results of the nodes on which the job did not succeed.
+    pub fn failures(&self) -> impl Iterator<Item = &NodeResult> {
+        self.results.iter().filter(|result| result.status != NodeStatus::Succeeded)
+    }
+
     /// Returns whether the command succeeded on every node that acknowledged the job, and no rollout was stopped.
     #[must_use]
     pub fn is_success(&self) -> bool {

@@ -12,7 +12,7 @@
 //!    lasts.
 //! 3. Write the job under a key that the session locks, and give the servers a moment to replicate it. If its agent can
 //!    collect output on the direct stream, the job names the inbox there (`collecting.rs`).
-//! 4. Fire the event `_rexec`, which announces the job to all agents at once or to some at a time (`rollout.rs`).
+//! 4. Fire an event (`announcement.rs`), which announces the job to all agents at once or to some at a time (`rollout.rs`).
 //! 5. Watch the keys, read new ones and report them (`nodes.rs`).
 //! 6. Finish when all expected nodes have ended. If others may still answer, finish after a time of silence, which is
 //!    twice as long while some node is known to be running the command.
@@ -30,7 +30,9 @@ mod lines;
 mod nodes;
 mod options;
 mod requests;
+mod results;
 mod rollout;
+mod selection;
 #[cfg(test)]
 mod tests;
 
@@ -39,12 +41,13 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
 use crate::api::event::Event;
-use crate::api::exec::Inbox;
+use crate::api::exec::{Inbox, NAMED_SESSION_PREFIX};
 use crate::api::kv::PutMode;
 use crate::api::session::{Behavior, NewSession, Ttl};
 use crate::api::{self, Consistency, ReadOptions, Request, Response};
 use crate::id::{Index, SessionId};
-use crate::services::exec::layout::{CommandSpec, EVENT, JobPath, Spec};
+use crate::services::exec::layout::{Announcement, CommandSpec, JobKind, JobPath, Spec, named_prefix};
+pub use crate::services::exec::report::NodeStatus;
 use crate::time::{Duration, Instant};
 
 use cleanup::Cleanup;
@@ -53,7 +56,8 @@ pub use event::{Answer, CoordinatorEvent, Outcome, Output, RequestError, Request
 use expected::{Expected, Lookup, LookupRequest};
 pub use lines::Lines;
 use nodes::{KeyToRead, Nodes};
-pub use options::{Canary, DEFAULT_WAIT, DEFAULT_WAIT_REPL, LONGEST_WAIT, Options, OptionsError};
+pub use options::{Canary, DEFAULT_HEALTH_WAIT, DEFAULT_WAIT, DEFAULT_WAIT_REPL, LONGEST_WAIT, Options, OptionsError};
+pub use results::{NodeResult, SkipReason, Skipped};
 use rollout::{Rollout, exactly};
 
 /// TTL of the session, as text and as a duration.
@@ -124,6 +128,8 @@ pub struct Coordinator {
     agent: Option<(String, String)>,
     /// Whether that agent can collect output on the direct stream.
     can_collect: bool,
+    /// Whether the job asks the agents for the details of their results.
+    wants_details: bool,
     collecting: Option<Collecting>,
     /// Number of events that the owner has not shown to the user yet, and since when there are any.
     undelivered: usize,
@@ -131,6 +137,8 @@ pub struct Coordinator {
     lookup: Lookup,
     expected: Expected,
     path: Option<JobPath>,
+    /// The event for the job, once the job is encoded.
+    announcement: Option<Announcement>,
     nodes: Nodes,
     rollout: Option<Rollout>,
     /// Index that the next listing waits to pass.
@@ -156,11 +164,15 @@ impl Coordinator {
     ///
     /// # Errors
     /// If the options or the command are invalid. No request has been made then.
-    pub fn new(command: CommandSpec, options: Options) -> Result<Self, OptionsError> {
+    pub fn new(command: CommandSpec, mut options: Options) -> Result<Self, OptionsError> {
         options.check(&command)?;
         let read = ReadOptions { consistency: consistency(&options), ..ReadOptions::default() };
-        let lookup = Lookup::new(options.audience()?, !options.service.is_empty(), options.is_rolling(), read);
+        let lookup = Lookup::new(&command, &options, read)?;
+        if let CommandSpec::Named { name, .. } = &command {
+            options.prefix = named_prefix(name);
+        }
         let mut coordinator = Self {
+            wants_details: options.needs_new_agents(&command),
             command,
             options,
             phase: Phase::Discovering,
@@ -176,6 +188,7 @@ impl Coordinator {
             lookup,
             expected: Expected::default(),
             path: None,
+            announcement: None,
             nodes: Nodes::default(),
             rollout: None,
             index: Index(0),
@@ -280,9 +293,11 @@ impl Coordinator {
                 self.agent = Some((info.config.node_name.clone(), info.config.datacenter.clone()));
                 self.lookup.handle_agent_info(&info, self.is_remote_datacenter());
                 let collects = info.stats.get("exec").and_then(|exec| exec.get("collects"));
-                self.can_collect = collects.is_some_and(|collects| collects == "true") && !self.is_remote_datacenter();
+                let is_lictor = collects.is_some_and(|collects| collects == "true");
+                self.can_collect = is_lictor && !self.is_remote_datacenter();
+                self.wants_details |= is_lictor;
             }
-            (Purpose::Lookup(subject), response) => self.lookup.handle_answer(subject, Some(response)),
+            (Purpose::Lookup(subject), response) => self.lookup.handle_answer(subject, Ok(response)),
             (Purpose::FindServer, Response::HealthOf(read)) => match read.value.first() {
                 Some(server) => {
                     let (node, datacenter) = (server.node.name.clone(), self.datacenter().to_owned());
@@ -336,7 +351,7 @@ impl Coordinator {
             return;
         }
         match purpose {
-            Purpose::Lookup(subject) => return self.lookup.handle_answer(subject, None),
+            Purpose::Lookup(subject) => return self.lookup.handle_answer(subject, Err(error.clone())),
             // The job works without the direct stream.
             Purpose::OpenInbox => return self.handle_inbox(now, None),
             Purpose::Collect => return self.handle_collecting_error(now, error),
@@ -404,26 +419,24 @@ impl Coordinator {
         for (id, _) in self.pending.extract_if(.., |_, purpose| is_lookup(purpose)) {
             self.outputs.push_back(Output::Cancel(id));
         }
-        if self.options.is_rolling() {
-            let Some(expected) = &expected else {
-                return self.fail(now, "cannot list the target nodes, which -max-parallel and -canary require".into());
-            };
-            if expected.nodes.is_empty() {
-                // Whoever rolls something out relies on it. Without a rollout, no node is no failure, as in Consul.
-                let hidden = if self.options.service.is_empty() { "the matching nodes" } else { "their services" };
-                let why = format!(
-                    "no live node with remote exec enabled matches the filters, or the token may not read {hidden}"
-                );
-                return self.fail(now, why);
-            }
-            self.rollout = Some(Rollout::new(expected.nodes.iter().cloned(), &self.options));
+        let addresses_nodes = self.options.addresses_nodes(&self.command);
+        match expected {
+            Ok(expected) => self.expect(expected, addresses_nodes),
+            Err(why) if addresses_nodes || self.options.dry_run => return self.fail(now, why),
+            // The agents evaluate the filters of a plain job themselves.
+            Err(_) => {}
         }
-        if let Some(expected) = expected {
-            self.notify(CoordinatorEvent::Expected {
-                nodes: expected.nodes.iter().cloned().collect(),
-                certain: expected.certain,
-            });
-            self.expected = expected;
+        if addresses_nodes && self.expected.nodes.is_empty() {
+            // For a plain job, no node is no failure, as in Consul.
+            let by_service = !(self.options.service.is_empty() && self.options.service_name.is_empty());
+            let hidden = if by_service { "their services" } else { "the matching nodes" };
+            let why = format!(
+                "no live node with remote exec enabled matches the filters, or the token may not read {hidden}"
+            );
+            return self.fail(now, why);
+        }
+        if self.options.dry_run {
+            return self.finish_dry_run(now);
         }
         self.phase = Phase::Preparing;
         if self.is_remote_datacenter() {
@@ -438,12 +451,30 @@ impl Coordinator {
         }
     }
 
+    /// Reports the expected and the skipped nodes.
+    fn expect(&mut self, expected: Expected, addresses_nodes: bool) {
+        for (node, reason) in &expected.skipped {
+            self.notify(CoordinatorEvent::Skipped(Skipped::new(node, *reason)));
+        }
+        let nodes: Vec<String> = expected.nodes.iter().cloned().collect();
+        if addresses_nodes && nodes.is_empty() {
+            return;
+        }
+        self.rollout = addresses_nodes.then(|| Rollout::new(nodes.clone(), &self.options));
+        self.notify(CoordinatorEvent::Expected { nodes, certain: expected.certain });
+        self.expected = expected;
+    }
+
     fn create_session(&mut self, node: Option<String>) {
-        let (name, checks) = match (&node, &self.agent) {
+        let (mut name, checks) = match (&node, &self.agent) {
             // The health of that node has nothing to do with this job.
             (Some(_), Some((agent, datacenter))) => (format!("Remote Exec via {agent}@{datacenter}"), Some(Vec::new())),
             _ => ("Remote Exec".to_owned(), None),
         };
+        if let CommandSpec::Named { name: command, .. } = &self.command {
+            // The rule for the command allows a session of this name.
+            name = format!("{NAMED_SESSION_PREFIX}{command}");
+        }
         let nanos = i64::try_from(TTL.1.as_nanos()).unwrap_or(i64::MAX);
         let ttl = Ttl { text: TTL.0.to_owned(), nanos };
         let behavior = Behavior::Delete.to_string();
@@ -466,8 +497,16 @@ impl Coordinator {
     fn write_job(&mut self, inbox: Option<Inbox>) {
         let Some(path) = &self.path else { return };
         let spec = Spec { order: self.command.clone(), wait: self.options.wait, inbox };
+        let value = spec.encode_with(self.options.extensions(self.wants_details));
+        self.announcement = Some(match &self.command {
+            CommandSpec::Named { name, .. } => Announcement::named(path.clone(), name, &value),
+            command if self.options.needs_new_agents(command) => {
+                Announcement { path: path.clone(), kind: JobKind::Extended }
+            }
+            _ => Announcement { path: path.clone(), kind: JobKind::Plain },
+        });
         let mode = PutMode::Acquire(path.session().to_string());
-        let put = api::kv::Request::Put { key: path.job(), value: spec.encode(), flags: 0, mode };
+        let put = api::kv::Request::Put { key: path.job(), value, flags: 0, mode };
         self.request_in_datacenter(Purpose::WriteJob, put);
     }
 
@@ -485,8 +524,9 @@ impl Coordinator {
     }
 
     fn fire(&mut self, nodes: Vec<String>) {
-        let Some(path) = &self.path else { return };
-        let mut event = Event { name: EVENT.to_owned(), payload: path.event_payload(), ..self.options.event() };
+        let Some(announcement) = &self.announcement else { return };
+        let mut event =
+            Event { name: announcement.event_name(), payload: announcement.payload(), ..self.options.event() };
         if !nodes.is_empty() {
             event.node_filter = exactly(&nodes);
         }

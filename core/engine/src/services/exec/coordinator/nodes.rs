@@ -13,8 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::event::CoordinatorEvent;
+use super::results::NodeResult;
 use crate::api::exec::{Piece, Progress};
 use crate::services::exec::layout::{JobKey, JobPath, decode_exit};
+use crate::services::exec::report::{NodeStatus, Report};
 use crate::time::Instant;
 
 /// Limit of keys that are read at a time.
@@ -60,6 +62,11 @@ struct Node {
     /// Number of the next piece on the direct stream, if any has arrived there.
     collected: Option<u32>,
     exit: Exit,
+    /// The details beside the exit code, if the agent wrote any.
+    report: Option<Report>,
+    /// Times of the first sign of life, and of the listing that showed the exit code.
+    first_seen: Instant,
+    exit_seen: Instant,
     /// Time of the latest sign of life.
     last_seen: Instant,
 }
@@ -83,8 +90,20 @@ impl Node {
             reported: 0,
             collected: None,
             exit: Exit::Unknown,
+            report: None,
+            first_seen: now,
+            exit_seen: now,
             last_seen: now,
         }
+    }
+
+    fn result(&self, name: &str) -> NodeResult {
+        let Exit::Reported(code) = self.exit else { return NodeResult::new(name, NodeStatus::Unfinished) };
+        let (status, reason, took) = match &self.report {
+            Some(report) => (report.status, report.reason.clone(), report.took()),
+            None => (NodeStatus::of_code(code), String::new(), Some(self.exit_seen.since(self.first_seen))),
+        };
+        NodeResult { node: name.to_owned(), status, code: Some(code), reason, took }
     }
 
     fn has(&self, number: u32) -> bool {
@@ -136,6 +155,7 @@ impl Nodes {
                 }
                 JobKey::Exit { .. } if node.exit == Exit::Unknown => {
                     node.exit = Exit::Listed;
+                    node.exit_seen = now;
                     node.last_seen = now;
                 }
                 JobKey::Ack { .. } | JobKey::Output { .. } | JobKey::Exit { .. } => {}
@@ -185,6 +205,7 @@ impl Nodes {
             KeyToRead::Exit { .. } => {
                 // Any other value is no success.
                 node.exit = Exit::Read(decode_exit(value).unwrap_or(crate::services::exec::layout::NOT_RUN));
+                node.report = Report::decode(value);
             }
         }
         self.take_events(name)
@@ -251,9 +272,17 @@ impl Nodes {
                 self.acknowledged += 1;
                 events.push(CoordinatorEvent::Acknowledged(name.to_owned()));
             }
+            if node.report.is_some() {
+                events.push(CoordinatorEvent::Reported(node.result(name)));
+            }
             events.push(CoordinatorEvent::Ended { node: name.to_owned(), code });
         }
         events
+    }
+
+    /// Returns the results of the nodes that acknowledged the job.
+    pub(super) fn results(&self) -> impl Iterator<Item = NodeResult> {
+        self.all.iter().filter(|(_, node)| node.acknowledged).map(|(name, node)| node.result(name))
     }
 
     /// Returns a node's exit code, if it has been reported.

@@ -1,16 +1,22 @@
 //! Options of a job, and their validation.
 
+use std::collections::BTreeMap;
+
 use crate::api::event::Event;
+use crate::api::exec::{NAMED_KEY_PREFIX, check_call};
 use crate::api::{Error, EventFilter};
+use crate::id::SessionId;
 use crate::services::event::Audience;
-use crate::services::exec::layout::{CommandSpec, DEFAULT_PREFIX};
+use crate::services::exec::layout::{CommandSpec, DEFAULT_PREFIX, Extensions, HealthGate, JobPath};
 use crate::time::Duration;
 
 /// Default of [`Options::wait`].
 pub const DEFAULT_WAIT: Duration = Duration::from_secs(2);
 /// Default of [`Options::wait_repl`].
 pub const DEFAULT_WAIT_REPL: Duration = Duration::from_millis(200);
-/// Limit for both. Longer times are taken for mistakes.
+/// The usual value of [`Options::wait_healthy`].
+pub const DEFAULT_HEALTH_WAIT: Duration = Duration::from_secs(120);
+/// Limit for all times of a job. Longer times are taken for mistakes.
 pub const LONGEST_WAIT: Duration = Duration::from_secs(86_400);
 
 /// Options of a job.
@@ -22,7 +28,7 @@ pub struct Options {
     pub node: String,
     /// Regular expression for services: only nodes with a matching one run the command; empty for all.
     pub service: String,
-    /// With `service`: regular expression for a tag of that service; empty for all.
+    /// With `service` or `service_name`: regular expression for a tag of that service; empty for all.
     pub tag: String,
     /// Time of silence after which the job counts as over; twice as long while some node is known to be running the
     /// command. Agents learn it from the job, and send heartbeats at this interval.
@@ -39,6 +45,22 @@ pub struct Options {
     pub max_parallel: Option<usize>,
     /// Nodes that run the command first. The others follow only if it succeeds there.
     pub canary: Option<Canary>,
+    /// The exact name of a service that the nodes must have; empty for all nodes.
+    pub service_name: String,
+    /// Metadata that the nodes must have.
+    pub node_meta: BTreeMap<String, String>,
+    /// A filter expression; empty for all nodes. It applies to the entries of `/v1/health/service/<name>` if `service_name` is
+    /// set, and to those of `/v1/catalog/nodes` otherwise.
+    pub filter: String,
+    /// Whether the coordinator only lists the nodes, and writes nothing.
+    pub dry_run: bool,
+    /// The time after which each agent ends the command.
+    pub timeout: Option<Duration>,
+    /// The longest time that each node waits after the command for `service_name` to be healthy. A node succeeds only if the
+    /// service is healthy by then. With this option, `max_parallel` defaults to 1.
+    pub wait_healthy: Option<Duration>,
+    /// The number of failed nodes that do not stop a rollout. A failed canary always stops it.
+    pub max_failures: usize,
 }
 
 impl Default for Options {
@@ -55,6 +77,13 @@ impl Default for Options {
             stale: false,
             max_parallel: None,
             canary: None,
+            service_name: String::new(),
+            node_meta: BTreeMap::new(),
+            filter: String::new(),
+            dry_run: false,
+            timeout: None,
+            wait_healthy: None,
+            max_failures: 0,
         }
     }
 }
@@ -111,6 +140,9 @@ pub enum OptionsError {
     /// `max_parallel` is zero.
     #[error("max-parallel must be at least 1")]
     NoParallel,
+    /// Another option is invalid, or options contradict each other.
+    #[error("{0}")]
+    Invalid(String),
 }
 
 impl Options {
@@ -120,6 +152,7 @@ impl Options {
             CommandSpec::Command(line) => line.is_empty(),
             CommandSpec::Program(words) => words.first().is_none_or(String::is_empty),
             CommandSpec::Script(bytes) => bytes.is_empty(),
+            CommandSpec::Named { name, .. } => name.is_empty(),
         };
         if nothing {
             return Err(OptionsError::NoCommand);
@@ -133,7 +166,57 @@ impl Options {
         if self.max_parallel == Some(0) {
             return Err(OptionsError::NoParallel);
         }
-        Ok(())
+        for (name, limit) in [("timeout", self.timeout), ("the wait for a healthy service", self.wait_healthy)] {
+            match limit {
+                Some(Duration::ZERO) => return Err(OptionsError::Invalid(format!("{name} must be positive"))),
+                Some(limit) if limit > LONGEST_WAIT => return Err(OptionsError::TooLong(name)),
+                _ => {}
+            }
+        }
+        self.check_combination(command).map_err(OptionsError::Invalid)
+    }
+
+    fn check_combination(&self, command: &CommandSpec) -> Result<(), String> {
+        if !self.service.is_empty() && !self.service_name.is_empty() {
+            return Err("service and service-name cannot be combined: use one of them".to_owned());
+        }
+        if self.wait_healthy.is_some() && self.service_name.is_empty() {
+            return Err("wait-healthy needs service-name, which names the service to wait for".to_owned());
+        }
+        if self.max_failures > 0 && !self.is_rolling() {
+            return Err("max-failures applies only to a rollout: add max-parallel or wait-healthy".to_owned());
+        }
+        match command {
+            CommandSpec::Named { .. } if self.prefix != DEFAULT_PREFIX => {
+                Err(format!("a named command cannot have a prefix: its keys are always below {NAMED_KEY_PREFIX}"))
+            }
+            CommandSpec::Named { name, params } => check_call(name, params),
+            _ if JobPath::new(&self.prefix, SessionId(uuid::Uuid::nil())).is_named() => {
+                Err(format!("the prefix {NAMED_KEY_PREFIX} is reserved for named commands: choose another prefix"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the fields of the job that older agents ignore. `details` asks the agents for the details of their results.
+    pub(super) fn extensions(&self, details: bool) -> Extensions {
+        let health = self.wait_healthy.map(|limit| HealthGate { service: self.service_name.clone(), limit });
+        Extensions { details, timeout: self.timeout, health }
+    }
+
+    /// Returns whether only agents with protocol 10 can run the job.
+    pub(super) const fn needs_new_agents(&self, command: &CommandSpec) -> bool {
+        matches!(command, CommandSpec::Named { .. }) || self.timeout.is_some() || self.wait_healthy.is_some()
+    }
+
+    /// Returns whether the job selects nodes by facts that only the catalog has.
+    pub(super) fn selects_by_facts(&self) -> bool {
+        !(self.service_name.is_empty() && self.node_meta.is_empty() && self.filter.is_empty())
+    }
+
+    /// Returns whether the events of the job address the nodes by name.
+    pub(super) fn addresses_nodes(&self, command: &CommandSpec) -> bool {
+        self.is_rolling() || self.selects_by_facts() || self.needs_new_agents(command)
     }
 
     /// Returns the nodes that match the filters.
@@ -149,14 +232,15 @@ impl Options {
         Event {
             node_filter: self.node.clone(),
             service_filter: self.service.clone(),
-            tag_filter: self.tag.clone(),
+            // The tags of a service that is selected by name are matched in the catalog.
+            tag_filter: if self.service_name.is_empty() { self.tag.clone() } else { String::new() },
             ..Event::default()
         }
     }
 
-    /// Returns whether nodes start one after another, each addressed by its name.
+    /// Returns whether nodes start one after another.
     pub(super) const fn is_rolling(&self) -> bool {
-        self.max_parallel.is_some() || self.canary.is_some()
+        self.max_parallel.is_some() || self.canary.is_some() || self.wait_healthy.is_some()
     }
 }
 
@@ -173,6 +257,23 @@ mod tests {
         }
         assert_eq!([1, 9, 10, 11, 100].map(|all| Canary::Percent(10).of(all)), [1, 1, 1, 2, 10]);
         assert_eq!((Canary::Nodes(3).of(2), Canary::Nodes(3).of(5)), (2, 3));
+    }
+
+    #[test]
+    fn contradictory_options_are_refused() {
+        let named = CommandSpec::Named { name: "restart".to_owned(), params: BTreeMap::new() };
+        let shell = CommandSpec::Command("uptime".to_owned());
+        let base = Options::default;
+        for (command, options, why) in [
+            (&shell, Options { service: "a".into(), service_name: "a".into(), ..base() }, "cannot be combined"),
+            (&shell, Options { wait_healthy: Some(DEFAULT_HEALTH_WAIT), ..base() }, "needs service-name"),
+            (&shell, Options { max_failures: 1, ..base() }, "only to a rollout"),
+            (&shell, Options { timeout: Some(Duration::ZERO), ..base() }, "must be positive"),
+            (&shell, Options { prefix: "_rexec/named/a".into(), ..base() }, "is reserved"),
+            (&named, Options { prefix: "jobs".into(), ..base() }, "cannot have a prefix"),
+        ] {
+            assert!(options.check(command).is_err_and(|error| error.to_string().contains(why)), "{why}");
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Rollout: starts the command on some nodes at a time, and stops when it fails.
+//! Rollout: starts the command on some nodes at a time, and stops when it fails on too many.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
@@ -22,6 +22,8 @@ pub(super) struct Rollout {
     canaries: usize,
     /// Number of canaries that have not been started.
     canaries_waiting: usize,
+    /// Number of further failures that do not stop the rollout.
+    tolerated_failures: usize,
     stopped: bool,
     max_name_bytes: usize,
 }
@@ -31,11 +33,12 @@ impl Rollout {
         let waiting: VecDeque<String> = nodes.into_iter().collect();
         let canaries = options.canary.map_or(0, |canary: Canary| canary.of(waiting.len()));
         Self {
-            parallel: options.max_parallel.unwrap_or(usize::MAX),
+            parallel: options.max_parallel.or(options.wait_healthy.map(|_| 1)).unwrap_or(usize::MAX),
             canaries,
             canaries_waiting: canaries,
             waiting,
             running: BTreeMap::new(),
+            tolerated_failures: options.max_failures,
             stopped: false,
             max_name_bytes: NAMES_BYTES.saturating_sub(options.service.len() + options.tag.len()),
         }
@@ -83,6 +86,11 @@ impl Rollout {
         }
         if success {
             self.canaries = self.canaries.saturating_sub(1);
+            return false;
+        }
+        // While canaries are left, only canaries run.
+        if self.canaries == 0 && self.tolerated_failures > 0 {
+            self.tolerated_failures -= 1;
             return false;
         }
         let stops_others = !self.stopped && !self.waiting.is_empty();
@@ -149,6 +157,20 @@ mod tests {
         rollout.handle_end("node-002", true);
         assert!(rollout.is_over());
         assert_eq!(rollout.not_started(), ["node-003", "node-004"]);
+    }
+
+    #[test]
+    fn failures_are_tolerated_up_to_the_budget_except_on_canaries() {
+        let options =
+            Options { wait_healthy: Some(crate::time::Duration::from_secs(1)), max_failures: 1, ..Options::default() };
+        let mut rollout = Rollout::new(names(4), &options);
+        assert_eq!(rollout.next_batch(Instant::ZERO), ["node-000"], "a health gate takes one node at a time");
+        assert!(!rollout.handle_end("node-000", false));
+        assert_eq!(rollout.next_batch(Instant::ZERO), ["node-001"]);
+        assert!(rollout.handle_end("node-001", false) && rollout.is_over());
+        let mut rollout = Rollout::new(names(4), &Options { canary: Some(Canary::Nodes(1)), ..options });
+        rollout.next_batch(Instant::ZERO);
+        assert!(rollout.handle_end("node-000", false));
     }
 
     #[test]

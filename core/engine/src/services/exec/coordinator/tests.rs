@@ -412,7 +412,8 @@ fn job_ends_with_the_last_expected_node() {
     assert!(world.has_reported(&CoordinatorEvent::Wrote { node: "b".into(), output: "out\n".into() }));
     let command: Vec<_> =
         world.events.iter().map(|event| format!("{event:?}").split([' ', '(']).next().unwrap().to_owned()).collect();
-    assert_eq!(command[..4], ["Expected", "Session", "JobWritten", "Fired"]);
+    assert_eq!(world.summary().skipped, [Skipped::new("dead", SkipReason::Down)]);
+    assert_eq!(command[..5], ["Skipped", "Expected", "Session", "JobWritten", "Fired"]);
     assert_eq!(command.last().unwrap(), "Finished");
 }
 

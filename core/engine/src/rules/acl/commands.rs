@@ -1,0 +1,83 @@
+//! The keys, events and sessions of named commands, which `command` rules govern.
+//!
+//! A job that runs a named command uses ordinary keys, an ordinary event and an ordinary session. Their names contain the
+//! name of the command, so a server can authorize each request without looking at the store.
+
+/// The prefix of the keys of named jobs. The name of the command and a slash follow it.
+pub const NAMED_KEY_PREFIX: &str = "_rexec/named/";
+
+/// The prefix of the events that announce named jobs. The name of the command follows it.
+pub const NAMED_EVENT_PREFIX: &str = "_lictor-run:";
+
+/// The prefix of the names of the sessions of named jobs. The name of the command follows it.
+pub const NAMED_SESSION_PREFIX: &str = "Remote Exec command ";
+
+/// Returns the named command that a key, or a prefix of keys, belongs to.
+pub(super) fn command_of_key(key: &[u8]) -> Option<&[u8]> {
+    let rest = key.strip_prefix(NAMED_KEY_PREFIX.as_bytes())?;
+    rest.iter().position(|byte| *byte == b'/').map(|end| &rest[..end])
+}
+
+/// Returns the named command of a key that holds a job itself, as opposed to the results of a node.
+pub(crate) fn command_of_job_key(key: &[u8]) -> Option<&[u8]> {
+    command_of_key(key).filter(|_| key.ends_with(b"/job"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use crate::rules::acl::{Authority, Policy, Syntax};
+
+    const JOB: &[u8] = b"_rexec/named/restart/1/job";
+    const ACK: &[u8] = b"_rexec/named/restart/1/n1/ack";
+
+    fn token(rules: &str, allow_by_default: bool) -> Authority {
+        let syntax = Syntax::for_policy(rules);
+        assert_eq!(Policy::check_words_as(rules, syntax), Ok(()));
+        Authority::limited(Arc::new(Policy::parse_as(rules, syntax).unwrap()), allow_by_default)
+    }
+
+    #[test]
+    fn command_rule_grants_the_job_of_that_command_and_nothing_else() {
+        let token = token(r#"command "restart" { policy = "write" }"#, false);
+        assert!(token.may_write_key(JOB) && token.may_read_key(ACK));
+        assert!(token.may_write_keys_below(b"_rexec/named/restart/1/") && token.may_write_event("_lictor-run:restart"));
+        for key in ["_rexec/1/job", "_rexec/named/restart-db/1/job", "_rexec/named/restart"] {
+            assert!(!token.may_write_key(key.as_bytes()) && !token.may_read_key(key.as_bytes()), "{key}");
+        }
+        assert!(!token.may_write_keys_below(b"_rexec/named/restart"), "this prefix includes restart-db");
+        assert!(!token.may_write_event("_rexec") && !token.may_write_event("_lictor-run:restart-db"));
+    }
+
+    #[test]
+    fn key_rules_event_rules_and_the_default_policy_grant_no_command() {
+        let rules = r#"key_prefix "" { policy = "write" } event_prefix "" { policy = "write" } exec = "write""#;
+        for allow_by_default in [false, true] {
+            let token = token(rules, allow_by_default);
+            assert!(!token.may_write_key(JOB) && !token.may_write_event("_lictor-run:restart"));
+            assert!(token.may_read_key(JOB) && token.may_write_key(ACK), "agents answer with such a token");
+        }
+        assert!(token(r#"acl = "write""#, false).may_run_command(b"restart"));
+    }
+
+    #[test]
+    fn exact_rule_overrides_prefix_rule() {
+        let rules = r#"command_prefix "re" { policy = "write" } command "reboot" { policy = "deny" }
+            command "restart" { policy = "read" } acl = "write""#;
+        let token = token(rules, false);
+        assert!(token.may_run_command(b"reload") && !token.may_run_command(b"reboot"));
+        assert!(token.may_read_key(ACK) && !token.may_write_key(ACK) && !token.may_write_key(JOB));
+    }
+
+    #[test]
+    fn command_rules_mean_nothing_in_older_syntax() {
+        let rules = r#"command_prefix "" { policy = "write" }"#;
+        for syntax in [Syntax::TOKEN, Syntax::CONSUL_TOKEN, Syntax::POLICY] {
+            assert_eq!(Policy::parse_as(rules, syntax), Ok(Policy::default()));
+            assert!(Policy::check_words_as(rules, syntax).is_err());
+        }
+        let misspelled = r#"command "a" { policy = "run" }"#;
+        assert!(Policy::parse_as(misspelled, Syntax::for_policy(misspelled)).is_err());
+    }
+}

@@ -1,0 +1,59 @@
+//! Selection of nodes by facts in the catalog: the name of a service, node metadata, and a filter expression.
+//!
+//! Events cannot carry these filters. The coordinator evaluates them with one catalog read, and addresses the nodes by name.
+
+use std::collections::BTreeSet;
+
+use regex::bytes::Regex;
+
+use super::options::{Options, OptionsError};
+use crate::api::filter::Criteria;
+use crate::api::{EventFilter, ReadOptions, Request, Response, catalog, health, refined};
+use crate::services::event::pattern;
+
+/// A catalog read that selects nodes.
+#[derive(Debug)]
+pub(super) struct Selection {
+    pub(super) request: Request,
+    /// The pattern that a tag of the selected service must match.
+    tag: Option<Regex>,
+}
+
+impl Selection {
+    /// Returns the selection of a job, or `None` if the job does not select by facts. Fails if a filter is invalid.
+    pub(super) fn of(options: &Options, read: ReadOptions) -> Result<Option<Self>, OptionsError> {
+        if !options.selects_by_facts() {
+            return Ok(None);
+        }
+        let filter = catalog::Filter { node_meta: options.node_meta.clone(), ..catalog::Filter::default() };
+        let name = options.service_name.clone();
+        let tag = (!name.is_empty() && !options.tag.is_empty()).then(|| pattern::compile(&options.tag)).transpose();
+        let tag = tag.map_err(|why| OptionsError::Filter { which: EventFilter::Tag, why: why.to_string() })?;
+        let mut request: Request = match name.is_empty() {
+            true => catalog::Request::Nodes { filter, read }.into(),
+            false => health::Request::Service { name, tag: None, passing: false, filter, read }.into(),
+        };
+        if !options.filter.is_empty() {
+            let criteria = Criteria { expression: options.filter.clone(), ..Criteria::default() };
+            let refined = refined::Request::new(request).with_filter(criteria);
+            refined.validate().map_err(|error| OptionsError::Invalid(error.to_string()))?;
+            request = refined.into();
+        }
+        Ok(Some(Self { request, tag }))
+    }
+
+    /// Returns the names of the nodes that a response selects, or `None` if the response has the wrong type.
+    pub(super) fn nodes(&self, response: &Response) -> Option<BTreeSet<String>> {
+        match response {
+            Response::Nodes(read) => Some(read.value.iter().map(|node| node.name.clone()).collect()),
+            Response::HealthOf(read) => {
+                let has_tag = |instance: &&health::Instance| {
+                    let mut tags = instance.service.tags.iter().flatten();
+                    self.tag.as_ref().is_none_or(|wanted| tags.any(|tag| wanted.is_match(tag.as_bytes())))
+                };
+                Some(read.value.iter().filter(has_tag).map(|instance| instance.node.name.clone()).collect())
+            }
+            _ => None,
+        }
+    }
+}

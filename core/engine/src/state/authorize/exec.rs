@@ -1,0 +1,35 @@
+//! Authorization of the jobs that run named commands. `rules/acl/commands.rs` has the names of their keys, events and sessions.
+
+use super::need::rule;
+use crate::api::exec::{NAMED_EVENT_PREFIX, NAMED_SESSION_PREFIX};
+use crate::api::session::{Behavior, NewSession, Session};
+use crate::api::{Request, acl};
+use crate::rules::acl::{Authority, command_of_job_key};
+
+/// Returns the named command of a new session. A `command` rule allows only sessions that expire and take their keys along.
+pub(super) fn command_of_new_session(session: &NewSession) -> Option<&str> {
+    let is_ephemeral = session.ttl.duration().is_some() && Behavior::named(&session.behavior) == Some(Behavior::Delete);
+    session.name.strip_prefix(NAMED_SESSION_PREFIX).filter(|_| is_ephemeral)
+}
+
+/// Returns whether a session belongs to a named command that the caller may run.
+pub(super) fn runs_command_of(authority: &Authority, session: &Session) -> bool {
+    session.name.strip_prefix(NAMED_SESSION_PREFIX).is_some_and(|command| authority.may_run_command(command.as_bytes()))
+}
+
+/// Returns the rule that allows writing a key.
+pub(super) fn rule_for_key(key: &[u8]) -> String {
+    command_of_job_key(key).map_or_else(|| rule("key", key, "write"), |command| rule("command", command, "write"))
+}
+
+/// Returns the rule that allows firing an event.
+pub(super) fn rule_for_event(name: &str) -> String {
+    let command = name.strip_prefix(NAMED_EVENT_PREFIX);
+    command.map_or_else(|| rule("event", name, "write"), |command| rule("command", command, "write"))
+}
+
+/// Returns whether a request stores rules for named commands, which servers before protocol 10 cannot read.
+pub(crate) fn stores_command_rules(request: &Request) -> bool {
+    let Request::Acl(acl::Request::Change(change)) = request else { return false };
+    matches!(&**change, acl::Change::SetPolicy(policy) if policy.rules.syntax.has_command_rules(&policy.rules.text))
+}

@@ -1,0 +1,58 @@
+//! The results of a job: silent and skipped nodes, commands that cannot start, and timeouts.
+
+use lictor_core::api::acl::AgentToken;
+use lictor_core::api::agent;
+use lictor_core::exec::child::Signal;
+use lictor_core::protocol::Protocol;
+
+use super::*;
+use crate::support::DONE;
+
+#[test]
+fn silent_node_fails_the_job_if_its_token_was_set_at_run_time() {
+    let mut cluster = cluster_with(1, |_, config| config.acl.agent_token = None);
+    let secret = token(&mut cluster, "");
+    assert_eq!(cluster.ask_as(7, ROOT, agent::Request::SetToken { which: AgentToken::Agent, secret }), DONE);
+    cluster.run(SECOND * 2);
+    let mut job = Job::new(shell(), as_root());
+    assert_eq!(job.finish(&mut cluster), Outcome::Unsuccessful);
+    assert_eq!(job.statuses(), [("n7", NodeStatus::Silent)]);
+    assert_eq!(job.skipped(), [("n1", "disabled"), ("n8", "no answer"), ("n9", "no answer")]);
+}
+
+#[test]
+fn failed_and_older_members_are_skipped_and_a_start_failure_has_its_reason() {
+    let mut cluster =
+        cluster_with(2, |host, config| config.protocol = if host == 8 { Protocol::V9 } else { Protocol::NEWEST });
+    cluster.power_off(9);
+    cluster.run(SECOND * 60);
+    let mut job = Job::new(shell(), Options { timeout: Some(SECOND * 60), ..as_root() });
+    let run = job.next_start(&mut cluster);
+    end(&mut cluster, run, Ended::Failed { reason: "uptime: no such file".to_owned() });
+    assert_eq!(job.finish(&mut cluster), Outcome::Unsuccessful);
+    assert_eq!(job.statuses(), [("n7", NodeStatus::CouldNotStart)]);
+    assert_eq!(job.summary().results[0].reason, "uptime: no such file");
+    assert_eq!(job.skipped(), [("n1", "disabled"), ("n8", "unable"), ("n9", "down")]);
+    assert!(!has_started(&cluster));
+}
+
+#[test]
+fn timeout_terminates_and_then_kills_the_command() {
+    let mut cluster = cluster_with(3, |_, _| {});
+    let mut job = Job::new(shell(), Options { node: "^n7$".to_owned(), timeout: Some(SECOND * 10), ..as_root() });
+    let run = job.next_start(&mut cluster);
+    let started = cluster.now();
+    for (signal, seconds) in [(Signal::Terminate, 10.0), (Signal::Kill, 15.0)] {
+        let sent = (7, Action::Signal { id: run.1, signal });
+        assert!(job.run_until(&mut cluster, SECOND * 11, |_, cluster| cluster.child_actions().contains(&sent)));
+        assert!((cluster.now().since(started).as_secs_f64() - seconds).abs() < 0.1, "{signal:?}");
+    }
+    // A command that catches the signal and exits with 0 has timed out all the same.
+    exit(&mut cluster, run, 0);
+    assert_eq!(job.finish(&mut cluster), Outcome::Unsuccessful);
+    let result = &job.summary().results[0];
+    assert_eq!(
+        (result.status, result.code, result.took.map(|took| took.as_secs())),
+        (NodeStatus::TimedOut, Some(124), Some(15))
+    );
+}
