@@ -245,6 +245,7 @@ impl Driver {
                 }
             }
             Output::Resolve { name } => self.io.resolve(name),
+            Output::Discover { command } => self.io.discover(command),
             Output::ReadFile { file, limit } => self.io.read_file(file, limit),
             Output::RunCheck(check) => self.io.checks.start(check),
             Output::CancelCheck(id) => self.io.checks.cancel(id),

@@ -88,6 +88,11 @@ impl Io {
         });
     }
 
+    /// Runs a discovery command, and sends its output to the agent.
+    pub(crate) fn discover(&self, command: String) {
+        crate::discovery::start(&self.tasks, command);
+    }
+
     /// Resolves a host name, and sends the addresses to the agent.
     pub(crate) fn resolve(&self, name: String) {
         let (resolver, tasks) = (self.resolver.clone(), self.tasks.clone());

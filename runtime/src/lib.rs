@@ -9,9 +9,11 @@
 #[cfg(not(target_os = "linux"))]
 compile_error!("Lictor's agent and commands need Linux. On other systems, use a container or a virtual machine.");
 
+mod auto_encrypt;
 mod check_runner;
 mod clock;
 pub mod descriptors;
+mod discovery;
 mod disk;
 pub mod dns;
 mod driver;

@@ -15,6 +15,7 @@ use lictor_core::io::Notice;
 use lictor_core::recovery::Recovered;
 use tokio::time::timeout;
 
+use crate::auto_encrypt;
 use crate::clock::{self, Clock};
 use crate::descriptors::Share;
 use crate::disk::{DiskLink, DiskThreads, Quota};
@@ -143,7 +144,12 @@ impl Runtime {
         let (tasks, tasks_end) = TaskTracker::new(tokio::runtime::Handle::current(), events.clone());
         let tasks = tasks.guarded(guard);
         let keys = ClusterKeys::new(agent.gossip().encryption().cloned()).map_err(StartError::Gossip)?;
-        let protection = Protection { tls, keys };
+        let handle = Handle::new(shared.clone(), events.clone());
+        if let Some((issued, tls)) = tls.as_ref().and_then(PeerTls::issued).zip(tls.clone()) {
+            tasks.spawn(auto_encrypt::keep_certified(issued, tls, keys.clone(), handle.clone()));
+        }
+        let issuer = tls.as_ref().and_then(|tls| auto_encrypt::Issuer::new(tls, &keys, &handle));
+        let protection = Protection { tls, keys, issuer };
         let (wan_udp, wan_tcp) = wan.map(|sockets| (sockets.udp, sockets.tcp)).unzip();
         let io = Io::start(gossip.udp, wan_udp, protection.clone(), tasks, path).map_err(StartError::Gossip)?;
         let driver = Driver::new(agent, inbox, shared.clone(), link, io);
@@ -167,7 +173,6 @@ impl Runtime {
             })
             .map_err(StartError::Thread)?;
 
-        let handle = Handle::new(shared.clone(), events.clone());
         let parts = Some(Parts { agent, disk, tasks: tasks_end, listening });
         Ok(Self { handle, shared, events, address, gossip_address, per_address, parts })
     }

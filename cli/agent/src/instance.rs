@@ -132,6 +132,8 @@ impl Instance {
             process.log.set_level(plan.log_level);
         }
         self.apply_to_listeners(&plan);
+        // The trusted CAs or the agent token may have changed.
+        self.running.certificates.renew();
         let lacks_tls = self.running.certificates.needs_restart_for(&plan);
         self.running.debug_config.reload(&plan.given.0, if lacks_tls { &self.plan.tls } else { &plan.tls });
         self.watches.set(plan.given.0.watches.as_deref().unwrap_or_default(), has_new_token);

@@ -3,11 +3,10 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
-use lictor_runtime::tls;
 use lictor_runtime::tls::rustls::server::ParsedCertificate;
+use lictor_runtime::tls::{self, Signer};
 use rcgen::{ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType};
 
-use super::signer::Signer;
 use super::{dns_name, files, parameters};
 use crate::error::CommandError;
 use crate::{flags, help};

@@ -3,7 +3,6 @@
 mod ca;
 mod cert;
 mod files;
-mod signer;
 
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -145,6 +145,13 @@ pub enum Input {
         /// Whether there is space.
         is_available: bool,
     },
+    /// The answer to [`Output::Discover`].
+    Discovered {
+        /// The command.
+        command: String,
+        /// The command's standard output, or the cause of its failure ("exited with code 1").
+        output: Result<Bytes, String>,
+    },
 }
 
 /// An action for the owner to carry out.
@@ -196,6 +203,12 @@ pub enum Output {
     Resolve {
         /// The host name.
         name: String,
+    },
+    /// Runs a shell command that prints addresses to join, within the limits in [`discovery`](crate::discovery); answered by
+    /// [`Input::Discovered`].
+    Discover {
+        /// The command, from the configuration.
+        command: String,
     },
     /// Runs a check; answered by [`Input::CheckDone`].
     RunCheck(CheckRun),

@@ -51,6 +51,11 @@
 //! | [`server_info`] | servers, as their gossip tags describe them |
 //! | [`keyring`] | keys that encrypt gossip, as text and on the disk |
 //!
+//! | entering a cluster | |
+//! |---|---|
+//! | [`discovery`] | addresses to join, from the output of a command |
+//! | [`auto_encrypt`] | rules for the certificates that servers issue to client agents |
+//!
 //! | services of one agent, in `services/` | |
 //! |---|---|
 //! | [`registrations`] | services and checks, and their synchronization with the catalog |
@@ -70,7 +75,9 @@
 
 pub mod agent;
 pub mod api;
+pub mod auto_encrypt;
 pub mod config;
+pub mod discovery;
 mod disk;
 pub mod error;
 pub mod io;

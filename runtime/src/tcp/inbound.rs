@@ -1,5 +1,5 @@
-//! Inbound connections. The first byte tells whether they begin with TLS, with a proof of the gossip key, or with a plain frame. A sender counts as
-//! unknown until its first valid frame.
+//! Inbound connections. The first byte tells whether they begin with TLS, with a proof of the gossip key, with a request
+//! for a certificate, or with a plain frame. A sender counts as unknown until its first valid frame.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,6 +20,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::protection::{Protection, Sender as Peer};
+use crate::auto_encrypt::ENTRANCE;
 use crate::event::Event;
 use crate::gossip::Pool;
 use crate::refusals::Refusals;
@@ -151,6 +152,7 @@ impl Connection {
         match timeout(TIMEOUT, stream.peek(&mut first)).await {
             Ok(Ok(1)) if first[0] == tls::HELLO => self.receive_encrypted(stream).await,
             Ok(Ok(1)) if first[0] == tls::KEYED => self.receive_keyed(stream).await,
+            Ok(Ok(1)) if first[0] == ENTRANCE => self.receive_certificate_request(stream).await,
             Ok(Ok(1)) => self.read(&mut stream, Peer::new(PeerIdentity::Unknown)).await,
             Ok(Ok(_)) => {}
             Ok(Err(error)) => tracing::debug!("lost a connection from {}: {error}", self.from),
@@ -175,6 +177,17 @@ impl Connection {
                 self.read(&mut stream, Peer::new(sender)).await;
             }
             Err(why) => tracing::warn!(target: RATE_LIMITED, "refused a connection from {from}: {why}"),
+        }
+    }
+
+    async fn receive_certificate_request(self, stream: TcpStream) {
+        let from = self.from;
+        match self.receiver.protection.issuer.filter(|_| self.receiver.pool == Pool::Lan) {
+            Some(issuer) => issuer.serve(stream, from).await,
+            None => tracing::warn!(
+                target: RATE_LIMITED,
+                "refused a connection from {from}: the peer requests a certificate, but auto_encrypt.allow_tls is not set"
+            ),
         }
     }
 

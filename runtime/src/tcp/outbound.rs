@@ -420,8 +420,12 @@ fn late(what: &'static str) -> io::Error {
 
 /// Opens a connection and sends queued frames until it ends.
 async fn connect_and_send(to: &Destination, queue: &Queue, protection: &Protection) -> Result<(), Failure> {
-    let stream = connect(to.address).await?;
     let tls = protection.tls.as_ref();
+    if let Some(issued) = tls.and_then(PeerTls::issued) {
+        let available = timeout(HANDSHAKE_TIMEOUT, issued.available()).await;
+        available.map_err(|_| late("auto_encrypt has not obtained a certificate yet"))?;
+    }
+    let stream = connect(to.address).await?;
     let Some((connector, name)) = tls.and_then(|tls| tls.connector(to.address.ip(), &to.proof)) else {
         let keys = protection.keys.outbound_keys();
         if !keys.is_empty() {

@@ -1,9 +1,12 @@
 //! What protects connections between agents, and which messages are refused over them.
 
+use std::sync::Arc;
+
 use lictor_core::gossip::Key;
 use lictor_core::rpc::Envelope;
 
 use super::roles::is_from_servers;
+use crate::auto_encrypt::Issuer;
 use crate::tls::{ClusterKeys, PeerIdentity, PeerTls};
 
 /// Protection of connections between agents. Clones share their certificates and keys.
@@ -13,6 +16,8 @@ pub(crate) struct Protection {
     pub(crate) tls: Option<PeerTls>,
     /// The gossip keys, which authenticate connections without certificates.
     pub(crate) keys: ClusterKeys,
+    /// The issuer of certificates for client agents; `None` without `auto_encrypt.allow_tls`.
+    pub(crate) issuer: Option<Arc<Issuer>>,
 }
 
 /// Sender at the other end of an inbound connection.
@@ -67,6 +72,6 @@ impl Protection {
 impl Protection {
     /// Returns the protection of an agent that has no gossip key.
     pub(crate) fn unkeyed(tls: Option<PeerTls>) -> Self {
-        Self { tls, keys: ClusterKeys::new(None).unwrap() }
+        Self { tls, keys: ClusterKeys::new(None).unwrap(), issuer: None }
     }
 }

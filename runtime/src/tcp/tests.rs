@@ -90,7 +90,7 @@ fn key(n: u8) -> Key {
 fn keyed(keys: &[u8], verifies: bool) -> Protection {
     let keyring = Keyring::new(keys.iter().map(|n| key(*n))).unwrap();
     let encryption = Encryption { keyring, verify_incoming: verifies, verify_outgoing: true };
-    Protection { tls: None, keys: ClusterKeys::new(Some(encryption)).unwrap() }
+    Protection { tls: None, keys: ClusterKeys::new(Some(encryption)).unwrap(), issuer: None }
 }
 
 /// Sends messages for a while, and returns whether any arrived.
@@ -183,4 +183,14 @@ async fn long_answers_arrive() {
     assert_eq!(arrived, [1, 2, 3].map(answer));
     drop(peers);
     listening.stop().await;
+}
+
+#[test]
+fn certificate_request_proves_a_gossip_key_for_one_connection() {
+    let (server, secret) = (keyed(&[1, 2], true).keys, [7; 32]);
+    let proofs = |keys: &[u8]| keyed(keys, true).keys.proofs(&secret);
+    assert!(server.accepts_proofs(&secret, &proofs(&[3, 2])));
+    assert!(!server.accepts_proofs(&[8; 32], &proofs(&[1])));
+    assert!(!server.accepts_proofs(&secret, &proofs(&[3])) && !server.accepts_proofs(&secret, &[]));
+    assert!(Protection::unkeyed(None).keys.accepts_proofs(&secret, &[]));
 }

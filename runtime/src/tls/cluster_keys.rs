@@ -107,6 +107,19 @@ impl ClusterKeys {
         encryption.map_or_else(Vec::new, |found| found.keyring.keys().to_vec())
     }
 
+    /// Returns a proof of each outbound key, for a secret that only the two ends of a TLS connection share.
+    pub(crate) fn proofs(&self, secret: &[u8; PROOF_BYTES]) -> Vec<[u8; PROOF_BYTES]> {
+        let proof = |key| prove(key, Side::Sender, secret).as_ref().try_into().ok();
+        self.outbound_keys().iter().filter_map(proof).collect()
+    }
+
+    /// Returns whether one of a sender's [`proofs`](Self::proofs) is valid, or none is required.
+    pub(crate) fn accepts_proofs(&self, secret: &[u8; PROOF_BYTES], proofs: &[[u8; PROOF_BYTES]]) -> bool {
+        let is_proved = |key: &Key| proofs.iter().any(|proof| is_proof(key, Side::Sender, secret, proof));
+        let encryption = self.0.encryption.load();
+        encryption.as_ref().is_none_or(|found| !found.verify_incoming || found.keyring.keys().iter().any(is_proved))
+    }
+
     /// Authenticates a new outbound connection by a key.
     ///
     /// # Errors

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use rustls::client::{WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::UnixTime;
+use rustls::pki_types::{ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::server::{ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{
@@ -15,7 +15,7 @@ use rustls::{
 
 use super::trust::{self, Trust};
 use super::verifier::{AcceptAny, ByName, Clients};
-use super::{Error, Files, MinVersion, explain, pem};
+use super::{CipherSuites, Error, Files, Issued, MinVersion, explain, pem};
 
 static NEWEST: [&SupportedProtocolVersion; 1] = [&TLS13];
 
@@ -24,7 +24,12 @@ static NEWEST: [&SupportedProtocolVersion; 1] = [&TLS13];
 pub struct Material {
     pub(super) roots: Option<Arc<RootCertStore>>,
     pub(super) identity: Option<Arc<CertifiedKey>>,
+    /// The certificate from `auto_encrypt`, which is used if there is no `identity`.
+    pub(super) issued: Option<Arc<Issued>>,
+    /// The name of the servers whose `auto_encrypt` certificates clients may present.
+    pub(super) endorser: Option<ServerName<'static>>,
     min_version: MinVersion,
+    suites: CipherSuites,
 }
 
 /// Whether a server asks its clients for a certificate.
@@ -84,7 +89,24 @@ impl Material {
             }
         };
         let roots = (!trusted.is_empty()).then(|| Arc::new(roots));
-        Ok(Self { roots, identity, min_version: files.min_version })
+        Ok(Self { roots, identity, min_version: files.min_version, ..Self::default() })
+    }
+
+    /// Restricts the cipher suites of all configurations.
+    #[must_use]
+    pub fn with_cipher_suites(self, suites: CipherSuites) -> Self {
+        Self { suites, ..self }
+    }
+
+    /// Uses the certificate from `auto_encrypt`, unless a certificate was loaded from a file.
+    #[must_use]
+    pub fn with_issued(self, issued: Option<Arc<Issued>>) -> Self {
+        Self { issued: issued.filter(|_| self.identity.is_none()), ..self }
+    }
+
+    /// Returns whether there is an own certificate, or one will be issued.
+    pub(super) const fn has_identity(&self) -> bool {
+        self.identity.is_some() || self.issued.is_some()
     }
 
     /// Returns material that trusts these authorities and has no certificate of its own.
@@ -133,15 +155,19 @@ impl Material {
 
     pub(super) fn server_asking(&self, clients: ClientCertificates) -> Result<Arc<ServerConfig>, Error> {
         let missing = || Error::Incomplete("cert_file and key_file are not set".to_owned());
-        let identity = self.identity.clone().ok_or_else(missing)?;
+        let identity: Arc<dyn ResolvesServerCert> = match &self.identity {
+            Some(identity) => Arc::new(SingleCertAndKey::from(identity.clone())),
+            None => self.issued.clone().ok_or_else(missing)?,
+        };
         let verifier = match clients {
             ClientCertificates::Ignored => WebPkiClientVerifier::no_client_auth(),
             _ => self.client_verifier(clients == ClientCertificates::Required)?,
         };
-        let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(self.versions());
+        let builder =
+            ServerConfig::builder_with_provider(self.suites.provider().into()).with_protocol_versions(self.versions());
         let builder =
             builder.expect("the crypto provider supports these TLS versions").with_client_cert_verifier(verifier);
-        Ok(Arc::new(builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))))
+        Ok(Arc::new(builder.with_cert_resolver(identity)))
     }
 
     /// Returns the verifier of clients, which need a certificate if `is_required`.
@@ -153,7 +179,7 @@ impl Material {
         let usual = builder.build().map_err(|error| {
             Error::Incomplete(format!("cannot set up the verification of client certificates: {error}"))
         })?;
-        Ok(Arc::new(Clients { usual, trust: Trust { roots, provider: provider() } }))
+        Ok(Arc::new(Clients { usual, trust: Trust { roots, provider: provider() }, endorser: self.endorser.clone() }))
     }
 
     /// Returns the configuration of a client that verifies the server's name. Without authorities of its own, it trusts
@@ -176,7 +202,8 @@ impl Material {
     }
 
     pub(super) fn client_builder(&self) -> ConfigBuilder<ClientConfig, WantsVerifier> {
-        let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(self.versions());
+        let builder =
+            ClientConfig::builder_with_provider(self.suites.provider().into()).with_protocol_versions(self.versions());
         builder.expect("the crypto provider supports these TLS versions")
     }
 
@@ -185,9 +212,12 @@ impl Material {
         &self,
         builder: ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>,
     ) -> Arc<ClientConfig> {
-        Arc::new(match &self.identity {
-            Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.clone()))),
-            None => builder.with_no_client_auth(),
+        Arc::new(match (&self.identity, &self.issued) {
+            (Some(identity), _) => {
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.clone())))
+            }
+            (None, Some(issued)) => builder.with_client_cert_resolver(issued.clone()),
+            (None, None) => builder.with_no_client_auth(),
         })
     }
 

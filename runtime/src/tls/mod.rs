@@ -2,13 +2,19 @@
 //!
 //! [`Files`] name the files of an agent or a command, and [`Material`] is their content. The HTTP API and the commands
 //! use its configurations; connections between agents use [`PeerTls`], or the gossip keys if there are no certificates.
+//! With `auto_encrypt`, a server has an [`Authority`], and a client agent keeps its certificate in [`Issued`].
 
 mod accept;
+mod authority;
 mod cluster_keys;
+mod endorsement;
 mod error;
+mod issued;
 mod material;
 mod peers;
 mod pem;
+mod signer;
+mod suites;
 #[cfg(test)]
 pub(crate) mod tests;
 mod trust;
@@ -18,12 +24,16 @@ use std::path::PathBuf;
 
 pub(crate) use accept::{ALERT, accept, refuse};
 pub use accept::{Acceptor, close_after_refusal};
+pub use authority::Authority;
 pub(crate) use cluster_keys::{ClusterKeys, KEYED};
 pub use error::{Error, explain};
+pub use issued::Issued;
 pub use material::{Material, unverified};
 pub(crate) use peers::{PeerIdentity, Proof};
 pub use peers::{PeerTls, Policy};
 pub use pem::{certificates, private_key};
+pub use signer::Signer;
+pub use suites::CipherSuites;
 pub use tokio_rustls::{TlsAcceptor, TlsConnector, rustls};
 
 /// First byte of a TLS connection: the type of a handshake record. No other protocol on the same ports begins with it.

@@ -2,20 +2,21 @@
 
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use lictor_core::wire::cluster_tag;
 use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::server::ParsedCertificate;
+use rustls::server::{NoServerSessionStorage, ParsedCertificate};
+use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::material::{ClientCertificates, provider};
 use super::trust::Trust;
 use super::verifier::AnyName;
-use super::{Error, Material};
+use super::{Authority, Error, Issued, Material, endorsement};
 
 /// What a peer has proven to be. Each counts for more than the ones before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,12 +81,15 @@ struct Shared {
     name: String,
     server_name: ServerName<'static>,
     configurations: ArcSwap<Configurations>,
+    /// The authority of a server with `auto_encrypt.allow_tls`.
+    authority: OnceLock<Arc<Authority>>,
 }
 
 /// Configurations made from the same policy and certificates.
 #[derive(Debug)]
 struct Configurations {
     policy: Policy,
+    material: Material,
     /// For inbound connections; `None` without a certificate.
     inbound: Option<Arc<ServerConfig>>,
     /// For outbound connections; `None` if they are not encrypted.
@@ -112,8 +116,8 @@ impl PeerTls {
                 policy.server_name
             ))
         })?;
-        let configurations = ArcSwap::from_pointee(Configurations::new(&policy, material)?);
-        Ok(Self(Arc::new(Shared { name: policy.server_name, server_name, configurations })))
+        let configurations = ArcSwap::from_pointee(Configurations::new(&policy, &server_name, material)?);
+        Ok(Self(Arc::new(Shared { name: policy.server_name, server_name, configurations, authority: OnceLock::new() })))
     }
 
     /// Replaces the certificates for new connections. Open connections are not affected.
@@ -130,8 +134,46 @@ impl PeerTls {
     /// # Errors
     /// If something is missing that the policy needs. The old policy and certificates then stay.
     pub fn replace_with(&self, policy: &Policy, material: &Material) -> Result<(), Error> {
-        self.0.configurations.store(Arc::new(Configurations::new(policy, material)?));
+        self.0.configurations.store(Arc::new(Configurations::new(policy, &self.0.server_name, material)?));
         Ok(())
+    }
+
+    /// Makes a server issue certificates to client agents. Call this before the agent starts. Only the first call has an
+    /// effect.
+    pub fn issue_with(&self, authority: Authority) {
+        self.0.authority.get_or_init(|| Arc::new(authority));
+    }
+
+    /// Returns the authority of a server that issues certificates.
+    pub(crate) fn authority(&self) -> Option<Arc<Authority>> {
+        self.0.authority.get().cloned()
+    }
+
+    /// Returns the certificate that was loaded from files.
+    pub(crate) fn own_certificate(&self) -> Option<Arc<CertifiedKey>> {
+        self.0.configurations.load().material.identity.clone()
+    }
+
+    /// Returns the slot for the certificate of a client agent that uses `auto_encrypt`.
+    pub(crate) fn issued(&self) -> Option<Arc<Issued>> {
+        self.0.configurations.load().material.issued.clone()
+    }
+
+    /// Returns the acceptor for a certificate request, which does not ask the client for a certificate.
+    pub(crate) fn entrance_acceptor(&self) -> Result<TlsAcceptor, String> {
+        let configurations = self.0.configurations.load();
+        // A reload may have changed the policy. Without this setting, any holder of a certificate could act as a server.
+        if !configurations.policy.verify_server_hostname {
+            return Err("verify_server_hostname is not set, which auto_encrypt.allow_tls requires".to_owned());
+        }
+        let config = configurations.material.server_asking(ClientCertificates::Ignored);
+        config.map(TlsAcceptor::from).map_err(|error| error.to_string())
+    }
+
+    /// Returns the connector for a certificate request, and the name that the server must have.
+    pub(crate) fn entrance_connector(&self) -> Option<(TlsConnector, ServerName<'static>)> {
+        let material = &self.0.configurations.load().material;
+        Some((material.client_trusting(material.roots.clone()?).into(), self.0.server_name.clone()))
     }
 
     /// Returns what a sender must have proven for its message to be accepted. Some messages only servers may send, of this datacenter
@@ -152,7 +194,7 @@ impl PeerTls {
     }
 
     /// Returns the datacenter and the domain in the name of servers, which is `server.<datacenter>.<domain>`.
-    fn name_parts(&self) -> (&str, &str) {
+    pub(crate) fn name_parts(&self) -> (&str, &str) {
         let rest = self.0.name.split_once('.').map_or("", |(_, rest)| rest);
         rest.split_once('.').unwrap_or((rest, ""))
     }
@@ -191,7 +233,10 @@ impl PeerTls {
 
     /// Returns what the verified certificates of a connection prove.
     pub(crate) fn identity(&self, certificates: Option<&[CertificateDer<'_>]>) -> PeerIdentity {
-        let Some(certificate) = certificates.and_then(<[_]>::first) else { return PeerIdentity::Unknown };
+        let Some([certificate, intermediates @ ..]) = certificates else { return PeerIdentity::Unknown };
+        if endorsement::is_claimed(intermediates) {
+            return PeerIdentity::Agent;
+        }
         let parsed = ParsedCertificate::try_from(certificate);
         if parsed.is_ok_and(|parsed| verify_server_name(&parsed, &self.0.server_name).is_ok()) {
             return PeerIdentity::Server;
@@ -209,7 +254,9 @@ impl PeerTls {
 }
 
 impl Configurations {
-    fn new(policy: &Policy, material: &Material) -> Result<Self, Error> {
+    fn new(policy: &Policy, server_name: &ServerName<'static>, material: &Material) -> Result<Self, Error> {
+        let mut material = material.clone();
+        material.endorser = Some(server_name.clone());
         let encrypts = policy.verify_outgoing || policy.verify_server_hostname;
         let outgoing = if policy.verify_server_hostname { "verify_server_hostname" } else { "verify_outgoing" };
         for (required, key) in [(policy.verify_incoming, "verify_incoming"), (encrypts, outgoing)] {
@@ -217,9 +264,10 @@ impl Configurations {
                 return Err(Error::Incomplete(format!("{key} is enabled, so ca_file or ca_path must be set")));
             }
             // Servers open connections to client agents, too, so each agent accepts some.
-            if required && material.identity.is_none() {
+            if required && !material.has_identity() {
                 return Err(Error::Incomplete(format!(
-                    "{key} is enabled, so cert_file and key_file must be set, even on client agents"
+                    "{key} is enabled, so cert_file and key_file must be set, even on client agents, unless these \
+                     use auto_encrypt.tls"
                 )));
             }
         }
@@ -228,12 +276,18 @@ impl Configurations {
             (false, Some(_)) => ClientCertificates::Optional,
             (false, None) => ClientCertificates::Ignored,
         };
-        let inbound = material.identity.is_some().then(|| material.server_asking(clients)).transpose()?;
+        let mut inbound = material.has_identity().then(|| material.server_asking(clients)).transpose()?;
+        if let Some(config) = inbound.as_mut().map(Arc::make_mut) {
+            // A peer that keeps resuming its session would never have to present an unexpired certificate.
+            config.session_storage = Arc::new(NoServerSessionStorage {});
+            config.send_tls13_tickets = 0;
+        }
         let outbound = material.roots.clone().filter(|_| encrypts).map(|roots| {
-            let any_name = AnyName(Trust { roots: roots.clone(), provider: provider() });
+            let any_name =
+                AnyName { trust: Trust { roots: roots.clone(), provider: provider() }, endorser: server_name.clone() };
             let to_agents = material.client_builder().dangerous().with_custom_certificate_verifier(Arc::new(any_name));
             Outbound { to_agents: material.with_identity(to_agents), to_servers: material.client_trusting(roots) }
         });
-        Ok(Self { policy: policy.clone(), inbound, outbound })
+        Ok(Self { policy: policy.clone(), material, inbound, outbound })
     }
 }

@@ -252,3 +252,47 @@ async fn certificates_that_cannot_be_their_owners_are_refused_by_name() {
     files.cert_file = Some(old);
     assert!(Material::load(&files).unwrap_err().to_string().contains(why));
 }
+
+/// Returns a client agent whose certificate the holder of `issuer`'s files has issued `age` ago, valid for an hour. The
+/// certificate has a server's name, as if the rules for names had failed.
+fn certified_by(issuer: &Files, age: std::time::Duration) -> PeerTls {
+    let mut names = lictor_core::auto_encrypt::Names::default();
+    names.dns.push(SERVER.to_owned());
+    let (key, own) = (KeyPair::generate().unwrap(), Material::load(issuer).unwrap().identity.unwrap());
+    let authority = super::Authority::open(None, std::time::Duration::from_secs(3600)).unwrap();
+    let then = crate::clock::time_of_day().unwrap() - age;
+    let (chain, _) = authority.issue(&own, ("c", key.public_key_raw()), &names, then).unwrap();
+    let (issued, chain) = (Issued::new(names), chain.into_iter().map(Into::into).collect());
+    issued.replace(rustls::sign::CertifiedKey::from_der(chain, key.into(), &material::provider()).unwrap());
+    let trusting = Material::load(&Files { ca_file: issuer.ca_file.clone(), ..Files::default() }).unwrap();
+    let policy = Policy { verify_server_hostname: true, server_name: SERVER.to_owned(), ..Policy::default() };
+    PeerTls::new(policy, &trusting.with_issued(Some(issued))).unwrap()
+}
+
+#[tokio::test]
+async fn issued_certificate_proves_an_agent_and_never_a_server() {
+    let authority = Authority::new();
+    let server = agent(&authority.sign(SERVER, 4000), true);
+    let client = certified_by(&authority.sign(SERVER, 4000), std::time::Duration::ZERO);
+    assert_eq!(connect(&client, &server, Proof::Server).await, Ok(PeerIdentity::Agent));
+    assert_eq!(connect(&server, &client, Proof::Agent).await, Ok(PeerIdentity::Server));
+    let [ours, _] = connect(&server, &client, Proof::Server).await.unwrap_err();
+    assert_eq!(ours, "the certificate is signed by an unknown authority");
+}
+
+#[tokio::test]
+async fn issued_certificate_needs_a_current_endorsement_by_a_local_server() {
+    let (authority, other) = (Authority::new(), Authority::new());
+    let server = agent(&authority.sign(SERVER, 4000), true);
+    for (issuer, hours, why) in [
+        (authority.sign("client.dc1.consul", 4000), 0, "not for server.dc1.consul"),
+        (authority.sign("server.dc2.consul", 4000), 0, "not for server.dc1.consul"),
+        (Files { ca_file: authority.path("ca.pem"), ..other.sign(SERVER, 4000) }, 0, "unknown authority"),
+        (authority.sign(SERVER, 4000), 2, "has expired"),
+    ] {
+        let client = certified_by(&issuer, std::time::Duration::from_hours(hours));
+        let [_, theirs] = connect(&client, &server, Proof::Server).await.unwrap_err();
+        let [ours, _] = connect(&server, &client, Proof::Agent).await.unwrap_err();
+        assert!(theirs.contains(why) && ours.contains(why), "{theirs}; {ours}");
+    }
+}

@@ -5,8 +5,10 @@
 
 use std::sync::Arc;
 
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, OtherError, RootCertStore};
 use webpki::{ExtendedKeyUsageValidator, KeyPurposeId, KeyPurposeIdIter, KeyUsage, RequiredEkuNotFoundContext};
 use x509_parser::certificate::X509Certificate;
@@ -59,6 +61,20 @@ pub(super) struct Trust {
 }
 
 impl Trust {
+    /// Verifies that a trusted authority has signed a certificate for accepting connections, whatever its names.
+    pub(super) fn verify_issuer(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        let verified = ParsedCertificate::try_from(end_entity).and_then(|certificate| {
+            let algorithms = self.provider.signature_verification_algorithms.all;
+            verify_server_cert_signed_by_trust_anchor(&certificate, &self.roots, intermediates, now, algorithms)
+        });
+        verified.or_else(|error| self.judge_again(error, Purpose::Server, (end_entity, intermediates), now))
+    }
+
     /// Judges a certificate that the library has refused. It is accepted if it has the usage "any", or is one of those that are trusted, as
     /// `openssl req -x509` makes them.
     pub(super) fn judge_again(

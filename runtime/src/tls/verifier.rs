@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 
+use super::endorsement;
 use super::trust::{Purpose, Trust};
 
 /// Verifier that accepts any certificate, even one that cannot be parsed: where the owner is not verified, neither is
@@ -107,7 +108,11 @@ impl ServerCertVerifier for ByName {
 /// Verifier that requires a certificate of a trusted authority, whatever name is in it: agents have no host names that
 /// others know.
 #[derive(Debug)]
-pub(super) struct AnyName(pub(super) Trust);
+pub(super) struct AnyName {
+    pub(super) trust: Trust,
+    /// The name of the servers whose `auto_encrypt` certificates are accepted.
+    pub(super) endorser: ServerName<'static>,
+}
 
 impl ServerCertVerifier for AnyName {
     fn verify_server_cert(
@@ -118,12 +123,11 @@ impl ServerCertVerifier for AnyName {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let Trust { roots, provider } = &self.0;
-        let verified = ParsedCertificate::try_from(end_entity).and_then(|certificate| {
-            let algorithms = provider.signature_verification_algorithms.all;
-            verify_server_cert_signed_by_trust_anchor(&certificate, roots, intermediates, now, algorithms)
-        });
-        verified.or_else(|error| self.0.judge_again(error, Purpose::Server, (end_entity, intermediates), now))?;
+        if endorsement::is_claimed(intermediates) {
+            endorsement::verify(&self.trust, &self.endorser, (end_entity, intermediates), now)?;
+        } else {
+            self.trust.verify_issuer(end_entity, intermediates, now)?;
+        }
         Ok(ServerCertVerified::assertion())
     }
 
@@ -133,7 +137,7 @@ impl ServerCertVerifier for AnyName {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, cert, dss, &self.0.provider.signature_verification_algorithms)
+        verify_tls12_signature(message, cert, dss, &self.trust.provider.signature_verification_algorithms)
     }
 
     fn verify_tls13_signature(
@@ -142,11 +146,11 @@ impl ServerCertVerifier for AnyName {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, dss, &self.0.provider.signature_verification_algorithms)
+        verify_tls13_signature(message, cert, dss, &self.trust.provider.signature_verification_algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.provider.signature_verification_algorithms.supported_schemes()
+        self.trust.provider.signature_verification_algorithms.supported_schemes()
     }
 }
 
@@ -155,6 +159,8 @@ impl ServerCertVerifier for AnyName {
 pub(super) struct Clients {
     pub(super) usual: Arc<dyn ClientCertVerifier>,
     pub(super) trust: Trust,
+    /// The name of the servers whose `auto_encrypt` certificates are accepted; `None` for HTTPS, which accepts none.
+    pub(super) endorser: Option<ServerName<'static>>,
 }
 
 impl ClientCertVerifier for Clients {
@@ -176,6 +182,10 @@ impl ClientCertVerifier for Clients {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
+        if let Some(endorser) = self.endorser.as_ref().filter(|_| endorsement::is_claimed(intermediates)) {
+            endorsement::verify(&self.trust, endorser, (end_entity, intermediates), now)?;
+            return Ok(ClientCertVerified::assertion());
+        }
         self.usual.verify_client_cert(end_entity, intermediates, now).or_else(|error| {
             self.trust.judge_again(error, Purpose::Client, (end_entity, intermediates), now)?;
             Ok(ClientCertVerified::assertion())

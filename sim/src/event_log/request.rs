@@ -326,6 +326,7 @@ fn agent(request: &agent::Request) -> Line {
         }
         Agent::Service { id, known, wait } => get("agent/service/", id).params("hash", [known]).time("wait", *wait),
         Agent::ServicesNamed(name) => get("agent/health/service/name/", name),
+        Agent::AuthorizeCertificate(node) => internal("agent/certificate").params("node", [node]),
         Agent::StepDown => internal("agent/step-down"),
         Agent::SetLogLevel(level) => internal("agent/reload").params("log-level", [level]),
         Agent::Reconfigure(settings) => internal("agent/reload").json(&record(settings)),

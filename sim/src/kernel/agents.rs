@@ -235,6 +235,10 @@ impl World {
                 let addresses = here.or_else(|| self.resolve_abroad(&name)).into_iter().collect();
                 self.feed(host, Input::Resolved { name, addresses });
             }
+            Output::Discover { command } => {
+                let output = Err("cannot run on a simulated host".to_owned());
+                self.feed(host, Input::Discovered { command, output });
+            }
             // Connections between simulated hosts are not authenticated: what a stranger could send is a fault of its own.
             Output::Authenticate(_) => {}
             Output::RunCheck(run) => self.handle_check_run(host, CheckRunEvent::Started(&run))?,

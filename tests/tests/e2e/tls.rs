@@ -10,31 +10,31 @@ use lictor_tests::{Agent, binary, cluster, until};
 use serde_json::{Value, json};
 
 /// Directory with an authority, and files that it signed.
-struct Authority(tempfile::TempDir);
+pub(super) struct Authority(tempfile::TempDir);
 
 impl Authority {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let authority = Self(tempfile::tempdir().unwrap());
         authority.run(&["ca", "create"]);
         authority
     }
 
-    fn run(&self, args: &[&str]) -> String {
+    pub(super) fn run(&self, args: &[&str]) -> String {
         let output = Command::new(binary::lictor()).arg("tls").args(args).current_dir(self.0.path()).output().unwrap();
         assert!(output.status.success(), "{args:?}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(super) fn path(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
     }
 
-    fn text(&self, name: &str) -> String {
+    pub(super) fn text(&self, name: &str) -> String {
         self.path(name).display().to_string()
     }
 
     /// Writes a configuration file with the files of an agent's certificate, and returns the option for it.
-    fn config(&self, name: &str, certificate: &str, settings: &Value) -> String {
+    pub(super) fn config(&self, name: &str, certificate: &str, settings: &Value) -> String {
         let mut config = json!({
             "ca_file": self.text("consul-agent-ca.pem"),
             "cert_file": self.text(&format!("{certificate}.pem")),
@@ -46,20 +46,20 @@ impl Authority {
     }
 }
 
-fn https_port(agent: &Agent) -> u16 {
+pub(super) fn https_port(agent: &Agent) -> u16 {
     let output = agent.output();
     let (_, rest) = output.split_once("HTTPS: ").unwrap_or_else(|| panic!("no HTTPS: {output}"));
     rest.split([',', ')']).next().unwrap().parse().unwrap()
 }
 
 /// Runs a command with an address of the agent, and nothing else of the environment.
-fn lictor(address: &str, args: &[&str]) -> Command {
+pub(super) fn lictor(address: &str, args: &[&str]) -> Command {
     let mut command = Command::new(binary::lictor());
     command.env_clear().env("CONSUL_HTTP_ADDR", address).args(args);
     command
 }
 
-fn told(output: &Output) -> String {
+pub(super) fn told(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
 }
 
@@ -269,7 +269,7 @@ fn settings_that_promise_too_much_prevent_the_start() {
         (json!({ "verify_outgoing": true }), "verify_outgoing is enabled, so ca_file or ca_path must be set"),
         (json!({ "ca_file": "/nosuch.pem" }), "cannot read /nosuch.pem: no such file or directory"),
         (json!({ "tls_min_version": "tls10" }), "tls10 is no longer secure"),
-        (json!({ "auto_encrypt": { "tls": true } }), "'auto_encrypt.tls' is not supported"),
+        (json!({ "auto_encrypt": { "tls": true } }), "auto_encrypt.tls is only for client agents"),
     ] {
         let output = started(settings);
         assert!(output.contains(why), "{output}");

@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 
+use lictor_core::discovery::command_of;
 use lictor_http::listener::SocketPermissions;
 use nix::unistd::{Group, User};
 
@@ -174,16 +175,35 @@ pub(super) fn socket_permissions(config: &PartialConfig) -> Result<SocketPermiss
     Ok(SocketPermissions { user: user.transpose()?, group: group.transpose()?, mode: mode.transpose()? })
 }
 
-/// Validates addresses to join: IP addresses or host names, which the agent resolves. Cloud providers are not
-/// supported.
+/// Validates the addresses of `start_join` or `start_join_wan`: IP addresses or host names, which the agent resolves.
 pub(crate) fn joinable(addresses: &Option<Vec<AddressTemplate>>) -> Result<Vec<String>, String> {
-    let addresses: Vec<String> = addresses.iter().flatten().map(|address| address.to_string()).collect();
-    match addresses.iter().find(|address| address.trim().is_empty() || address.contains("provider=")) {
-        Some(address) => {
-            Err(format!("cannot join \"{address}\": this release supports only IP addresses and host names"))
-        }
-        None => Ok(addresses),
+    let addresses = retry_joinable(addresses)?;
+    if addresses.iter().any(|address| command_of(address).is_some()) {
+        return Err(
+            "cannot join with exec= in start_join or -join: move the entry to retry_join or retry_join_wan".to_owned()
+        );
     }
+    Ok(addresses)
+}
+
+/// Validates the entries of `retry_join` or `retry_join_wan`, which may also be discovery commands.
+pub(crate) fn retry_joinable(entries: &Option<Vec<AddressTemplate>>) -> Result<Vec<String>, String> {
+    let check = |entry: &AddressTemplate| match command_of(entry) {
+        Some("") => Err("cannot join \"exec=\": add a command that prints the addresses to join".to_owned()),
+        None if entry.trim().is_empty() => {
+            Err("cannot join an empty address: use an IP address or a host name".to_owned())
+        }
+        None if entry.contains("provider=") => {
+            // The other words may be credentials.
+            let provider = entry.split_whitespace().find(|word| word.contains("provider=")).unwrap_or_default();
+            Err(format!(
+                "cannot join \"{provider} ...\": Lictor has no built-in cloud providers. Use a command that prints the \
+                 addresses instead, such as go-discover's: retry_join = [\"exec=discover -q addrs {provider} ...\"]"
+            ))
+        }
+        _ => Ok(entry.to_string()),
+    };
+    entries.iter().flatten().map(check).collect()
 }
 
 #[cfg(test)]
@@ -225,7 +245,7 @@ mod tests {
         assert!(
             joinable(&Some(vec!["provider=aws tag_key=x".into()]))
                 .unwrap_err()
-                .contains("only IP addresses and host names")
+                .contains("exec=discover -q addrs provider=aws")
         );
         assert_eq!(joinable(&Some(vec!["a".into(), "10.0.0.1:9".into()])).unwrap(), ["a", "10.0.0.1:9"]);
     }

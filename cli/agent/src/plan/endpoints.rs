@@ -49,7 +49,8 @@ fn https_addresses(
 ) -> Result<Vec<Address>, String> {
     let own = config.https_addr.as_deref().filter(|address| !address.is_empty());
     let https = api_addresses(own.unwrap_or(client_addr), config.https_port()?)?;
-    let has_certificate = tls.https_files.cert_file.is_some() && tls.https_files.key_file.is_some();
+    let has_certificate =
+        tls.https_files.cert_file.is_some() && tls.https_files.key_file.is_some() || tls.requested_names.is_some();
     if https.is_empty() && own.is_some() {
         warnings.push("HTTPS is disabled: addresses.https is set, but ports.https is not".to_owned());
     }

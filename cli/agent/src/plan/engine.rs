@@ -9,7 +9,7 @@ use lictor_core::protocol::Protocol;
 use lictor_core::raft;
 use uuid::Uuid;
 
-use super::addresses::{PeerAddresses, joinable};
+use super::addresses::{PeerAddresses, retry_joinable};
 use super::endpoints::Endpoints;
 use super::node::{Leaving, Node};
 use super::{acl, autopilot, gossip, validate};
@@ -98,7 +98,7 @@ fn gossip_options(config: &PartialConfig, address: SocketAddr, settings: &Settin
         encryption,
         options: gossip::lan(config, default.options)?,
         bootstrap_expect: settings.bootstrap_expect,
-        retry_join: joinable(&config.retry_join)?,
+        retry_join: retry_joinable(&config.retry_join)?,
         retry_interval: config.retry_interval()?,
         retry_max: config.retry_max()?,
         rejoin_after_leave: settings.rejoin_after_leave,

@@ -1,9 +1,12 @@
 //! TLS settings, from the keys of Consul up to 1.11 and from the `tls` object of later releases.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
+use lictor_core::auto_encrypt::Names;
 use lictor_http::TlsSettings;
-use lictor_runtime::tls::{Files, MinVersion, Policy};
+use lictor_runtime::tls::{CipherSuites, Files, MinVersion, Policy};
 
 use crate::settings::PartialConfig;
 
@@ -18,6 +21,14 @@ pub(crate) struct Tls {
     pub(crate) policy: Policy,
     /// Whether clients of the HTTPS API need a certificate.
     pub(crate) verify_clients: bool,
+    /// Cipher suites for connections between agents.
+    pub(crate) suites: CipherSuites,
+    /// Cipher suites for the HTTPS API.
+    pub(crate) https_suites: CipherSuites,
+    /// The additional names that a client agent requests; `None` if it does not get its certificate from the servers.
+    pub(crate) requested_names: Option<Names>,
+    /// The lifetime of the certificates that a server issues; `None` if it issues none.
+    pub(crate) issued_lifetime: Option<Duration>,
 }
 
 /// Validates the TLS settings of an agent in the given datacenter and domain.
@@ -42,27 +53,99 @@ pub(crate) fn plan(
         key_file: path(&config.https_key_file, &config.key_file),
         min_version: min_version(config.https_min_version.as_ref().unwrap_or(&min))?,
     };
-    if config.auto_encrypt_tls()? {
-        if files.cert_file.is_none() || files.key_file.is_none() {
-            return Err(
-                "'auto_encrypt.tls' is not supported: create a certificate for each agent with 'lictor tls cert \
-                 create', and set cert_file and key_file"
-                    .to_owned(),
-            );
-        }
-        warnings.push("auto_encrypt.tls has no effect: the agent uses the certificate in cert_file".to_owned());
-    }
+    let requested_names = requested_names(config, &files, domain, warnings)?;
     let verify_all = config.verify_incoming()?;
     let verify_rpc = verify_all || config.verify_incoming_rpc()?;
     let verify_https = verify_all || config.verify_incoming_https()?;
-    let verify_server_hostname = config.verify_server_hostname()?;
+    let verify_server_hostname = config.verify_server_hostname()? || requested_names.is_some();
     let policy = Policy {
         verify_incoming: config.rpc_verify_incoming.unwrap_or(verify_rpc),
         verify_outgoing: config.verify_outgoing()? || verify_server_hostname,
         verify_server_hostname,
         server_name: format!("server.{datacenter}.{}", domain.trim_end_matches('.')),
     };
-    Ok(Tls { files, https_files, policy, verify_clients: config.https_verify_incoming.unwrap_or(verify_https) })
+    let suites = cipher_suites("tls_cipher_suites", &config.tls_cipher_suites, warnings)?.unwrap_or_default();
+    let rpc_suites = cipher_suites("tls.internal_rpc.tls_cipher_suites", &config.rpc_cipher_suites, warnings)?;
+    let https_suites = cipher_suites("tls.https.tls_cipher_suites", &config.https_cipher_suites, warnings)?;
+    Ok(Tls {
+        files,
+        https_files,
+        verify_clients: config.https_verify_incoming.unwrap_or(verify_https),
+        suites: rpc_suites.unwrap_or_else(|| suites.clone()),
+        https_suites: https_suites.unwrap_or(suites),
+        requested_names,
+        issued_lifetime: issued_lifetime(config, &policy)?,
+        policy,
+    })
+}
+
+fn is_server(config: &PartialConfig) -> bool {
+    config.server == Some(true) || config.dev == Some(true)
+}
+
+/// Validates a client agent's `auto_encrypt` settings.
+fn requested_names(
+    config: &PartialConfig,
+    files: &Files,
+    domain: &str,
+    warnings: &mut Vec<String>,
+) -> Result<Option<Names>, String> {
+    let dns = config.auto_encrypt_dns_san.as_deref().unwrap_or_default();
+    let ips = config.auto_encrypt_ip_san.as_deref().unwrap_or_default();
+    if !config.auto_encrypt_tls()? {
+        if !dns.is_empty() || !ips.is_empty() {
+            warnings.push(
+                "auto_encrypt.dns_san and auto_encrypt.ip_san have no effect without auto_encrypt.tls".to_owned(),
+            );
+        }
+        return Ok(None);
+    }
+    if files.cert_file.is_some() {
+        warnings.push("auto_encrypt.tls has no effect: the agent uses the certificate in cert_file".to_owned());
+        return Ok(None);
+    }
+    if is_server(config) {
+        return Err("auto_encrypt.tls is only for client agents: give a server cert_file and key_file, and set \
+                    auto_encrypt.allow_tls"
+            .to_owned());
+    }
+    if files.ca_file.is_none() && files.ca_path.is_none() {
+        return Err("auto_encrypt.tls is enabled, so ca_file or ca_path must be set to verify the servers".to_owned());
+    }
+    let ip = |text: &str| text.parse().map_err(|_| format!("{text:?} in auto_encrypt.ip_san is not an IP address"));
+    // A template may expand to several addresses.
+    let ips: Vec<IpAddr> = ips.iter().flat_map(|text| text.split_whitespace()).map(ip).collect::<Result<_, _>>()?;
+    Names::new(dns, &ips, domain).map(Some)
+}
+
+/// Validates a server's `auto_encrypt` settings.
+fn issued_lifetime(config: &PartialConfig, policy: &Policy) -> Result<Option<Duration>, String> {
+    let lifetime = config.auto_encrypt_cert_ttl()?;
+    if !config.auto_encrypt_allow_tls()? {
+        return Ok(None);
+    }
+    if !is_server(config) {
+        return Err("auto_encrypt.allow_tls is only for servers: set auto_encrypt.tls on a client agent".to_owned());
+    }
+    if !policy.verify_server_hostname {
+        return Err("auto_encrypt.allow_tls is enabled, so verify_server_hostname must be set: otherwise any client \
+                    agent with an issued certificate could act as a server"
+            .to_owned());
+    }
+    Ok(Some(lifetime))
+}
+
+/// Parses the list of cipher suites in the setting `key`, if it is set.
+fn cipher_suites(key: &str, list: &Option<String>, warnings: &mut Vec<String>) -> Result<Option<CipherSuites>, String> {
+    let Some(list) = list.as_deref().filter(|list| !list.is_empty()) else { return Ok(None) };
+    let (suites, obsolete) = CipherSuites::parse(list).map_err(|why| format!("{key}: {why}"))?;
+    if !obsolete.is_empty() {
+        warnings.push(format!(
+            "{key}: ignoring obsolete cipher suites that Lictor does not support: {}",
+            obsolete.join(", ")
+        ));
+    }
+    Ok(Some(suites))
 }
 
 /// Returns the purpose-specific path if it is set, and the default path otherwise.
@@ -126,11 +209,11 @@ mod tests {
     }
 
     #[test]
-    fn certificates_of_the_servers_making_are_refused_unless_there_is_one() {
-        let alone = json!({ "auto_encrypt": { "tls": true } });
-        assert!(plan(&alone).unwrap_err().contains("create a certificate for each agent"));
+    fn auto_encrypt_verifies_servers_and_yields_to_a_certificate_file() {
+        let automatic = plan(&json!({ "auto_encrypt": { "tls": true }, "ca_file": "ca" })).unwrap();
+        assert!(automatic.requested_names.is_some() && automatic.policy.verify_server_hostname);
         let with_own = json!({ "auto_encrypt": { "tls": true }, "cert_file": "c", "key_file": "k" });
-        assert!(plan(&with_own).is_ok());
+        assert_eq!(plan(&with_own).unwrap().requested_names, None);
     }
 
     #[test]

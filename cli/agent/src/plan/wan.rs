@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use lictor_core::config::{Retry, Wan};
 
-use super::addresses::{PeerAddresses, ip, joinable};
+use super::addresses::{PeerAddresses, ip, joinable, retry_joinable};
 use crate::plan::gossip;
 use crate::settings::PartialConfig;
 
@@ -22,7 +22,7 @@ pub(crate) struct Plan {
 
 /// Validates the WAN settings. Returns `None` if the pool is disabled.
 pub(crate) fn plan(config: &PartialConfig, addresses: &PeerAddresses) -> Result<Option<Plan>, String> {
-    let (start_join, join) = (joinable(&config.start_join_wan)?, joinable(&config.retry_join_wan)?);
+    let (start_join, join) = (joinable(&config.start_join_wan)?, retry_joinable(&config.retry_join_wan)?);
     let has_others = !start_join.is_empty() || !join.is_empty();
     let Ok(port) = u16::try_from(config.serf_wan_port()?) else {
         return match has_others {

@@ -1,7 +1,9 @@
 //! The certificates of a running agent, which a reload replaces.
 
+use std::sync::Arc;
+
 use lictor_http::listener::Handshake;
-use lictor_runtime::tls::{Acceptor, Files, Material, PeerTls, Policy};
+use lictor_runtime::tls::{Acceptor, Authority, Files, Issued, Material, PeerTls, Policy};
 use tracing::warn;
 
 use crate::plan::Plan;
@@ -15,25 +17,47 @@ pub(crate) struct Certificates {
     pub(crate) peers: Option<PeerTls>,
     /// For the HTTPS API; `None` if it is disabled.
     https: Option<Acceptor>,
+    /// The certificate from the servers; `None` without `auto_encrypt.tls`.
+    issued: Option<Arc<Issued>>,
 }
 
 impl Certificates {
     /// Loads the certificates that the plan names, and checks that they satisfy its settings.
     pub(crate) fn load(plan: &Plan) -> Result<Self, String> {
         let Tls { policy, verify_clients, .. } = &plan.tls;
-        let (material, https_material) = load(plan)?;
+        let issued = plan.tls.requested_names.clone().map(Issued::new);
+        let (material, https_material) = load(plan, issued.as_ref())?;
         let peers = uses_tls(&plan.tls).then(|| PeerTls::new(policy.clone(), &material)).transpose();
         let https = (!plan.https.is_empty()).then(|| https_material.server(*verify_clients)).transpose();
         Ok(Self {
             peers: peers.map_err(|error| error.to_string())?,
             https: https.map_err(|error| format!("HTTPS: {error}"))?.map(Acceptor::new),
+            issued,
         })
+    }
+
+    /// Opens the CA for `auto_encrypt.allow_tls`, if that is set. This may write to the data directory.
+    pub(crate) fn open_authority(&self, plan: &Plan) -> Result<(), String> {
+        if let Some((peers, lifetime)) = self.peers.as_ref().zip(plan.tls.issued_lifetime) {
+            peers.issue_with(Authority::open(plan.data_dir.as_deref(), lifetime).map_err(|error| error.to_string())?);
+        }
+        Ok(())
+    }
+
+    /// Requests a new certificate from the servers, if the agent uses `auto_encrypt.tls`.
+    pub(crate) fn renew(&self) {
+        if let Some(issued) = &self.issued {
+            issued.renew();
+        }
     }
 
     /// Replaces the certificates and the `verify_*` settings with those of a new plan. Open connections are not
     /// affected. On error, nothing changes.
     pub(crate) fn reload(&self, plan: &Plan) -> Result<(), String> {
-        let (material, https_material) = load(plan)?;
+        if self.issued.is_none() && plan.tls.requested_names.is_some() {
+            return Err("auto_encrypt.tls cannot be enabled by a reload: restart the agent".to_owned());
+        }
+        let (material, https_material) = load(plan, self.issued.as_ref())?;
         let https = self.https.as_ref().map(|acceptor| Ok((acceptor, https_material.server(plan.tls.verify_clients)?)));
         let https = https.transpose().map_err(|error: lictor_runtime::tls::Error| format!("HTTPS: {error}"))?;
         if let Some(peers) = &self.peers {
@@ -63,12 +87,13 @@ fn uses_tls(Tls { files, policy, .. }: &Tls) -> bool {
 }
 
 /// Loads the certificates for other agents, and those for HTTPS.
-fn load(plan: &Plan) -> Result<(Material, Material), String> {
-    let Tls { files, https_files, .. } = &plan.tls;
+fn load(plan: &Plan, issued: Option<&Arc<Issued>>) -> Result<(Material, Material), String> {
+    let Tls { files, https_files, suites, https_suites, .. } = &plan.tls;
     let material = load_files(files)?;
     let is_shared = files == https_files || plan.https.is_empty();
     let https_material = if is_shared { material.clone() } else { load_files(https_files)? };
-    Ok((material, https_material))
+    let complete = |material: Material, suites| material.with_cipher_suites(suites).with_issued(issued.cloned());
+    Ok((complete(material, suites.clone()), complete(https_material, https_suites.clone())))
 }
 
 fn load_files(files: &Files) -> Result<Material, String> {

@@ -83,6 +83,7 @@ impl Running {
             .map_err(|error| format!("cannot listen for gossip on {}: {error}", plan.peer_addresses.gossip_bind))?;
         let wan = listen_for_wan(plan.wan.as_ref())?;
         let certificates = Certificates::load(plan)?;
+        certificates.open_authority(plan)?;
         let Listeners { open: mut listeners, mut addresses } =
             Listeners::open(plan, certificates.handshake().as_ref())?;
         let (within, connector) = lictor_http::within_process();

@@ -353,7 +353,11 @@ impl Kind for Vec<AddressTemplate> {
     }
 
     fn templates(&mut self) -> Vec<&mut String> {
-        self.iter_mut().map(|address| &mut address.0).collect()
+        // A command may contain the templates of another program.
+        self.iter_mut()
+            .map(|address| &mut address.0)
+            .filter(|text| lictor_core::discovery::command_of(text).is_none())
+            .collect()
     }
 }
 

@@ -46,6 +46,7 @@ use crate::watch;
 pub(crate) const PROTOCOLS: RangeInclusive<i64> = 2..=3;
 
 const HOUR: Duration = Duration::from_hours(1);
+const CERTIFICATE_LIFETIMES: RangeInclusive<Duration> = Duration::from_secs(5)..=Duration::from_hours(8760);
 
 settings! {
     "Node" {
@@ -111,9 +112,9 @@ settings! {
         /// cluster.
         bootstrap: bool = false, "-bootstrap";
         /// IP addresses or host names of agents in the cluster to join. One agent is enough. The agent retries until
-        /// one of them responds.
+        /// one of them responds. An entry `exec=COMMAND` stands for the addresses that the command prints.
         retry_join: Vec<AddressTemplate>, "-retry-join=<address>";
-        /// Time between attempts to join.
+        /// Time between attempts to join. Unless `retry_max` is set, the first pauses are shorter: 1s, 2s, 4s and so on.
         retry_interval: Duration = Duration::from_secs(30), in ABOVE_ZERO, "-retry-interval=<duration>";
         /// Maximum number of attempts to join. The agent exits if they all fail. 0 means no limit.
         retry_max: u32 = 0, "-retry-max=<number>";
@@ -330,9 +331,20 @@ settings! {
         /// Accepts an agent as a server only if its certificate is valid for `server.<datacenter>.<domain>`. Implies
         /// `verify_outgoing`.
         verify_server_hostname | "tls.defaults.verify_server_hostname" | "tls.internal_rpc.verify_server_hostname": bool = false, on reload;
-        /// In Consul, this setting makes the agent request a certificate from the servers. Lictor's servers do not
-        /// issue certificates, so an agent with this setting also needs `cert_file` and `key_file`.
+        /// Comma-separated list of the allowed cipher suites, such as `TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384`. A list
+        /// that names no TLS 1.3 suite does not restrict TLS 1.3.
+        tls_cipher_suites | "tls.defaults.tls_cipher_suites": String, default "all supported suites", on reload;
+        /// Makes a server issue certificates to client agents. Requires `verify_server_hostname`.
+        auto_encrypt_allow_tls as "auto_encrypt.allow_tls": bool = false;
+        /// Lifetime of the certificates that a server issues. Client agents renew them before they expire.
+        auto_encrypt_cert_ttl as "auto_encrypt.cert_ttl": Duration = Duration::from_hours(72), in CERTIFICATE_LIFETIMES;
+        /// Makes a client agent get its certificate from the servers. Requires `ca_file` or `ca_path`, and implies
+        /// `verify_server_hostname`.
         auto_encrypt_tls as "auto_encrypt.tls": bool = false;
+        /// Additional DNS names in the certificate that a client agent requests.
+        auto_encrypt_dns_san as "auto_encrypt.dns_san": Vec<String>;
+        /// Additional IP addresses in the certificate that a client agent requests.
+        auto_encrypt_ip_san as "auto_encrypt.ip_san": Vec<AddressTemplate>;
     }
     "Certificates for HTTPS only" {
         /// Overrides `ca_file` for HTTPS clients.
@@ -345,6 +357,8 @@ settings! {
         https_key_file as "tls.https.key_file": String, default "`key_file`", on reload;
         /// Overrides `tls_min_version` for HTTPS clients.
         https_min_version as "tls.https.tls_min_version": String, default "`tls_min_version`", on reload;
+        /// Overrides `tls_cipher_suites` for HTTPS clients.
+        https_cipher_suites as "tls.https.tls_cipher_suites": String, default "`tls_cipher_suites`", on reload;
         /// Requires a certificate from HTTPS clients. If set to false, it overrides the top-level `verify_incoming` for
         /// these connections.
         https_verify_incoming as "tls.https.verify_incoming": bool, default "`verify_incoming_https`", on reload;
@@ -360,6 +374,8 @@ settings! {
         rpc_key_file as "tls.internal_rpc.key_file": String, default "`key_file`", on reload;
         /// Overrides `tls_min_version` for connections between agents.
         rpc_min_version as "tls.internal_rpc.tls_min_version": String, default "`tls_min_version`", on reload;
+        /// Overrides `tls_cipher_suites` for connections between agents.
+        rpc_cipher_suites as "tls.internal_rpc.tls_cipher_suites": String, default "`tls_cipher_suites`", on reload;
         /// Requires a certificate from other agents. If set to false, it overrides the top-level `verify_incoming` for
         /// these connections.
         rpc_verify_incoming as "tls.internal_rpc.verify_incoming": bool, default "`verify_incoming_rpc`", on reload;
@@ -394,7 +410,7 @@ settings! {
     }
     "Remote datacenters" {
         /// Addresses of servers in remote datacenters to join. One server is enough. This server retries until one of
-        /// them responds.
+        /// them responds. An entry `exec=COMMAND` stands for the addresses that the command prints.
         retry_join_wan: Vec<AddressTemplate>, "-retry-join-wan=<address>";
         /// Time between attempts to join a remote datacenter.
         retry_interval_wan: Duration = Duration::from_secs(30), in ABOVE_ZERO, "-retry-interval-wan=<duration>";

@@ -64,7 +64,6 @@ fn tables() -> String {
     text += &heading("Rejected settings", &["key", "advice"]);
     for promise in PROMISES {
         let names = promise.names.iter().map(|name| format!("{}.{name}", promise.key)).collect::<Vec<_>>();
-        let names = if names.is_empty() { vec![promise.key.to_owned()] } else { names };
         text += &row(&[&code(names.iter().map(String::as_str)), promise.instead]);
     }
     text

@@ -43,7 +43,7 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
     because("Lictor does not have these metrics", &[
         "telemetry.disable_compat_1.9", "telemetry.disable_per_tenancy_usage_metrics", "telemetry.enable_host_metrics",
     ], &[]),
-    because("Lictor does not discover agents through cloud providers; use retry_join", &[
+    because("Lictor does not discover agents through cloud providers; use exec= in retry_join", &[
         "retry_join_azure", "retry_join_ec2", "retry_join_gce",
     ], &["retry-join-ec2-region=", "retry-join-ec2-tag-key=", "retry-join-ec2-tag-value="]),
     because("Lictor does not restrict joins by source address; set encrypt to keep unauthorized agents out", &[
@@ -103,9 +103,6 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
     because("Lictor sends no usage data or update checks, and needs no license", &[
         "cloud", "disable_anonymous_signature", "disable_update_check", "license_path", "reporting",
     ], &[]),
-    because("servers do not issue certificates", &[
-        "auto_encrypt.allow_tls", "auto_encrypt.dns_san", "auto_encrypt.ip_san",
-    ], &[]),
     because("these settings apply only to connections to other agents; set them in tls.internal_rpc", &[
         "tls.https.verify_outgoing", "tls.https.verify_server_hostname",
     ], &[]),
@@ -127,7 +124,7 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
 /// protection off.
 pub(super) struct Promise {
     pub(super) key: &'static str,
-    /// The fields of the key's object that enable the protection. If there are none, the key itself enables it.
+    /// The fields of the key's object that enable the protection.
     pub(super) names: &'static [&'static str],
     pub(super) instead: &'static str,
 }
@@ -135,13 +132,7 @@ pub(super) struct Promise {
 #[rustfmt::skip]
 pub(super) const PROMISES: &[Promise] = &[
     Promise { key: "auto_config", names: &["enabled"], instead: "give each agent its own settings and certificate" },
-    Promise { key: "tls_cipher_suites", names: &[], instead: SUITES },
-    Promise { key: "tls.defaults.tls_cipher_suites", names: &[], instead: SUITES },
-    Promise { key: "tls.https.tls_cipher_suites", names: &[], instead: SUITES },
-    Promise { key: "tls.internal_rpc.tls_cipher_suites", names: &[], instead: SUITES },
 ];
-
-const SUITES: &str = "cipher suites are not configurable, and Lictor offers only suites without known weaknesses";
 
 /// Returns all ignored keys.
 pub(super) fn keys() -> impl Iterator<Item = &'static str> {
@@ -165,9 +156,6 @@ pub(super) fn refuse_promise(key: &str, value: &Value) -> Result<(), String> {
     let Some(Promise { names, instead, .. }) = PROMISES.iter().find(|promise| promise.key == key) else {
         return Ok(());
     };
-    if names.is_empty() && is_given(value) {
-        return Err(format!("'{key}' is not supported: {instead}"));
-    }
     match names.iter().find(|name| value.get(**name).is_some_and(is_given)) {
         Some(name) => Err(format!("'{key}.{name}' is not supported: {instead}")),
         None => Ok(()),
@@ -211,15 +199,10 @@ mod tests {
 
     #[test]
     fn only_promises_are_refused() {
-        for (key, value) in
-            [("auto_config", json!({ "enabled": true })), ("tls_cipher_suites", json!("TLS_RSA_WITH_AES_128_CBC_SHA"))]
-        {
-            assert!(refuse_promise(key, &value).unwrap_err().contains("is not supported"), "{key}");
-        }
+        assert!(refuse_promise("auto_config", &json!({ "enabled": true })).unwrap_err().contains("is not supported"));
         for (key, value) in [
             ("auto_config", json!({ "enabled": false, "intro_token": "a" })),
             ("auto_config", json!(null)),
-            ("tls_cipher_suites", json!("")),
             ("ui_dir", json!("/ui")),
         ] {
             assert_eq!(refuse_promise(key, &value), Ok(()), "{key}");

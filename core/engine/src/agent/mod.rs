@@ -224,6 +224,7 @@ impl Agent {
             Input::Resolved { name, addresses } => {
                 self.membership.handle_resolved(&mut self.cx, &name, &addresses);
             }
+            Input::Discovered { command, output } => self.membership.handle_discovered(&mut self.cx, &command, &output),
             Input::CheckDone { id, finding } => self.services.registrations.handle_check_result(now, id, finding),
             Input::Child { id, event } => self.services.runner.handle_child(now, id, event),
             Input::InvalidFrame { from, reason } => self.drop_message(from, reason),

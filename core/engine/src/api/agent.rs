@@ -111,6 +111,9 @@ pub enum Request {
     /// Applies the settings that a reload may change, besides [`Redefine`](Self::Redefine) and the log level. There is no
     /// such call over HTTP. The reply is `Done(false)` if a stored token takes precedence over one that has changed.
     Reconfigure(Box<Reloadable>),
+    /// Checks that the token may obtain a certificate for this node name. There is no such call over HTTP: see
+    /// [`auto_encrypt`](crate::auto_encrypt).
+    AuthorizeCertificate(String),
 }
 
 /// The settings of the core that a reload may change.
@@ -143,6 +146,7 @@ impl Request {
                 | Self::Checks
                 | Self::Service { .. }
                 | Self::ServicesNamed(_)
+                | Self::AuthorizeCertificate(_)
         )
     }
 }

@@ -217,6 +217,7 @@ fn action(request: &Request, response: &Response, agent: &str) -> Option<Need> {
             agent::Request::Join { .. } | agent::Request::Leave | agent::Request::SetToken { .. } => {
                 write("agent", agent)
             }
+            agent::Request::AuthorizeCertificate(node) => write("node", node),
             agent::Request::ForceLeave { .. } => write("operator", ""),
             agent::Request::StepDown
             | agent::Request::Redefine(_)

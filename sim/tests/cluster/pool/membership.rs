@@ -172,7 +172,11 @@ fn retry_join_continues_until_an_agent_answers() {
     let attempts: Vec<u32> = (cluster.pool_events(1).into_iter())
         .filter_map(|news| if let PoolEvent::RetryFailed { attempt, .. } = news { Some(attempt) } else { None })
         .collect();
-    assert_eq!(attempts, [1, 2, 3, 4], "that it is among those who are named does not count");
+    assert_eq!(
+        attempts,
+        [1, 2, 3, 4, 5, 6, 7, 8],
+        "at 0, 1, 3, 7, 15, 31, 61 and 91 s: its own address does not count"
+    );
     cluster.start(server(2));
     cluster.wait_for("they meet", SECOND * 31, |cluster| cluster.pool_members(2).len() == 2);
     assert_eq!(cluster.pool_events(1).last(), Some(&PoolEvent::RetrySucceeded { contacted: 2 }));

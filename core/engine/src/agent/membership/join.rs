@@ -3,10 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
+use bytes::Bytes;
+
 use crate::agent::action::{Action, Served};
 use crate::agent::context::Context;
 use crate::api::{Error, Response};
 use crate::config::{Config, Retry};
+use crate::discovery;
 use crate::error::Busy;
 use crate::gossip::{Gossip, JoinError, Status};
 use crate::id::Ticket;
@@ -22,6 +25,12 @@ const MAX_ADDRESSES: usize = 256;
 const MAX_PER_HOST: usize = 32;
 /// The timeout of resolving a host name.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout of a discovery command. The owner's timeout is shorter, so this one matters only if the owner never answers.
+const DISCOVER_TIMEOUT: Duration = discovery::TIMEOUT.saturating_add(Duration::from_secs(5));
+/// The pause after the first failure of `retry_join`. It doubles until it reaches the configured interval.
+const FIRST_RETRY: Duration = Duration::from_secs(1);
+/// The error for a command that does not come from the configuration.
+const COMMAND_REFUSED: &str = "exec= is allowed only in the settings retry_join and retry_join_wan";
 /// The deadline of a request, which a join never reaches.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -87,6 +96,8 @@ enum Due {
     Retry,
     /// The names of hosts that a join still waits for are given up.
     Resolve(JoinId),
+    /// The discovery commands that a join still waits for are given up.
+    Discover(JoinId),
 }
 
 /// The initiator of a join.
@@ -114,6 +125,8 @@ struct JoinId(u64);
 #[derive(Debug)]
 struct Join {
     purpose: Purpose,
+    /// The discovery commands that are still running.
+    commands: BTreeSet<String>,
     hosts: Vec<Host>,
     awaited: BTreeSet<SocketAddr>,
     /// The number of other agents that have answered.
@@ -200,6 +213,7 @@ impl Joins {
                 Due::Retry if is_leaving => {}
                 Due::Retry => self.retry(context, is_served),
                 Due::Resolve(id) => self.give_up_resolving(context, id),
+                Due::Discover(id) => self.give_up_discovering(context, id),
             }
         }
     }
@@ -225,17 +239,40 @@ impl Joins {
         Served::Later(Some(context.cx.now + CALL_TIMEOUT))
     }
 
-    fn begin(&mut self, context: &mut JoinContext<'_>, purpose: Purpose, addresses: &[String]) {
+    fn begin(&mut self, context: &mut JoinContext<'_>, purpose: Purpose, entries: &[String]) {
         self.last = JoinId(self.last.0 + 1);
-        let (id, now) = (self.last, context.cx.now);
-        let own = self.pool.own_address(&context.cx.config);
-        let mut join =
-            Join { purpose, hosts: Vec::new(), awaited: BTreeSet::new(), joined: 0, own: 0, errors: Vec::new() };
-        let mut names = Vec::new();
+        let id = self.last;
+        let (mut commands, mut addresses) = (BTreeSet::new(), Vec::new());
+        for entry in entries {
+            // Only the configuration may run a command.
+            match discovery::command_of(entry).filter(|_| purpose == Purpose::Retry) {
+                Some(command) => drop(commands.insert(command.to_owned())),
+                None => addresses.push(entry.clone()),
+            }
+        }
+        for command in &commands {
+            self.timers.set(Due::Discover(id), context.cx.now + DISCOVER_TIMEOUT);
+            context.cx.output(Output::Discover { command: command.clone() });
+        }
+        let (hosts, awaited, errors) = Default::default();
+        self.open.insert(id, Join { purpose, commands, hosts, awaited, joined: 0, own: 0, errors });
+        self.add_addresses(context, id, &addresses);
+        self.maybe_end(context, id);
+    }
+
+    /// Adds addresses to a join. Contacts the IP addresses, and has the host names resolved.
+    fn add_addresses(&mut self, context: &mut JoinContext<'_>, id: JoinId, addresses: &[String]) {
+        let Some(join) = self.open.get_mut(&id) else { return };
+        let (own, now) = (self.pool.own_address(&context.cx.config), context.cx.now);
+        let (mut wanted, mut names) = (BTreeSet::new(), Vec::new());
         for text in addresses {
+            if discovery::command_of(text).is_some() {
+                join.errors.push(COMMAND_REFUSED.to_owned());
+                continue;
+            }
             match Address::parse(text, own.port()) {
                 Address::At(address) if address == own => join.own += 1,
-                Address::At(address) => drop(join.awaited.insert(address)),
+                Address::At(address) => wanted.extend(join.awaited.insert(address).then_some(address)),
                 Address::Host { name, port } => {
                     let host = Host { name: name.clone(), port, text: text.clone() };
                     if may_be_host(&name) {
@@ -247,16 +284,38 @@ impl Joins {
                 }
             }
         }
-        context.gossip.join(now, join.awaited.iter().copied());
-        if !join.hosts.is_empty() {
+        context.gossip.join(now, wanted);
+        if !names.is_empty() {
             self.timers.set(Due::Resolve(id), now + RESOLVE_TIMEOUT);
         }
-        self.open.insert(id, join);
         for name in names {
             if self.resolving.insert(name.clone()) {
                 context.cx.output(Output::Resolve { name });
             }
         }
+    }
+
+    /// Handles the output of a discovery command, or the cause of its failure.
+    pub(super) fn handle_discovered(
+        &mut self,
+        context: &mut JoinContext<'_>,
+        command: &str,
+        output: &Result<Bytes, String>,
+    ) {
+        let Some((&id, join)) = self.open.iter_mut().find(|(_, join)| join.commands.contains(command)) else { return };
+        join.commands.remove(command);
+        match output.clone().and_then(|output| discovery::addresses(&output)) {
+            Ok(found) => self.add_addresses(context, id, &found[..found.len().min(MAX_ADDRESSES)]),
+            Err(cause) => join.errors.push(discovery::failure(command, &cause)),
+        }
+        self.maybe_end(context, id);
+    }
+
+    /// Gives up on commands whose result the owner has not reported in time.
+    fn give_up_discovering(&mut self, context: &mut JoinContext<'_>, id: JoinId) {
+        let Some(join) = self.open.get_mut(&id) else { return };
+        let commands = std::mem::take(&mut join.commands);
+        join.errors.extend(commands.iter().map(|command| discovery::failure(command, "timed out")));
         self.maybe_end(context, id);
     }
 
@@ -321,11 +380,15 @@ impl Joins {
     /// Ends a join that waits for nothing any more.
     fn maybe_end(&mut self, context: &mut JoinContext<'_>, id: JoinId) {
         let open = &mut self.open;
-        if open.get(&id).is_none_or(|join| !join.awaited.is_empty() || !join.hosts.is_empty()) {
+        if open
+            .get(&id)
+            .is_none_or(|join| !join.awaited.is_empty() || !join.hosts.is_empty() || !join.commands.is_empty())
+        {
             return;
         }
         let Some(Join { purpose, joined, own, errors, .. }) = open.remove(&id) else { return };
         self.timers.clear(&Due::Resolve(id));
+        self.timers.clear(&Due::Discover(id));
         match purpose {
             Purpose::Call(ticket) => {
                 let any = joined + own > 0 || errors.is_empty();
@@ -347,9 +410,14 @@ impl Joins {
         // Being joined by another agent counts as success, but reaching only our own address does not. Nor do other
         // members of the WAN pool, which always has this datacenter's servers.
         let has_other_members = self.pool == Pool::Lan && gossip.live() > 1;
-        let Retry { interval: again_in, max: most, .. } = self.pool.retry(&cx.config);
+        let is_success = joined > 0 || has_other_members || errors.is_empty();
+        let Retry { interval, max: most, .. } = self.pool.retry(&cx.config);
+        // Agents that start together find each other sooner. With `retry_max`, early attempts would shorten the time that
+        // the operator has allowed.
+        let is_early = !is_success && !self.was_joined && most == 0;
+        let again_in = if is_early { interval.min(FIRST_RETRY * (1 << self.attempts.min(16))) } else { interval };
         self.timers.set(Due::Retry, cx.now + again_in);
-        if joined > 0 || has_other_members || errors.is_empty() {
+        if is_success {
             let is_new = !std::mem::replace(&mut self.was_joined, true) || self.attempts > 0;
             self.attempts = 0;
             if is_new {

@@ -368,6 +368,14 @@ impl Membership {
         }
     }
 
+    /// Handles the output of a discovery command, or the cause of its failure.
+    pub(super) fn handle_discovered(&mut self, cx: &mut Context, command: &str, output: &Result<Bytes, String>) {
+        self.joins.handle_discovered(&mut JoinContext { cx, gossip: &mut self.gossip }, command, output);
+        if let Some(wan) = &mut self.wan {
+            wan.handle_discovered(cx, command, output);
+        }
+    }
+
     /// Handles the addresses of a host, of which there may be none.
     pub(super) fn handle_resolved(&mut self, cx: &mut Context, name: &str, addresses: &[IpAddr]) {
         self.joins.handle_resolved(&mut JoinContext { cx, gossip: &mut self.gossip }, name, addresses);

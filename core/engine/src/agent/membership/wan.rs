@@ -391,6 +391,11 @@ impl Wan {
         self.joins.handle_resolved(&mut JoinContext { cx, gossip: &mut self.gossip }, name, addresses);
     }
 
+    /// Handles the output of a discovery command, or the cause of its failure.
+    pub(super) fn handle_discovered(&mut self, cx: &mut Context, command: &str, output: &Result<Bytes, String>) {
+        self.joins.handle_discovered(&mut JoinContext { cx, gossip: &mut self.gossip }, command, output);
+    }
+
     /// Returns whether the others know that we have left.
     pub(super) const fn has_left(&self) -> bool {
         self.has_left

@@ -42,6 +42,7 @@ impl Agent {
                 self.services.serve_collecting(&self.cx, &mut self.rng, ticket, token.as_deref(), &request)
             }
             Request::Agent(agent::Request::StepDown) => return self.step_down(ticket),
+            Request::Agent(agent::Request::AuthorizeCertificate(_)) => Served::Now(Ok(Response::Done(true))),
             Request::Agent(agent::Request::AgentInfo) => {
                 Served::Now(Ok(Response::AgentInfo(Box::new(self.view.agent_info(self.cx.now)))))
             }

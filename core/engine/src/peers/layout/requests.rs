@@ -91,7 +91,7 @@ enums! {
         15 Redefine(definitions),
         16 SetLogLevel(level);
         V9: 17 SetToken { which, secret }, 18 ReplaceService(definition), 19 Service { id, known, wait }, 20 ServicesNamed(name);
-        V10: 21 Reconfigure(settings)
+        V10: 21 Reconfigure(settings), 22 AuthorizeCertificate(node)
     }
     operator::Request {
         0 RaftConfiguration { read },

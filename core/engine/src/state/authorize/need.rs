@@ -10,7 +10,7 @@ use crate::api::{
 };
 use crate::config::Acl;
 use crate::id::SessionId;
-use crate::rules::acl::{Access, Authority};
+use crate::rules::acl::{Access, Authority, Enforced};
 use crate::services::exec::layout::JobPath;
 use crate::state::store::Store;
 use crate::state::store::prepared::parse;
@@ -54,6 +54,8 @@ pub(crate) enum Need<'a> {
     Deregister(&'a Deregistration),
     /// Permission to write this node.
     WriteNode(&'a str),
+    /// Permission to write this node, even where rules for nodes are otherwise not enforced.
+    Certify(&'a str),
     /// Permission to create sessions of this node.
     WriteSessions(&'a str),
     /// Permission to run this named command.
@@ -180,6 +182,10 @@ impl<'a> Need<'a> {
             Self::RegisterKeepingNode(registration) => Judge::new(authority, store).register(registration, true),
             Self::Deregister(what) => Judge::new(authority, store).deregister(what),
             Self::WriteNode(name) => require(authority.may_write_node(name), || rule("node", name, "write")),
+            Self::Certify(name) => {
+                let strict = authority.clone().enforcing(Enforced { version_8: true, ..Enforced::default() });
+                Need::WriteNode(name).check(&strict, store, here)
+            }
             Self::WriteSessions(node) => require(authority.may_write_sessions(node), || rule("session", node, "write")),
             Self::RunCommand(name) => {
                 require(authority.may_run_command(name.as_bytes()), || rule("command", name, "write"))
@@ -256,6 +262,7 @@ fn of_agent(request: &agent::Request) -> Need<'_> {
         | agent::Request::UpdateCheck { .. }
         | agent::Request::ServiceMaintenance { .. }
         | agent::Request::NodeMaintenance { .. } => Need::AgentToken,
+        agent::Request::AuthorizeCertificate(node) => Need::Certify(node),
         agent::Request::SetToken { .. } => Need::SetAgentToken,
         agent::Request::StepDown
         | agent::Request::Redefine(_)

@@ -78,6 +78,7 @@ fn the_agent() -> Vec<(Request, Need<'static>)> {
         (agent::Request::StepDown, Need::Ownership),
         (agent::Request::Redefine(Box::default()), Need::Ownership),
         (agent::Request::Reconfigure(Box::default()), Need::Ownership),
+        (agent::Request::AuthorizeCertificate(text("n")), Need::Certify("n")),
         (agent::Request::SetLogLevel(text("debug")), Need::Ownership),
     ]
     .into_iter()

@@ -1,14 +1,14 @@
-//! Key of an authority, as other programs save it. `rcgen` itself reads PKCS#8 alone.
+//! Signs certificates with any key that rustls can load. `rcgen` itself reads only PKCS#8.
 
 use std::sync::Arc;
 
-use lictor_runtime::tls::rustls::crypto::ring;
-use lictor_runtime::tls::rustls::pki_types::PrivateKeyDer;
-use lictor_runtime::tls::rustls::{self, SignatureScheme};
 use rcgen::{
     PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519, PKCS_RSA_SHA256, PublicKeyData, SignatureAlgorithm,
     SigningKey,
 };
+use rustls::SignatureScheme;
+use rustls::crypto::ring;
+use rustls::pki_types::PrivateKeyDer;
 
 /// Algorithms by which an authority may sign.
 const ALGORITHMS: [(SignatureScheme, &SignatureAlgorithm); 4] = [
@@ -18,8 +18,9 @@ const ALGORITHMS: [(SignatureScheme, &SignatureAlgorithm); 4] = [
     (SignatureScheme::RSA_PKCS1_SHA256, &PKCS_RSA_SHA256),
 ];
 
-/// Key of an authority.
-pub(super) struct Signer {
+/// A private key with which `rcgen` can sign certificates.
+#[derive(Debug)]
+pub struct Signer {
     key: Arc<dyn rustls::sign::SigningKey>,
     scheme: SignatureScheme,
     algorithm: &'static SignatureAlgorithm,
@@ -28,9 +29,16 @@ pub(super) struct Signer {
 }
 
 impl Signer {
-    pub(super) fn new(key: PrivateKeyDer<'static>) -> Result<Self, String> {
+    /// Loads a key.
+    ///
+    /// # Errors
+    /// If the key is damaged, or its algorithm is not supported.
+    pub fn new(key: PrivateKeyDer<'static>) -> Result<Self, String> {
         let key = ring::default_provider().key_provider.load_private_key(key);
-        let key = key.map_err(|error| format!("the key cannot be used: {error}"))?;
+        Self::of(key.map_err(|error| format!("the key cannot be used: {error}"))?)
+    }
+
+    pub(super) fn of(key: Arc<dyn rustls::sign::SigningKey>) -> Result<Self, String> {
         let known = ALGORITHMS.into_iter().find(|(scheme, _)| key.choose_scheme(&[*scheme]).is_some());
         let (scheme, algorithm) = known.ok_or("the key's algorithm is not supported")?;
         let public_key = key.public_key().ok_or("cannot derive a public key from the private key")?.to_vec();
@@ -38,7 +46,8 @@ impl Signer {
     }
 
     /// Returns the public key with its algorithm, in DER format.
-    pub(super) fn public_key(&self) -> &[u8] {
+    #[must_use]
+    pub fn public_key(&self) -> &[u8] {
         &self.public_key
     }
 }

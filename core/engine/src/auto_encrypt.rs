@@ -1,0 +1,344 @@
+//! The decisions of `auto_encrypt`, with which servers issue TLS certificates to client agents.
+//!
+//! A client agent finds the [`servers`] through gossip and sends one of them a [`CertificateRequest`]. The server checks
+//! the [names](CertificateRequest::names), [authorizes](CertificateRequest::authorization) the token, applies the
+//! [`SigningRate`] and sends an [`Answer`]. The [`Schedule`] tells the client agent when to ask again. Keys, signatures
+//! and connections are the owner's job.
+//!
+//! A request is not a PKCS#10 signing request. It has a bare public key and two lists of names, so the requester cannot
+//! influence any other part of the certificate.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use lictor_base::codec;
+use serde::{Deserialize, Serialize};
+
+use crate::api::agent::{self, Member, MemberStatus};
+use crate::api::{Call, acl};
+use crate::config::Config;
+use crate::log_text::truncate;
+use crate::peers::server_info::{ROLE, ROLE_OF_SERVERS};
+use crate::rng::Rng;
+use crate::time::{Duration, Instant};
+
+/// The most bytes of an encoded request or answer.
+pub const MAX_MESSAGE_BYTES: usize = 64 << 10;
+
+/// The most DNS names in a request, and also the most IP addresses.
+pub const MAX_NAMES: usize = 64;
+
+/// The most gossip keys whose possession a request proves.
+pub const MAX_KEY_PROOFS: usize = 64;
+
+/// The most certificates that a server signs per second.
+pub const SIGNATURES_PER_SECOND: u32 = 50;
+
+/// The size of an uncompressed point on the curve P-256.
+const PUBLIC_KEY_BYTES: usize = 65;
+
+/// The names in a certificate.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Names {
+    /// DNS names, in lowercase and without a trailing dot.
+    pub dns: Vec<String>,
+    /// IP addresses.
+    pub ips: Vec<IpAddr>,
+}
+
+impl Names {
+    /// Validates and normalizes the names that a client agent wants in a cluster with this DNS domain.
+    ///
+    /// # Errors
+    /// Fails if there are too many names, or if a name is malformed, is a wildcard, or is reserved for servers.
+    pub fn new(dns: &[String], ips: &[IpAddr], domain: &str) -> Result<Self, String> {
+        if dns.len().max(ips.len()) > MAX_NAMES {
+            return Err(format!(
+                "auto_encrypt.dns_san and auto_encrypt.ip_san may each have at most {MAX_NAMES} entries"
+            ));
+        }
+        let suffix = format!(".{}", normalize(domain));
+        let checked = |given: &String| {
+            let name = normalize(given);
+            match flaw(&name, &suffix) {
+                Some(flaw) => Err(format!("the name {:?} in auto_encrypt.dns_san {flaw}", truncate(given, 256))),
+                None => Ok(name),
+            }
+        };
+        Ok(Self { dns: dns.iter().map(checked).collect::<Result<_, _>>()?, ips: ips.to_vec() })
+    }
+}
+
+fn normalize(name: &str) -> String {
+    name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase()
+}
+
+/// Returns why a client agent may not have a normalized name. `suffix` is the cluster's domain with a leading dot.
+fn flaw(name: &str, suffix: &str) -> Option<&'static str> {
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len()) && label.bytes().all(|c| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'_'))
+    };
+    if name.contains('*') {
+        Some("is a wildcard, which could match a server's name: list each name instead")
+    } else if name.parse::<IpAddr>().is_ok() {
+        Some("is an IP address: move it to auto_encrypt.ip_san")
+    } else if name.len() > 253 || !name.split('.').all(is_label) {
+        Some("is not a valid DNS name: use only letters, digits, hyphens and underscores between dots")
+    } else if name.strip_suffix(suffix).is_some_and(|rest| rest.rsplit('.').nth(1) == Some("server")) {
+        Some("is reserved for servers: remove it")
+    } else {
+        None
+    }
+}
+
+/// A client agent's request for a certificate. It does not implement `Debug`, because it contains a token.
+#[derive(Clone, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CertificateRequest {
+    /// The node name of the client agent.
+    pub node: String,
+    /// The public key: an uncompressed point on the curve P-256.
+    pub public_key: Vec<u8>,
+    /// Proofs that the client agent has a gossip key. They are valid for one connection only.
+    pub key_proofs: Vec<[u8; 32]>,
+    token: String,
+    wanted: Names,
+}
+
+impl CertificateRequest {
+    /// Returns the request of the client agent with this configuration. It uses the agent token, or else the default token.
+    #[must_use]
+    pub fn new(config: &Config, wanted: Names, public_key: Vec<u8>, mut key_proofs: Vec<[u8; 32]>) -> Self {
+        let token = config.acl.agent_token.as_ref().or(config.acl.token.as_ref()).cloned().unwrap_or_default();
+        key_proofs.truncate(MAX_KEY_PROOFS);
+        Self { node: config.name.clone(), public_key, key_proofs, token, wanted }
+    }
+
+    /// Encodes the request.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        codec::encode(self)
+    }
+
+    /// Decodes a request.
+    ///
+    /// # Errors
+    /// Fails if the bytes are not a well-formed request.
+    pub fn decode(bytes: &[u8]) -> Result<Self, String> {
+        let is_valid = |request: &Self| {
+            !request.node.is_empty()
+                && request.key_proofs.len() <= MAX_KEY_PROOFS
+                && request.public_key.len() == PUBLIC_KEY_BYTES
+                && request.public_key[0] == 4
+        };
+        codec::decode(bytes).ok().filter(is_valid).ok_or_else(|| "the certificate request is malformed".to_owned())
+    }
+
+    /// Returns all names of the certificate that a server in this datacenter and domain issues.
+    ///
+    /// # Errors
+    /// Fails as [`Names::new`] does.
+    pub fn names(&self, datacenter: &str, domain: &str) -> Result<Names, String> {
+        let mut names = Names::new(&self.wanted.dns, &self.wanted.ips, domain)?;
+        names.dns.extend([normalize(&format!("client.{datacenter}.{domain}")), "localhost".to_owned()]);
+        names.ips.extend([IpAddr::from(Ipv4Addr::LOCALHOST), IpAddr::from(Ipv6Addr::LOCALHOST)]);
+        names.dns.sort();
+        names.dns.dedup();
+        names.ips.sort();
+        names.ips.dedup();
+        Ok(names)
+    }
+
+    /// Returns the call that must succeed on the server before the server signs the certificate.
+    #[must_use]
+    pub fn authorization(&self) -> Call {
+        let mut call = Call::new(agent::Request::AuthorizeCertificate(self.node.clone()));
+        // A call without a token would count as the owner's, and one with an empty token would get the server's default token.
+        call.token = Some(if self.token.is_empty() { acl::ANONYMOUS.to_owned() } else { self.token.clone() });
+        call
+    }
+}
+
+/// A server's answer to a [`CertificateRequest`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Answer {
+    /// The server has issued a certificate.
+    Issued {
+        /// The certificate and those that prove its origin, in DER format.
+        chain: Vec<Vec<u8>>,
+        /// The time until the certificate expires.
+        lifetime: Duration,
+    },
+    /// The server has refused the request for this reason.
+    Refused(String),
+}
+
+impl Answer {
+    /// Encodes the answer.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        codec::encode(self)
+    }
+
+    /// Decodes an answer, and returns the chain and the lifetime of the certificate.
+    ///
+    /// # Errors
+    /// Fails with the reason of a refusal, or if the bytes are not an answer.
+    pub fn decode(bytes: &[u8]) -> Result<(Vec<Vec<u8>>, Duration), String> {
+        match codec::decode(bytes) {
+            Ok(Self::Issued { chain, lifetime }) => Ok((chain, lifetime)),
+            Ok(Self::Refused(why)) => Err(truncate(&why, 1024).into_owned()),
+            Err(_) => Err("the server's answer is malformed".to_owned()),
+        }
+    }
+}
+
+/// A server's limit on signatures: a leaky bucket that holds one second's worth.
+#[derive(Clone, Debug, Default)]
+pub struct SigningRate {
+    /// The time at which the bucket is empty.
+    drained_at: Instant,
+}
+
+impl SigningRate {
+    /// Counts a signature. Call this after authorization, so that unauthorized requests cannot use up the limit.
+    ///
+    /// # Errors
+    /// Fails if the limit has been reached.
+    pub fn admit(&mut self, now: Instant) -> Result<(), String> {
+        const SECOND: Duration = Duration::from_secs(1);
+        let drained_at = self.drained_at.max(now) + SECOND / SIGNATURES_PER_SECOND;
+        if drained_at > now + SECOND {
+            return Err(format!("the server has reached its limit of {SIGNATURES_PER_SECOND} certificates per second"));
+        }
+        self.drained_at = drained_at;
+        Ok(())
+    }
+}
+
+/// Returns the addresses of the live servers of a datacenter, starting at a random one.
+#[must_use]
+pub fn servers(members: &[Member], datacenter: &str, rng: &mut Rng) -> Vec<SocketAddr> {
+    let address = |member: &Member| {
+        let tag = |name: &str| member.tags.get(name).map(String::as_str);
+        let is_wanted =
+            member.status == MemberStatus::Alive && tag(ROLE) == Some(ROLE_OF_SERVERS) && tag("dc") == Some(datacenter);
+        Some(SocketAddr::new(member.address, tag("port").filter(|_| is_wanted)?.parse().ok()?))
+    };
+    let mut found: Vec<SocketAddr> = members.iter().filter_map(address).collect();
+    let first = rng.below(found.len().max(1) as u64);
+    found.rotate_left(usize::try_from(first).unwrap_or(0));
+    found
+}
+
+/// The pauses between a client agent's attempts to get a certificate.
+#[derive(Clone, Debug, Default)]
+pub struct Schedule {
+    /// The number of consecutive attempts in which no server was known.
+    searches: u32,
+    /// The number of attempts since the last success in which all servers failed.
+    failures: u32,
+}
+
+impl Schedule {
+    /// Returns the time until renewal: between 60 and 90 % of the lifetime, and at least a second. The spread keeps agents
+    /// that started together from renewing together.
+    pub fn after_success(&mut self, lifetime: Duration, rng: &mut Rng) -> Duration {
+        *self = Self::default();
+        rng.duration(lifetime / 10 * 6, lifetime / 10 * 9).max(Duration::from_secs(1))
+    }
+
+    /// Returns the pause after all servers have failed. It doubles up to ten seconds.
+    pub fn after_failure(&mut self, rng: &mut Rng) -> Duration {
+        self.searches = 0;
+        let longest = backoff(&mut self.failures, Duration::from_millis(250), Duration::from_secs(10));
+        rng.duration(longest / 2, longest)
+    }
+
+    /// Returns the pause while gossip knows no server. It doubles up to a second.
+    pub fn without_servers(&mut self) -> Duration {
+        backoff(&mut self.searches, Duration::from_millis(20), Duration::from_secs(1))
+    }
+}
+
+fn backoff(attempts: &mut u32, first: Duration, longest: Duration) -> Duration {
+    let pause = first * (1 << (*attempts).min(16));
+    *attempts = attempts.saturating_add(1);
+    pause.min(longest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::PeerId;
+
+    /// Returns a request as a modified client agent could send it, without the checks of [`Names::new`].
+    fn request(dns: &[&str]) -> CertificateRequest {
+        let config = Config::new(PeerId::default(), "c1", "10.0.0.1:8300".parse().unwrap());
+        let wanted = Names { dns: dns.iter().map(|name| (*name).to_owned()).collect(), ips: Vec::new() };
+        CertificateRequest::new(&config, wanted, vec![4; PUBLIC_KEY_BYTES], Vec::new())
+    }
+
+    #[test]
+    fn server_names_are_never_issued() {
+        for (name, why) in [
+            ("server.dc1.consul", "reserved"),
+            ("SERVER.Dc1.Consul.", "reserved"),
+            ("server.dc2.consul", "reserved"),
+            ("s1.server.dc1.consul", "reserved"),
+            ("*.dc1.consul", "wildcard"),
+            ("s*r.dc1.consul", "wildcard"),
+            ("server.dc1.consul..", "not a valid"),
+            ("server.dc1.consul\0.example", "not a valid"),
+            (" server.dc1.consul", "not a valid"),
+            ("\u{17f}erver.dc1.consul", "not a valid"),
+            ("", "not a valid"),
+            ("10.0.0.1", "ip_san"),
+        ] {
+            let error = request(&[name]).names("dc1", "Consul.").unwrap_err();
+            assert!(error.contains(why), "{name}: {error}");
+        }
+        assert!(request(&["server.dc1.a.example"]).names("dc1", "a.example").is_err());
+        assert!(request(&["a"; MAX_NAMES + 1]).names("dc1", "consul").unwrap_err().contains("at most 64"));
+    }
+
+    #[test]
+    fn other_names_are_added_to_the_defaults() {
+        let names = request(&["Server.Example.com.", "localhost"]).names("dc1", "consul").unwrap();
+        assert_eq!(names.dns, ["client.dc1.consul", "localhost", "server.example.com"]);
+        assert_eq!(names.ips.len(), 2);
+    }
+
+    #[test]
+    fn request_without_token_is_anonymous() {
+        assert_eq!(request(&[]).authorization().token.as_deref(), Some(acl::ANONYMOUS));
+    }
+
+    #[test]
+    fn malformed_requests_are_rejected() {
+        let bytes = request(&["a"]).encode();
+        assert!(CertificateRequest::decode(&bytes).is_ok());
+        assert!((0..bytes.len()).all(|length| CertificateRequest::decode(&bytes[..length]).is_err()));
+        let keyless = CertificateRequest { public_key: Vec::new(), ..request(&[]) };
+        assert!(CertificateRequest::decode(&keyless.encode()).is_err());
+    }
+
+    #[test]
+    fn signatures_are_limited() {
+        let mut rate = SigningRate::default();
+        let mut admitted = |millis| (0..1000).filter(|_| rate.admit(Instant::from_millis(millis)).is_ok()).count();
+        assert_eq!([0, 0, 100, 60_000].map(&mut admitted), [50, 0, 5, 50]);
+    }
+
+    #[test]
+    fn renewal_precedes_expiry_and_retries_back_off() {
+        let (mut schedule, mut rng) = (Schedule::default(), Rng::seeded(1));
+        let pauses: Vec<Duration> = (0..100).map(|_| schedule.after_failure(&mut rng)).collect();
+        assert!(pauses[0] <= Duration::from_millis(250) && (5..=10).contains(&pauses[99].as_secs()));
+        for _ in 0..100 {
+            assert!((600..=900).contains(&schedule.after_success(Duration::from_secs(1000), &mut rng).as_secs()));
+        }
+        assert!(schedule.after_failure(&mut rng) <= Duration::from_millis(250));
+    }
+}

@@ -1,0 +1,132 @@
+//! The client agent's side: gets a certificate, and renews it for as long as the agent runs.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use lictor_core::api::{Call, Response, agent};
+use lictor_core::auto_encrypt::{Answer, CertificateRequest, Schedule, servers};
+use lictor_core::duration;
+use lictor_core::rng::Rng;
+use rcgen::KeyPair;
+use rustls::crypto::ring;
+use rustls::sign::CertifiedKey;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{ENTRANCE, KEY_PROOF_LABEL, TIMEOUT, read_message, write_message};
+use crate::clock::time_of_day;
+use crate::error::describe;
+use crate::handle::Handle;
+use crate::random::random_seed;
+use crate::tls::{ClusterKeys, Issued, PeerTls, explain};
+
+/// The timeout for connecting to a server.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The interval at which the time of day is checked, and at which an unchanged failure is logged again.
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// Keeps `issued` supplied with a valid certificate. Never returns.
+pub(crate) async fn keep_certified(issued: Arc<Issued>, tls: PeerTls, keys: ClusterKeys, agent: Handle) {
+    let client = Client { issued, tls, keys, agent };
+    let (mut schedule, mut rng) = (Schedule::default(), Rng::seeded(random_seed()));
+    let mut reported: Option<(Instant, String)> = None;
+    tracing::info!("auto_encrypt: requesting a certificate from the servers");
+    loop {
+        let servers = client.servers(&mut rng).await;
+        let pause = match client.request_from_any(&servers).await {
+            Ok((server, lifetime)) => {
+                reported = None;
+                let valid = duration::format(lifetime);
+                tracing::info!("auto_encrypt: received a certificate from the server at {server}, valid for {valid}");
+                schedule.after_success(lifetime, &mut rng)
+            }
+            Err(_) if servers.is_empty() => schedule.without_servers(),
+            Err(why) => {
+                if reported.as_ref().is_none_or(|(at, before)| *before != why || at.elapsed() >= MINUTE) {
+                    tracing::warn!("auto_encrypt: cannot get a certificate, and will retry: {why}");
+                    reported = Some((Instant::now(), why));
+                }
+                schedule.after_failure(&mut rng)
+            }
+        };
+        tokio::select! {
+            () = wait(pause) => {}
+            () = client.issued.renewal_requested() => {}
+        }
+    }
+}
+
+/// Sleeps for a while, or until the time of day has advanced as much. Certificates expire by the time of day, which also
+/// passes while the machine is suspended.
+async fn wait(pause: Duration) {
+    let (deadline, due) = (Instant::now() + pause, time_of_day().map(|now| now + pause));
+    while Instant::now() < deadline && due.is_none_or(|due| time_of_day() < Some(due)) {
+        sleep(deadline.saturating_duration_since(Instant::now()).min(MINUTE)).await;
+    }
+}
+
+struct Client {
+    issued: Arc<Issued>,
+    tls: PeerTls,
+    keys: ClusterKeys,
+    agent: Handle,
+}
+
+impl Client {
+    /// Returns the servers that gossip knows, in the order in which to ask them.
+    async fn servers(&self, rng: &mut Rng) -> Vec<SocketAddr> {
+        match self.agent.call(Call::new(agent::Request::Members { wan: false })).await {
+            Ok(Response::Members(members)) => servers(&members, &self.agent.view().config().datacenter, rng),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Asks the servers in turn until one issues a certificate. The error has the reason of each server.
+    async fn request_from_any(&self, servers: &[SocketAddr]) -> Result<(SocketAddr, Duration), String> {
+        let mut reasons = Vec::new();
+        for server in servers {
+            let late = |_| Err(format!("no answer within {TIMEOUT:?}"));
+            match timeout(TIMEOUT, self.request(*server)).await.unwrap_or_else(late) {
+                Ok(lifetime) => return Ok((*server, lifetime)),
+                Err(why) => reasons.push(format!("server {server}: {why}")),
+            }
+        }
+        reasons.sort();
+        Err(reasons.join("; "))
+    }
+
+    /// Gets a certificate for a new key, installs it, and returns its lifetime.
+    async fn request(&self, server: SocketAddr) -> Result<Duration, String> {
+        let key = KeyPair::generate().map_err(|error| format!("cannot generate a key: {error}"))?;
+        let answer = self.exchange(server, key.public_key_raw()).await.map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => {
+                "the server closed the connection: check that it has auto_encrypt.allow_tls set".to_owned()
+            }
+            _ => explain(&error).unwrap_or_else(|| describe(&error)),
+        })?;
+        let (chain, lifetime) = Answer::decode(&answer)?;
+        let chain = chain.into_iter().map(Into::into).collect();
+        let certificate = CertifiedKey::from_der(chain, key.into(), &ring::default_provider());
+        self.issued.replace(certificate.map_err(|error| format!("the issued certificate cannot be used: {error}"))?);
+        Ok(lifetime)
+    }
+
+    /// Sends the request and returns the encoded answer. The token is sent only to a peer that has proved to be a server.
+    async fn exchange(&self, server: SocketAddr, public_key: &[u8]) -> io::Result<Vec<u8>> {
+        let (connector, name) = self.tls.entrance_connector().ok_or_else(|| io::Error::other("ca_file is not set"))?;
+        let mut stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(server)).await??;
+        stream.set_nodelay(true)?;
+        stream.write_all(&[ENTRANCE]).await?;
+        let mut stream = connector.connect(name, stream).await?;
+        let secret = stream.get_ref().1.export_keying_material([0; 32], KEY_PROOF_LABEL, None);
+        let proofs = self.keys.proofs(&secret.map_err(io::Error::other)?);
+        let names = self.issued.names().clone();
+        let request = CertificateRequest::new(self.agent.view().config(), names, public_key.to_vec(), proofs);
+        write_message(&mut stream, &request.encode()).await?;
+        read_message(&mut stream).await
+    }
+}

@@ -1,0 +1,100 @@
+//! Runs the commands of `retry_join = ["exec=COMMAND"]`.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use lictor_core::discovery::{self, MAX_OUTPUT_BYTES};
+use lictor_core::io::Input;
+use lictor_core::log_text::truncate;
+use tokio::io::AsyncReadExt as _;
+use tokio::net::unix::pipe;
+use tokio::time::timeout;
+
+use crate::error::describe;
+use crate::process::{Group, shell};
+use crate::task_tracker::TaskTracker;
+
+/// The script that leads the process group. It runs the command `$1` with the shell `$0`, reports the exit code on standard
+/// error, and kills the group. The agent could not safely kill background processes itself after it has reaped the leader,
+/// because the group's ID may have been reused by then.
+const SUPERVISOR: &str = r#""$0" -c "$1"; printf '\nlictor-exit-code=%d\n' "$?" >&2; kill -s KILL 0"#;
+
+/// The text before the exit code in the report of [`SUPERVISOR`].
+const EXIT_CODE: &str = "\nlictor-exit-code=";
+
+/// The most bytes of standard error that are quoted in a failure.
+const QUOTED_BYTES: usize = 512;
+
+/// Runs a command in the background, and sends the result to the agent.
+pub(crate) fn start(tasks: &TaskTracker, command: String) {
+    let own = tasks.clone();
+    tasks.spawn(async move {
+        let output = run(&own, &command, discovery::TIMEOUT).await;
+        // The agent reports nothing if another entry of `retry_join` succeeds.
+        if let Err(cause) = &output {
+            tracing::warn!("agent: {}", discovery::failure(&command, cause));
+        }
+        own.send(Input::Discovered { command, output });
+    });
+}
+
+/// Runs a command and returns its standard output. Dropping the future kills the command.
+async fn run(tasks: &TaskTracker, command: &str, limit: Duration) -> Result<Bytes, String> {
+    let late = |_| Err(format!("was killed because it did not finish within {limit:?}"));
+    let (output, errors) = timeout(limit, collect(tasks, command)).await.unwrap_or_else(late)?;
+    let errors = String::from_utf8_lossy(&errors);
+    let Some((errors, report)) = errors.rsplit_once(EXIT_CODE) else { return Err("was killed by a signal".to_owned()) };
+    match (report.lines().next().unwrap_or_default(), errors.trim()) {
+        ("0", _) => Ok(output.into()),
+        (code, "") => Err(format!("exited with code {code}")),
+        (code, errors) => Err(format!("exited with code {code}: {:?}", truncate(errors, QUOTED_BYTES))),
+    }
+}
+
+/// Starts a command, and returns its standard output and standard error once both are closed.
+async fn collect(tasks: &TaskTracker, command: &str) -> Result<(Vec<u8>, Vec<u8>), String> {
+    let failed = |error: io::Error| format!("could not be started: {}", describe(&error));
+    let ((output, stdout), (errors, stderr)) = (io::pipe().map_err(failed)?, io::pipe().map_err(failed)?);
+    let shell = shell();
+    let program = ["/bin/sh", "-c", SUPERVISOR, &shell, command];
+    let _group = Group::start_writing_to(tasks, &program, stdout, stderr).await.map_err(failed)?;
+    tokio::try_join!(read(output), read(errors))
+}
+
+async fn read(reader: io::PipeReader) -> Result<Vec<u8>, String> {
+    let failed = |error: io::Error| format!("has output that cannot be read: {}", describe(&error));
+    let reader = pipe::Receiver::from_owned_fd(reader.into()).map_err(failed)?;
+    let mut bytes = Vec::new();
+    reader.take(MAX_OUTPUT_BYTES as u64 + 1).read_to_end(&mut bytes).await.map_err(failed)?;
+    if bytes.len() > MAX_OUTPUT_BYTES {
+        return Err(format!("was killed because it printed more than {} KiB", MAX_OUTPUT_BYTES >> 10));
+    }
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::process::testing::{gone, hanging, numbers, tasks};
+
+    #[tokio::test]
+    async fn slow_command_is_killed_with_its_children() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("numbers");
+        let (tasks, _end, _inbox) = tasks();
+        let command = hanging(&file);
+        let expire = async {
+            let found = numbers(&file, 3).await;
+            // A paused clock jumps to the next timer.
+            tokio::time::pause();
+            found
+        };
+        let (result, found) = tokio::join!(run(&tasks, &command, Duration::from_secs(60)), expire);
+        tokio::time::resume();
+        assert_eq!(result.unwrap_err(), "was killed because it did not finish within 60s");
+        for number in found {
+            gone(number).await;
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! The certificate authority with which one server signs certificates for `auto_encrypt`.
+//!
+//! Each server has its own authority. The key never enters the engine, so no log entry, snapshot or response can contain it.
+
+use std::fs;
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::time::Duration;
+
+use lictor_core::auto_encrypt::Names;
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, SignatureAlgorithm,
+};
+use rustls::sign::CertifiedKey;
+
+use super::endorsement::ENDORSER;
+use super::{Error, Signer, pem};
+use crate::error::describe;
+use crate::random::random_bytes;
+
+/// The folder in the data directory with the authority's files.
+const FOLDER: &str = "auto-encrypt";
+
+/// The time by which a certificate is backdated, because the clocks of other machines may be behind.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(60);
+
+/// One server's certificate authority for client agents.
+pub struct Authority {
+    key: KeyPair,
+    /// The lifetime of the certificates that it issues.
+    lifetime: Duration,
+}
+
+impl std::fmt::Debug for Authority {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Authority")
+    }
+}
+
+/// A client agent's public key: an uncompressed point on the curve P-256.
+struct PublicKey<'a>(&'a [u8]);
+
+impl PublicKeyData for PublicKey<'_> {
+    fn der_bytes(&self) -> &[u8] {
+        self.0
+    }
+
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        &PKCS_ECDSA_P256_SHA256
+    }
+}
+
+impl Authority {
+    /// Loads the authority from a data directory, or creates it there. Without a directory, it exists only in memory.
+    ///
+    /// # Errors
+    /// If the key file is damaged, or a file cannot be written.
+    pub fn open(data_dir: Option<&Path>, lifetime: Duration) -> Result<Self, Error> {
+        let failed = |error: rcgen::Error| Error::Incomplete(format!("cannot create the auto_encrypt CA: {error}"));
+        let created = || KeyPair::generate().map(|key| Self { key, lifetime }).map_err(failed);
+        let Some(folder) = data_dir.map(|directory| directory.join(FOLDER)) else { return created() };
+        let (key_file, ca_file) = (folder.join("ca-key.pem"), folder.join("ca.pem"));
+        let authority = if key_file.exists() {
+            let key = pem::private_key(&key_file).ok().and_then(|key| KeyPair::try_from(&key).ok());
+            let why =
+                "the key of the auto_encrypt CA cannot be read: restore the file, or delete it to create a new CA";
+            Self { key: key.ok_or_else(|| pem::content(&key_file, why))?, lifetime }
+        } else {
+            let authority = created()?;
+            write(&folder, &key_file, &authority.key.serialize_pem())?;
+            authority
+        };
+        let subject_key = authority.key.subject_public_key_info();
+        let has_key = |der: &[u8]| der.windows(subject_key.len()).any(|part| part == subject_key);
+        if !pem::certificates(&ca_file).is_ok_and(|found| found.iter().any(|certificate| has_key(certificate))) {
+            write(&folder, &ca_file, &authority.parameters().self_signed(&authority.key).map_err(failed)?.pem())?;
+        }
+        Ok(authority)
+    }
+
+    /// Returns the parameters of the authority's own certificate.
+    fn parameters(&self) -> CertificateParams {
+        // The authorities of different servers need different names, because users put them into one file.
+        let id = self.key.public_key_raw().iter().take(9).fold(0, |id: u64, byte| id << 8 | u64::from(*byte));
+        let mut parameters = named(format!("Lictor auto_encrypt CA {id:016x}"));
+        parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+        parameters
+    }
+
+    /// Signs a certificate, and endorses it with the server's own certificate. `now` is the time since 1970. Returns the chain
+    /// that the module `endorsement` describes, and the time until the chain expires.
+    pub(crate) fn issue(
+        &self,
+        server: &CertifiedKey,
+        (node, public_key): (&str, &[u8]),
+        names: &Names,
+        now: Duration,
+    ) -> Result<(Vec<Vec<u8>>, Duration), String> {
+        let failed = |error: rcgen::Error| format!("cannot sign the certificate: {error}");
+        let now = Duration::from_secs(now.as_secs());
+        // The chain is valid no longer than the server's certificate, and the client agent must renew before that expires.
+        let expires = server.cert.iter().filter_map(|der| expiry(der)).fold(now + self.lifetime, Duration::min);
+        if expires <= now {
+            return Err("the server's own certificate has expired: replace its cert_file".to_owned());
+        }
+        let dated = |mut parameters: CertificateParams| {
+            let epoch = rcgen::date_time_ymd(1970, 1, 1);
+            (parameters.not_before, parameters.not_after) = (epoch + now - CLOCK_TOLERANCE, epoch + expires);
+            parameters.serial_number = Some(random_bytes::<16>().to_vec().into());
+            parameters
+        };
+
+        let endorser = Issuer::new(named(ENDORSER.to_owned()), Signer::of(server.key.clone())?);
+        let endorsement = dated(self.parameters()).signed_by(&self.key, &endorser).map_err(failed)?;
+
+        // The spaces keep programs from reading the common name as a host name.
+        let mut parameters = dated(named(format!("Lictor client agent {node}").chars().take(64).collect()));
+        for name in &names.dns {
+            parameters.subject_alt_names.push(SanType::DnsName(name.clone().try_into().map_err(failed)?));
+        }
+        parameters.subject_alt_names.extend(names.ips.iter().copied().map(SanType::IpAddress));
+        parameters.is_ca = IsCa::ExplicitNoCa;
+        parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        // Client agents also accept connections.
+        parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
+        parameters.use_authority_key_identifier_extension = true;
+        let issuer = Issuer::new(self.parameters(), &self.key);
+        let certificate = parameters.signed_by(&PublicKey(public_key), &issuer).map_err(failed)?;
+
+        let chain = [certificate.der(), endorsement.der()].into_iter().chain(&server.cert);
+        Ok((chain.map(|der| der.to_vec()).collect(), expires - now))
+    }
+}
+
+fn named(common_name: String) -> CertificateParams {
+    let mut parameters = CertificateParams::default();
+    parameters.distinguished_name = DistinguishedName::new();
+    parameters.distinguished_name.push(DnType::CommonName, common_name);
+    parameters
+}
+
+/// Returns when a certificate expires, as the time since 1970.
+fn expiry(der: &[u8]) -> Option<Duration> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
+    Some(Duration::from_secs(u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0)))
+}
+
+/// Writes a file atomically. Only its owner can read it.
+fn write(folder: &Path, path: &Path, text: &str) -> Result<(), Error> {
+    let written = || -> io::Result<()> {
+        fs::create_dir_all(folder)?;
+        let mut file = tempfile::NamedTempFile::new_in(folder)?;
+        file.write_all(text.as_bytes())?;
+        file.as_file().sync_all()?;
+        file.persist(path)?;
+        fs::File::open(folder)?.sync_all()
+    };
+    written().map_err(|error| pem::content(path, format!("cannot write the file: {}", describe(&error))))
+}

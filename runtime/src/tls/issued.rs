@@ -1,0 +1,67 @@
+//! The certificate that a client agent gets through `auto_encrypt`.
+
+use std::sync::Arc;
+
+use lictor_core::auto_encrypt::Names;
+use rustls::SignatureScheme;
+use rustls::client::ResolvesClientCert;
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use tokio::sync::{Notify, watch};
+
+/// A client agent's current certificate from `auto_encrypt`. The certificate and its key exist only in memory. Every
+/// handshake uses the newest certificate.
+#[derive(Debug)]
+pub struct Issued {
+    names: Names,
+    current: watch::Sender<Option<Arc<CertifiedKey>>>,
+    renewal: Notify,
+}
+
+impl Issued {
+    /// Returns an empty slot for a certificate that has these names in addition to the default ones.
+    #[must_use]
+    pub fn new(names: Names) -> Arc<Self> {
+        Arc::new(Self { names, current: watch::Sender::new(None), renewal: Notify::new() })
+    }
+
+    /// Makes the agent request a new certificate without waiting for the renewal time.
+    pub fn renew(&self) {
+        self.renewal.notify_one();
+    }
+
+    /// Waits for a call of [`renew`](Self::renew).
+    pub(crate) async fn renewal_requested(&self) {
+        self.renewal.notified().await;
+    }
+
+    pub(crate) const fn names(&self) -> &Names {
+        &self.names
+    }
+
+    pub(crate) fn replace(&self, certificate: CertifiedKey) {
+        self.current.send_replace(Some(Arc::new(certificate)));
+    }
+
+    /// Waits until there is a certificate.
+    pub(crate) async fn available(&self) {
+        // The channel stays open, because `self` is its sender.
+        let _ = self.current.subscribe().wait_for(Option::is_some).await;
+    }
+}
+
+impl ResolvesServerCert for Issued {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        self.current.borrow().clone()
+    }
+}
+
+impl ResolvesClientCert for Issued {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        self.current.borrow().clone()
+    }
+
+    fn has_certs(&self) -> bool {
+        self.current.borrow().is_some()
+    }
+}

@@ -1,0 +1,225 @@
+//! `auto_encrypt`: client agents get their certificates from the servers.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt as _;
+
+use lictor_tests::agent::{Process, Signal};
+use lictor_tests::{Agent, cluster, until};
+use serde_json::{Value, json};
+
+use crate::security_page::blocks;
+use crate::tls::{Authority, https_port, lictor, told};
+
+const RECEIVED: &str = "auto_encrypt: received a certificate";
+const PAGE: &str = include_str!("../../../docs/guide/security.md");
+
+/// A CA with a server certificate. Its directory also holds the agents' files.
+struct Site(Authority);
+
+impl Site {
+    fn new() -> Self {
+        let authority = Authority::new();
+        authority.run(&["cert", "create", "-server"]);
+        authority.run(&["cert", "create", "-client"]);
+        Self(authority)
+    }
+
+    /// Writes an example of the security guide and further settings to files, and returns the options for both.
+    fn configure(&self, name: &str, example: usize, settings: &Value) -> [String; 2] {
+        let example = blocks(PAGE, "Automatic certificates for client agents", "json")[example];
+        let files = [("guide", example.replace("/etc/lictor/", &self.0.text(""))), ("own", settings.to_string())];
+        files.map(|(kind, text)| {
+            let path = self.0.text(&format!("{name}-{kind}.json"));
+            fs::write(&path, text).unwrap();
+            format!("-config-file={path}")
+        })
+    }
+
+    fn server(&self, name: &str, expect: usize, settings: &Value) -> Vec<String> {
+        [cluster::server_of(expect, name, &self.0.path("")), self.configure(name, 0, settings).into()].concat()
+    }
+
+    fn client(&self, name: &str, server: &Agent, settings: &Value) -> Vec<String> {
+        let options = [cluster::client(name, &self.0.path("")), self.configure(name, 1, settings).into()].concat();
+        cluster::joining(options, server)
+    }
+}
+
+fn wait_for_line(agent: &Agent, line: &str) {
+    until(line, || agent.output().contains(line).then_some(()));
+}
+
+fn wait_for_write(agent: &Agent, token: &str) {
+    let target = format!("/v1/kv/a?token={token}");
+    until("a write succeeds", || (agent.ask("PUT", &target, b"1").status == 200).then_some(()));
+}
+
+fn wait_for_renewal(client: &Agent, trigger: impl FnOnce()) {
+    let before = client.output().matches(RECEIVED).count();
+    trigger();
+    until("the certificate is renewed", || (client.output().matches(RECEIVED).count() > before).then_some(()));
+}
+
+#[test]
+fn client_agent_gets_and_renews_certificates_while_servers_come_and_go() {
+    let site = Site::new();
+    let short = json!({ "auto_encrypt": { "cert_ttl": "5s" } });
+    let mut servers = vec![Agent::start(&site.server("s0", 3, &short))];
+    for name in ["s1", "s2"] {
+        servers.push(Agent::start(&cluster::joining(site.server(name, 3, &short), &servers[0])));
+    }
+    cluster::wait_for_voters(&servers[0], &servers.iter().collect::<Vec<_>>());
+    let client = Agent::start(&site.client("c", &servers[0], &json!({})));
+    wait_for_write(&client, "");
+    wait_for_line(&client, "valid for 5s");
+    let snapshot = client.get("/v1/snapshot");
+    assert_eq!(snapshot.status, 200);
+
+    let leader = until("there is a leader", || cluster::leader(&client, &servers));
+    wait_for_renewal(&client, || _ = servers.remove(leader).end(Signal::KILL));
+    wait_for_write(&client, "");
+    until("the snapshot is restored", || {
+        (client.ask("PUT", "/v1/snapshot", &snapshot.body).status == 200).then_some(())
+    });
+    wait_for_renewal(&client, || {});
+
+    // The restarted server has no open connections, and must verify certificates that other servers have issued.
+    let ca_file = site.0.path(&format!("s{leader}/auto-encrypt/ca.pem"));
+    let ca = fs::read(&ca_file).unwrap();
+    let restarted = Agent::start(&cluster::joining(site.server(&format!("s{leader}"), 3, &short), &servers[0]));
+    assert_eq!(fs::read(&ca_file).unwrap(), ca);
+    client.end(Signal::KILL);
+    wait_for_write(&Agent::start(&site.client("c", &restarted, &json!({}))), "");
+}
+
+#[test]
+fn issued_certificate_serves_https_and_reaches_agents_with_files() {
+    let site = Site::new();
+    let server = Agent::start(&site.server("s", 1, &json!({})));
+    let settings = json!({
+        "ports": { "https": 0 }, "verify_incoming_rpc": true, "disable_remote_exec": false,
+        "auto_encrypt": { "dns_san": ["Web.Example.com"], "ip_san": ["192.0.2.7"] }
+    });
+    let client = Agent::start(&site.client("c", &server, &settings));
+    wait_for_write(&client, "");
+    let (address, ca) = (format!("https://127.0.0.1:{}", https_port(&client)), site.0.text("s/auto-encrypt/ca.pem"));
+    let get = |ca: &str, name: &str| {
+        let (ca, name) = (format!("-ca-file={ca}"), format!("-tls-server-name={name}"));
+        told(&lictor(&address, &["kv", "get", &ca, &name, "a"]).output().unwrap())
+    };
+    for name in ["localhost", "127.0.0.1", "web.example.com", "192.0.2.7"] {
+        assert_eq!(get(&ca, name), "1\n", "{name}");
+    }
+    assert!(get(&ca, "server.dc1.consul").contains("not for server.dc1.consul"));
+    assert!(get(&site.0.text("consul-agent-ca.pem"), "localhost").contains("unknown authority"));
+
+    // Client agents send the output of remote execution directly to each other.
+    let verify = json!({ "verify_incoming": true, "verify_server_hostname": true });
+    let mut with_files = cluster::joining(cluster::client("f", &site.0.path("")), &server);
+    with_files.push(site.0.config("f.json", "dc1-client-consul-0", &verify));
+    let with_files = Agent::start(&with_files);
+    wait_for_write(&with_files, "");
+    let exec = || lictor(&with_files.address().to_string(), &["exec", "-node=^c$", "echo", "hello"]).output().unwrap();
+    until("the command runs", || told(&exec()).contains("c: hello").then_some(()));
+    assert!(!with_files.output().contains("refused a"), "{}", with_files.output());
+
+    let key_file = site.0.path("s/auto-encrypt/ca-key.pem");
+    assert_eq!(fs::metadata(&key_file).unwrap().permissions().mode() & 0o777, 0o600);
+    let key = fs::read_to_string(&key_file).unwrap();
+    for shown in
+        [server.output(), server.get("/v1/agent/self").text().into(), server.get("/v1/kv/?recurse").text().into()]
+    {
+        assert!(!shown.contains(key.lines().nth(2).unwrap()));
+    }
+    server.end(Signal::KILL);
+    fs::write(&key_file, &key[..60]).unwrap();
+    let mut damaged = Process::agent(&site.server("s", 1, &json!({})));
+    assert_eq!(damaged.wait().code(), Some(1));
+    assert!(damaged.output().contains("delete it to create a new CA"), "{}", damaged.output());
+}
+
+#[test]
+fn request_needs_write_permission_for_the_node() {
+    let site = Site::new();
+    let acl = |tokens: Value| json!({ "acl": { "enabled": true, "default_policy": "deny", "tokens": tokens } });
+    // The server's own default token must not stand in for a missing one.
+    let server = Agent::start(&site.server("s", 1, &acl(json!({ "initial_management": "root", "default": "root" }))));
+    wait_for_write(&server, "root");
+    let token_for = |node: &str| {
+        let body = json!({ "NodeIdentities": [{ "NodeName": node, "Datacenter": "dc1" }] }).to_string();
+        server.ask("PUT", "/v1/acl/token?token=root", body.as_bytes()).json()["SecretID"].as_str().unwrap().to_owned()
+    };
+    let client = Agent::start(&site.client("c", &server, &acl(json!({}))));
+    wait_for_line(&client, "set acl.tokens.agent to a token that has write permission for the node \"c\"");
+    let use_token = |token: &str| {
+        site.configure("c", 1, &acl(json!({ "agent": token })));
+        client.signal(Signal::HUP);
+    };
+    use_token("no-such-token");
+    wait_for_line(&client, "ACL not found: set acl.tokens.agent");
+    use_token(&token_for("other"));
+    until("the other node's token is refused", || {
+        let output = client.output();
+        output.rsplit("ACL not found: set").next()?.contains("cannot get a certificate").then_some(())
+    });
+    assert!(!server.output().contains("issued a certificate"), "{}", server.output());
+    let token = token_for("c");
+    wait_for_renewal(&client, || use_token(&token));
+    wait_for_write(&client, "root");
+    assert!(!server.output().contains(&token) && !client.output().contains(&token));
+}
+
+#[test]
+fn failed_requests_are_explained() {
+    let (site, other) = (Site::new(), Site::new());
+    let unwilling = Agent::start(&site.server("u", 1, &json!({ "auto_encrypt": { "allow_tls": false } })));
+    let client = Agent::start(&site.client("c1", &unwilling, &json!({})));
+    wait_for_line(&client, "check that it has auto_encrypt.allow_tls set");
+    wait_for_line(&unwilling, "auto_encrypt.allow_tls is not set");
+
+    let server = Agent::start(&site.server("s", 1, &json!({})));
+    let foreign = Agent::start(&other.client("c2", &server, &json!({})));
+    wait_for_line(&foreign, "the certificate is signed by an unknown authority");
+
+    let port = server.get("/v1/agent/self").json()["Member"]["Tags"]["port"].as_str().unwrap().to_owned();
+    let mut plain = TcpStream::connect(format!("127.0.0.1:{port}")).unwrap();
+    plain.write_all(b"E and no TLS").unwrap();
+    let _ = plain.read_to_end(&mut Vec::new());
+    drop(plain);
+    wait_for_line(&server, "the peer does not use TLS on this port");
+    assert!(!server.output().contains("issued a certificate"));
+}
+
+#[test]
+fn first_write_waits_for_the_certificate_in_a_cluster_with_a_gossip_key() {
+    let (site, settings) = (Site::new(), json!({ "encrypt": "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s=" }));
+    let server = Agent::start(&site.server("s", 1, &settings));
+    wait_for_write(&server, "");
+    Agent::start(&site.client("c", &server, &settings)).put("/v1/kv/a", b"2");
+}
+
+#[test]
+fn unsafe_settings_prevent_the_start() {
+    let site = Site::new();
+    let server = |settings: Value| site.server("s", 1, &settings);
+    let client =
+        |settings: Value| [cluster::client("c", &site.0.path("")), site.configure("c", 1, &settings).into()].concat();
+    let refused = |options: Vec<String>, why: &str| {
+        let mut process = Process::agent(&options);
+        assert_eq!(process.wait().code(), Some(1), "{why}");
+        assert!(process.output().contains(why), "{}", process.output());
+    };
+    refused(server(json!({ "verify_server_hostname": false })), "verify_server_hostname must be set");
+    refused(server(json!({ "auto_encrypt": { "cert_ttl": "1s" } })), "auto_encrypt.cert_ttl must be");
+    refused(client(json!({ "ca_file": "" })), "ca_file or ca_path must be set");
+    for (settings, why) in [
+        (json!({ "allow_tls": true }), "only for servers"),
+        (json!({ "dns_san": ["SERVER.dc2.consul."] }), "is reserved for servers"),
+        (json!({ "dns_san": ["*.dc1.consul"] }), "is a wildcard"),
+        (json!({ "ip_san": ["host"] }), "is not an IP address"),
+    ] {
+        refused(client(json!({ "auto_encrypt": settings })), why);
+    }
+}
