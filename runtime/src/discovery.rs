@@ -58,7 +58,7 @@ async fn collect(tasks: &TaskTracker, command: &str) -> Result<(Vec<u8>, Vec<u8>
     let ((output, stdout), (errors, stderr)) = (io::pipe().map_err(failed)?, io::pipe().map_err(failed)?);
     let shell = shell();
     let program = ["/bin/sh", "-c", SUPERVISOR, &shell, command];
-    let _group = Group::start_writing_to(tasks, &program, stdout, stderr).await.map_err(failed)?;
+    let _group = Group::start_writing_to(tasks, &program, &[], stdout, stderr).await.map_err(failed)?;
     tokio::try_join!(read(output), read(errors))
 }
 

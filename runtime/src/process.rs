@@ -63,36 +63,28 @@ enum Leader {
 impl Group {
     /// Starts a program with both outputs in one pipe, so that they stay in order, and without input.
     pub(crate) async fn start(tasks: &TaskTracker, program: &[&str]) -> io::Result<(Self, pipe::Receiver)> {
-<<<<<<< HEAD
         Self::start_with_env(tasks, program, &[]).await
     }
 
     /// Starts a program as [`start`](Self::start) does, with additional environment variables.
     async fn start_with_env(tasks: &TaskTracker, program: &[&str], env: &Env) -> io::Result<(Self, pipe::Receiver)> {
-        let (name, arguments) = program.split_first().ok_or_else(|| invalid("there is no command to run"))?;
-=======
->>>>>>> f3772d90 (Add auto_encrypt, discovery commands and tls_cipher_suites)
         let (reader, writer) = io::pipe()?;
         let reader = pipe::Receiver::from_owned_fd(reader.into())?;
-        Ok((Self::start_writing_to(tasks, program, writer.try_clone()?, writer).await?, reader))
+        Ok((Self::start_writing_to(tasks, program, env, writer.try_clone()?, writer).await?, reader))
     }
 
     /// Starts a program with these pipes as its standard output and standard error, and without input.
     pub(crate) async fn start_writing_to(
         tasks: &TaskTracker,
         program: &[&str],
+        env: &Env,
         output: io::PipeWriter,
         errors: io::PipeWriter,
     ) -> io::Result<Self> {
         let (name, arguments) = program.split_first().ok_or_else(|| invalid("there is no command to run"))?;
         let leader = match tasks.guard() {
-<<<<<<< HEAD
-            None => start(name, arguments, env, writer)?,
-            Some(guard) => Leader::Guarded(start_guarded(guard, name, arguments, env, writer)?),
-=======
-            None => start(name, arguments, output, errors)?,
-            Some(guard) => Leader::Guarded(start_guarded(guard, name, arguments, output, errors)?),
->>>>>>> f3772d90 (Add auto_encrypt, discovery commands and tls_cipher_suites)
+            None => start(name, arguments, env, output, errors)?,
+            Some(guard) => Leader::Guarded(start_guarded(guard, name, arguments, env, output, errors)?),
         };
         let mut group = Self { leader: Some(leader), is_ending: false, tasks: tasks.clone() };
         if let Some(Leader::Guarded(guarded)) = &mut group.leader {
@@ -163,17 +155,16 @@ impl Drop for Group {
     }
 }
 
-<<<<<<< HEAD
-fn start(name: &str, arguments: &[&str], env: &Env, output: io::PipeWriter) -> io::Result<Leader> {
+fn start(
+    name: &str,
+    arguments: &[&str],
+    env: &Env,
+    output: io::PipeWriter,
+    errors: io::PipeWriter,
+) -> io::Result<Leader> {
     let mut command = Command::new(name);
     command.args(arguments).envs(env.iter().cloned()).process_group(0).kill_on_drop(true);
-    command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
-=======
-fn start(name: &str, arguments: &[&str], output: io::PipeWriter, errors: io::PipeWriter) -> io::Result<Leader> {
-    let mut command = Command::new(name);
-    command.args(arguments).process_group(0).kill_on_drop(true);
     command.stdin(Stdio::null()).stdout(output).stderr(errors);
->>>>>>> f3772d90 (Add auto_encrypt, discovery commands and tls_cipher_suites)
     let child = {
         let _starting = STARTING.read().unwrap_or_else(PoisonError::into_inner);
         command.spawn()?
@@ -187,23 +178,15 @@ fn start_guarded(
     guard: &Guard,
     name: &str,
     arguments: &[&str],
-<<<<<<< HEAD
     env: &Env,
     output: io::PipeWriter,
-=======
-    output: io::PipeWriter,
     errors: io::PipeWriter,
->>>>>>> f3772d90 (Add auto_encrypt, discovery commands and tls_cipher_suites)
 ) -> io::Result<Guarded> {
     let arguments: Vec<OsString> = arguments.iter().map(OsString::from).collect();
     let order = Order { program: OsStr::new(name), arguments: &arguments, group: true, input: None };
     let _starting = STARTING.read().unwrap_or_else(PoisonError::into_inner);
     Guarded::spawn(guard, &order, |command| {
-<<<<<<< HEAD
-        command.envs(env.iter().cloned()).stdout(output).stderr(error_output);
-=======
-        command.stdout(output).stderr(errors);
->>>>>>> f3772d90 (Add auto_encrypt, discovery commands and tls_cipher_suites)
+        command.envs(env.iter().cloned()).stdout(output).stderr(errors);
     })
 }
 
