@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use lictor_core::api::agent::{Definitions, Settings};
-use lictor_core::config::{Acl, ApiScripts, Config, Encryption, Exec, Gossip, Limits, Local};
+use lictor_core::config::{Acl, ApiScripts, Config, Encryption, Gossip, Limits, Local};
 use lictor_core::id::PeerId;
 use lictor_core::protocol::Protocol;
 use lictor_core::raft;
@@ -12,7 +12,7 @@ use uuid::Uuid;
 use super::addresses::{PeerAddresses, retry_joinable};
 use super::endpoints::Endpoints;
 use super::node::{Leaving, Node};
-use super::{acl, autopilot, gossip, validate};
+use super::{acl, autopilot, exec, gossip, validate};
 use crate::settings::PartialConfig;
 use crate::version::{REVISION, VERSION};
 
@@ -72,8 +72,7 @@ pub(super) fn config(
         server: settings.server,
         gossip: gossip_options(config, addresses.gossip, &settings)?,
         local,
-        // Remote execution is enabled by default only in development mode.
-        exec: Exec { enabled: !config.disable_remote_exec.unwrap_or(!settings.dev_mode), ..Exec::default() },
+        exec: exec::config(config, settings.dev_mode)?,
         autopilot: autopilot::settings(config)?,
         acl,
         raft: raft::Options::with_multiplier(settings.raft_multiplier),

@@ -6,6 +6,7 @@ mod autopilot;
 pub(crate) mod dns;
 mod endpoints;
 mod engine;
+mod exec;
 mod gossip;
 mod limits;
 mod node;

@@ -7,7 +7,7 @@ use crate::settings::NAMED;
 
 /// Keys whose value is a list, to which each block of that name adds an element. Under any other key, a list of one
 /// object is treated as that object.
-const LISTS: [&str; 5] = ["checks", "segments", "services", "upstreams", "watches"];
+const LISTS: [&str; 7] = ["checks", "commands", "params", "segments", "services", "upstreams", "watches"];
 
 /// Keys that may be repeated, each with the key of the list that collects the values.
 const REPEATED: [(&str, &str); 2] = [("check", "checks"), ("service", "services")];

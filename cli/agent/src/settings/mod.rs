@@ -15,6 +15,7 @@
 
 mod decimal;
 mod definitions;
+mod exec;
 mod file;
 pub(crate) mod files;
 mod hcl;
@@ -35,6 +36,7 @@ pub(crate) use file::{NAMED, ParsedFile};
 use kinds::ABOVE_ZERO;
 pub(crate) use kinds::{AddressTemplate, Kind, wrong};
 use lictor_core::api::agent::{CheckDefinition, ServiceDefinition};
+use lictor_core::api::exec::NamedCommand;
 use lictor_core::protocol::Protocol;
 use table::settings;
 pub(crate) use without_effect::consequence;
@@ -260,6 +262,11 @@ settings! {
         check_reap_interval: Duration = Duration::from_secs(15), in ABOVE_ZERO;
         /// Prevents `lictor exec` from running commands on this node.
         disable_remote_exec: bool, default "true, or false with `-dev`";
+        /// Commands that `lictor exec -name` can run on this node. Each has a `name` and `args`, and may have `params`
+        /// and a `timeout`.
+        exec_commands as "exec.commands": BTreeMap<String, NamedCommand>, on reload;
+        /// Rejects all remote commands and scripts except those in `exec.commands`.
+        exec_only_named_commands as "exec.only_named_commands": bool = false, on reload;
         /// Minimum time to live (TTL) of a session. Clients use sessions to hold locks. 0s selects the default.
         session_ttl_min: Duration = Duration::from_secs(10), in ..=24 * HOUR;
     }

@@ -1,0 +1,16 @@
+//! Builds the configuration of remote execution.
+
+use lictor_core::api::exec::Commands;
+use lictor_core::config::Exec;
+
+use crate::settings::PartialConfig;
+
+/// Builds the configuration. Fails if a named command is invalid, even while remote execution is disabled.
+pub(super) fn config(config: &PartialConfig, dev_mode: bool) -> Result<Exec, String> {
+    let mut commands = Commands::default();
+    commands.defined = config.exec_commands.clone().unwrap_or_default();
+    commands.only_named = config.exec_only_named_commands()?;
+    commands.check().map_err(|why| format!("exec.commands: {why}"))?;
+    // Remote execution is enabled by default only in development mode.
+    Ok(Exec { enabled: !config.disable_remote_exec.unwrap_or(!dev_mode), commands, ..Exec::default() })
+}
