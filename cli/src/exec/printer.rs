@@ -1,8 +1,8 @@
-//! Prints a job, either as Consul's command does or as JSON.
+//! Prints a job in the format that the user chose.
 //!
-//! Standard output has the nodes' output and the steps in the format of Consul's command, which scripts parse.
-//! Everything else is on standard error: the progress on a terminal, and finally the nodes that did not respond, if the
-//! job has failed for them or somebody is looking. With `-verbose`, these and the expected nodes are lines of a log.
+//! By default, standard output has the nodes' output and the steps in the format of Consul's command, which scripts
+//! parse. The progress, the summary and hints go to standard error. If standard error is redirected, a job that uses
+//! only Consul's options reports only unresponsive nodes there. With `-verbose`, these notes are lines of a log.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -12,7 +12,11 @@ use indicatif::{ProgressBar, ProgressStyle};
 use lictor_core::exec::coordinator::{CoordinatorEvent, Lines, Outcome, Summary};
 use lictor_http::exec::{EventWriter, outcome_json};
 
+use super::args::Args;
+use super::record::Record;
+use super::{results, summary};
 use crate::line::one_line;
+use crate::{explain, hint};
 
 /// Refresh interval of the progress bar.
 const TICK: Duration = Duration::from_millis(120);
@@ -21,18 +25,29 @@ const NAMES: usize = 8;
 
 /// Output format.
 enum Form {
+    /// Consul's format, printed while the job runs.
     Text { lines: Lines, ended_lines: BTreeSet<String>, colours: bool },
-    Json(EventWriter),
+    /// `-json`: one object for each event.
+    Events(EventWriter),
+    /// `-format=json`: one document at the end.
+    Document,
+    /// `-group`: each distinct result at the end.
+    Groups,
+    /// `-dry-run`: the names of the targets.
+    Targets,
 }
 
 /// Printer of a job's events.
 pub(super) struct Printer {
     form: Form,
     verbose: bool,
-    /// Whether standard error is a terminal.
-    is_terminal: bool,
+    /// Whether to print the summary and hints.
+    summarizes: bool,
+    /// The value of `-service`.
+    service: String,
     progress: Option<Progress>,
-    /// What to say of the nodes that did not respond.
+    record: Record,
+    /// Notes about the nodes that did not respond, for a job without a summary.
     unresponsive: Vec<String>,
 }
 
@@ -45,15 +60,29 @@ struct Progress {
 }
 
 impl Printer {
-    pub(super) fn new(verbose: bool, json: bool) -> Self {
+    pub(super) fn new(args: &Args) -> Self {
         let plain = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let (seen, is_terminal) = (io::stdout().is_terminal(), io::stderr().is_terminal());
-        let form = match json {
-            true => Form::Json(EventWriter::default()),
-            false => Form::Text { lines: Lines::default(), ended_lines: BTreeSet::new(), colours: seen && !plain },
+        let form = if args.json {
+            Form::Events(EventWriter::default())
+        } else if args.format.is_json() {
+            Form::Document
+        } else if args.dry_run {
+            Form::Targets
+        } else if args.group {
+            Form::Groups
+        } else {
+            Form::Text { lines: Lines::default(), ended_lines: BTreeSet::new(), colours: seen && !plain }
         };
-        let progress = (seen && is_terminal && !json).then(Progress::new);
-        Self { form, verbose, is_terminal: is_terminal && !json, progress, unresponsive: Vec::new() }
+        Self {
+            form,
+            verbose: args.verbose,
+            summarizes: is_terminal || args.dry_run || args.wants_summary(),
+            service: args.service.clone(),
+            progress: (seen && is_terminal && !args.json && !args.dry_run).then(Progress::new),
+            record: Record::default(),
+            unresponsive: Vec::new(),
+        }
     }
 
     /// Prints an event.
@@ -62,8 +91,9 @@ impl Printer {
     /// If standard output cannot be written, perhaps because nobody reads it.
     pub(super) fn print(&mut self, event: &CoordinatorEvent) -> io::Result<()> {
         let mut out = Vec::new();
+        self.record.handle_event(event);
         match &mut self.form {
-            Form::Json(writer) => {
+            Form::Events(writer) => {
                 for value in writer.write(event) {
                     let _ = writeln!(out, "{value}");
                 }
@@ -72,9 +102,14 @@ impl Printer {
                 let mut page = Page { out: &mut out, lines, ended_lines, colours: *colours, verbose: self.verbose };
                 page.print(event);
             }
+            Form::Document | Form::Groups | Form::Targets => {
+                if let CoordinatorEvent::Wrote { node, output } = event {
+                    self.record.keep_output(node, output);
+                }
+            }
         }
         if let CoordinatorEvent::Finished(summary) = event {
-            self.unresponsive = unresponsive_nodes(summary, self.verbose || self.is_terminal);
+            self.unresponsive = unresponsive_nodes(summary, self.verbose);
         }
         let notes = self.notes(event);
         match &mut self.progress {
@@ -86,7 +121,7 @@ impl Printer {
         }
     }
 
-    /// Prints the job's outcome, and the nodes that it is due to.
+    /// Prints the job's results and its summary.
     ///
     /// # Errors
     /// As above.
@@ -94,39 +129,52 @@ impl Printer {
         if let Some(progress) = self.progress.take() {
             progress.bar.finish_and_clear();
         }
-        match self.form {
-            Form::Json(_) => write_out(format!("{}\n", outcome_json(outcome)).as_bytes(), &[]),
-            Form::Text { .. } if self.verbose || self.is_terminal || outcome == Outcome::Unsuccessful => {
-                let notes = std::mem::take(&mut self.unresponsive);
-                write_out(&[], &self.marked(notes))
-            }
-            Form::Text { .. } => Ok(()),
+        if let Some(error) = &self.record.error {
+            explain::failure(error);
         }
+        let out = match self.form {
+            Form::Events(_) => return write_out(format!("{}\n", outcome_json(outcome)).as_bytes(), &[]),
+            Form::Document => {
+                return write_out(format!("{:#}\n", results::document(&self.record, outcome)).as_bytes(), &[]);
+            }
+            Form::Groups => results::groups(&self.record),
+            Form::Targets => results::targets(&self.record),
+            Form::Text { .. } => Vec::new(),
+        };
+        if !self.summarizes {
+            let is_reported = self.verbose || outcome == Outcome::Unsuccessful;
+            let notes = if is_reported { std::mem::take(&mut self.unresponsive) } else { Vec::new() };
+            return write_out(&out, &self.marked(notes));
+        }
+        let has_finished = matches!(outcome, Outcome::Success | Outcome::Unsuccessful);
+        let lines = match self.form {
+            _ if !has_finished && self.record.results.is_empty() => summary::skipped_nodes(&self.record),
+            Form::Targets => summary::of_dry_run(&self.record),
+            _ => summary::of_job(&self.record),
+        };
+        write_out(&out, &lines)?;
+        if has_finished {
+            summary::hints(&self.record, &self.service).into_iter().for_each(hint::always);
+        }
+        Ok(())
     }
 
     /// Returns the lines for standard error.
     fn notes(&self, event: &CoordinatorEvent) -> Vec<String> {
-        let failure = match event {
-            CoordinatorEvent::Failed(why) => Some(why.clone()),
-            CoordinatorEvent::LeftBehind(why) => Some(format!(
+        match event {
+            _ if matches!(self.form, Form::Events(_)) => Vec::new(),
+            CoordinatorEvent::Failed(why) => vec![why.clone()],
+            CoordinatorEvent::LeftBehind(why) => vec![format!(
                 "Failed to remove the job's data (it will be deleted when the job's session expires): {why}"
-            )),
-            _ => None,
-        };
-        if let Some(why) = failure {
-            return if matches!(self.form, Form::Json(_)) { Vec::new() } else { vec![why] };
-        }
-        if matches!(self.form, Form::Json(_)) || !(self.verbose || self.is_terminal) {
-            return Vec::new();
-        }
-        let notes = match event {
-            CoordinatorEvent::Expected { nodes, certain } if self.verbose => vec![expected_nodes(nodes, *certain)],
-            CoordinatorEvent::Stopped { node } => {
-                vec![format!("not starting any more nodes, because the command failed on node {node}")]
+            )],
+            CoordinatorEvent::Expected { nodes, certain } if self.verbose => {
+                self.marked(vec![expected_nodes(nodes, *certain)])
+            }
+            CoordinatorEvent::Stopped { node } if self.verbose || self.summarizes => {
+                self.marked(vec![format!("not starting any more nodes, because the command failed on node {node}")])
             }
             _ => Vec::new(),
-        };
-        self.marked(notes)
+        }
     }
 
     /// Marks notes as such.
@@ -284,10 +332,10 @@ fn expected_nodes(nodes: &[String], certain: bool) -> String {
     format!("{} live node(s) match{sure}: {}", nodes.len(), nodes.join(", "))
 }
 
-/// Returns the nodes that did not respond as expected, and those that take no part if somebody is looking.
-fn unresponsive_nodes(summary: &Summary, is_watched: bool) -> Vec<String> {
+/// Returns the nodes that did not respond as expected, and with `verbose` those that take no part.
+fn unresponsive_nodes(summary: &Summary, verbose: bool) -> Vec<String> {
     let mut notes = Vec::new();
-    let disabled = if is_watched { &summary.disabled[..] } else { &[] };
+    let disabled = if verbose { &summary.disabled[..] } else { &[] };
     for (nodes, what) in [
         (&summary.unfinished[..], "acknowledged but did not finish"),
         (&summary.silent[..], "never acknowledged"),

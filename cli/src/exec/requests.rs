@@ -1,5 +1,6 @@
 //! Sends a coordinator's calls with the client library, and converts the results to the engine's types.
 
+use std::convert::identity;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +28,9 @@ use crate::client;
 /// Timeout for an agent's response, in addition to the time for which the request may block. Nothing else reveals a
 /// machine without power or a stopped agent. It is longer than agents wait for a leader.
 const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A filter expression that shows whether an agent evaluates filters.
+const MATCHES_NO_NODE: &str = "Node == \"\"";
 
 /// Sends a call to an agent.
 pub(super) async fn send(client: &Client, call: Call) -> Answer {
@@ -80,9 +84,11 @@ async fn exchange(client: &Client, request: &Request) -> Result<Response, Error>
             let checks = |checks: Vec<_>| checks.into_iter().map(check).map(Arc::new).collect();
             Response::Checks(query(client.health().state(&state.to_string()), read, checks).await?)
         }
-        Request::Health(health::Request::Service { name, passing: true, read, .. }) => {
-            let instances = |instances: Vec<_>| instances.into_iter().map(instance).collect();
-            Response::HealthOf(query(client.health().service(name).passing(), read, instances).await?)
+        Request::Health(health::Request::Service { .. }) | Request::Catalog(catalog::Request::Nodes { .. }) => {
+            select(client, request, "").await?
+        }
+        Request::Refined(refined) => {
+            select(client, &refined.request, refined.criteria().map_or("", |criteria| &criteria.expression)).await?
         }
         Request::Session(session::Request::Create(session)) => {
             let id = client.sessions().create(&new_session(session)).await?;
@@ -116,8 +122,50 @@ async fn exchange(client: &Client, request: &Request) -> Result<Response, Error>
             Response::Fired(event::Event { id: parsed(&fired.id)?, ..event.clone() })
         }
         Request::Exec(request) => output(client, request).await?,
-        _ => return Err(Error::Invalid(format!("{request:?} has no HTTP equivalent"))),
+        _ => return Err(no_equivalent(request)),
     })
+}
+
+fn no_equivalent(request: &Request) -> Error {
+    Error::Invalid(format!("{request:?} has no HTTP equivalent"))
+}
+
+/// Lists the nodes or service instances that match the request's metadata and a filter expression.
+///
+/// Old Consul agents ignore both parameters and return everything. That is an error here, because the job would run on
+/// nodes that the user has excluded.
+async fn select(client: &Client, request: &Request, expression: &str) -> Result<Response, Error> {
+    let unsupported = |option| {
+        Error::Invalid(format!("the agent or its servers do not support {option}: upgrade them, or use -node"))
+    };
+    if !expression.is_empty() && !client.catalog().nodes().filter(MATCHES_NO_NODE).await?.is_empty() {
+        return Err(unsupported("-filter"));
+    }
+    let check_meta = |filter: &catalog::Filter, node: &types::Node| {
+        let matches = filter.node_meta.iter().all(|(key, value)| node.meta.get(key) == Some(value));
+        if matches { Ok(()) } else { Err(unsupported("-node-meta")) }
+    };
+    match request {
+        Request::Health(health::Request::Service { name, passing, filter, read, .. }) => {
+            let all = client.health().service(name);
+            let selected = filtered(if *passing { all.passing() } else { all }, filter, expression);
+            let Read { meta, value } = query(selected, read, identity).await?;
+            value.iter().try_for_each(|instance| check_meta(filter, &instance.node))?;
+            Ok(Response::HealthOf(Read { meta, value: value.into_iter().map(instance).collect() }))
+        }
+        Request::Catalog(catalog::Request::Nodes { filter, read }) => {
+            let Read { meta, value } =
+                query(filtered(client.catalog().nodes(), filter, expression), read, identity).await?;
+            value.iter().try_for_each(|node| check_meta(filter, node))?;
+            Ok(Response::Nodes(Read { meta, value: value.into_iter().map(node).collect() }))
+        }
+        _ => Err(no_equivalent(request)),
+    }
+}
+
+fn filtered<T>(query: Query<T>, filter: &catalog::Filter, expression: &str) -> Query<T> {
+    let query = filter.node_meta.iter().fold(query, |query, (key, value)| query.node_meta(key, value));
+    if expression.is_empty() { query } else { query.filter(expression) }
 }
 
 /// Runs a query with the coordinator's options, and converts its result.
@@ -204,17 +252,20 @@ fn member(member: types::Member) -> Member {
     Member { name: member.name, address: IpAddr::V4(Ipv4Addr::UNSPECIFIED), port: 0, tags: member.tags, status }
 }
 
+fn node(node: types::Node) -> Arc<catalog::Node> {
+    Arc::new(catalog::Node { name: node.node, ..Default::default() })
+}
+
+fn service(types::Service { id, service: name, tags, .. }: types::Service) -> Arc<catalog::Service> {
+    Arc::new(catalog::Service { id, name, tags: Some(tags), ..Default::default() })
+}
+
 fn instance(instance: types::ServiceHealth) -> health::Instance {
-    let node = catalog::Node { name: instance.node.node, ..Default::default() };
-    health::Instance { node: node.into(), service: Arc::default(), checks: Vec::new() }
+    health::Instance { node: node(instance.node), service: service(instance.service), checks: Vec::new() }
 }
 
 fn node_services(found: types::NodeServices) -> catalog::NodeServices {
-    let node = catalog::Node { name: found.node.node, ..Default::default() };
-    let service = |types::Service { id, service: name, tags, .. }| {
-        Arc::new(catalog::Service { id, name, tags: Some(tags), ..Default::default() })
-    };
-    catalog::NodeServices { node: node.into(), services: found.services.into_values().map(service).collect() }
+    catalog::NodeServices { node: node(found.node), services: found.services.into_values().map(service).collect() }
 }
 
 fn entry(entry: types::Entry) -> Arc<Entry> {
@@ -250,6 +301,8 @@ mod tests {
     use std::sync::Mutex;
 
     use api_client::transport::{Body, BoxFuture, Transport, TransportError};
+    use lictor_core::api::filter::Criteria;
+    use lictor_core::api::refined;
     use serde_json::Value;
     use uuid::Uuid;
 
@@ -349,6 +402,21 @@ mod tests {
         assert_eq!(formatted(exec::Request::Collect { prefix, session, progress, wait }), {
             "POST /v1/exec/output/00000000-0000-0000-0000-000000000001?prefix=p&wait=2s {\"Nodes\":[{\"Have\":2,\"Node\":\"n\",\"Taken\":1}]}"
         });
+    }
+
+    #[test]
+    fn agent_that_ignores_a_selector_is_an_error() {
+        let nodes = |rack: &str| {
+            let filter = catalog::Filter { near: None, node_meta: [("rack".to_owned(), rack.to_owned())].into() };
+            catalog::Request::Nodes { filter, read: ReadOptions::default() }
+        };
+        let is_accepted =
+            |request: Request| exchanged(request, json!([{ "Node": "a", "Meta": { "rack": "1" } }])).1.is_some();
+        assert!(is_accepted(nodes("1").into()));
+        assert!(!is_accepted(nodes("2").into()));
+        let mut criteria = Criteria::default();
+        criteria.expression = "Node == a".to_owned();
+        assert!(!is_accepted(refined::Request::new(nodes("1")).with_filter(criteria).into()));
     }
 
     #[test]

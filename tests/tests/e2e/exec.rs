@@ -1,5 +1,8 @@
 //! Commands run on many nodes: five agents as processes, asked from the command line and by HTTP.
 
+mod named;
+mod rollouts;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -52,6 +55,16 @@ fn exec(agent: &Agent, args: &[&str]) -> Output {
 
 fn out(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+fn err(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+/// Runs a job with `-format=json`, and returns its document.
+fn document(agent: &Agent, args: &[&str]) -> Value {
+    let output = exec(agent, &[&["-format=json", "-wait=20s"], args].concat());
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"))
 }
 
 fn nothing_is_left(agent: &Agent) {
@@ -300,5 +313,8 @@ fn an_agent_may_keep_out_of_it() {
     assert_eq!((tags("/v1/agent/members?all-tags"), tags("/v1/agent/members")), ("0".into(), Value::Null));
     let output = exec(&agent, &["-wait=200ms", "uptime"]);
     assert!(output.stderr.is_empty(), "{output:?}");
+    let output = exec(&agent, &["-group", "-wait=200ms", "uptime"]);
+    assert!(err(&output).starts_with("0 succeeded, 0 failed, 1 skipped\n"), "{output:?}");
+    assert!(err(&output).contains("Set disable_remote_exec = false"), "{output:?}");
     nothing_is_left(&agent);
 }
