@@ -1,17 +1,25 @@
 //! Remote execution. A command's output reaches its user whole and in order. A job runs at most once on an agent, and
 //! only after its acknowledgement. The user learns the outcome for every agent that acknowledged, and of no success while
 //! an agent was asked in vain. No command writes much that is neither in the store nor received by its user.
+//!
+//! [`intent`] checks which commands may start, [`deadline`] checks timeouts, and [`outages`] checks health-gated
+//! rollouts.
+
+pub(crate) mod deadline;
+pub(crate) mod intent;
+pub(crate) mod outages;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use lictor_core::exec::coordinator::{CoordinatorEvent, Summary};
-use lictor_core::exec::layout::{CommandSpec, DEFAULT_PREFIX, JobPath, KILLED, NOT_RUN};
+use lictor_core::exec::coordinator::{CoordinatorEvent, NodeStatus, Summary};
+use lictor_core::exec::layout::{CommandSpec, DEFAULT_PREFIX, JobPath, KILLED, NOT_RUN, TIMED_OUT, UNHEALTHY};
 use lictor_core::id::SessionId;
 
 use super::CheckOutcome;
 use super::model::Model;
 use crate::{require, violation};
+use intent::Intent;
 
 /// Most bytes that a command may be ahead of its reader on the direct path, …
 const AHEAD: u64 = 256 << 10;
@@ -38,7 +46,8 @@ pub(crate) fn command_of(job: u64) -> CommandSpec {
 pub(crate) fn job_of(order: &CommandSpec) -> Option<u64> {
     match order {
         CommandSpec::Command(line) => line.strip_prefix("job ")?.parse().ok(),
-        CommandSpec::Program(_) | CommandSpec::Script(_) | CommandSpec::Named { .. } => None,
+        CommandSpec::Program(args) => intent::job_in(args),
+        CommandSpec::Script(_) | CommandSpec::Named { .. } => None,
     }
 }
 
@@ -58,6 +67,8 @@ enum Fate {
     Exited(i32, u64),
     /// Killed, or not started.
     Ended,
+    /// Not accepted by the agent's configuration.
+    Rejected,
 }
 
 /// Output and exit code of a job on one agent, as its user received them.
@@ -74,6 +85,9 @@ pub(crate) struct Jobs {
     limit: u64,
     created: u64,
     paths: BTreeMap<u64, JobPath>,
+    intents: BTreeMap<u64, Intent>,
+    /// The commands that got SIGTERM after their timeout had expired, each with whether its agent was also leaving.
+    expired: BTreeMap<Run, bool>,
     runs: BTreeMap<Run, Fate>,
     /// What the user received, by job and agent, since the acknowledgement.
     received: BTreeMap<Run, Received>,
@@ -88,6 +102,8 @@ impl Jobs {
             limit,
             created: 0,
             paths: BTreeMap::new(),
+            intents: BTreeMap::new(),
+            expired: BTreeMap::new(),
             runs: BTreeMap::new(),
             received: BTreeMap::new(),
             expected: BTreeMap::new(),
@@ -100,9 +116,25 @@ impl Jobs {
         self.created
     }
 
+    /// Returns what the user of a job asked for.
+    pub(crate) fn intent(&mut self, job: u64) -> &mut Intent {
+        self.intents.entry(job).or_default()
+    }
+
     /// Records the session of a job, even if its user never learns of it.
     pub(crate) fn session_created(&mut self, job: u64, session: SessionId) {
-        self.paths.insert(job, JobPath::new(DEFAULT_PREFIX, session));
+        let prefix = self.intent(job).name.map_or(DEFAULT_PREFIX.to_owned(), |name| format!("_rexec/named/{name}"));
+        self.paths.insert(job, JobPath::new(&prefix, session));
+    }
+
+    /// Records that an agent has acknowledged a job which its configuration does not accept.
+    pub(crate) fn rejected(&mut self, run: Run) {
+        self.runs.insert(run, Fate::Rejected);
+    }
+
+    /// Records that a command got SIGTERM after its timeout had expired.
+    pub(crate) fn expired(&mut self, run: Run, is_leaving: bool) {
+        self.expired.insert(run, is_leaving);
     }
 
     /// Checks the start of a command.
@@ -175,7 +207,7 @@ impl Jobs {
     }
 
     fn wrote(&mut self, run: &Run, output: &Bytes) -> CheckOutcome {
-        let limit = self.limit;
+        let (limit, is_rejected) = (self.limit, self.runs.get(run) == Some(&Fate::Rejected));
         let received = self.received(run)?;
         require!(
             received.code.is_none(),
@@ -184,6 +216,10 @@ impl Jobs {
             "{} sent output after its exit code",
             run.node
         );
+        if is_rejected {
+            // The output is the agent's reason.
+            return Ok(());
+        }
         let known = (received.output.len() as u64).min(limit);
         received.output.extend_from_slice(output);
         let length = received.output.len() as u64;
@@ -210,6 +246,15 @@ impl Jobs {
 
     fn exited(&mut self, run: &Run, code: i32) -> CheckOutcome {
         let (limit, fate) = (self.limit, self.runs.get(run).copied());
+        let (has_expired, is_gated) = (self.expired.contains_key(run), self.intent(run.job).max_unhealthy.is_some());
+        require!(
+            (code == TIMED_OUT) == has_expired || self.expired.get(run) == Some(&true),
+            "exec/timeout-reported",
+            [],
+            "{} reported exit code {code}, but the command's timeout {} expired",
+            run.node,
+            if has_expired { "had" } else { "had not" }
+        );
         let received = self.received(run)?;
         require!(
             received.code.replace(code).is_none(),
@@ -220,9 +265,18 @@ impl Jobs {
         );
         let length = received.output.len() as u64;
         match fate {
+            Some(Fate::Rejected) => {
+                require!(
+                    code == NOT_RUN,
+                    "exec/rejection-reported",
+                    [],
+                    "{} must reject the job, but reported exit code {code}",
+                    run.node
+                );
+            }
             Some(Fate::Exited(own, bytes)) => {
                 require!(
-                    code == own,
+                    code == own || has_expired || (is_gated && own == 0 && code == UNHEALTHY),
                     "exec/exit-code",
                     [],
                     "{} reported exit code {code}, but the command exited with {own}",
@@ -238,7 +292,7 @@ impl Jobs {
             }
             Some(Fate::Ended) => {
                 require!(
-                    code == KILLED || code == NOT_RUN,
+                    code == KILLED || code == NOT_RUN || has_expired,
                     "exec/killed-exit-code",
                     [],
                     "the command on {} was killed, but exit code {code} was reported",
@@ -287,6 +341,26 @@ impl Jobs {
             [],
             "{silent:?} acknowledged the job, but the summary lists that node as not responding"
         );
+        self.check_results(job, summary)
+    }
+
+    /// Checks that the summary lists each target once, and as succeeded exactly if the target reported exit code 0.
+    fn check_results(&self, job: u64, summary: &Summary) -> CheckOutcome {
+        let results = summary.results.iter().map(|result| &result.node);
+        let listed: Vec<&String> = results.chain(summary.skipped.iter().map(|skipped| &skipped.node)).collect();
+        for node in self.expected.get(&job).into_iter().flatten() {
+            let count = listed.iter().filter(|listed| **listed == node).count();
+            require!(count == 1, "exec/summary-complete", [], "the summary lists the target {node} {count} times");
+        }
+        for result in &summary.results {
+            let code = self.received.get(&Run { job, node: result.node.clone() }).and_then(|received| received.code);
+            require!(
+                result.code == code && (result.status == NodeStatus::Succeeded) == (code == Some(0)),
+                "exec/summary-results",
+                [],
+                "the summary has the result {result:?}, but the node reported the exit code {code:?}"
+            );
+        }
         Ok(())
     }
 

@@ -11,17 +11,21 @@ use lictor_core::time::Duration;
 
 use super::{Executors, Step};
 use crate::check::CheckOutcome;
+use crate::check::exec::deadline::Deadline;
+use crate::check::exec::intent::Accepted;
 use crate::check::exec::{Run, job_of, text};
 use crate::event_log::{self, name};
 use crate::kernel::rng::RngExt as _;
 use crate::kernel::{World, log_event};
 use crate::{require, violation};
 
+/// The interval at which commands with a timeout are checked.
+const DEADLINE_INTERVAL: Duration = Duration::from_millis(250);
+
 /// Running command.
 #[derive(Debug)]
 pub(super) struct Child {
     run: Run,
-    generation: u64,
     /// Bytes that it writes in all.
     total: u64,
     written: u64,
@@ -43,7 +47,7 @@ pub(super) struct Child {
 }
 
 impl Child {
-    fn draw(rng: &mut Rng, run: Run, generation: u64, credit: u64) -> Self {
+    fn draw(rng: &mut Rng, run: Run, credit: u64) -> Self {
         let total = match rng.below(16) {
             0 | 1 => 0,
             2 | 3 => rng.between(20_000, 200_000),
@@ -54,7 +58,6 @@ impl Child {
         let (burst, longest) = if total > 200_000 { (90_000, 20) } else { (20_000, 800) };
         Self {
             run,
-            generation,
             total,
             written: 0,
             burst: rng.between(burst / 20, burst),
@@ -66,6 +69,11 @@ impl Child {
             is_scheduled: false,
             is_ending: false,
         }
+    }
+
+    /// Makes the command short and successful, so that rollouts get past their first nodes.
+    fn make_routine(&mut self) {
+        (self.total, self.code) = (self.total.min(self.burst), Some(0));
     }
 }
 
@@ -79,9 +87,16 @@ impl Executors {
             }
             Action::Read { id, bytes } => self.with_child(world, host, *id, |child| child.credit += *bytes as u64),
             Action::Discard { id } => self.with_child(world, host, *id, |child| child.is_discarded = true),
-            Action::Signal { id, signal } => self.with_child(world, host, *id, |child| {
-                child.is_ending |= *signal == Signal::Kill || !child.ignores_terminate;
-            }),
+            Action::Signal { id, signal } => {
+                if let Some(deadline) = self.deadlines.get_mut(&(host, *id))
+                    && deadline.handle_signal(world.hosts[host].clock.local(world.now()), *signal)
+                {
+                    self.jobs.expired(deadline.run.clone(), world.hosts[host].leaving.is_some());
+                }
+                self.with_child(world, host, *id, |child| {
+                    child.is_ending |= *signal == Signal::Kill || !child.ignores_terminate;
+                });
+            }
         }
         Ok(())
     }
@@ -111,18 +126,56 @@ impl Executors {
         })?;
         let (node, generation) = (world.hosts[host].config.name.clone(), world.hosts[host].generation);
         let run = Run { job, node };
+        let intent = self.jobs.intent(job).clone();
+        intent.check_start(&run, order, self.accepted_on(host))?;
         self.jobs.started(&run, &world.record.model)?;
         self.counts.started += 1;
+        self.control_counts.named += u64::from(intent.name.is_some());
         if self.rng.one_in(12) {
             let ended = Ended::Failed { reason: "no such file".to_owned() };
             self.jobs.ended(&run, None);
             world.feed(host, Input::Child { id, event: ChildEvent::Ended(ended) });
             return Ok(());
         }
-        let child = Child::draw(&mut self.rng, run, generation, credit);
+        let mut child = Child::draw(&mut self.rng, run.clone(), credit);
+        if let Some(allowed) = intent.max_unhealthy {
+            self.outages.begin(world.now(), &run, host, allowed)?;
+            if !self.control_rng.one_in(6) {
+                child.make_routine();
+            }
+        }
+        if let Some(timeout) = intent.timeout {
+            let expires = world.hosts[host].clock.local(world.now()) + timeout;
+            self.deadlines.insert((host, id), Deadline::new(run, expires));
+            self.timers.set(world, timeout, Step::Deadline(host, generation, id));
+        }
         self.children.insert((host, id), child);
         self.schedule_child(world, host, id);
         Ok(())
+    }
+
+    /// Returns the commands that the agent on a host accepts.
+    pub(super) fn accepted_on(&self, host: usize) -> Accepted {
+        self.controls.as_ref().map_or(Accepted { names: &[], shell: true }, |controls| controls.accepted_on(host))
+    }
+
+    /// Checks a command's timeout, and does so again as long as the command runs.
+    pub(super) fn check_deadline(&mut self, world: &mut World, host: usize, id: RunId) -> CheckOutcome {
+        let deadline = self.deadlines.get_mut(&(host, id)).filter(|_| self.children.contains_key(&(host, id)));
+        let Some(deadline) = deadline else { return Ok(()) };
+        let target = &world.hosts[host];
+        deadline.check(host, target.clock.local(world.now()), target.work.steps)?;
+        let step = Step::Deadline(host, target.generation, id);
+        self.timers.set(world, DEADLINE_INTERVAL, step);
+        Ok(())
+    }
+
+    /// Ends the commands of an agent that has stopped.
+    pub(super) fn end_children(&mut self, world: &World, host: usize) {
+        self.deadlines.retain(|(other, _), _| *other != host);
+        for (_, child) in self.children.extract_if(.., |(other, _), _| *other == host).collect::<Vec<_>>() {
+            self.recover(world, &child.run);
+        }
     }
 
     fn with_child(&mut self, world: &mut World, host: usize, id: RunId, change: impl FnOnce(&mut Child)) {
@@ -145,17 +198,13 @@ impl Executors {
 
     /// Does a command's next step.
     pub(super) fn handle_child_step(&mut self, world: &mut World, host: usize, id: RunId) -> CheckOutcome {
-        let generation = world.hosts[host].generation;
         let Some(child) = self.children.get_mut(&(host, id)) else { return Ok(()) };
-        if world.agent(host).is_none() || child.generation != generation {
-            self.children.remove(&(host, id));
-            return Ok(());
-        }
         child.is_scheduled = false;
         if child.is_ending || child.written == child.total {
             let code = child.code.filter(|_| !child.is_ending);
             let Some(child) = self.children.remove(&(host, id)) else { return Ok(()) };
             self.jobs.ended(&child.run, code.map(|code| (code, child.total)));
+            self.recover(world, &child.run);
             self.counts.killed += u64::from(child.is_ending);
             world.feed(host, Input::Child { id, event: ChildEvent::Ended(Ended::Exited { code }) });
             return Ok(());
@@ -175,10 +224,7 @@ impl Executors {
     }
 
     /// Returns all running commands with their hosts.
-    pub(super) fn running(&self, world: &World) -> impl Iterator<Item = (usize, &Run)> {
-        let alive = self.children.iter().filter(|((host, _), child)| {
-            world.agent(*host).is_some() && world.hosts[*host].generation == child.generation
-        });
-        alive.map(|((host, _), child)| (*host, &child.run))
+    pub(super) fn running(&self) -> impl Iterator<Item = (usize, &Run)> {
+        self.children.iter().map(|((host, _), child)| (*host, &child.run))
     }
 }

@@ -1,11 +1,18 @@
 //! Users who run commands on many agents. Each job uses the coordinator of `lictor exec`. Some users interrupt their
 //! jobs, and some vanish. `children.rs` has the commands that the agents run.
+//!
+//! Most plans also have named commands, timeouts and health-gated rollouts (`controls.rs`, `service.rs`). With access
+//! control, some users have narrow tokens (`callers.rs`), and one of them forges jobs (`forgery.rs`).
 
+mod callers;
 mod children;
+mod controls;
+mod forgery;
+mod service;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use lictor_core::api::{Call, Error, Response};
+use lictor_core::api::{Call, Error, Request, Response, event};
 use lictor_core::config::{self, Config};
 use lictor_core::error::Busy;
 use lictor_core::exec::child::Action;
@@ -14,15 +21,18 @@ use lictor_core::exec::coordinator::{
 };
 use lictor_core::exec::layout::JobPath;
 use lictor_core::exec::{JobEvent, Loss};
-use lictor_core::id::{CallId, RunId};
-use lictor_core::io::Notice;
+use lictor_core::id::{CallId, CheckRunId, RunId};
+use lictor_core::io::{CheckResult, Input, Notice};
 use lictor_core::rng::Rng;
 use lictor_core::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::timers::Timers;
-use super::{Kind, Workload, json, read};
-use crate::check::exec::{Jobs, command_of};
+use super::{CheckRunEvent, HostChange, Kind, Workload, json, read};
+use crate::check::exec::Jobs;
+use crate::check::exec::deadline::Deadline;
+use crate::check::exec::intent::SOME_NODES;
+use crate::check::exec::outages::Outages;
 use crate::check::{CheckOutcome, Checker};
 use crate::event_log::{self, name};
 use crate::kernel::rng::RngExt as _;
@@ -30,9 +40,13 @@ use crate::kernel::{Answer, Ask, OpenCall, Phase, World, log_event};
 use crate::stats::{Counts, counts};
 use crate::{require, violation};
 use children::Child;
+use controls::{ControlCounts, Controls, Draft};
 
 /// Time in the liveness phase after which a job is interrupted, because some commands never end.
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Interval at which missing tokens are requested.
+const TOKEN_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Most jobs at the same time.
 const MOST_JOBS: usize = 3;
@@ -40,9 +54,25 @@ const MOST_JOBS: usize = 3;
 /// Kind of this workload.
 pub(super) const KIND: Kind = Kind {
     key: "exec",
-    draw: |rng, cluster| json(&ExecPlan::draw(rng, cluster.agents)),
-    build: |_, settings| Ok(Box::new(Executors::new(read(settings)?))),
+    draw: |rng, cluster| json(&Settings::draw(rng, cluster.agents)),
+    build: |_, settings| Ok(Box::new(Executors::new(read(settings)?)?)),
 };
+
+/// The workload's settings in a plan.
+#[derive(Debug, Serialize, Deserialize)]
+struct Settings {
+    #[serde(flatten)]
+    plan: ExecPlan,
+    /// Without these settings, as in the plans of release 0.2.0, all jobs are plain shell commands.
+    #[serde(default)]
+    controls: Option<Controls>,
+}
+
+impl Settings {
+    fn draw(rng: &mut Rng, agents: usize) -> Self {
+        Self { plan: ExecPlan::draw(rng, agents), controls: (!rng.one_in(5)).then(|| Controls::draw(rng, agents)) }
+    }
+}
 
 /// Users who run commands on many agents.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -120,6 +150,15 @@ pub struct Executors {
     jobs: Jobs,
     children: BTreeMap<(usize, RunId), Child>,
     counts: Executed,
+    controls: Option<Controls>,
+    /// The random numbers for everything that depends on `controls`.
+    control_rng: Rng,
+    control_counts: ControlCounts,
+    /// The timeouts of commands. They outlast their commands, because an agent may learn of an exit too late.
+    deadlines: BTreeMap<(usize, RunId), Deadline>,
+    outages: Outages,
+    /// The host of every node name that has been in use.
+    hosts: BTreeMap<String, usize>,
 }
 
 /// User with a job.
@@ -136,7 +175,7 @@ struct Executor {
 }
 
 /// Scheduled step.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 enum Step {
     /// A new job starts.
     Begin,
@@ -152,6 +191,14 @@ enum Step {
     Vanish(u64),
     /// A command does its next step.
     Child(usize, RunId),
+    /// The timeout of a command of this host and generation is checked.
+    Deadline(usize, u64, RunId),
+    /// A health check of this host and generation has a result.
+    Probed(usize, u64, CheckRunId, CheckResult),
+    /// The forger sends a request.
+    Forge(Box<Request>),
+    /// The users' missing tokens are created.
+    CreateTokens,
 }
 
 impl Workload for Executors {
@@ -170,6 +217,9 @@ impl Workload for Executors {
             inbox_bytes,
             ..config::Exec::default()
         };
+        if let Some(controls) = &self.controls {
+            controls.configure(host, config);
+        }
     }
 
     fn checkers(&self) -> Vec<Box<dyn Checker>> {
@@ -178,6 +228,11 @@ impl Workload for Executors {
 
     fn begin(&mut self, world: &mut World) -> CheckOutcome {
         self.rng = world.rng("exec", 0);
+        self.control_rng = world.rng("exec", 1);
+        self.hosts.extend(world.hosts.iter().enumerate().map(|(number, host)| (host.config.name.clone(), number)));
+        if self.controls.is_some() && world.plan.has_access_control() {
+            self.timers.set(world, TOKEN_INTERVAL, Step::CreateTokens);
+        }
         // No job starts before there is a cluster.
         self.timers.set(world, Duration::from_secs(2), Step::Begin);
         Ok(())
@@ -206,7 +261,43 @@ impl Workload for Executors {
                 Ok(())
             }
             Step::Child(host, id) => self.handle_child_step(world, host, id),
+            Step::Deadline(host, generation, _) | Step::Probed(host, generation, ..)
+                if world.agent(host).is_none() || world.hosts[host].generation != generation =>
+            {
+                Ok(())
+            }
+            Step::Deadline(host, _, id) => self.check_deadline(world, host, id),
+            Step::Probed(host, _, id, finding) => {
+                world.feed(host, Input::CheckDone { id, finding });
+                Ok(())
+            }
+            Step::Forge(request) => {
+                self.forge(world, *request);
+                Ok(())
+            }
+            Step::CreateTokens => {
+                if world.phase() == Phase::Faults && callers::create_tokens(world) {
+                    self.timers.set(world, TOKEN_INTERVAL, Step::CreateTokens);
+                }
+                Ok(())
+            }
         }
+    }
+
+    fn handle_host(&mut self, world: &mut World, host: usize, change: HostChange) -> CheckOutcome {
+        match change {
+            HostChange::Started => drop(self.hosts.insert(world.hosts[host].config.name.clone(), host)),
+            HostChange::Stopped => self.end_children(world, host),
+            HostChange::Wiped => {}
+        }
+        Ok(())
+    }
+
+    fn handle_check_run(&mut self, world: &mut World, host: usize, event: CheckRunEvent<'_>) -> CheckOutcome {
+        if let (CheckRunEvent::Started(run), Some(_)) = (event, &self.controls) {
+            self.probe(world, host, run);
+        }
+        Ok(())
     }
 
     fn handle_answer(&mut self, world: &mut World, id: CallId, _: OpenCall, answer: Answer) -> CheckOutcome {
@@ -267,7 +358,7 @@ impl Workload for Executors {
     /// Checks that nothing is left of jobs: no key, no session, and no running command.
     fn check_convergence(&mut self, world: &mut World) -> CheckOutcome {
         require!(self.open.is_empty(), "exec/jobs-end", [], "the jobs {:?} have not finished", self.open.keys());
-        if let Some((host, run)) = self.running(world).next() {
+        if let Some((host, run)) = self.running().next() {
             return Err(violation!(
                 "exec/commands-end",
                 [Host(host)],
@@ -295,13 +386,14 @@ impl Workload for Executors {
     }
 
     fn counts(&self) -> Vec<(&'static str, Counts)> {
-        vec![("exec", self.counts.named())]
+        vec![("exec", [self.counts.named(), self.control_counts.named()].concat())]
     }
 }
 
 impl Executors {
-    fn new(plan: ExecPlan) -> Self {
-        Self {
+    fn new(Settings { plan, controls }: Settings) -> Result<Self, String> {
+        controls.iter().try_for_each(Controls::validate)?;
+        Ok(Self {
             jobs: Jobs::new(plan.output_bytes),
             plan,
             rng: Rng::seeded(0),
@@ -310,13 +402,19 @@ impl Executors {
             timers: Timers::default(),
             children: BTreeMap::new(),
             counts: Executed::default(),
-        }
+            controls,
+            control_rng: Rng::seeded(0),
+            control_counts: ControlCounts::default(),
+            deadlines: BTreeMap::new(),
+            outages: Outages::default(),
+            hosts: BTreeMap::new(),
+        })
     }
 
     fn options(&mut self) -> Options {
         let rng = &mut self.rng;
         Options {
-            node: if rng.one_in(4) { "n[1-3]".to_owned() } else { String::new() },
+            node: if rng.one_in(4) { SOME_NODES.to_owned() } else { String::new() },
             service: if rng.one_in(6) { "service-0".to_owned() } else { String::new() },
             wait: Duration::from_millis(*rng.pick(&[500, 2_000, 5_000])),
             wait_repl: Duration::from_millis(*rng.pick(&[1, 50, 200])),
@@ -340,14 +438,17 @@ impl Executors {
             return Ok(());
         }
         let job = self.jobs.create();
+        let Draft { command, options, intent } = self.draw_job(world, job, options);
         log_event!(
             world,
             event_log::Kind::Client,
-            "a user starts job {job} on {}: {}",
+            "a user starts job {job} on {}: {} {intent:?}",
             name(host),
             event_log::request::job(&options)
         );
-        let machine = Coordinator::new(command_of(job), options)
+        self.control_counts.forbidden += u64::from(intent.is_forbidden);
+        *self.jobs.intent(job) = intent;
+        let machine = Coordinator::new(command, options)
             .map_err(|why| violation!("exec/job-accepted", [], "job {job} was rejected: {why}"))?;
         let is_slow = self.rng.one_in(4);
         let executor = Executor { host, machine, armed: Instant::NEVER, is_slow, undelivered: VecDeque::new() };
@@ -441,8 +542,15 @@ impl Executors {
         Ok(())
     }
 
-    fn ask_for_job(&mut self, world: &mut World, job: u64, host: usize, id: RequestId, call: Call) {
-        match world.ask(host, Ask::new(call.request)) {
+    fn ask_for_job(&mut self, world: &mut World, job: u64, host: usize, id: RequestId, mut call: Call) {
+        if let Request::Event(event::Request::Fire(event)) = &call.request
+            && event.node_filter.starts_with('^')
+        {
+            self.jobs.intent(job).started.get_or_insert_default().extend(batch_of(event));
+        }
+        self.intercept(world, job, &mut call.request);
+        let ask = Ask::new(call.request);
+        match world.ask(host, if call.token.is_some() { ask.with_token(call.token) } else { ask }) {
             Some(number) => drop(self.asked.insert(number, (job, id))),
             None => self.timers.set(world, Duration::from_millis(5), Step::Refused(job, id)),
         }
@@ -461,6 +569,7 @@ impl Executors {
 
     fn deliver_job_event(&mut self, world: &mut World, job: u64, event: CoordinatorEvent) -> CheckOutcome {
         log_event!(world, event_log::Kind::Client, "job {job}: {event:?}");
+        self.check_controls(world, job, &event)?;
         let counts = &mut self.counts;
         match &event {
             CoordinatorEvent::Acknowledged(_) => counts.acknowledged += 1,
@@ -504,6 +613,11 @@ impl Checker for Collected {
     }
 }
 
+/// Returns the names of the nodes that an event of a rollout starts.
+pub(super) fn batch_of(event: &event::Event) -> BTreeSet<String> {
+    event.node_filter.trim_matches(['^', '(', ')', '$']).split('|').map(str::to_owned).collect()
+}
+
 /// Returns whether a retry makes sense, as a front end signals by the HTTP status.
 pub(super) fn is_transient(error: &Error) -> bool {
     matches!(
@@ -526,7 +640,7 @@ fn is_true(world: &World, host: usize, place: &JobPath, why: &Loss) -> bool {
     match why {
         Loss::SessionEnded => !world.record.model.sessions.is_alive(place.session()),
         Loss::ServersUnreachable(_) => !world.plan.is_flawless(),
-        // There is no access control.
+        // Every agent's token may write the keys of all jobs.
         Loss::Denied(_) => false,
         Loss::Leaving => world.hosts[host].leaving.is_some(),
     }

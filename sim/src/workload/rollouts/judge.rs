@@ -14,6 +14,7 @@ use lictor_core::time::Instant;
 use super::spec::{SERVICE, Spec, UNKNOWN_DATACENTER, lines_of};
 use crate::check::CheckOutcome;
 use crate::require;
+use crate::workload::exec::batch_of;
 
 type Names = BTreeSet<String>;
 
@@ -94,8 +95,7 @@ impl Judge {
                 require!(*key == expected, "rollouts/job-key", [], "the job has the key {key:?}, expected {expected}");
             }
             (Request::Event(event::Request::Fire(event)), _) if self.spec.is_rolling() => {
-                let names = event.node_filter.trim_matches(['^', '(', ')', '$']).split('|');
-                self.check_batch(&names.map(str::to_owned).collect())?;
+                self.check_batch(&batch_of(event))?;
             }
             _ => {}
         }

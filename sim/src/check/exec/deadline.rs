@@ -1,0 +1,57 @@
+//! The timeout of a command: SIGTERM when the timeout expires, and SIGKILL five seconds after SIGTERM.
+//!
+//! All times are on the clock of the command's host. An agent is late only if it has taken steps after a signal was
+//! due, so pauses, stalls and clock drift need no tolerance.
+
+use lictor_core::exec::child::Signal;
+use lictor_core::time::{Duration, Instant};
+
+use super::Run;
+use crate::check::CheckOutcome;
+use crate::require;
+
+/// The time between SIGTERM and SIGKILL.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// The signals that a command with a timeout must receive.
+#[derive(Debug)]
+pub(crate) struct Deadline {
+    pub(crate) run: Run,
+    expires: Instant,
+    /// The next signal, and when it is due.
+    next: Option<(Signal, Instant)>,
+    /// The agent's step count when the next signal was first seen to be due.
+    due_at_step: Option<u64>,
+}
+
+impl Deadline {
+    pub(crate) const fn new(run: Run, expires: Instant) -> Self {
+        Self { run, expires, next: Some((Signal::Terminate, expires)), due_at_step: None }
+    }
+
+    /// Records a signal. Returns whether it is the first SIGTERM, and comes after the timeout has expired.
+    pub(crate) fn handle_signal(&mut self, now: Instant, signal: Signal) -> bool {
+        let is_first = signal == Signal::Terminate && matches!(self.next, Some((Signal::Terminate, _)));
+        if is_first {
+            (self.next, self.due_at_step) = (Some((Signal::Kill, now + GRACE)), None);
+        } else if signal == Signal::Kill {
+            self.next = None;
+        }
+        is_first && now >= self.expires
+    }
+
+    /// Checks that no signal is overdue for a command that is still running. `steps` is the agent's step count.
+    pub(crate) fn check(&mut self, host: usize, now: Instant, steps: u64) -> CheckOutcome {
+        let Some((signal, due)) = self.next.filter(|(_, due)| *due <= now) else { return Ok(()) };
+        require!(
+            *self.due_at_step.get_or_insert(steps) == steps,
+            "exec/timeout-ends-command",
+            [Host(host)],
+            "the command of job {} is still running on {} without the signal {signal:?}, which was due {:?} ago",
+            self.run.job,
+            self.run.node,
+            now.since(due)
+        );
+        Ok(())
+    }
+}

@@ -1,0 +1,223 @@
+//! The features that make remote execution safe to enable: named commands, timeouts and health-gated rollouts. This
+//! file configures the agents for them, and draws the jobs that use them.
+
+use std::collections::BTreeMap;
+
+use lictor_core::api::agent::{CheckDefinition, ServiceDefinition};
+use lictor_core::api::exec::{NamedCommand, Parameter};
+use lictor_core::config::Config;
+use lictor_core::exec::coordinator::{CoordinatorEvent, Options};
+use lictor_core::exec::layout::{CommandSpec, TIMED_OUT, UNHEALTHY};
+use lictor_core::rng::Rng;
+use lictor_core::time::Duration;
+use serde::{Deserialize, Serialize};
+
+use super::Executors;
+use super::callers::Caller;
+use crate::check::CheckOutcome;
+use crate::check::exec::intent::{Accepted, Intent, PARAMETER, args_of};
+use crate::check::exec::{Run, command_of};
+use crate::kernel::World;
+use crate::kernel::host::FROM_FILE;
+use crate::kernel::rng::RngExt as _;
+use crate::stats::counts;
+
+/// The command that the operator's token is granted.
+pub(super) const GRANTED: &str = "restart";
+/// A command that only the management token may run. Its name begins with the name of [`GRANTED`].
+pub(super) const RESTRICTED: &str = "restart-all";
+/// A command that no agent defines.
+const UNDEFINED: &str = "reboot";
+/// The timeout in the definition of [`RESTRICTED`].
+const RESTRICTED_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The service that rollouts restart. With access control, services in files need this name prefix.
+const SERVICE: &str = "many-web";
+
+/// The agents' settings for these features.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Controls {
+    /// The hosts that run only named commands.
+    only_named: Vec<usize>,
+    /// The hosts that define no named commands.
+    without_commands: Vec<usize>,
+    /// The hosts that do not run the service.
+    without_service: Vec<usize>,
+    /// The interval of the service's health check.
+    check_interval_ms: u64,
+}
+
+counts! {
+    /// The use of named commands, timeouts and health-gated rollouts.
+    ControlCounts {
+        /// Named commands that agents started.
+        named: "named commands started",
+        /// Jobs whose token is not granted their command.
+        forbidden: "forbidden jobs",
+        /// Attempts to create, alter or replay a named job with write access to `_rexec`.
+        forgeries: "forgeries",
+        /// Commands that were reported as timed out.
+        timed_out: "timed out",
+        /// Nodes that became healthy after the command of a rollout.
+        healthy: "healthy again",
+        /// Nodes that did not become healthy in time.
+        unhealthy: "unhealthy",
+    }
+}
+
+/// A drawn job.
+#[derive(Debug)]
+pub(super) struct Draft {
+    pub(super) command: CommandSpec,
+    pub(super) options: Options,
+    pub(super) intent: Intent,
+}
+
+impl Controls {
+    pub(super) fn draw(rng: &mut Rng, agents: usize) -> Self {
+        let mut hosts = |share| (0..agents).filter(|_| rng.one_in(share)).collect();
+        Self {
+            only_named: hosts(8),
+            without_commands: hosts(12),
+            without_service: hosts(6),
+            check_interval_ms: *rng.pick(&[1_000, 1_000, 3_000]),
+        }
+    }
+
+    pub(super) fn validate(&self) -> Result<(), String> {
+        match self.check_interval_ms {
+            0 => Err("`controls.check_interval_ms` must be at least 1".to_owned()),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn configure(&self, host: usize, config: &mut Config) {
+        let accepted = self.accepted_on(host);
+        config.exec.commands.only_named = !accepted.shell;
+        config.exec.commands.defined = accepted.names.iter().map(|&name| (name.to_owned(), definition(name))).collect();
+        if self.without_service.contains(&host) {
+            return;
+        }
+        let interval = Duration::from_millis(self.check_interval_ms);
+        config.local.definitions.services.push(ServiceDefinition {
+            id: format!("{FROM_FILE}web"),
+            name: SERVICE.to_owned(),
+            checks: vec![CheckDefinition { tcp: "localhost:80".to_owned(), interval, ..CheckDefinition::default() }],
+            ..ServiceDefinition::default()
+        });
+    }
+
+    pub(super) fn accepted_on(&self, host: usize) -> Accepted {
+        let names: &[&str] = if self.without_commands.contains(&host) { &[] } else { &[GRANTED, RESTRICTED] };
+        Accepted { names, shell: !self.only_named.contains(&host) }
+    }
+}
+
+fn definition(name: &str) -> NamedCommand {
+    let mut parameter = Parameter::default();
+    "[0-9]+".clone_into(&mut parameter.pattern);
+    let mut command = NamedCommand::default();
+    command.args = args_of(name, &format!("{{{{{PARAMETER}}}}}"));
+    command.params.insert(PARAMETER.to_owned(), parameter);
+    command.timeout = (name == RESTRICTED).then_some(RESTRICTED_TIMEOUT);
+    command
+}
+
+/// Returns a named command with valid parameters.
+pub(super) fn named(name: &str, job: u64) -> CommandSpec {
+    CommandSpec::Named { name: name.to_owned(), params: [(PARAMETER.to_owned(), job.to_string())].into() }
+}
+
+impl Draft {
+    /// Returns the shell command of a job with these options.
+    fn shell(job: u64, options: Options) -> Self {
+        let intent = Intent { is_for_some_nodes: !options.node.is_empty(), ..Intent::default() };
+        Self { command: command_of(job), options, intent }
+    }
+
+    /// Adds a random selection of the features to a job.
+    fn add_controls(&mut self, rng: &mut Rng, job: u64, has_access_control: bool) {
+        if rng.one_in(3) {
+            self.options.timeout = Some(Duration::from_millis(*rng.pick(&[300, 1_500, 6_000])));
+            self.intent.timeout = self.options.timeout;
+        }
+        if rng.one_in(3) {
+            self.add_gate(rng);
+        }
+        if rng.one_in(2) {
+            self.make_named(rng, job, has_access_control);
+        }
+    }
+
+    fn add_gate(&mut self, rng: &mut Rng) {
+        let options = &mut self.options;
+        (options.service, options.service_name) = (String::new(), SERVICE.to_owned());
+        options.wait_healthy = Some(Duration::from_secs(*rng.pick(&[4, 8])));
+        options.max_parallel = *rng.pick(&[None, Some(1), Some(2)]);
+        options.max_failures = *rng.pick(&[0, 0, 1, 2]);
+        self.intent.max_unhealthy = Some(options.max_parallel.unwrap_or(1) + options.max_failures);
+    }
+
+    fn make_named(&mut self, rng: &mut Rng, job: u64, has_access_control: bool) {
+        let name = *rng.pick(&[GRANTED, GRANTED, GRANTED, GRANTED, RESTRICTED, RESTRICTED, UNDEFINED]);
+        self.intent.name = Some(name);
+        self.command = named(name, job);
+        if name == RESTRICTED {
+            self.intent.timeout = self.intent.timeout.into_iter().chain([RESTRICTED_TIMEOUT]).min();
+        }
+        if let CommandSpec::Named { params, .. } = &mut self.command
+            && rng.one_in(8)
+        {
+            self.intent.has_invalid_params = true;
+            invalidate(rng, params);
+        }
+        if has_access_control && !rng.one_in(3) {
+            let caller = *rng.pick(&[Caller::Operator, Caller::Operator, Caller::Forger]);
+            self.options.token = Some(caller.secret());
+            self.intent.is_forbidden = caller == Caller::Forger || name != GRANTED;
+        }
+    }
+}
+
+impl Executors {
+    /// Draws the command and the features of a job.
+    pub(super) fn draw_job(&mut self, world: &World, job: u64, options: Options) -> Draft {
+        let (mut draft, rng) = (Draft::shell(job, options), &mut self.control_rng);
+        let has_access_control = world.plan.has_access_control();
+        match self.controls {
+            Some(_) if has_access_control && rng.one_in(8) => draft.smuggle(),
+            Some(_) => draft.add_controls(rng, job, has_access_control),
+            None => {}
+        }
+        draft
+    }
+
+    /// Checks what an event says about rejected commands and health-gated rollouts.
+    pub(super) fn check_controls(&mut self, world: &World, job: u64, event: &CoordinatorEvent) -> CheckOutcome {
+        match event {
+            CoordinatorEvent::Acknowledged(node) => {
+                let accepted = self.hosts.get(node).map(|host| self.accepted_on(*host));
+                if accepted.is_some_and(|accepted| self.jobs.intent(job).is_rejected_by(accepted)) {
+                    self.jobs.rejected(Run { job, node: node.clone() });
+                }
+            }
+            CoordinatorEvent::Ended { node, code: 0 } if self.jobs.intent(job).max_unhealthy.is_some() => {
+                self.control_counts.healthy += 1;
+                self.outages.check_success(world.now(), &Run { job, node: node.clone() })?;
+            }
+            CoordinatorEvent::Ended { code: TIMED_OUT, .. } => self.control_counts.timed_out += 1,
+            CoordinatorEvent::Ended { code: UNHEALTHY, .. } => self.control_counts.unhealthy += 1,
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+fn invalidate(rng: &mut Rng, params: &mut BTreeMap<String, String>) {
+    match rng.below(4) {
+        0 => params.clear(),
+        1 => drop(params.insert("unknown".to_owned(), "1".to_owned())),
+        2 => params.values_mut().for_each(|value| value.push_str("; reboot")),
+        _ => params.values_mut().for_each(|value| value.insert(0, '+')),
+    }
+}

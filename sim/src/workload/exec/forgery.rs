@@ -1,0 +1,83 @@
+//! A user with write access to `_rexec` who tries to create, alter and replay named jobs. Each forged job has its own
+//! number, so the checker recognizes its command wherever that starts.
+
+use bytes::Bytes;
+use lictor_core::api::kv::PutMode;
+use lictor_core::api::{Request, event, kv};
+use lictor_core::exec::layout::{Announcement, CommandSpec, EVENT, Spec};
+use lictor_core::time::Duration;
+
+use super::callers::Caller;
+use super::controls::{Draft, GRANTED, named};
+use super::{Executors, Step};
+use crate::check::exec::intent::Intent;
+use crate::kernel::{Ask, World};
+
+/// The timeout of a forged request.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns a stored job with another command.
+fn with_command(job: &Bytes, order: CommandSpec) -> Option<Bytes> {
+    let mut spec = Spec::decode(job).ok()?;
+    spec.order = order;
+    Some(spec.encode())
+}
+
+impl Draft {
+    /// Turns a shell job into one that smuggles a named command into the keys and the event of an ordinary job.
+    pub(super) fn smuggle(&mut self) {
+        self.options.token = Some(Caller::Forger.secret());
+        (self.intent.name, self.intent.is_forbidden) = (Some(GRANTED), true);
+    }
+}
+
+impl Executors {
+    /// Lets the forger see a request of a coordinator. The forger changes its own requests, and imitates others later.
+    pub(super) fn intercept(&mut self, world: &mut World, job: u64, request: &mut Request) {
+        let Intent { name: Some(name), is_forbidden, .. } = *self.jobs.intent(job) else { return };
+        let forged = match request {
+            Request::Kv(kv::Request::Put { value, .. }) if is_forbidden => {
+                let is_smuggled = Spec::decode(value).is_ok_and(|spec| matches!(spec.order, CommandSpec::Command(_)));
+                if is_smuggled && let Some(smuggled) = with_command(value, named(name, job)) {
+                    *value = smuggled;
+                    self.control_counts.forgeries += 1;
+                }
+                None
+            }
+            _ if is_forbidden || !world.plan.has_access_control() || !self.control_rng.one_in(3) => None,
+            Request::Kv(kv::Request::Put { key, value, mode, .. }) => self.altered(key, value, mode, name),
+            Request::Event(event::Request::Fire(event)) => self.replayed(event),
+            _ => None,
+        };
+        if let Some(forged) = forged {
+            let delay = self.control_rng.duration(Duration::from_millis(1), Duration::from_millis(300));
+            self.timers.set(world, delay, Step::Forge(Box::new(forged)));
+        }
+    }
+
+    /// Returns a write that replaces the parameters of a named job.
+    fn altered(&mut self, key: &Bytes, value: &Bytes, mode: &PutMode, name: &'static str) -> Option<Request> {
+        let forged = self.jobs.create();
+        *self.jobs.intent(forged) = Intent { name: Some(name), is_forbidden: true, ..Intent::default() };
+        let mode = if self.control_rng.one_in(2) { mode.clone() } else { PutMode::Set };
+        let value = with_command(value, named(name, forged))?;
+        Some(kv::Request::Put { key: key.clone(), value, flags: 0, mode }.into())
+    }
+
+    /// Returns an event that announces a named job to all nodes.
+    fn replayed(&mut self, genuine: &event::Event) -> Option<Request> {
+        let (name, payload) = match self.control_rng.below(4) {
+            0 => (EVENT.to_owned(), genuine.payload.clone()),
+            1 => (EVENT.to_owned(), Announcement::parse(&genuine.name, &genuine.payload).ok()?.path.event_payload()),
+            _ => (genuine.name.clone(), genuine.payload.clone()),
+        };
+        Some(event::Request::Fire(event::Event { name, payload, ..event::Event::default() }).into())
+    }
+
+    /// Sends a forged request to any agent.
+    pub(super) fn forge(&mut self, world: &mut World, request: Request) {
+        let host = self.control_rng.below(world.host_count() as u64) as usize;
+        let sent = world.ask(host, Ask::new(request).with_token(Some(Caller::Forger.secret())).within(TIMEOUT));
+        self.control_counts.forgeries += u64::from(sent.is_some());
+    }
+}

@@ -1,0 +1,26 @@
+//! The service that health-gated rollouts restart, and its health check.
+
+use lictor_core::io::{CheckResult, CheckRun};
+use lictor_core::time::Duration;
+
+use super::{Executors, Step};
+use crate::check::exec::Run;
+use crate::kernel::World;
+use crate::kernel::rng::RngExt as _;
+
+impl Executors {
+    /// Runs the health check. The result shows the state at the start of the run, and may arrive much later.
+    pub(super) fn probe(&mut self, world: &mut World, host: usize, run: &CheckRun) {
+        let is_down = self.outages.is_down(world.now(), host);
+        let result = if is_down { CheckResult::TimedOut } else { CheckResult::Connected };
+        let longest = Duration::from_millis(if self.control_rng.one_in(3) { 1_500 } else { 10 });
+        let delay = self.control_rng.duration(Duration::from_millis(1), longest);
+        self.timers.set(world, delay, Step::Probed(host, world.hosts[host].generation, run.id, result));
+    }
+
+    /// Lets an instance recover from a command that has ended. Some instances take longer than any rollout waits.
+    pub(super) fn recover(&mut self, world: &World, run: &Run) {
+        let millis = if self.control_rng.one_in(5) { 15_000 } else { self.control_rng.between(0, 2_500) };
+        self.outages.end_at(run, world.now() + Duration::from_millis(millis));
+    }
+}
