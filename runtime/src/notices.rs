@@ -82,6 +82,10 @@ impl NoticeLog {
                 "acl: the token {name:?} (ModifyIndex {index}) grants no permissions because its rules cannot be \
                  parsed: {reason}. Update the token's rules, or delete the token"
             ),
+            Notice::KeyFetchFailed { url, reason } => tracing::warn!(
+                "acl: cannot fetch the keys of an auth method from {url:?}: {reason}. Logins use the keys that were \
+                 fetched earlier, if there are any"
+            ),
             Notice::Denied { token, rule } => tracing::warn!("acl: denied a request: {token} lacks {rule}"),
             Notice::NoManagementToken { reset_index: Index(0) } => tracing::warn!(
                 "acl: the default policy is deny, and no management token exists yet. Run `lictor acl bootstrap` to \

@@ -327,6 +327,9 @@ pub enum Error {
         /// Whether the write has entered the leader's log. Otherwise nothing was done.
         is_in_log: bool,
     },
+    /// A login or logout is not permitted. The text begins with Consul's words (403).
+    #[error("{0}")]
+    LoginDenied(String),
 }
 
 /// The reason why a leader cannot commit entries.
@@ -424,6 +427,8 @@ pub enum Busy {
     ServerRate,
     /// The rate of writes to the leader.
     LeaderRate,
+    /// Signature checks of logins, per second.
+    Logins,
 }
 
 impl Busy {
@@ -453,6 +458,7 @@ impl std::fmt::Display for Busy {
             Self::KeyOperations => "gossip keyring operations",
             Self::Snapshots => "snapshot downloads by other agents",
             Self::ClientRate | Self::ServerRate | Self::LeaderRate => "requests per second",
+            Self::Logins => "logins per second",
         })
     }
 }

@@ -152,6 +152,29 @@ pub enum Input {
         /// The command's standard output, or the cause of its failure ("exited with code 1").
         output: Result<Bytes, String>,
     },
+    /// The answer to [`Output::Fetch`].
+    Fetched {
+        /// The ID of the request.
+        id: u64,
+        /// The body of a response with status 200, or the reason for the failure. The reason never quotes the body.
+        result: Result<Bytes, String>,
+    },
+}
+
+/// An HTTP `GET` request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Fetch {
+    /// The ID that the answer repeats.
+    pub id: u64,
+    /// The HTTP or HTTPS URL.
+    pub url: String,
+    /// The certificate authorities to trust, in PEM. If empty, the system's authorities are trusted.
+    pub ca_pem: String,
+    /// The maximum size of the body in bytes.
+    pub limit: usize,
+    /// The time after which the owner gives up.
+    pub timeout: Duration,
 }
 
 /// An action for the owner to carry out.
@@ -243,4 +266,6 @@ pub enum Output {
     Publish(Arc<View>),
     /// Reports something that an operator, a test or a checker may want to know. It requires no action.
     Notice(Notice),
+    /// Fetches a document with keys for an auth method; answered by [`Input::Fetched`]. Without an answer the fetch times out.
+    Fetch(Fetch),
 }

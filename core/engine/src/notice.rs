@@ -61,6 +61,13 @@ pub enum Notice {
         /// The reason why its rules are unreadable.
         reason: String,
     },
+    /// The leader cannot fetch the keys of an auth method. Consecutive failures are reported once.
+    KeyFetchFailed {
+        /// The URL, without credentials.
+        url: String,
+        /// The reason for the failure.
+        reason: String,
+    },
     /// A client's call was refused.
     Denied {
         /// Its token, in words without the secret.

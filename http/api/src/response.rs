@@ -125,6 +125,7 @@ fn status_of(error: &Error) -> StatusCode {
         | Error::Lacks { .. }
         | Error::NoSuchAclRecord
         | Error::Bootstrapped { .. }
+        | Error::LoginDenied(_)
         | Error::UnknownToken
         | Error::RootToken
         | Error::RootStays

@@ -404,6 +404,7 @@ fn acl(request: &acl::Request) -> Line {
         acl::Request::List { .. } => get("acl/list", ""),
         acl::Request::Replication => get("acl/replication", ""),
         acl::Request::Change(change) => acl_change(change),
+        acl::Request::Auth(change) => auth_change(change),
         acl::Request::Query { query, .. } => acl_query(query),
         acl::Request::Resolve { id, .. } => internal("acl/resolve").params("token", [id]),
         acl::Request::Permit(permission) => {
@@ -456,6 +457,17 @@ fn acl_change(change: &acl::Change) -> Line {
     }
 }
 
+fn auth_change(change: &acl::AuthChange) -> Line {
+    match change {
+        acl::AuthChange::SetMethod(method) => put("acl/auth-method", "").json(&record(method)),
+        acl::AuthChange::DeleteMethod(name) => delete("acl/auth-method/", name),
+        acl::AuthChange::SetRule(rule) => put("acl/binding-rule", "").json(&record(rule)),
+        acl::AuthChange::DeleteRule(id) => delete("acl/binding-rule/", id.to_string()),
+        acl::AuthChange::Login(login) => internal("acl/login").params("method", [&login.auth_method]),
+        _ => internal("acl/logout"),
+    }
+}
+
 fn acl_query(query: &acl::Query) -> Line {
     let link = |link: &acl::Link| if link.id.is_nil() { format!("name/{}", link.name) } else { link.id.to_string() };
     match query {
@@ -466,6 +478,13 @@ fn acl_query(query: &acl::Query) -> Line {
         acl::Query::Policies => get("acl/policies", ""),
         acl::Query::Role(role) => get("acl/role/", link(role)),
         acl::Query::Roles { policy } => get("acl/roles", "").params("policy", policy),
+        acl::Query::AuthMethod(name) => get("acl/auth-method/", name),
+        acl::Query::AuthMethods => get("acl/auth-methods", ""),
+        acl::Query::BindingRule(id) => get("acl/binding-rule/", id.to_string()),
+        acl::Query::BindingRules { method } => get("acl/binding-rules", "").params("authmethod", [method]),
+        acl::Query::MethodTokens { method, policy, role } => {
+            get("acl/tokens", "").params("authmethod", [method]).params("policy", policy).params("role", role)
+        }
     }
 }
 

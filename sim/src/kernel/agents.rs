@@ -229,6 +229,9 @@ impl World {
                 let bytes = self.hosts[host].disk.contents(&file).unwrap_or_default();
                 self.feed(host, Input::FileRead { file, bytes });
             }
+            Output::Fetch(fetch) => {
+                self.feed(host, Input::Fetched { id: fetch.id, result: Err("no such host".to_owned()) })
+            }
             Output::Resolve { name } => {
                 let named = host_named(&name).and_then(|host| self.hosts.get(host));
                 let here = named.map(|host| host.address().ip());
@@ -426,6 +429,7 @@ impl World {
             | Notice::UserEvent { .. }
             | Notice::Denied { .. }
             | Notice::NoManagementToken { .. }
+            | Notice::KeyFetchFailed { .. }
             | Notice::Pool(_)
             | Notice::Wan(_)
             | Notice::Left

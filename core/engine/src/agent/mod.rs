@@ -33,6 +33,7 @@ mod calls;
 mod context;
 mod file_tasks;
 mod leadership;
+mod login;
 mod machines;
 mod membership;
 mod messages;
@@ -54,6 +55,7 @@ use calls::write::Lookahead;
 use calls::{Caller, Calls};
 use context::Context;
 use leadership::Leadership;
+use login::Logins;
 use membership::Membership;
 use peers::Peers;
 use raft_view::RaftView;
@@ -98,6 +100,7 @@ pub struct Agent {
     storage: Storage,
     services: Services,
     access: Access,
+    logins: Logins,
     peers: Peers,
     /// The time of the last change of leader.
     led_since: Instant,
@@ -181,6 +184,7 @@ impl Agent {
             storage,
             services,
             access: Access::default(),
+            logins: Logins::default(),
             peers: Peers::default(),
             led_since: Instant::ZERO,
             leader_disconnected: None,
@@ -232,6 +236,7 @@ impl Agent {
             Input::Reserved { file, size, granted } => self.storage.handle_reserved(now, &file, size, granted),
             Input::JobDone { id, outcome } => self.handle_file_task(id, outcome),
             Input::FileRead { bytes, .. } => self.handle_reset_file(&bytes),
+            Input::Fetched { id, result } => self.handle_fetched(id, result),
             Input::TimeOfDay(time) => self.cx.set_time_of_day(time),
             Input::Disconnected { to, unsent } => self.handle_disconnected(to, &unsent),
             Input::DiskSpace { is_available } => self.storage.handle_disk_space(is_available),

@@ -111,7 +111,7 @@ macro_rules! kind_of {
                 | Acl::List { read }
                 | Acl::Query { read, .. }
                 | Acl::Changes { read, .. } => Kind::Read(Source::Table, read),
-                Acl::Set(_) | Acl::Clone { .. } | Acl::Destroy { .. } | Acl::Change(_) => Kind::Write,
+                Acl::Set(_) | Acl::Clone { .. } | Acl::Destroy { .. } | Acl::Change(_) | Acl::Auth(_) => Kind::Write,
                 Acl::Permit(Permission::ReadAgent | Permission::WriteAgent) | Acl::Hold(_) => Kind::Local,
                 Acl::Permit(_) => Kind::AnyServer,
                 Acl::Replication => Kind::Operate,

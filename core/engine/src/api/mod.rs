@@ -513,6 +513,8 @@ impl Response {
                 acl::Records::Tokens(tokens) => tokens.len(),
                 acl::Records::Policies(policies) => policies.len(),
                 acl::Records::Roles(roles) => roles.len(),
+                acl::Records::AuthMethods(methods) => methods.len(),
+                acl::Records::BindingRules(rules) => rules.len(),
             },
             Self::Txn(outcome) => outcome.results.len(),
             Self::Queries(read) => read.value.len(),

@@ -122,6 +122,7 @@ fn summaries(all: &acl::Records) -> Vec<Summary> {
         acl::Records::Tokens(tokens) => tokens.iter().map(of_token).collect(),
         acl::Records::Policies(policies) => policies.iter().map(of_policy).collect(),
         acl::Records::Roles(roles) => roles.iter().map(of_role).collect(),
+        acl::Records::AuthMethods(_) | acl::Records::BindingRules(_) => Vec::new(),
     };
     summaries.sort_by_cached_key(|summary| summary.name.to_lowercase());
     summaries
@@ -142,6 +143,7 @@ async fn record(reader: &Reader<'_>, all: &acl::Records, id: Uuid) -> Result<Con
             let users = vec![Query::Tokens { policy: None, role: Some(id) }];
             (roles.iter().find(|one| one.id == id).map(|one| role(place, one)), "role", users)
         }
+        acl::Records::AuthMethods(_) | acl::Records::BindingRules(_) => (None, "record", Vec::new()),
     };
     let Some(mut content) = found else { return Ok(Content::missing(missing)) };
     for query in users {

@@ -105,7 +105,7 @@ fn contents() -> Contents {
         autopilot: Autopilot { cleanup_dead_servers: false, create_index: at, modify_index: at, ..Default::default() },
         policies: Vec::new(),
         reset_index: Index(0),
-        roles: Vec::new(),
+        ..Contents::default()
     }
 }
 

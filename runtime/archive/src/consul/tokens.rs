@@ -76,7 +76,7 @@ impl Tokens {
                 local_to: token.local.then(String::new),
                 created: token.create_time.0.unwrap_or_default(),
                 expires: token.expiration_time.0,
-                resolved: None,
+                ..TokenDetails::default()
             };
             contents.tokens.push(Token { details: Some(Box::new(details)), ..bare });
         }

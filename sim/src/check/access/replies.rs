@@ -90,7 +90,9 @@ impl Shown {
             Response::Tokens(read) => read.value.iter().for_each(|token| self.token(token, context)),
             Response::AclRecords(read) => match &read.value {
                 Records::Tokens(tokens) => tokens.iter().for_each(|token| self.token(token, context)),
-                Records::Policies(_) | Records::Roles(_) => self.read("acl", ""),
+                Records::Policies(_) | Records::Roles(_) | Records::AuthMethods(_) | Records::BindingRules(_) => {
+                    self.read("acl", "")
+                }
             },
             Response::RaftConfiguration(_) | Response::Autopilot(_) | Response::Health(_) | Response::Usage(_) => {
                 self.read("operator", "");
@@ -249,7 +251,13 @@ fn action(request: &Request, response: &Response, agent: &str) -> Option<Need> {
                 Permission::Snapshot | Permission::WriteAcl => write("acl", ""),
                 Permission::ReadOperator => read("operator", ""),
             },
-            acl::Request::Set(_)
+            acl::Request::Auth(change)
+                if matches!(**change, acl::AuthChange::Login(_) | acl::AuthChange::Logout(_)) =>
+            {
+                None
+            }
+            acl::Request::Auth(_)
+            | acl::Request::Set(_)
             | acl::Request::Clone { .. }
             | acl::Request::Destroy { .. }
             | acl::Request::Change(_) => write("acl", ""),

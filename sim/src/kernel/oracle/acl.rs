@@ -209,7 +209,7 @@ impl Tokens {
                 self.enter(index, Token { details: token.details.or(details), ..token });
             }
             Command::Change { change, stamp } => drop(self.change(index, *change, stamp)),
-            Command::Replicate(_) | Command::Detach => {}
+            Command::Replicate(_) | Command::Detach | Command::Auth { .. } => {}
             Command::Expire { until } => {
                 let expired = self.all(index).filter(|token| token.expires().is_some_and(|time| time <= until));
                 for id in expired.map(|token| token.id.clone()).collect::<Vec<_>>() {

@@ -186,6 +186,7 @@ impl<'a> Requests<'a> {
             expires: self.rng.one_in(4).then(|| *self.rng.pick(&times)),
             ttl: self.rng.one_in(4).then(|| *self.rng.pick(&ttls)),
             spelling,
+            ..TokenSpec::default()
         }
     }
 

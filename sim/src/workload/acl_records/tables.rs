@@ -207,8 +207,8 @@ impl Tables {
             local_to: spec.local_to,
             created: stamp.time,
             expires: spec.ttl.map(|ttl| stamp.time + ttl).or(spec.expires),
-            resolved: None,
             spelling: spec.spelling,
+            ..TokenDetails::default()
         });
         Ok(self.write_token(index, Token { id, name: spec.description, details: Some(details), ..Token::default() }))
     }
@@ -271,6 +271,10 @@ impl Tables {
             Query::Roles { policy } => {
                 Records::Roles(roles.filter(|role| has(&role.grants.policies, *policy)).collect())
             }
+            // This workload creates no auth methods.
+            Query::AuthMethod(_) | Query::AuthMethods => Records::AuthMethods(Vec::new()),
+            Query::BindingRule(_) | Query::BindingRules { .. } => Records::BindingRules(Vec::new()),
+            Query::MethodTokens { .. } => Records::Tokens(Vec::new()),
         }
     }
 

@@ -156,6 +156,7 @@ impl Generator<'_> {
             queries,
             policies,
             roles,
+            ..Contents::default()
         }
     }
 
@@ -387,8 +388,8 @@ impl Generator<'_> {
                 local_to: self.flag().then(|| "dc1".to_owned()),
                 created: self.duration(),
                 expires: self.flag().then_some(FAR_FUTURE),
-                resolved: None,
                 spelling,
+                ..TokenDetails::default()
             })
         });
         Token {

@@ -121,6 +121,8 @@ pub(super) enum Stage {
     Authorizing(String),
     /// For the file that may allow another bootstrap of access control.
     ReadingReset,
+    /// For the keys of an auth method to be fetched.
+    FetchingKeys,
     /// For the agent to start it again as a read from the leader, because its first answer was too stale.
     TooStale,
 }

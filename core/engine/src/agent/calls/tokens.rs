@@ -254,8 +254,7 @@ impl KnownTokens {
             self.handle_failure(sources, question);
             return false;
         }
-        let is_behind = cached.is_some_and(|answer| meta.index < answer.index)
-            || sources.replica.is_some_and(|store| meta.index < store.replicated_index());
+        let is_behind = is_behind(sources, cached, token.as_ref(), meta.index);
         let is_revocation = token.is_none() && self.is_known(sources, id);
         let mut answer = answer_of(sources, question, token, meta);
         if is_fallback {
@@ -331,6 +330,19 @@ impl KnownTokens {
         } else {
             self.unknown.insert(id, answer, 0);
         }
+    }
+}
+
+/// Returns whether an answer with this token and index may be older than what the agent knows.
+fn is_behind(sources: Sources<'_>, cached: Option<&Answer>, token: Option<&Arc<Token>>, index: Index) -> bool {
+    // The index of a secondary datacenter's own token cannot be compared with an index of the primary datacenter.
+    let is_local = |token: Option<&Arc<Token>>| {
+        token.is_some_and(|token| token.is_stored_locally()) && !authorize::keeps_tokens(sources.config)
+    };
+    match cached {
+        Some(answer) if is_local(answer.token.as_ref()) != is_local(token) => is_local(token),
+        Some(answer) if index < answer.index => true,
+        _ => sources.replica.is_some_and(|store| index < store.replicated_index()),
     }
 }
 

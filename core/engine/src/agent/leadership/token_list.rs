@@ -20,7 +20,8 @@ pub(super) fn differences(store: &Store, wanted: &[Arc<Token>]) -> VecDeque<Chan
     let wanted: BTreeMap<&str, &Token> = storable.iter().map(|token| (token.id.as_str(), &**token)).collect();
     // Writing a token without details would leave those of the copy.
     let stays = |copy: &Token| {
-        wanted.get(copy.id.as_str()).is_some_and(|token| token.details.is_some() || copy.details.is_none())
+        copy.is_stored_locally()
+            || wanted.get(copy.id.as_str()).is_some_and(|token| token.details.is_some() || copy.details.is_none())
     };
     let destroyed = store.tokens().filter(|copy| !stays(copy)).map(|copy| Change::Destroy { id: copy.id.clone() });
     let mut changed: Vec<_> = wanted.values().filter(|token| !is_copied(token)).collect();
@@ -41,6 +42,7 @@ fn fit(token: &Arc<Token>, version: Protocol) -> Option<Arc<Token>> {
             && let Some(details) = &mut Arc::make_mut(&mut token).details
         {
             details.spelling = crate::api::acl::Spelling::default();
+            details.auth_method.clear();
         }
         return Some(token);
     }

@@ -1,5 +1,6 @@
 //! The one way forward for a call. `next_step` decides and changes nothing; `advance` carries the step out.
 
+use super::local_tokens::Elsewhere;
 use super::resolution::{Relay, is_about_one_token};
 use crate::agent::Agent;
 use crate::agent::calls::activity::Activity;
@@ -36,6 +37,8 @@ enum Step {
     AwaitToken,
     /// Is a request about a token that this server handles in place of the primary datacenter.
     Token(Relay),
+    /// Is a request about a token that this secondary datacenter does not store.
+    ToPrimary,
     /// Is answered with an error.
     Fail(Error),
     /// Runs on this agent's machines.
@@ -70,9 +73,7 @@ impl Agent {
             call.request.name_this_agent(&self.cx.config.name);
             self.add_token(caller, &mut call);
         }
-        if !caller.is_remote() {
-            authorize::name_authority(&self.cx.config, &mut call);
-        }
+        self.locate_token(caller, &mut call);
         self.reveal_lag(&mut call);
         if let Some(reply) = self.answer_at_once(caller, &call) {
             return self.calls.reply_to(caller, reply);
@@ -120,6 +121,10 @@ impl Agent {
             Step::AwaitToken => self.ask_for_caller(ticket),
             Step::Token(Relay::Resolve(id)) => self.ask_for_token(ticket, id),
             Step::Token(Relay::Answer(reply)) => self.calls.reply(ticket, reply),
+            Step::ToPrimary => {
+                self.direct_to_primary(ticket);
+                self.restart(ticket);
+            }
             Step::Fail(error) => self.calls.reply(ticket, Err(error)),
             Step::Local(authority) => self.serve_local(ticket, &authority),
             Step::Cached(authority) => {
@@ -171,7 +176,14 @@ impl Agent {
             return Step::AwaitApplied(index, deadline);
         }
 
-        // 4. Is it allowed? Then it is answered, blocked or proposed.
+        // 4. Does this datacenter store the token that the call is about?
+        match self.served_elsewhere(call) {
+            Some(Elsewhere::Primary) => return Step::ToPrimary,
+            Some(Elsewhere::Nowhere(error)) => return Step::Fail(error),
+            None => {}
+        }
+
+        // 5. Is it allowed? Then it is answered, blocked or proposed.
         Step::if_allowed(self.authorize(call), if is_write { Step::Write } else { Step::Read })
     }
 
@@ -285,6 +297,7 @@ impl Agent {
             return is_lost.then_some(Err(Error::NoPathToDatacenter));
         }
         if let Request::Acl(request) = &call.request
+            && !self.considers_locally(request)
             && let Some(reply) = authorize::without_tokens(config, request)
         {
             return Some(reply);

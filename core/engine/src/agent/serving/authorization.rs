@@ -30,11 +30,21 @@ impl Agent {
     /// asked first.
     pub(super) fn authorize(&self, call: &Call) -> Option<Result<Authority, Error>> {
         let config = &self.cx.config;
-        if authorize::keeps_tokens(config) || !authorize::needs_token(config, &call.request) {
+        if authorize::keeps_tokens(config) || !authorize::needs_token(config, &call.request) || self.has_own_token(call)
+        {
             return Some(authorize::authorize(config, &self.store, self.cx.now, call.token.as_deref(), &call.request));
         }
         let authority = self.authority_of(caller_token(config, call))?;
         Some(authority.and_then(|authority| authorize::check(config, &self.store, &call.request, authority)))
+    }
+
+    /// Returns whether this datacenter itself stores the token that authorizes a call.
+    fn has_own_token(&self, call: &Call) -> bool {
+        let secret = match authorize::Need::of(&call.request) {
+            authorize::Need::OwnToken(secret) => Some(secret),
+            _ => call.token.as_deref(),
+        };
+        secret.is_some_and(|secret| self.store.is_stored_locally(secret))
     }
 
     /// Authorizes a request about this agent; `None` if a server must resolve the token first.
@@ -67,7 +77,10 @@ impl Agent {
     /// Returns what a token allows; `None` if a server that keeps tokens must be asked first.
     pub(super) fn authority_of(&self, token: &str) -> Option<Result<Authority, Error>> {
         let config = &self.cx.config;
-        if !config.acl.is_on() || config.server && authorize::keeps_tokens(config) {
+        if !config.acl.is_on()
+            || config.server && authorize::keeps_tokens(config)
+            || self.store.is_stored_locally(token)
+        {
             return Some(authorize::authority(config, &self.store, self.cx.now, Some(token)));
         }
         Some(

@@ -8,10 +8,12 @@
 //! | `cached.rs` | the step for a cached read |
 //! | `local.rs` | the step for a request about this agent |
 //! | `read.rs` | the step for a read: answer or block |
+//! | `login.rs` | the step for a login, and for a write of auth methods |
 //! | `write.rs` | the step for a write: validate and propose |
 //! | `forward.rs` | the step for a call that runs on another agent |
 //! | `revocation.rs` | changes of a token while its calls wait |
 //! | `authorization.rs` | the permissions of a caller |
+//! | `local_tokens.rs` | the datacenter that serves a request about a token |
 //! | `resolution.rs` | tokens that another agent or datacenter resolves |
 
 mod advance;
@@ -19,6 +21,8 @@ mod authorization;
 mod cached;
 mod forward;
 mod local;
+mod local_tokens;
+mod login;
 mod read;
 mod resolution;
 mod retry;

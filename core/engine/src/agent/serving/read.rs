@@ -66,7 +66,10 @@ impl Agent {
         // A queued read is counted already.
         let room = if has_turn { Ok(()) } else { self.calls.check_blocked(self.cx.config.limits.blocked_queries) };
         match (evaluation, room) {
-            (Evaluation::Answer(reply), _) => self.calls.reply(ticket, reply),
+            (Evaluation::Answer(mut reply), _) => {
+                self.name_token_datacenter(&mut reply);
+                self.calls.reply(ticket, reply);
+            }
             (_, Err(busy)) => self.calls.reply(ticket, Err(busy)),
             (Evaluation::Block { seen }, _) => {
                 let interest = StoreQuery::of(request).and_then(Interest::of);

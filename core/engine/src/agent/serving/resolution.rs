@@ -66,9 +66,9 @@ impl Agent {
 
     /// Makes a lagging server send a token in full: only that reply tells its age.
     pub(super) fn reveal_lag(&self, call: &mut Call) {
-        if let Request::Acl(acl::Request::Resolve { known, .. }) = &mut call.request
+        if let Request::Acl(acl::Request::Resolve { id, known, .. }) = &mut call.request
             && self.cx.config.server
-            && authorize::keeps_tokens(&self.cx.config)
+            && (authorize::keeps_tokens(&self.cx.config) || self.store.is_stored_locally(id))
             && self.raft.contact_age(self.cx.now) > self.cx.config.raft.heartbeat_interval * 2
         {
             *known = None;

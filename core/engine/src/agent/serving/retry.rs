@@ -37,6 +37,10 @@ impl Agent {
                 let server = server.or_else(|| self.membership.find_remote_server(from).map(|(_, address)| address));
                 self.calls.reply(ticket, Err(server.map_or(Error::NoServers, |at| Error::NoStateHere(at.ip()))));
             }
+            ForwardOutcome::Reply(reply) if self.is_stored_elsewhere(&open.call, &reply) => {
+                self.direct_to_primary(ticket);
+                self.restart(ticket);
+            }
             ForwardOutcome::Reply(reply) => {
                 if attempt.term.is_none() && matches!(reply, Err(Error::NoLeader | Error::LeaderUnreachable)) {
                     // Another server may reach the leader.

@@ -194,7 +194,7 @@ impl Agent {
         let reply = match (&open.stage, &open.call.request) {
             (Stage::Firing(_), _) => return self.answer_firing(ticket),
             (Stage::Blocked, _) => return self.advance(ticket),
-            (Stage::TooStale, _) => return self.restart(ticket),
+            (Stage::TooStale | Stage::FetchingKeys, _) => return self.restart(ticket),
             (Stage::Held, _) if self.cx.now < open.leader_deadline => return self.advance(ticket),
             (Stage::Forwarded(_), _) => return self.handle_silence(ticket),
             (Stage::FailingOver(failover), _) => return self.fail_over(ticket, failover.clone()),

@@ -15,6 +15,7 @@ use crate::protocol::Protocol;
 use crate::raft::{Change, ChangeError, Entry, Position};
 use crate::rules::acl::Authority;
 use crate::state::authorize;
+use crate::state::store::Command;
 
 impl Agent {
     /// Carries out an authorized write on the leader.
@@ -39,6 +40,7 @@ impl Agent {
             {
                 self.read_reset_file(ticket);
             }
+            Request::Acl(acl::Request::Auth(_)) => self.serve_auth(ticket),
             request if authority.may_manage() || !authorize::depends_on_rows(request) => {
                 self.propose(ticket, authority);
             }
@@ -110,11 +112,21 @@ impl Agent {
         if let Err(error) = Leadership::complete_command(&mut command, caller, authority, gossip, &self.store) {
             return self.calls.reply(ticket, Err(error));
         }
+        if let Command::Acl(change) = &mut command
+            && !authorize::keeps_tokens(&self.cx.config)
+        {
+            change.store_locally();
+        }
+        self.append(ticket, &command);
+    }
+
+    /// Appends a call's command to the log, unless the protocol in force or a limit prevents that.
+    pub(super) fn append(&mut self, ticket: Ticket, command: &Command) {
         let (bytes, needed) = command.encode();
         if needed > self.store.protocol() {
             return self.calls.reply(ticket, Err(self.not_yet(needed)));
         }
-        let limit = limits.uncommitted_bytes;
+        let limit = self.cx.config.limits.uncommitted_bytes;
         if self.raft.uncommitted_bytes() + bytes.len() > limit {
             let busy = Error::Busy { what: Busy::UncommittedBytes, limit: limit as u64 };
             return self.calls.reply(ticket, Err(busy));

@@ -3,9 +3,12 @@
 //! There is one table of tokens, and two ways to it. Requests of Consul 0.7 name a token by its secret and give it rules of its own.
 //! [`Change`] and [`Query`] name it by its accessor, and give it policies, roles and identities. The former see those as one text of rules.
 
+mod auth;
+mod jwt_config;
 mod records;
 mod replication;
 mod requests;
+mod subject;
 
 use std::fmt;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -13,12 +16,15 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+pub use auth::{AuthChange, AuthMethod, BindingRule, Login};
+pub(crate) use jwt_config::{JwtConfig, KeySource, KeyUrl};
 pub use records::{
     ANONYMOUS_ACCESSOR, GLOBAL_MANAGEMENT, Grants, Link, NodeIdentity, Policy, Records, Role, RuleSet, ServiceIdentity,
     Spelling, TokenDetails,
 };
 pub use replication::{Cursor, Page, RecordKey};
 pub use requests::{AgentToken, Change, Query, TokenSpec};
+pub(crate) use subject::Subject;
 
 use super::ReadOptions;
 use crate::id::Index;
@@ -70,6 +76,18 @@ impl Token {
     #[must_use]
     pub fn expires(&self) -> Option<Duration> {
         self.details.as_ref()?.expires
+    }
+
+    /// Returns the name of the auth method that created the token, if a login created it.
+    #[must_use]
+    pub fn auth_method(&self) -> Option<&str> {
+        self.details.as_ref().map(|details| details.auth_method.as_str()).filter(|name| !name.is_empty())
+    }
+
+    /// Returns whether the token is [stored in its own datacenter only](TokenDetails::stored_locally).
+    #[must_use]
+    pub fn is_stored_locally(&self) -> bool {
+        self.details.as_ref().is_some_and(|details| details.stored_locally)
     }
 
     /// Returns the token's name in logs: its description and the beginning of its accessor.
@@ -194,6 +212,8 @@ pub enum Request {
     },
     /// Stays open for as long as the caller's token grants a permission, and then fails. A front end ends a stream with this call.
     Hold(Permission),
+    /// Changes an auth method or a binding rule, logs in, or logs out.
+    Auth(Box<AuthChange>),
 }
 
 /// The state of the copies of another datacenter's tokens.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Syntax, Token};
+use super::{AuthMethod, BindingRule, Syntax, Token};
 use crate::id::Index;
 use crate::rules::hcl::quote;
 use crate::time::Duration;
@@ -23,7 +23,7 @@ pub struct TokenDetails {
     pub accessor: Uuid,
     /// Its policies, roles and identities.
     pub grants: Grants,
-    /// The only datacenter in which a local token is valid; empty for the one that keeps the tokens.
+    /// The only datacenter in which a local token is valid; empty for the one that stores the original.
     pub local_to: Option<String>,
     /// The time of day at which it was created; zero if that is unknown.
     pub created: Duration,
@@ -34,6 +34,11 @@ pub struct TokenDetails {
     pub resolved: Option<Vec<RuleSet>>,
     /// How the client wrote the accessor and the expiration time.
     pub spelling: Spelling,
+    /// The auth method that created the token; empty unless the token comes from a login.
+    pub auth_method: String,
+    /// Whether only the datacenter in which this local token is valid stores it. The primary datacenter stores all other
+    /// tokens, and replicates them.
+    pub stored_locally: bool,
 }
 
 /// Values of a token as a client wrote them, if that differs from their usual form. They are only shown, never compared:
@@ -198,4 +203,8 @@ pub enum Records {
     Policies(Vec<Arc<Policy>>),
     /// Roles by ID.
     Roles(Vec<Role>),
+    /// Auth methods by name.
+    AuthMethods(Vec<Arc<AuthMethod>>),
+    /// Binding rules by ID.
+    BindingRules(Vec<Arc<BindingRule>>),
 }

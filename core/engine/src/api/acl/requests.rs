@@ -56,9 +56,11 @@ pub struct TokenSpec {
     pub ttl: Option<Duration>,
     /// How the client wrote the accessor and the expiration time.
     pub spelling: Spelling,
+    /// The auth method that created the token. A client can only repeat it in an update, or leave it empty.
+    pub auth_method: String,
 }
 
-/// A read of tokens, policies or roles. What does not exist gives an empty list.
+/// A read of tokens, policies, roles, auth methods or binding rules. What does not exist gives an empty list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Query {
     /// The token with this secret; if empty, the caller's. It needs no permission.
@@ -82,6 +84,26 @@ pub enum Query {
     Roles {
         /// A policy that they must be linked to.
         policy: Option<Uuid>,
+    },
+    /// The auth method with this name.
+    AuthMethod(String),
+    /// All auth methods.
+    AuthMethods,
+    /// The binding rule with this ID.
+    BindingRule(Uuid),
+    /// All binding rules.
+    BindingRules {
+        /// The auth method that they must belong to, unless this is empty.
+        method: String,
+    },
+    /// The tokens that an auth method has created, without their secrets.
+    MethodTokens {
+        /// The name of the auth method.
+        method: String,
+        /// A policy that they must be linked to.
+        policy: Option<Uuid>,
+        /// A role that they must be linked to.
+        role: Option<Uuid>,
     },
 }
 

@@ -18,6 +18,8 @@ pub(super) enum Kind {
     List,
     /// Map of strings.
     Map,
+    /// Map of lists of strings.
+    Lists,
     /// Map of records.
     Records(&'static [Field]),
     /// List of records. A condition on one of their fields holds if it holds for any record.
@@ -25,7 +27,7 @@ pub(super) enum Kind {
     Record(&'static [Field]),
 }
 
-use Kind::{All, Flag, List, Map, Number, Record, Records, Text};
+use Kind::{All, Flag, List, Lists, Map, Number, Record, Records, Text};
 
 pub(super) const NODE: &[Field] =
     &[("ID", Text), ("Node", Text), ("Address", Text), ("Datacenter", Text), ("TaggedAddresses", Map), ("Meta", Map)];
@@ -101,7 +103,7 @@ impl Kind {
         match self {
             Text => !matches!(operator, Operator::Empty),
             Number | Flag => matches!(operator, Operator::Equal),
-            List | Map | Records(_) => matches!(operator, Operator::Contains | Operator::Empty),
+            List | Map | Lists | Records(_) => matches!(operator, Operator::Contains | Operator::Empty),
             All(_) => matches!(operator, Operator::Empty),
             Record(_) => false,
         }
@@ -115,7 +117,7 @@ impl fmt::Display for Kind {
             Number => "a number",
             Flag => "a boolean",
             List | All(_) => "a list",
-            Map | Records(_) => "a map",
+            Map | Lists | Records(_) => "a map",
             Record(_) => "an object",
         })
     }
@@ -131,6 +133,7 @@ pub(super) fn find(fields: &'static [Field], path: &[String]) -> Option<(Kind, O
                 key_at = Some(at);
                 Text
             }
+            Lists => List,
             Records(fields) => {
                 key_at = Some(at);
                 Record(fields)

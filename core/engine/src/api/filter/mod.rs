@@ -8,6 +8,7 @@
 
 mod fields;
 mod parser;
+mod selector;
 mod value;
 
 use std::fmt;
@@ -20,6 +21,7 @@ use super::{Error, Request, Response, agent, catalog, health};
 use crate::rules::pattern;
 use fields::{CHECK, Field, HEALTH, INSTANCE, NODE, SERVICE};
 use parser::{Condition, Operator};
+pub(crate) use selector::Selector;
 use value::Value;
 
 /// The maximum number of conditions in an expression.

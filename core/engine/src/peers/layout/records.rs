@@ -46,7 +46,7 @@ structs! {
     Failover { nearest_n, datacenters }
     Token { id, name, kind, rules, create_index, modify_index; V9: syntax, details }
     Syntax { 0 }
-    TokenDetails { accessor, grants, local_to, created, expires, resolved; V10: spelling }
+    TokenDetails { accessor, grants, local_to, created, expires, resolved; V10: spelling, auth_method, stored_locally }
     crate::api::acl::Spelling { accessor, expires }
     Grants { policies, roles, services, nodes }
     Link { id, name }
@@ -55,6 +55,12 @@ structs! {
     RuleSet { text, syntax, datacenters }
     Policy { id, name, description, rules, create_index, modify_index }
     Role { id, name, description, grants, create_index, modify_index }
+    crate::api::acl::AuthMethod {
+        name, kind, display_name, description, max_token_ttl, token_locality, config, create_index, modify_index
+    }
+    crate::api::acl::BindingRule {
+        id, description, auth_method, selector, bind_type, bind_name, bind_vars_name, create_index, modify_index
+    }
     Cursor { deleted, policies, roles, tokens, scan }
     Page { from, to, deleted, policies, roles, tokens, scanned_after, digest }
     Event { id, name, payload, node_filter, service_filter, tag_filter, time }
@@ -67,7 +73,7 @@ structs! {
 enums! {
     Behavior { 0 Release, 1 Delete }
     Kind { 0 Client, 1 Management }
-    Records { 0 Tokens(tokens), 1 Policies(policies), 2 Roles(roles) }
+    Records { 0 Tokens(tokens), 1 Policies(policies), 2 Roles(roles); V10: 3 AuthMethods(methods), 4 BindingRules(rules) }
     RecordKey { 0 Policy(id), 1 Role(id), 2 Token(secret) }
     Record { 0 Node(node), 1 Service(service), 2 Check(check) }
 }

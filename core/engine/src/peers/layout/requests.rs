@@ -24,7 +24,8 @@ structs! {
     Registration { node, service, checks }
     Deregistration { node, service_id, check_id }
     NewToken { id, name, kind, rules }
-    acl::TokenSpec { accessor, secret, description, grants, local_to, expires, ttl; V10: spelling }
+    acl::TokenSpec { accessor, secret, description, grants, local_to, expires, ttl; V10: spelling, auth_method }
+    acl::Login { auth_method, bearer_token, meta }
     NewSession { name, node, checks, lock_delay, behavior, ttl; V9: check_lists }
     Progress { taken, have }
     txn::Request { ops, read }
@@ -178,7 +179,7 @@ enums! {
         6 Permit(permission),
         7 Replication;
         V9: 8 Change(change), 9 Query { query, read };
-        V10: 10 Changes { cursor, read }
+        V10: 10 Changes { cursor, read }, 11 Auth(change)
     } => local(Hold)
     acl::Change {
         0 Bootstrap { secret },
@@ -198,7 +199,12 @@ enums! {
         3 Policy(link),
         4 Policies,
         5 Role(link),
-        6 Roles { policy },
+        6 Roles { policy };
+        V10: 7 AuthMethod(name), 8 AuthMethods, 9 BindingRule(id), 10 BindingRules { method },
+        11 MethodTokens { method, policy, role }
+    }
+    acl::AuthChange {
+        0 SetMethod(method), 1 DeleteMethod(name), 2 SetRule(rule), 3 DeleteRule(id), 4 Login(login), 5 Logout(secret)
     }
     acl::AgentToken { 0 Default, 1 Agent, 2 Recovery, 3 Replication; V10: 4 Dns, 5 ConfigFileRegistration }
     Permission { 0 ReadExec, 1 WriteExec, 2 Snapshot, 3 ReadAgent, 4 WriteAgent; V9: 5 ReadAcl, 6 WriteAcl, 7 ReadOperator }

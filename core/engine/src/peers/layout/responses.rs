@@ -135,7 +135,7 @@ enums! {
         6 Inboxes,
         7 KeyOperations,
         8 Snapshots;
-        V10: 9 ClientRate, 10 ServerRate, 11 LeaderRate
+        V10: 9 ClientRate, 10 ServerRate, 11 LeaderRate, 12 Logins
     }
     Error {
         0 NoLeader,
@@ -214,6 +214,6 @@ enums! {
         73 ProtectedService;
         V8: 74 NotYet { behind };
         V9: 75 Invalid(why), 76 NoSuchAclRecord, 77 Bootstrapped { reset_index }, 78 Lacks { token, rule };
-        V10: 79 CannotCommit { cause, is_in_log }
+        V10: 79 CannotCommit { cause, is_in_log }, 80 LoginDenied(why)
     }
 }

@@ -26,7 +26,7 @@ pub(crate) use filter::{
 pub(crate) use need::{Need, rule};
 pub(crate) use txn::{denied_ops, merge};
 
-use crate::api::acl::{self, Permission};
+use crate::api::acl::{self, Permission, Subject};
 use crate::api::{Call, Error, Reply, Request, Response};
 use crate::config::{Acl, Config, DefaultPolicy, DownPolicy};
 use crate::rules::acl::{Access, Authority, Policy};
@@ -152,7 +152,7 @@ pub(crate) fn authority(config: &Config, store: &Store, now: Instant, token: Opt
     if !config.acl.is_on() {
         return Ok(Authority::everything());
     }
-    if keeps_tokens(config) {
+    if keeps_tokens(config) || token.is_some_and(|token| store.is_stored_locally(token)) {
         let caller = store.authority_in(scope(config), token)?;
         return unless_expired(config, now, caller.enforcing(config.acl.enforced));
     }
@@ -199,7 +199,7 @@ pub(crate) fn keeps_tokens(config: &Config) -> bool {
 /// Returns the part of a store that a client's snapshot contains. A secondary datacenter leaves out its replica: a token that is
 /// local to it may save snapshots, but must not learn the secrets of global tokens.
 pub(crate) fn exportable(config: &Config, store: &Store) -> Store {
-    if config.acl.is_on() && !keeps_tokens(config) { store.clone().without_tokens() } else { store.clone() }
+    if config.acl.is_on() && !keeps_tokens(config) { store.clone().without_replica() } else { store.clone() }
 }
 
 /// Returns whether a request is for the datacenter that stores the tokens.
@@ -207,13 +207,10 @@ const fn is_about_tokens(request: &acl::Request) -> bool {
     !matches!(request, acl::Request::Permit(_) | acl::Request::Hold(_) | acl::Request::Replication)
 }
 
-/// Sends a request about tokens to the datacenter that stores them, whatever datacenter it names, and fills in what it leaves to the agent
-/// that was asked.
+/// Fills in what a request about tokens leaves to the agent that was asked, and directs the request to the primary datacenter unless
+/// another one may serve it.
 pub(crate) fn name_authority(config: &Config, call: &mut Call) {
     let Request::Acl(request) = &mut call.request else { return };
-    if is_about_tokens(request) && config.acl.is_on() {
-        call.datacenter.clone_from(&config.acl.datacenter);
-    }
     match request {
         acl::Request::Query { query: acl::Query::Own(id), .. } if id.is_empty() => {
             *id = call.token.clone().unwrap_or_default();
@@ -225,7 +222,23 @@ pub(crate) fn name_authority(config: &Config, call: &mut Call) {
                 datacenter.clone_from(&config.datacenter);
             }
         }
+        acl::Request::Auth(change) => {
+            if let acl::AuthChange::Logout(secret) = &mut **change
+                && secret.is_empty()
+            {
+                *secret = call.token.clone().unwrap_or_default();
+            }
+        }
         _ => {}
+    }
+    let is_for_primary = match request.subject() {
+        Subject::Agent | Subject::Methods | Subject::List => false,
+        Subject::Secret(_) | Subject::Accessor(_) => call.datacenter.is_none(),
+        Subject::NewLocal(token) => call.datacenter != token.local_to,
+        Subject::Global => true,
+    };
+    if is_for_primary && config.acl.is_on() {
+        call.datacenter.clone_from(&config.acl.datacenter);
     }
 }
 

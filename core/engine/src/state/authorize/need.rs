@@ -334,6 +334,11 @@ fn of_acl(request: &acl::Request) -> Need<'_> {
         | acl::Request::Changes { .. } => Need::Manage,
         // The store allows it once.
         acl::Request::Change(change) if matches!(**change, acl::Change::Bootstrap { .. }) => Need::Nothing,
+        acl::Request::Auth(change) => match &**change {
+            acl::AuthChange::Login(_) => Need::Nothing,
+            acl::AuthChange::Logout(secret) => Need::OwnToken(secret),
+            _ => Need::Manage,
+        },
         acl::Request::Change(_) => Need::Manage,
         acl::Request::Query { query: acl::Query::Own(id), .. } => Need::OwnToken(id),
         acl::Request::Query { .. } => Need::ReadAcl,

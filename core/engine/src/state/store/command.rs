@@ -177,6 +177,7 @@ impl fmt::Display for Command {
                 write!(f, "replicate-acl written={} deleted={}", page.written().count(), page.deleted.len())
             }
             Self::Acl(acl::Command::Detach) => f.write_str("detach-acl"),
+            Self::Acl(acl::Command::Auth { command, .. }) => write!(f, "{command}"),
             Self::SetAutopilot { cas: None, .. } => f.write_str("set-autopilot"),
             Self::SetAutopilot { cas: Some(cas), .. } => write!(f, "set-autopilot cas={cas}"),
             Self::Restore { id, step: Step::Piece { number, bytes } } => {

@@ -4,7 +4,7 @@ use super::catalog::{Catalog, Name};
 use super::prepared::Queries;
 use super::rows::Fields;
 use super::{Store, acl, kv};
-use crate::api::acl::{Policy, Role, Token};
+use crate::api::acl::{AuthMethod, BindingRule, Policy, Role, Token};
 use crate::api::catalog::{Check, Node, Service};
 use crate::api::coordinate::NodeCoordinate;
 use crate::api::kv::Entry;
@@ -49,6 +49,10 @@ pub struct Contents {
     pub reset_index: Index,
     /// The settings of autopilot.
     pub autopilot: Autopilot,
+    /// Auth methods.
+    pub auth_methods: Vec<AuthMethod>,
+    /// Binding rules of these auth methods.
+    pub binding_rules: Vec<BindingRule>,
 }
 
 impl Contents {
@@ -107,7 +111,8 @@ impl Contents {
         self.queries.sort_unstable_by_key(|query| query.id);
         self.queries.into_iter().try_for_each(|query| store.queries.load(query, &store.sessions))?;
         let has_policies = !self.policies.is_empty() || !self.roles.is_empty() || self.reset_index > Index(0);
-        if has_policies || !self.tokens.is_empty() {
+        let has_auth = !self.auth_methods.is_empty() || self.tokens.iter().any(Token::is_stored_locally);
+        if has_policies || has_auth || !self.tokens.is_empty() {
             store.tokens = acl::Tokens::with_totals(index, Index(0));
         }
         if has_policies {
@@ -120,6 +125,14 @@ impl Contents {
         self.roles.into_iter().try_for_each(|role| store.tokens.roles.load(role, index))?;
         self.tokens.sort_unstable_by(|a, b| a.id.cmp(&b.id));
         self.tokens.into_iter().try_for_each(|token| store.tokens.load(token))?;
+        if has_auth {
+            store.protocol = store.protocol.max(Protocol::V10);
+            store.tokens.load_auth_totals(index)?;
+        }
+        self.auth_methods.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        self.auth_methods.into_iter().try_for_each(|method| store.tokens.auth.load_method(method))?;
+        self.binding_rules.sort_unstable_by_key(|rule| rule.id);
+        self.binding_rules.into_iter().try_for_each(|rule| store.tokens.auth.load_rule(rule))?;
         Ok(store)
     }
 }
@@ -143,6 +156,8 @@ impl Store {
             roles: tokens.roles.after(None).map(|role| Role::clone(role)).collect(),
             reset_index: self.reset_index(),
             autopilot: autopilot.clone(),
+            auth_methods: tokens.auth.methods_after(None).map(|method| AuthMethod::clone(method)).collect(),
+            binding_rules: tokens.auth.rules_after(None).map(|rule| BindingRule::clone(rule)).collect(),
         }
     }
 }

@@ -59,6 +59,7 @@ pub(crate) fn version_of(bytes: &[u8]) -> Protocol {
 
 structs! {
     acl::Stamp { id, secret, time, reset_index }
+    acl::VerifiedLogin { token, rules, method_created }
     v1::Registration { node, service, checks }
     v1::Check {
         node, id, name, status, notes, output, service_id, service_name, create_index, modify_index
@@ -105,6 +106,10 @@ enums! {
     acl::Command {
         0 Set(token), 1 Provide(token), 2 Clone { source, id }, 3 Destroy { id };
         V9: 4 Change { change, stamp }, 5 Expire { until };
-        V10: 6 Replicate(page), 7 Detach
+        V10: 6 Replicate(page), 7 Detach, 8 Auth { command, stamp }
+    }
+    acl::AuthCommand {
+        0 SetMethod(method), 1 DeleteMethod(name), 2 SetRule(rule), 3 DeleteRule(id), 4 Login(login),
+        5 CreateLocalToken(token), 6 ExpireLocalTokens
     }
 }

@@ -14,8 +14,8 @@ use crate::fields::{self, Fields};
 use crate::go_json;
 use crate::response::Refusal;
 
-/// Fields accepted for tokens, policies and roles alike. Clients send back the fields that they have read.
-const COMMON: &[&str] = &["Description", "Hash", "CreateIndex", "ModifyIndex", "Namespace", "Partition"];
+/// Fields accepted for all kinds of record. Clients send back the fields that they have read.
+pub(super) const COMMON: &[&str] = &["Description", "Hash", "CreateIndex", "ModifyIndex", "Namespace", "Partition"];
 
 /// Length of a timestamp with nanoseconds and a zone offset. A longer `ExpirationTime` is returned in canonical form, not as written.
 const LONGEST_TIME: usize = "2006-01-02T15:04:05.999999999+07:00".len();
@@ -62,8 +62,8 @@ pub(super) fn decoded<T>(
 
 pub(super) fn token(fields: &Fields<'_>) -> Result<TokenSpec, Refusal> {
     let own = ["AccessorID", "SecretID", "Roles", "Local", "ExpirationTime", "ExpirationTTL", "CreateTime"];
-    let refused = ["Rules", "Type", "AuthMethod"];
-    fields.only(&[COMMON, GRANTS, &own, &refused, &["Legacy", "AuthMethodNamespace"]]);
+    let refused = ["Rules", "Type"];
+    fields.only(&[COMMON, GRANTS, &own, &refused, &["Legacy", "AuthMethod", "AuthMethodNamespace"]]);
     if let Some(name) = refused.into_iter().find(|name| !fields.text(name).is_empty()) {
         return Err(invalid(format!("{name} cannot be specified for this token")));
     }
@@ -90,6 +90,7 @@ pub(super) fn token(fields: &Fields<'_>) -> Result<TokenSpec, Refusal> {
     Ok(TokenSpec {
         accessor,
         spelling,
+        auth_method: fields.text("AuthMethod"),
         secret: fields.text("SecretID"),
         description: fields.text("Description"),
         grants: grants(fields)?,

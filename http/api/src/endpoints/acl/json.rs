@@ -1,11 +1,12 @@
-//! Tokens, policies and roles in Consul's JSON. List responses omit secrets and rules.
+//! The records of access control in Consul's JSON. List responses omit secrets, rules and configurations.
 
 use std::time::{Duration, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use lictor_core::api::acl::{Grants, Link, Policy, Records, Role, Spelling, Token};
+use lictor_core::api::acl::{AuthMethod, BindingRule, Grants, Link, Policy, Records, Role, Spelling, Token};
 use lictor_core::api::{Error, Read, Reply, Response};
+use lictor_core::duration;
 use lictor_core::id::Index;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -23,9 +24,13 @@ pub(super) fn one(reply: &Reply, target: Target<'_>) -> Option<HttpResponse> {
     let found = match value {
         Records::Tokens(tokens) => tokens.first().map(|one| token(one, true)),
         Records::Policies(policies) => policies.first().map(|one| policy(one, true)),
-        Records::Roles(roles) if roles.is_empty() => return Some(response::nothing(meta)),
         Records::Roles(roles) => roles.first().map(role),
+        Records::AuthMethods(methods) => methods.first().map(|one| auth_method(one, true)),
+        Records::BindingRules(rules) => rules.first().map(|one| binding_rule(one)),
     };
+    if found.is_none() && !matches!(value, Records::Tokens(_) | Records::Policies(_)) {
+        return Some(response::nothing(meta));
+    }
     let mut response =
         found.map_or_else(|| response::failed(&Error::NoSuchAclRecord), |json| response::json(&json, target));
     response::set_meta(&mut response, meta);
@@ -38,6 +43,8 @@ pub(crate) fn list(records: &Records) -> Vec<Value> {
         Records::Tokens(tokens) => tokens.iter().map(|one| token(one, false)).collect(),
         Records::Policies(policies) => policies.iter().map(|one| policy(one, false)).collect(),
         Records::Roles(roles) => roles.iter().map(role).collect(),
+        Records::AuthMethods(methods) => methods.iter().map(|one| auth_method(one, false)).collect(),
+        Records::BindingRules(rules) => rules.iter().map(|one| binding_rule(one)).collect(),
     }
 }
 
@@ -45,6 +52,7 @@ fn token(token: &Token, is_whole: bool) -> Value {
     let details = token.details.clone().unwrap_or_default();
     let mut json = json!({ "Description": token.name, "Local": details.local_to.is_some() });
     add_grants(&mut json, &details.grants);
+    add_text(&mut json, "AuthMethod", &details.auth_method);
     seal(&mut json, &token.rules, token.create_index, token.modify_index);
     // A cloned token inherits the spelling of its source, but has a different accessor ID.
     let Spelling { accessor: written, expires: written_time, .. } = &details.spelling;
@@ -61,6 +69,7 @@ fn token(token: &Token, is_whole: bool) -> Value {
     match &*token.rules {
         "" => {}
         rules if is_whole => json["Rules"] = rules.into(),
+        _ if token.auth_method().is_some() => {}
         _ => json["Legacy"] = true.into(),
     }
     json
@@ -83,6 +92,49 @@ fn role(role: &Role) -> Value {
     add_grants(&mut json, &role.grants);
     seal(&mut json, "", role.create_index, role.modify_index);
     json
+}
+
+fn auth_method(method: &AuthMethod, is_whole: bool) -> Value {
+    let mut json = json!({
+        "Name": method.name,
+        "Type": method.kind,
+        "CreateIndex": method.create_index.0,
+        "ModifyIndex": method.modify_index.0,
+    });
+    add_text(&mut json, "DisplayName", &method.display_name);
+    add_text(&mut json, "Description", &method.description);
+    add_text(&mut json, "TokenLocality", &method.token_locality);
+    if !method.max_token_ttl.is_zero() {
+        json["MaxTokenTTL"] = duration::format(method.max_token_ttl).into();
+    }
+    if is_whole {
+        json["Config"] = serde_json::from_str(&method.config).unwrap_or_default();
+    }
+    json
+}
+
+fn binding_rule(rule: &BindingRule) -> Value {
+    let mut json = json!({
+        "ID": rule.id,
+        "Description": rule.description,
+        "AuthMethod": rule.auth_method,
+        "Selector": rule.selector,
+        "BindType": rule.bind_type,
+        "BindName": rule.bind_name,
+        "CreateIndex": rule.create_index.0,
+        "ModifyIndex": rule.modify_index.0,
+    });
+    if !rule.bind_vars_name.is_empty() {
+        json["BindVars"] = json!({ "Name": rule.bind_vars_name });
+    }
+    json
+}
+
+/// Adds a string unless it is empty.
+fn add_text(json: &mut Value, name: &str, text: &str) {
+    if !text.is_empty() {
+        json[name] = text.into();
+    }
 }
 
 fn add_grants(json: &mut Value, grants: &Grants) {

@@ -1,60 +1,148 @@
-//! Auth methods, binding rules, `login` and `logout`. Lictor has no auth methods, and rejects requests to create them.
+//! Auth methods, binding rules, `login` and `logout`. These requests go to the datacenter that `?dc` names.
 
-use http::{Method, StatusCode};
-use lictor_core::api::acl::{Permission, Query, Request};
-use lictor_core::api::{Error, Reply, Response};
+use std::time::Duration;
 
-use super::body::{bad, decoded};
-use super::call;
-use super::records::admit;
-use crate::form::{Form, Parsing, Shape};
-use crate::response::{self, HttpResponse, Refusal};
+use lictor_core::api::Error;
+use lictor_core::api::acl::{AuthChange, AuthMethod, BindingRule, Login, Query};
+use serde_json::Value;
+use uuid::Uuid;
 
-/// Parses a request to list auth methods or binding rules. The list is empty, with the permission, index and blocking behavior of the
-/// policy list.
-pub(crate) fn list(form: Form<'_>) -> Parsing {
-    let shape = Shape::Own(|reply, target| match reply {
-        Ok(Response::AclRecords(read)) => Some(response::read(&read.meta, &[(); 0], target)),
-        other => other.as_ref().err().map(response::failed_read),
-    });
-    call(admit(form)?, Request::Query { query: Query::Policies, read: form.params.read_options()? }, shape)
+use super::body::{self, COMMON, bad, decoded, invalid};
+use super::records::{ONE, admit, named_id, query, written_id};
+use crate::fields::Fields;
+use crate::form::{Form, Parsing, Shape, Unparsed, text};
+use crate::response::Refusal;
+
+pub(crate) fn methods(form: Form<'_>) -> Parsing {
+    query(form, Shape::Read, || Ok(Query::AuthMethods))
 }
 
-/// Parses a request about one auth method or binding rule.
-pub(crate) fn one(form: Form<'_>) -> Parsing {
-    const WHY: &str = "Lictor does not support auth methods or binding rules: create tokens with PUT /v1/acl/token, \
-        or have Vault create the tokens";
-    admit(form)?;
-    let (permission, shape) = match *form.method {
-        Method::GET => (
-            Permission::ReadAcl,
-            Shape::Own(|reply, _| if_permitted(reply, response::plain(StatusCode::NOT_FOUND, ""))),
-        ),
-        Method::PUT => (Permission::WriteAcl, Shape::Own(|reply, _| if_permitted(reply, bad(WHY).into_response()))),
-        _ => (Permission::WriteAcl, Shape::Own(|reply, target| if_permitted(reply, response::json(&true, target)))),
-    };
-    form.call_here(Request::Permit(permission), shape)
+pub(crate) fn read_method(form: Form<'_>) -> Parsing {
+    query(form, ONE, || method_name(form).map(Query::AuthMethod))
 }
 
-/// Returns `response` if the reply grants the permission.
-fn if_permitted(reply: &Reply, response: HttpResponse) -> Option<HttpResponse> {
-    let is_permitted = *reply.as_ref().ok()? == Response::Done(true);
-    Some(if is_permitted { response } else { response::failed(&Error::PermissionDenied) })
+/// Parses a request that creates or replaces an auth method. The path, the body or both name the method.
+pub(crate) fn set_method(form: Form<'_>) -> Parsing {
+    change(form, || {
+        let mut method = decoded(&form.body()?, "AuthMethod", method)?;
+        let in_path = text(form.name);
+        if method.name.is_empty() {
+            method.name = in_path;
+        } else if !in_path.is_empty() && in_path != method.name {
+            return Err(bad("AuthMethod Name in URL and payload do not match").into());
+        }
+        Ok(AuthChange::SetMethod(method))
+    })
+}
+
+pub(crate) fn delete_method(form: Form<'_>) -> Parsing {
+    change(form, || Ok(AuthChange::DeleteMethod(method_name(form)?)))
+}
+
+pub(crate) fn rules(form: Form<'_>) -> Parsing {
+    let method = form.params.text("authmethod").unwrap_or_default().into_owned();
+    query(form, Shape::Read, || Ok(Query::BindingRules { method }))
+}
+
+pub(crate) fn read_rule(form: Form<'_>) -> Parsing {
+    query(form, ONE, || rule_id(form).map(Query::BindingRule))
+}
+
+/// Parses a request that creates a binding rule, or replaces the one that the path names.
+pub(crate) fn set_rule(form: Form<'_>) -> Parsing {
+    change(form, || {
+        let mut rule = decoded(&form.body()?, "BindingRule", rule)?;
+        rule.id = written_id(form, rule.id, "BindingRule")?;
+        Ok(AuthChange::SetRule(rule))
+    })
+}
+
+pub(crate) fn delete_rule(form: Form<'_>) -> Parsing {
+    change(form, || Ok(AuthChange::DeleteRule(rule_id(form)?)))
 }
 
 pub(crate) fn login(form: Form<'_>) -> Parsing {
-    admit(form)?;
-    let method = decoded(&form.body()?, "Login", |fields| Ok(fields.text("AuthMethod")))?;
-    let why = format!("{}: auth method {method:?} not found: Lictor has no auth methods", Error::NoSuchAclRecord);
-    Err(Refusal::new(StatusCode::FORBIDDEN, why).into())
+    change(form, || {
+        let read = |fields: &Fields<'_>| {
+            let mut login = Login::new(fields.text("AuthMethod"), fields.text("BearerToken"));
+            login.meta = fields.pairs("Meta").unwrap_or_default();
+            Ok(login)
+        };
+        Ok(AuthChange::Login(decoded(&form.body()?, "Login", read)?))
+    })
 }
 
+/// Parses a logout. A request without a token must not delete the agent's default token.
 pub(crate) fn logout(form: Form<'_>) -> Parsing {
+    change(form, || {
+        let secret = form.token.filter(|secret| !secret.is_empty()).ok_or_else(|| Refusal::of(&Error::UnknownToken))?;
+        Ok(AuthChange::Logout(secret.to_owned()))
+    })
+}
+
+fn change(form: Form<'_>, parse: impl FnOnce() -> Result<AuthChange, Unparsed>) -> Parsing {
     admit(form)?;
-    let error = if form.token.is_some() { Error::PermissionDenied } else { Error::NoSuchAclRecord };
-    Err(Refusal::new(
-        StatusCode::FORBIDDEN,
-        format!("{error}: cannot log out, because the token was not created by a login"),
-    )
-    .into())
+    form.call(parse()?, ONE)
+}
+
+fn method_name(form: Form<'_>) -> Result<String, Refusal> {
+    if form.name.is_empty() { Err(bad("Missing auth method name")) } else { Ok(text(form.name)) }
+}
+
+fn rule_id(form: Form<'_>) -> Result<Uuid, Refusal> {
+    named_id(form.name, "binding rule")
+}
+
+fn method(fields: &Fields<'_>) -> Result<AuthMethod, Refusal> {
+    fields
+        .only(&[COMMON, &["Name", "Type", "DisplayName", "MaxTokenTTL", "TokenLocality", "Config", "NamespaceRules"]]);
+    if !fields.objects("NamespaceRules", |_| ()).is_empty() {
+        fields.refuse("NamespaceRules are a Consul Enterprise feature".to_owned());
+    }
+    let nanos = u64::try_from(fields.nanos("MaxTokenTTL")).map_err(|_| invalid("MaxTokenTTL cannot be negative"))?;
+    let mut method = AuthMethod::default();
+    method.name = fields.text("Name");
+    method.kind = fields.text("Type");
+    method.display_name = fields.text("DisplayName");
+    method.description = fields.text("Description");
+    method.max_token_ttl = Duration::from_nanos(nanos);
+    method.token_locality = fields.text("TokenLocality");
+    method.config = fields.value("Config").map_or_else(|| "{}".to_owned(), Value::to_string);
+    Ok(method)
+}
+
+fn rule(fields: &Fields<'_>) -> Result<BindingRule, Refusal> {
+    fields.only(&[COMMON, &["ID", "AuthMethod", "Selector", "BindType", "BindName", "BindVars"]]);
+    let variable = fields.object("BindVars", |variables| {
+        variables.only(&[&["Name"]]);
+        variables.text("Name")
+    });
+    let mut rule = BindingRule::default();
+    rule.id = body::id(&fields.text("ID"), "Binding Rule ID")?;
+    rule.description = fields.text("Description");
+    rule.auth_method = fields.text("AuthMethod");
+    rule.selector = fields.text("Selector");
+    rule.bind_type = fields.text("BindType");
+    rule.bind_name = fields.text("BindName");
+    rule.bind_vars_name = variable.unwrap_or_default();
+    Ok(rule)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn method_keeps_its_configuration() {
+        let body = r#"{"Name": "nomad-workloads", "Type": "jwt", "MaxTokenTTL": "5m", "NamespaceRules": null,
+            "Config": {"JWKSURL": "http://nomad.test/keys", "ClockSkewLeeway": 60000000000}}"#;
+        let method = decoded(&body.into(), "AuthMethod", method).unwrap();
+        assert_eq!((method.check(), method.max_token_ttl), (Ok(()), Duration::from_secs(300)));
+    }
+
+    #[test]
+    fn misspelled_selector_is_rejected() {
+        let body = r#"{"AuthMethod": "m", "Selecter": "value.a == b", "BindType": "role", "BindName": "admin"}"#;
+        assert_eq!(decoded(&body.into(), "BindingRule", rule).unwrap_err().status, 400);
+    }
 }

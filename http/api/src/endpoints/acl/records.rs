@@ -11,7 +11,7 @@ use super::{call, datacenter, json};
 use crate::form::{Form, Parsed, Parsing, ServerTask, Shape, Unparsed, text};
 use crate::response::{self, Refusal};
 
-const ONE: Shape = Shape::Own(json::one);
+pub(super) const ONE: Shape = Shape::Own(json::one);
 
 pub(crate) fn bootstrap(form: Form<'_>) -> Parsing {
     change(form, || Ok(Change::Bootstrap { secret: optional_field(form, "BootstrapSecret")? }))
@@ -50,12 +50,14 @@ pub(crate) fn own_token(form: Form<'_>) -> Parsing {
 
 pub(crate) fn tokens(form: Form<'_>) -> Parsing {
     query(form, Shape::Read, || {
-        // No token is created by a login, so `?authmethod` must match nothing. Filtering by the nil role achieves that.
-        let none = form.params.text("authmethod").map(|_| Uuid::nil());
         if form.params.text("servicename").is_some() {
-            return Err(bad("the token list can be filtered by policy or role, but not by servicename"));
+            return Err(bad("the token list can be filtered by policy, role or authmethod, but not by servicename"));
         }
-        Ok(Query::Tokens { policy: filter(form, "policy")?, role: none.or(filter(form, "role")?) })
+        let (policy, role) = (filter(form, "policy")?, filter(form, "role")?);
+        Ok(match form.params.text("authmethod") {
+            Some(method) => Query::MethodTokens { method: method.into_owned(), policy, role },
+            None => Query::Tokens { policy, role },
+        })
     })
 }
 
@@ -133,18 +135,29 @@ fn translated(rules: Result<String, BadRules>) -> response::HttpResponse {
     rules.map_or_else(|why| bad(why).into_response(), |rules| response::plain(StatusCode::OK, rules))
 }
 
-/// Returns the datacenter that stores the tokens. Fails if the method is not allowed or ACLs are disabled.
-pub(super) fn admit(form: Form<'_>) -> Result<&str, Refusal> {
+/// Fails if the method is not allowed or ACLs are disabled.
+pub(super) fn admit(form: Form<'_>) -> Result<(), Refusal> {
     form.check_method()?;
-    datacenter(form)
+    datacenter(form).map(drop)
 }
 
 fn change(form: Form<'_>, parse: impl FnOnce() -> Result<Change, Unparsed>) -> Parsing {
-    call(admit(form)?, Request::Change(Box::new(parse()?)), ONE)
+    admit(form)?;
+    match parse()? {
+        change @ (Change::CreateToken(_)
+        | Change::UpdateToken(_)
+        | Change::CloneToken { .. }
+        | Change::DeleteToken(_)) => form.call(Request::Change(Box::new(change)), ONE),
+        change => call(datacenter(form)?, Request::Change(Box::new(change)), ONE),
+    }
 }
 
-fn query(form: Form<'_>, shape: Shape, parse: impl FnOnce() -> Result<Query, Refusal>) -> Parsing {
-    call(admit(form)?, Request::Query { query: parse()?, read: form.params.read_options()? }, shape)
+pub(super) fn query(form: Form<'_>, shape: Shape, parse: impl FnOnce() -> Result<Query, Refusal>) -> Parsing {
+    admit(form)?;
+    let query = parse()?;
+    let is_global = matches!(query, Query::Policy(_) | Query::Policies | Query::Role(_) | Query::Roles { .. });
+    let request = Request::Query { query, read: form.params.read_options()? };
+    if is_global { call(datacenter(form)?, request, shape) } else { form.call(request, shape) }
 }
 
 /// Decodes a token from the body. A local token belongs to the datacenter that the request names.
@@ -159,7 +172,7 @@ fn optional_field(form: Form<'_>, name: &str) -> Result<String, Unparsed> {
     Ok(if body.is_empty() { String::new() } else { decoded(&body, "Token", |fields| Ok(fields.text(name)))? })
 }
 
-fn named_id(name: &[u8], what: &str) -> Result<Uuid, Refusal> {
+pub(super) fn named_id(name: &[u8], what: &str) -> Result<Uuid, Refusal> {
     if name.is_empty() {
         Err(bad(format!("Missing {what} ID")))
     } else {
@@ -177,7 +190,7 @@ fn link(form: Form<'_>, what: &str) -> Result<Link, Refusal> {
 }
 
 /// Returns the ID of the policy or role to write, or the nil UUID to create one.
-fn written_id(form: Form<'_>, in_body: Uuid, what: &str) -> Result<Uuid, Refusal> {
+pub(super) fn written_id(form: Form<'_>, in_body: Uuid, what: &str) -> Result<Uuid, Refusal> {
     let small = what.to_ascii_lowercase();
     match form.name {
         [] if in_body.is_nil() => Ok(in_body),

@@ -38,6 +38,9 @@ pub(super) fn validated(change: &Change, time_of_day: Option<Duration>, limits: 
 }
 
 fn check_new(token: &TokenSpec, time_of_day: Option<Duration>, limits: &Limits) -> Result<(), String> {
+    if !token.auth_method.is_empty() {
+        return Err("AuthMethod field is disallowed outside of Login".to_owned());
+    }
     if !token.accessor.is_nil() {
         check_id(&token.accessor.to_string(), "AccessorID")?;
     }

@@ -1,8 +1,7 @@
 //! Tokens, before they enter the log.
 
-use uuid::Uuid;
-
 use super::{WriteValidator, acl_change};
+use crate::agent::login;
 use crate::api::Error;
 use crate::api::acl::{self, ANONYMOUS, Kind, NewToken, Request, Token, is_built_in};
 use crate::id::Index;
@@ -19,6 +18,11 @@ const COPY_BYTES: usize = 1 << 20;
 
 /// Refuses a token that is too large, wherever the request would run.
 pub(crate) fn check_token(request: &Request) -> Result<(), Error> {
+    if let Request::Auth(change) = request
+        && let acl::AuthChange::Login(login) = &**change
+    {
+        login::check_size(login)?;
+    }
     let rules = if let Request::Set(wanted) = request { wanted.rules.len() } else { 0 };
     let limit = match wire::size(request) {
         _ if rules > MAX_RULES_BYTES => MAX_RULES_BYTES,
@@ -47,6 +51,7 @@ pub(super) fn draws_id(request: &Request) -> bool {
         | Request::List { .. }
         | Request::Query { .. }
         | Request::Changes { .. }
+        | Request::Auth(_)
         | Request::Permit(_)
         | Request::Hold(_)
         | Request::Replication => false,
@@ -86,9 +91,7 @@ impl WriteValidator<'_> {
             // Anybody may ask, so the refusal takes no room in the log.
             return Err(Error::Bootstrapped { reset_index });
         }
-        // The hash tells nothing of the secret.
-        let id = Uuid::new_v5(&self.fresh, b"accessor");
-        Ok(Stamp { id, secret: self.fresh, time: self.time_of_day.unwrap_or_default(), reset_index })
+        Ok(Stamp { reset_index, ..Stamp::new(self.fresh, self.time_of_day) })
     }
 
     fn token(&self, wanted: &NewToken) -> Result<Token, Error> {

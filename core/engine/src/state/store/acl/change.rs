@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{TokenTopic, Tokens};
+use super::{AuthCommand, TokenTopic, Tokens};
 use crate::api::acl::{
     ANONYMOUS, Change, GLOBAL_MANAGEMENT, Grants, Page, Policy, RecordKey, Records, Role, Syntax, Token, TokenDetails,
     TokenSpec,
@@ -15,7 +15,7 @@ use crate::state::store::{Applied, Store};
 use crate::time::Duration;
 
 /// Most tokens that one command removes.
-const EXPIRED_AT_ONCE: usize = 1024;
+pub(super) const EXPIRED_AT_ONCE: usize = 1024;
 
 /// A change of the tables, which was validated as far as that is possible without them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,8 +50,15 @@ pub enum Command {
     },
     /// Applies a page of the primary datacenter's changes, unless the replica is no longer at the page's starting cursor.
     Replicate(Box<Page>),
-    /// Turns a replica into ordinary tables. Every other command but `Replicate` does that too.
+    /// Turns a replica into ordinary tables. Any command but `Replicate` that changes a replicated record does that too.
     Detach,
+    /// Changes the auth methods, binding rules or local tokens of this datacenter.
+    Auth {
+        /// The change.
+        command: Box<AuthCommand>,
+        /// What the leader adds.
+        stamp: Stamp,
+    },
 }
 
 /// The part of a change that is random, or known to the leader alone.
@@ -67,6 +74,14 @@ pub struct Stamp {
     pub reset_index: Index,
 }
 
+impl Stamp {
+    /// Returns the stamp for a random secret and the leader's time of day.
+    pub(crate) fn new(secret: Uuid, time: Option<Duration>) -> Self {
+        // The hash tells nothing of the secret.
+        Self { id: Uuid::new_v5(&secret, b"accessor"), secret, time: time.unwrap_or_default(), reset_index: Index(0) }
+    }
+}
+
 impl Store {
     /// Applies a change of tokens, policies or roles.
     pub(in crate::state::store) fn change_tokens(&mut self, index: Index, command: Command) -> Applied {
@@ -74,22 +89,23 @@ impl Store {
             // This change may remove the token that shows it.
             self.tokens.reset_index = self.reset_index();
         }
-        if !matches!(command, Command::Replicate(_)) {
-            self.tokens.replica = None;
-        }
+        let digest = (!matches!(command, Command::Replicate(_))).then(|| self.tokens.digest());
         let mut writer = Writer { tables: &mut self.tokens, index, protocol: self.protocol, touched: Vec::new() };
         let response = writer.apply(command);
+        if digest.is_some_and(|before| before != writer.tables.digest()) {
+            writer.tables.replica = None;
+        }
         let all = (!writer.touched.is_empty()).then_some(TokenTopic::All);
         Applied { response, touched: all.into_iter().chain(writer.touched).map(TokenTopic::change).collect() }
     }
 }
 
 /// The tables while one command is applied.
-struct Writer<'a> {
-    tables: &'a mut Tokens,
-    index: Index,
+pub(super) struct Writer<'a> {
+    pub(super) tables: &'a mut Tokens,
+    pub(super) index: Index,
     protocol: Protocol,
-    touched: Vec<TokenTopic>,
+    pub(super) touched: Vec<TokenTopic>,
 }
 
 impl Writer<'_> {
@@ -109,6 +125,7 @@ impl Writer<'_> {
             Command::Clone { source, id } => {
                 let mut token =
                     Token { id, ..Token::clone(&self.tables.get(&source).ok_or(Error::NoTokenToClone)?.token) };
+                check_clonable(&token)?;
                 if let Some(details) = &mut token.details {
                     details.accessor = Uuid::new_v5(&details.accessor, &self.index.0.to_be_bytes());
                 }
@@ -120,7 +137,11 @@ impl Writer<'_> {
                 self.touched = self.tables.replicate(self.index, &page);
                 return Ok(Response::Done(true));
             }
-            Command::Detach => return Ok(Response::Done(true)),
+            Command::Detach => {
+                self.tables.replica = None;
+                return Ok(Response::Done(true));
+            }
+            Command::Auth { command, stamp } => return self.apply_auth(*command, stamp),
             Command::Expire { until } => {
                 let expired = self.tables.expiries.iter().take_while(|(time, _)| *time <= until).take(EXPIRED_AT_ONCE);
                 return self.destroy(expired.map(|(_, id)| id.clone()).collect::<Vec<_>>());
@@ -177,8 +198,13 @@ impl Writer<'_> {
                 return Ok(Response::Done(true));
             }
         };
+        Ok(self.written(value))
+    }
+
+    /// Returns the response with the records that a command has written.
+    pub(super) fn written(&self, value: Records) -> Response {
         let meta = ReadMeta { index: self.index, known_leader: true, ..ReadMeta::default() };
-        Ok(Response::AclRecords(Read { meta, value }))
+        Response::AclRecords(Read { meta, value })
     }
 
     fn bootstrap(&mut self, secret: String, stamp: Stamp) -> Result<Token, Error> {
@@ -194,7 +220,14 @@ impl Writer<'_> {
     }
 
     fn create_token(&mut self, spec: TokenSpec, stamp: Stamp) -> Result<Token, Error> {
-        let TokenSpec { accessor, secret, description: name, grants, local_to, expires, ttl, spelling } = spec;
+        let token = self.new_token(spec, stamp, false)?;
+        Ok(self.set(token))
+    }
+
+    /// Returns a token that is ready to be stored. Fails if one of its IDs is in use, or a link leads nowhere.
+    pub(super) fn new_token(&self, spec: TokenSpec, stamp: Stamp, stored_locally: bool) -> Result<Token, Error> {
+        let TokenSpec { accessor, secret, description: name, grants, local_to, expires, ttl, spelling, auth_method } =
+            spec;
         let accessor = if accessor.is_nil() { stamp.id } else { accessor };
         let id = if secret.is_empty() { stamp.secret.to_string() } else { secret };
         // Accessors are shown to those who may see no secrets, so none may be one.
@@ -209,9 +242,18 @@ impl Writer<'_> {
         }
         let (grants, expires) =
             (self.stored_grants(grants)?, expires.or(ttl.map(|ttl| stamp.time.saturating_add(ttl))));
-        let details =
-            TokenDetails { accessor, grants, local_to, created: stamp.time, expires, resolved: None, spelling };
-        Ok(self.set(Token { id, name, details: Some(Box::new(details)), ..Token::default() }))
+        let details = TokenDetails {
+            accessor,
+            grants,
+            local_to,
+            created: stamp.time,
+            expires,
+            resolved: None,
+            spelling,
+            auth_method,
+            stored_locally,
+        };
+        Ok(Token { id, name, details: Some(Box::new(details)), ..Token::default() })
     }
 
     fn update_token(&mut self, spec: TokenSpec) -> Result<Token, Error> {
@@ -226,6 +268,9 @@ impl Writer<'_> {
         if spec.local_to.is_some() != before.local_to.is_some() {
             return invalid(format!("cannot toggle local mode of {accessor}"));
         }
+        if !spec.auth_method.is_empty() && spec.auth_method != before.auth_method {
+            return invalid(format!("Cannot change AuthMethod of {accessor}"));
+        }
         if spec.ttl.is_some() || spec.expires.is_some_and(|time| Some(time) != before.expires) {
             return invalid(format!("Cannot change expiration time of {accessor}"));
         }
@@ -235,6 +280,7 @@ impl Writer<'_> {
 
     fn clone_token(&mut self, accessor: Uuid, description: String, stamp: Stamp) -> Result<Token, Error> {
         let source = self.tables.by_accessor(accessor).ok_or(Error::NoSuchAclRecord)?.clone();
+        check_clonable(&source)?;
         let details = TokenDetails { accessor: stamp.id, created: stamp.time, ..*source.details.unwrap_or_default() };
         let name = if description.is_empty() { source.name } else { description };
         Ok(self.set(Token { id: stamp.secret.to_string(), name, details: Some(Box::new(details)), ..source }))
@@ -264,13 +310,13 @@ impl Writer<'_> {
     }
 
     /// Stores a token, and returns it as clients see it.
-    fn set(&mut self, token: Token) -> Token {
+    pub(super) fn set(&mut self, token: Token) -> Token {
         self.touched.push(TokenTopic::One(token.id.clone()));
         let token = self.tables.set(self.index, token);
         self.tables.shown_token(&token)
     }
 
-    fn destroy(&mut self, ids: impl IntoIterator<Item = String>) -> Reply {
+    pub(super) fn destroy(&mut self, ids: impl IntoIterator<Item = String>) -> Reply {
         self.touched.extend(ids.into_iter().filter(|id| self.tables.remove(self.index, id)).map(TokenTopic::One));
         Ok(Response::Done(true))
     }
@@ -290,6 +336,11 @@ impl Writer<'_> {
             self.touched.push(TokenTopic::Policies);
         }
     }
+}
+
+/// Rejects a token from a login, because a copy would survive the logout.
+fn check_clonable(token: &Token) -> Result<(), Error> {
+    token.auth_method().map_or(Ok(()), |_| invalid("Cannot clone a token created from an auth method"))
 }
 
 fn invalid<T>(why: impl Into<String>) -> Result<T, Error> {

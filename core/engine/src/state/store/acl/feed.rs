@@ -142,7 +142,7 @@ impl Tokens {
         self.token_digest.wrapping_add(self.policies.digest()).wrapping_add(self.roles.digest())
     }
 
-    /// Returns the records after a key, in key order.
+    /// Returns the replicated records after a key, in key order.
     pub(super) fn records_after<'a>(&'a self, key: &RecordKey) -> impl Iterator<Item = Record<'a>> + use<'a> {
         let (policy, role, token) = match key {
             RecordKey::Policy(id) => (*id, None, None),
@@ -151,9 +151,8 @@ impl Tokens {
         };
         let policies = self.policies.after(Some(&policy)).map(Record::Policy);
         let roles = self.roles.after(role.as_ref()).map(Record::Role);
-        policies
-            .chain(roles)
-            .chain(crate::state::store::table::after(&self.rows, token).map(|(_, row)| Record::Token(&row.token)))
+        let tokens = crate::state::store::table::after(&self.rows, token).map(|(_, row)| &row.token);
+        policies.chain(roles).chain(tokens.filter(|token| !token.is_stored_locally()).map(Record::Token))
     }
 
     /// Returns the page that continues at `start`, for a request with the cursor `from`.

@@ -1,4 +1,4 @@
-//! The tables of access control: tokens, policies and roles.
+//! The tables of access control: tokens, policies, roles, auth methods and binding rules.
 //!
 //! Every server parses a token's rules when it stores the token, so that a lookup costs nothing more. No token with
 //! invalid rules enters the log. Another version of the program may have written one all the same, as it took for valid what this
@@ -16,10 +16,16 @@
 //! | `changed.rs` | the index at which the rules of a token last changed |
 //! | `feed.rs` | pages of changes for replicas |
 //! | `replica.rs` | the tables as a replica in a secondary datacenter |
+//! | `methods.rs` | auth methods and binding rules |
+//! | `local.rs` | tokens that are not replicated, and tokens by auth method |
+//! | `login.rs` | commands for those |
 
 mod change;
 mod changed;
 mod feed;
+mod local;
+mod login;
+mod methods;
 mod named;
 mod query;
 mod replica;
@@ -33,6 +39,9 @@ use uuid::Uuid;
 
 pub use change::{Command, Stamp};
 pub(super) use feed::RECORD_TOMBSTONE;
+pub(crate) use login::unknown_method;
+pub use login::{AuthCommand, VerifiedLogin};
+pub(crate) use methods::MAX_METHODS;
 pub use query::TokenTopic;
 pub(super) use replica::Replica;
 pub(crate) use replica::ReplicaMark;
@@ -61,11 +70,11 @@ pub(super) struct Tokens {
     rows: OrdMap<String, TokenRow>,
     accessors: OrdSet<(Uuid, String)>,
     expiries: OrdSet<(Duration, String)>,
-    /// All tokens by modify index.
+    /// The replicated tokens by modify index.
     by_index: OrdSet<(Index, String)>,
     /// The tokens that are of the type `management` or link to the built-in policy.
     managers: OrdSet<String>,
-    /// The sum of the checksums of all tokens.
+    /// The sum of the checksums of the replicated tokens.
     token_digest: u64,
     /// The state of incremental replication, if the tables are a replica.
     pub(super) replica: Option<Replica>,
@@ -74,7 +83,9 @@ pub(super) struct Tokens {
     tombstones: Tombstones,
     pub(super) policies: named::Table<Policy>,
     pub(super) roles: named::Table<Role>,
-    /// The index of the last change of any token, policy or role.
+    pub(super) auth: methods::Methods,
+    origins: local::Origins,
+    /// The index of the last change of any record.
     changed: Index,
     /// The index of the last change of any policy or role.
     pub(super) policies_changed: Index,
@@ -93,6 +104,7 @@ impl Tokens {
         match topic {
             TokenTopic::All => self.changed,
             TokenTopic::Policies => self.policies_changed,
+            TokenTopic::AuthMethods => self.auth.changed,
             TokenTopic::One(id) => match self.rows.get(id) {
                 Some(row) => row.token.modify_index,
                 None => self.tombstones.of(id.as_bytes()),
@@ -140,8 +152,11 @@ impl Tokens {
         self.take(&token.id);
         self.accessors.insert((token.accessor(), token.id.clone()));
         self.expiries.extend(token.expires().map(|time| (time, token.id.clone())));
-        self.by_index.insert((token.modify_index, token.id.clone()));
-        self.token_digest = self.token_digest.wrapping_add(feed::checksum(&feed::portable(token)));
+        self.origins.add(token);
+        if !token.is_stored_locally() {
+            self.by_index.insert((token.modify_index, token.id.clone()));
+            self.token_digest = self.token_digest.wrapping_add(feed::checksum(&feed::portable(token)));
+        }
         let mut links = token.details.iter().flat_map(|details| &details.grants.policies);
         if token.kind == Kind::Management || links.any(|link| link.id == GLOBAL_MANAGEMENT) {
             self.managers.insert(token.id.clone());
@@ -162,8 +177,11 @@ impl Tokens {
         if let Some(time) = token.expires() {
             self.expiries.remove(&(time, id.to_owned()));
         }
-        self.by_index.remove(&(token.modify_index, id.to_owned()));
-        self.token_digest = self.token_digest.wrapping_sub(feed::checksum(&feed::portable(&token)));
+        self.origins.remove(&token);
+        if !token.is_stored_locally() {
+            self.by_index.remove(&(token.modify_index, id.to_owned()));
+            self.token_digest = self.token_digest.wrapping_sub(feed::checksum(&feed::portable(&token)));
+        }
         self.managers.remove(id);
         self.useless.remove(id);
         self.misunderstood.remove(id);
@@ -194,10 +212,11 @@ impl Tokens {
     }
 
     /// Returns the tokens after a restoration at `index`, which changes all of them. An image without tokens does not let a stranger
-    /// bootstrap a cluster that had some `before`. A replica stays as it is: only the primary decides which tokens exist.
+    /// bootstrap a cluster that had some `before`. A replica stays as it is: only the primary decides which tokens exist. The
+    /// datacenter's own records beside the replica are replaced.
     pub(super) fn restored(self, index: Index, before: &Self, in_force: Protocol) -> Self {
         if before.replica.is_some() {
-            return before.clone();
+            return before.clone().with_own_records_of(&self, index);
         }
         let reset_index =
             if in_force >= Protocol::V9 { self.bootstrapped_at().max(before.bootstrapped_at()) } else { Index(0) };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use super::Tokens;
-use crate::api::acl::{GLOBAL_MANAGEMENT, Grants, Kind, Link, Query, Records, Request, Role, Token};
+use crate::api::acl::{GLOBAL_MANAGEMENT, Grants, Kind, Link, Query, Records, Request, Role, Subject, Token};
 use crate::api::{Read, Response};
 use crate::id::Index;
 use crate::state::store::{QueryResult, Store, StoreChange, Topic};
@@ -19,6 +19,8 @@ pub enum TokenTopic {
     One(String),
     /// All policies and roles.
     Policies,
+    /// All auth methods and binding rules.
+    AuthMethods,
 }
 
 impl TokenTopic {
@@ -31,12 +33,16 @@ impl TokenTopic {
             }
             Request::List { .. }
             | Request::Changes { .. }
-            | Request::Query { query: Query::Token(_) | Query::Tokens { .. }, .. } => Some(Self::All),
+            | Request::Query { query: Query::Token(_) | Query::Tokens { .. } | Query::MethodTokens { .. }, .. } => {
+                Some(Self::All)
+            }
+            Request::Query { .. } if request.subject() == Subject::Methods => Some(Self::AuthMethods),
             Request::Query { .. } => Some(Self::Policies),
             Request::Set(_)
             | Request::Clone { .. }
             | Request::Destroy { .. }
             | Request::Change(_)
+            | Request::Auth(_)
             | Request::Permit(_)
             | Request::Hold(_)
             | Request::Replication => None,
@@ -76,22 +82,34 @@ impl Store {
 impl Tokens {
     /// Returns whether a request lists at least so many tokens.
     pub(in crate::state::store) fn lists(&self, request: &Request, rows: usize) -> bool {
-        matches!(request, Request::List { .. } | Request::Query { query: Query::Tokens { .. }, .. })
-            && self.rows.len() >= rows
+        matches!(
+            request,
+            Request::List { .. } | Request::Query { query: Query::Tokens { .. } | Query::MethodTokens { .. }, .. }
+        ) && self.rows.len() >= rows
     }
 
     fn find(&self, query: &Query) -> Records {
         let has = |links: &[Link], id: &Option<Uuid>| id.is_none_or(|id| links.iter().any(|link| link.id == id));
         let one =
             |token: Option<&Token>| Records::Tokens(token.map(|token| self.shown_token(token)).into_iter().collect());
+        let list = |method: Option<&str>, policy: &Option<Uuid>, role: &Option<Uuid>| {
+            let all = self.accessors.iter().filter_map(|(_, id)| self.get(id));
+            let all = all.filter(|row| method.is_none() || row.token.auth_method() == method);
+            let all = all.map(|row| Token { id: String::new(), ..self.shown_token(&row.token) });
+            let fits = |grants: &Grants| has(&grants.policies, policy) && has(&grants.roles, role);
+            Records::Tokens(all.filter(|token| token.details.iter().all(|details| fits(&details.grants))).collect())
+        };
         match query {
             Query::Own(secret) => one(self.get(secret).map(|row| &*row.token)),
             Query::Token(accessor) => one(self.by_accessor(*accessor)),
-            Query::Tokens { policy, role } => {
-                let all = self.accessors.iter().filter_map(|(_, id)| self.get(id));
-                let all = all.map(|row| Token { id: String::new(), ..self.shown_token(&row.token) });
-                let fits = |grants: &Grants| has(&grants.policies, policy) && has(&grants.roles, role);
-                Records::Tokens(all.filter(|token| token.details.iter().all(|details| fits(&details.grants))).collect())
+            Query::Tokens { policy, role } => list(None, policy, role),
+            Query::MethodTokens { method, policy, role } => list(Some(method), policy, role),
+            Query::AuthMethod(name) => Records::AuthMethods(self.auth.method(name).into_iter().cloned().collect()),
+            Query::AuthMethods => Records::AuthMethods(self.auth.methods_after(None).cloned().collect()),
+            Query::BindingRule(id) => Records::BindingRules(self.auth.rule(*id).into_iter().cloned().collect()),
+            Query::BindingRules { method } => {
+                let all = self.auth.rules_after(None).filter(|rule| method.is_empty() || rule.auth_method == *method);
+                Records::BindingRules(all.cloned().collect())
             }
             Query::Policy(link) => Records::Policies(self.policies.find(link).into_iter().map(Arc::clone).collect()),
             Query::Policies => Records::Policies(self.policies.all().map(Arc::clone).collect()),

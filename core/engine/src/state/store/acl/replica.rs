@@ -41,6 +41,7 @@ impl Tokens {
             match key {
                 RecordKey::Policy(id) => policies_changed |= self.policies.remove(*id),
                 RecordKey::Role(id) => policies_changed |= self.roles.remove(*id),
+                RecordKey::Token(id) if self.origins.is_local(id) => {}
                 RecordKey::Token(id) => touched.extend(self.remove(index, id).then(|| TokenTopic::One(id.clone()))),
             }
         }
@@ -108,11 +109,6 @@ impl Store {
     /// Returns whether a page only confirms that the replica is up to date.
     pub(crate) fn is_confirmed_by(&self, page: &Page) -> bool {
         self.replica_cursor() == Some(&page.to) && page.digest == Some(self.tokens.digest())
-    }
-
-    /// Returns the store without tokens, policies and roles.
-    pub(crate) fn without_tokens(self) -> Self {
-        Self { tokens: Tokens::default(), ..self }
     }
 
     /// Returns the present state of the replica.

@@ -107,7 +107,11 @@ impl Tokens {
 
     /// Returns what a token allows until it expires. Fails if it is local to another datacenter.
     pub(super) fn authority(&self, row: &TokenRow, scope: Scope<'_>) -> Result<Authority, Error> {
-        let is_here = |only: &str| if only.is_empty() { scope.keeps_tokens } else { only == scope.datacenter };
+        let is_original = |details: &TokenDetails| details.stored_locally && details.resolved.is_none();
+        let is_here = |only: &str| match only {
+            "" => scope.keeps_tokens || row.token.details.as_deref().is_some_and(is_original),
+            only => only == scope.datacenter,
+        };
         if !row.token.details.as_ref().and_then(|details| details.local_to.as_deref()).is_none_or(is_here) {
             return Err(Error::UnknownToken);
         }
@@ -122,7 +126,7 @@ impl Tokens {
         Ok(authority.held_by(Arc::clone(&row.holder)))
     }
 
-    /// Returns all tokens [resolved](Self::resolved). The rules of each combination of policies and roles are merged once.
+    /// Returns the replicated tokens [resolved](Self::resolved). The rules of each combination of policies and roles are merged once.
     pub(super) fn all_resolved(&self) -> Vec<Arc<Token>> {
         let ids = |links: &[Link]| links.iter().map(|link| link.id).collect::<Vec<_>>();
         let mut models = BTreeMap::new();
@@ -136,7 +140,7 @@ impl Tokens {
             let (kind, rules) = (model.kind, model.rules.clone());
             Arc::new(Token { kind, rules, syntax: Syntax::TOKEN, details, ..Token::clone(&row.token) })
         };
-        self.rows.values().map(resolve).collect()
+        self.rows.values().filter(|row| !row.token.is_stored_locally()).map(resolve).collect()
     }
 
     /// Returns a token that allows the same without any policies or roles: for other agents, and for requests of Consul 0.7.

@@ -179,7 +179,7 @@ structs! {
     Failover { nearest_n, datacenters }
     Token { create_index, modify_index, kind, id, name, rules; V9: syntax, details }
     Syntax { 0 }
-    TokenDetails { accessor, grants, local_to, created, expires, resolved; V10: spelling }
+    TokenDetails { accessor, grants, local_to, created, expires, resolved; V10: spelling, auth_method, stored_locally }
     crate::api::acl::Spelling { accessor, expires }
     Grants { policies, roles, services, nodes }
     Link { id, name }
@@ -188,6 +188,12 @@ structs! {
     RuleSet { text, syntax, datacenters }
     Policy { id, name, description, rules, create_index, modify_index }
     Role { id, name, description, grants, create_index, modify_index }
+    acl::AuthMethod {
+        name, kind, display_name, description, max_token_ttl, token_locality, config, create_index, modify_index
+    }
+    acl::BindingRule {
+        id, description, auth_method, selector, bind_type, bind_name, bind_vars_name, create_index, modify_index
+    }
     Replica { cursor, index, is_complete }
     Cursor { deleted, policies, roles, tokens, scan }
 }

@@ -219,7 +219,8 @@ impl Decoder {
             Kind::Acl => self.store.protocol >= Protocol::V9 && (Kind::Tokens..next).contains(&last),
             Kind::Policy | Kind::Role => (Kind::Acl..=next).contains(&last),
             Kind::RecordTombstone => self.store.protocol >= Protocol::V10 && (Kind::Acl..=next).contains(&last),
-            Kind::Replica => self.store.protocol >= Protocol::V10 && (Kind::Acl..next).contains(&last),
+            Kind::Replica | Kind::Auth => self.store.protocol >= Protocol::V10 && (Kind::Acl..next).contains(&last),
+            Kind::AuthMethod | Kind::BindingRule => (Kind::Auth..=next).contains(&last),
             Kind::End => false,
         };
         if !in_order {
@@ -321,6 +322,9 @@ impl Decoder {
                 self.store.tokens.load_record_tombstone(key, index)?;
             }
             Row::Replica { replica } => tokens.replica = Some(replica.into_owned()),
+            Row::Auth { changed } => tokens.load_auth_totals(changed)?,
+            Row::AuthMethod { method } => tokens.auth.load_method(method.into_owned())?,
+            Row::BindingRule { rule } => tokens.auth.load_rule(rule.into_owned())?,
             Row::End { .. } => unreachable!("the end row is handled separately"),
         }
         Ok(())

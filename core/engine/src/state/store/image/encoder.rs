@@ -61,6 +61,9 @@ enum Next {
     Roles(Option<Uuid>),
     RecordTombstones(Option<Key>),
     Replica,
+    AuthTotals,
+    AuthMethods(Option<String>),
+    BindingRules(Option<Uuid>),
     End,
     Nothing,
 }
@@ -309,7 +312,7 @@ fn other_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
     }
 }
 
-/// Adds policies, roles and the state of replication to a piece while they fit, and returns the next row.
+/// Adds policies, roles, the state of replication and auth methods to a piece while they fit, and returns the next row.
 fn acl_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
     let tokens = &store.tokens;
     match next {
@@ -335,9 +338,25 @@ fn acl_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
             piece.fill(rows, after, Next::RecordTombstones, Next::Replica)
         }
         Next::Replica => match &tokens.replica {
-            Some(replica) => piece.fill_one(Row::Replica { replica: Cow::Borrowed(replica) }, Next::Replica, Next::End),
-            None => Next::End,
+            Some(replica) => {
+                piece.fill_one(Row::Replica { replica: Cow::Borrowed(replica) }, Next::Replica, Next::AuthTotals)
+            }
+            None => Next::AuthTotals,
         },
+        Next::AuthTotals if tokens.auth.changed == Index(0) => Next::End,
+        Next::AuthTotals => {
+            piece.fill_one(Row::Auth { changed: tokens.auth.changed }, Next::AuthTotals, Next::AuthMethods(None))
+        }
+        Next::AuthMethods(after) => {
+            let rows = tokens.auth.methods_after(after.as_ref());
+            let rows = rows.map(|method| (&method.name, Row::AuthMethod { method: Cow::Borrowed(&**method) }));
+            piece.fill(rows, after, Next::AuthMethods, Next::BindingRules(None))
+        }
+        Next::BindingRules(after) => {
+            let rows = tokens.auth.rules_after(after.as_ref());
+            let rows = rows.map(|rule| (rule.id, Row::BindingRule { rule: Cow::Borrowed(&**rule) }));
+            piece.fill(rows, after, Next::BindingRules, Next::End)
+        }
         other => unreachable!("{other:?} is not a row kind that this function encodes"),
     }
 }

@@ -60,6 +60,9 @@
 //! | 27 | `Role` | ID, name, description, links and identities, create and modify index |
 //! | 28 | `RecordTombstone` | from protocol 10 on: index at which a policy or role was deleted, its kind and ID |
 //! | 29 | `Replica` | from protocol 10 on, in a secondary datacenter: cursor, the primary's index, whether the replica is complete |
+//! | 30 | `Auth` | from protocol 10 on: index at which any auth method or binding rule last changed |
+//! | 31 | `AuthMethod` | name, type, display name, description, lifetime and locality of tokens, configuration, create and modify index |
+//! | 32 | `BindingRule` | ID, description, auth method, selector, bind type, bind name, template variable, create and modify index |
 //! | 255 | `End` | number of pieces and rows before, checksum of the checksums of those pieces |
 //!
 //! New kinds get the next numbers. New fields and kinds belong to a version of the [protocol](crate::protocol), and an image has them only if that

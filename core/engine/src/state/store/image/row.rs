@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use uuid::Uuid;
 
 use super::codec::{Appended, BadRow, Field, Input, Output, Size};
-use crate::api::acl::{Policy, Role, Token};
+use crate::api::acl::{AuthMethod, BindingRule, Policy, Role, Token};
 use crate::api::catalog::{Check, HealthCheckDefinition, Node, Service, ServiceDetails};
 use crate::api::coordinate::NodeCoordinate;
 use crate::api::operator::Autopilot;
@@ -90,6 +90,9 @@ rows! {
     27 Role { role: Cow<'a, Role> }
     28 RecordTombstone { index: Index, key: &'a [u8] }
     29 Replica { replica: Cow<'a, Replica> }
+    30 Auth { changed: Index }
+    31 AuthMethod { method: Cow<'a, AuthMethod> }
+    32 BindingRule { rule: Cow<'a, BindingRule> }
     255 End { pieces: u32, rows: u64, checksums: u32 }
 }
 

@@ -1,0 +1,195 @@
+//! The leader's cache of the keys that it fetches for auth methods.
+//!
+//! Anybody can attempt a login, so the cache limits the fetches that logins cause: each URL has at most one fetch in
+//! progress, and starts at most one per [`PAUSE`].
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::agent::context::Context;
+use crate::api::acl::KeyUrl;
+use crate::io::{Fetch, Notice, Output};
+use crate::rules::jwt::{Discovery, KeySet, MAX_DOCUMENT_BYTES};
+use crate::state::store::acl::MAX_METHODS;
+use crate::time::{Duration, Instant};
+
+/// The time limit of a fetch, including its discovery document.
+const TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The shortest time between the starts of two fetches from one URL.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// The age at which keys are fetched again, so that a key which the issuer has withdrawn stops working.
+const MAX_AGE: Duration = Duration::from_secs(300);
+
+/// The most cached URLs. It leaves room for the URLs of methods that are being written.
+const MAX_URLS: usize = 2 * MAX_METHODS;
+
+/// The keys from one URL.
+#[derive(Debug)]
+pub(super) struct Keys {
+    pub(super) set: KeySet,
+    /// The issuer in the discovery document, if there is one.
+    pub(super) issuer: Option<String>,
+    fetched: Instant,
+}
+
+/// A fetch in progress.
+#[derive(Debug)]
+struct Attempt {
+    id: u64,
+    started: Instant,
+    /// The issuer, once the discovery document has arrived.
+    issuer: Option<String>,
+}
+
+/// A finished fetch.
+#[derive(Debug)]
+struct Outcome {
+    started: Instant,
+    finished: Instant,
+    result: Result<(), String>,
+}
+
+#[derive(Debug, Default)]
+struct Entry {
+    /// The result of the last fetch that succeeded.
+    keys: Option<Keys>,
+    attempt: Option<Attempt>,
+    last: Option<Outcome>,
+}
+
+impl Entry {
+    fn last_start(&self) -> Option<Instant> {
+        self.attempt.as_ref().map(|attempt| attempt.started).or(self.last.as_ref().map(|last| last.started))
+    }
+
+    fn has_failed(&self) -> bool {
+        self.last.as_ref().is_some_and(|last| last.result.is_err())
+    }
+
+    /// Ends the fetch in progress. The first of consecutive failures is logged.
+    fn finish(&mut self, cx: &mut Context, source: &KeyUrl, result: Result<KeySet, String>) {
+        let Some(Attempt { started, issuer, .. }) = self.attempt.take() else { return };
+        let result = result.map(|set| self.keys = Some(Keys { set, issuer, fetched: started }));
+        if let Err(reason) = &result
+            && !self.has_failed()
+        {
+            cx.notify(Notice::KeyFetchFailed { url: without_secrets(&source.url), reason: reason.clone() });
+        }
+        self.last = Some(Outcome { started, finished: cx.now, result });
+    }
+}
+
+/// The state of a request for fresh keys.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Refresh {
+    /// A fetch has ended with this result.
+    Done(Result<(), String>),
+    /// The caller must ask again when a fetch ends, and at this time at the latest.
+    Wait(Instant),
+}
+
+/// The cached keys by URL.
+#[derive(Debug, Default)]
+pub(super) struct KeyCache {
+    entries: BTreeMap<KeyUrl, Entry>,
+    last_id: u64,
+}
+
+impl KeyCache {
+    /// Returns the cached keys, however old they are.
+    pub(super) fn get(&self, source: &KeyUrl) -> Option<&Keys> {
+        self.entries.get(source)?.keys.as_ref()
+    }
+
+    /// Returns whether the last fetch ended too recently for another one to start.
+    pub(super) fn is_pausing(&self, now: Instant, source: &KeyUrl) -> bool {
+        let idle = self.entries.get(source).filter(|entry| entry.attempt.is_none());
+        idle.and_then(Entry::last_start).is_some_and(|started| now < started + PAUSE)
+    }
+
+    /// Fetches keys again if they are too old. Returns until when a login should wait for them. While the issuer is
+    /// down, logins use the old keys without waiting.
+    pub(super) fn renew(&mut self, cx: &mut Context, source: &KeyUrl, since: Instant) -> Option<Instant> {
+        let entry = self.entries.get(source)?;
+        entry.keys.as_ref().filter(|keys| cx.now >= keys.fetched + MAX_AGE)?;
+        let has_failed = entry.has_failed();
+        match self.refresh(cx, source, since) {
+            Refresh::Wait(until) if !has_failed => Some(until),
+            _ => None,
+        }
+    }
+
+    /// Requests keys that were fetched at or after `since`, and starts a fetch if the limits allow one.
+    pub(super) fn refresh(&mut self, cx: &mut Context, source: &KeyUrl, since: Instant) -> Refresh {
+        if self.entries.len() >= MAX_URLS && !self.entries.contains_key(source) {
+            self.evict_oldest();
+        }
+        let entry = self.entries.entry(source.clone()).or_default();
+        if entry.attempt.as_ref().is_some_and(|attempt| attempt.started + TIMEOUT <= cx.now) {
+            entry.finish(cx, source, Err(format!("no response within {} s", TIMEOUT.as_secs())));
+        }
+        match (&entry.last, &entry.attempt) {
+            // Waiting for a second fetch after a failure would double the time that the caller needs to fail.
+            (Some(last), _) if last.started >= since || last.result.is_err() && last.finished > since => {
+                Refresh::Done(last.result.clone())
+            }
+            (_, Some(attempt)) => Refresh::Wait(attempt.started + TIMEOUT),
+            (Some(last), None) if cx.now < last.started + PAUSE => Refresh::Wait(last.started + PAUSE),
+            _ => {
+                self.last_id += 1;
+                entry.attempt = Some(Attempt { id: self.last_id, started: cx.now, issuer: None });
+                let url = if source.is_discovery { Discovery::url(&source.url) } else { source.url.clone() };
+                fetch(cx, self.last_id, url, source);
+                Refresh::Wait(cx.now + TIMEOUT)
+            }
+        }
+    }
+
+    /// Handles the answer to an [`Output::Fetch`]. Returns whether a fetch has ended.
+    pub(super) fn handle_fetched(&mut self, cx: &mut Context, id: u64, body: Result<Bytes, String>) -> bool {
+        let is_open = |entry: &Entry| entry.attempt.as_ref().is_some_and(|attempt| attempt.id == id);
+        let Some((source, entry)) = self.entries.iter_mut().find(|(_, entry)| is_open(entry)) else { return false };
+        let discovering = entry.attempt.as_mut().filter(|attempt| source.is_discovery && attempt.issuer.is_none());
+        let result = match (body, discovering) {
+            (Err(reason), _) => Err(reason),
+            (Ok(body), None) => KeySet::from_jwks(&body).map_err(|why| why.to_string()),
+            (Ok(body), Some(attempt)) => match Discovery::parse(&source.url, &body) {
+                Err(why) => Err(why.to_string()),
+                Ok(document) => {
+                    self.last_id += 1;
+                    (attempt.id, attempt.issuer) = (self.last_id, Some(document.issuer));
+                    fetch(cx, self.last_id, document.jwks_uri, source);
+                    return false;
+                }
+            },
+        };
+        entry.finish(cx, source, result);
+        true
+    }
+
+    fn evict_oldest(&mut self) {
+        let oldest = self.entries.iter().min_by_key(|(_, entry)| (entry.keys.is_some(), entry.last_start()));
+        if let Some(source) = oldest.map(|(source, _)| source.clone()) {
+            self.entries.remove(&source);
+        }
+    }
+}
+
+fn fetch(cx: &mut Context, id: u64, url: String, source: &KeyUrl) {
+    let ca_pem = source.ca_pem.clone();
+    cx.output(Output::Fetch(Fetch { id, url, ca_pem, limit: MAX_DOCUMENT_BYTES, timeout: TIMEOUT }));
+}
+
+/// Returns a URL for the log: without its user name, password and query.
+fn without_secrets(url: &str) -> String {
+    let url = url.split(['?', '#']).next().unwrap_or_default();
+    let (scheme, rest) = url.split_once("://").unwrap_or_default();
+    format!("{scheme}://{}", rest.rsplit('@').next().unwrap_or_default())
+}
+
+#[cfg(test)]
+#[path = "keys_tests.rs"]
+mod tests;

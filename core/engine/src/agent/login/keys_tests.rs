@@ -1,0 +1,75 @@
+use std::sync::Arc;
+
+use super::*;
+use crate::config::Config;
+use crate::id::PeerId;
+
+const JWKS: &str =
+    r#"{"keys": [{"kty": "OKP", "crv": "Ed25519", "x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}"#;
+
+fn start(is_discovery: bool) -> (Context, KeyCache, KeyUrl) {
+    let config = Config::new(PeerId::default(), "a", "10.0.0.1:8300".parse().unwrap());
+    let source = KeyUrl { url: "https://issuer.test".to_owned(), ca_pem: String::new(), is_discovery };
+    (Context::new(Arc::new(config), Instant::ZERO), KeyCache::default(), source)
+}
+
+fn fetches(cx: &mut Context) -> Vec<Fetch> {
+    let outputs = std::iter::from_fn(|| cx.poll_output());
+    outputs.filter_map(|output| if let Output::Fetch(fetch) = output { Some(fetch) } else { None }).collect()
+}
+
+/// Answers the only open fetch, and returns its URL.
+fn answer(cx: &mut Context, cache: &mut KeyCache, body: &'static str) -> String {
+    let [fetch] = <[Fetch; 1]>::try_from(fetches(cx)).unwrap();
+    cache.handle_fetched(cx, fetch.id, Ok(body.into()));
+    fetch.url
+}
+
+#[test]
+fn callers_share_a_fetch_and_the_next_one_waits_for_the_pause() {
+    let (mut cx, mut cache, source) = start(false);
+    for _ in 0..3 {
+        assert_eq!(cache.refresh(&mut cx, &source, Instant::ZERO), Refresh::Wait(Instant::ZERO + TIMEOUT));
+    }
+    answer(&mut cx, &mut cache, JWKS);
+    assert_eq!(cache.refresh(&mut cx, &source, Instant::ZERO), Refresh::Done(Ok(())));
+    let later = Instant::ZERO + PAUSE / 2;
+    cx.now = later;
+    assert_eq!(cache.refresh(&mut cx, &source, later), Refresh::Wait(Instant::ZERO + PAUSE));
+    assert!(fetches(&mut cx).is_empty());
+}
+
+#[test]
+fn old_keys_outlast_an_outage_of_the_issuer() {
+    let (mut cx, mut cache, source) = start(false);
+    cache.refresh(&mut cx, &source, Instant::ZERO);
+    answer(&mut cx, &mut cache, JWKS);
+    assert_eq!(cache.renew(&mut cx, &source, Instant::ZERO), None);
+    let opened = Instant::ZERO + MAX_AGE;
+    cx.now = opened;
+    assert_eq!(cache.renew(&mut cx, &source, opened), Some(opened + TIMEOUT));
+    let unanswered = fetches(&mut cx)[0].id;
+    cx.now = opened + TIMEOUT;
+    assert_eq!(cache.renew(&mut cx, &source, opened), None);
+    assert!(!cache.handle_fetched(&mut cx, unanswered, Ok(JWKS.into())), "a late answer is ignored");
+    let opened = cx.now + PAUSE;
+    cx.now = opened;
+    assert_eq!(cache.renew(&mut cx, &source, opened), None, "later logins do not wait");
+    answer(&mut cx, &mut cache, "<html>");
+    assert!(cache.get(&source).is_some());
+}
+
+#[test]
+fn discovery_names_the_issuer_and_the_key_set() {
+    let (mut cx, mut cache, source) = start(true);
+    cache.refresh(&mut cx, &source, Instant::ZERO);
+    let document = r#"{"issuer": "https://issuer.test", "jwks_uri": "https://issuer.test/keys"}"#;
+    assert_eq!(answer(&mut cx, &mut cache, document), "https://issuer.test/.well-known/openid-configuration");
+    assert_eq!(answer(&mut cx, &mut cache, JWKS), "https://issuer.test/keys");
+    assert_eq!(cache.get(&source).unwrap().issuer.as_deref(), Some("https://issuer.test"));
+}
+
+#[test]
+fn logged_url_has_no_credentials() {
+    assert_eq!(without_secrets("https://user:secret@issuer.test/keys?key=secret"), "https://issuer.test/keys");
+}

@@ -1,0 +1,266 @@
+//! The leader's work for auth methods: it validates methods and rules, verifies JWTs, and evaluates binding rules.
+//!
+//! None of this state is replicated. Only the results enter the log, so no server needs a key or a JWT to apply it.
+//!
+//! | file | subject |
+//! |---|---|
+//! | `binding.rs` | binding rules |
+//! | `keys.rs` | the cache of fetched keys |
+//! | `rate.rs` | the rate limit of logins |
+
+mod binding;
+mod keys;
+mod rate;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use binding::{Binding, Bound};
+use bytes::Bytes;
+use keys::{KeyCache, Refresh};
+use rate::RateLimit;
+
+use super::context::Context;
+use crate::api::Error;
+use crate::api::acl::{AuthChange, AuthMethod, BindingRule, JwtConfig, KeySource, KeyUrl, Login, TokenSpec};
+use crate::duration;
+use crate::id::Index;
+use crate::rules::jwt::{self, Claims, Jwt, KeySet, MAX_JWT_BYTES};
+use crate::state::authorize;
+use crate::state::store::Store;
+use crate::state::store::acl::{AuthCommand, Command, Stamp, VerifiedLogin, unknown_method};
+use crate::time::Instant;
+
+/// The maximum size of a login's `Meta` in JSON.
+const MAX_META_BYTES: usize = 4 << 10;
+
+/// The reason why a request has no command yet.
+#[derive(Debug)]
+pub(super) enum Stop {
+    /// The request fails.
+    Refuse(Error),
+    /// The request must be prepared again when a fetch ends, and at this time at the latest.
+    AwaitKeys(Instant),
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Self {
+        Self::Refuse(error)
+    }
+}
+
+impl From<jwt::Error> for Stop {
+    fn from(error: jwt::Error) -> Self {
+        invalid(error.to_string())
+    }
+}
+
+fn invalid(why: impl Into<String>) -> Stop {
+    Stop::Refuse(Error::Invalid(why.into()))
+}
+
+/// Rejects a login that is too large, before it is forwarded.
+pub(super) fn check_size(login: &Login) -> Result<(), Error> {
+    let jwt_bytes = login.bearer_token.trim().len();
+    if jwt_bytes > MAX_JWT_BYTES {
+        return Err(Error::Invalid(jwt::Error::TooLarge(jwt_bytes).to_string()));
+    }
+    if serde_json::json!(login.meta).to_string().len() > MAX_META_BYTES {
+        return Err(Error::Invalid(format!(
+            "the Meta of the login exceeds {MAX_META_BYTES} bytes: send less metadata"
+        )));
+    }
+    Ok(())
+}
+
+/// An auth method with its configuration and rules in parsed form.
+#[derive(Debug)]
+struct Compiled {
+    config: JwtConfig,
+    bindings: Vec<Binding>,
+}
+
+/// The caches and limits of logins.
+#[derive(Debug, Default)]
+pub(super) struct Logins {
+    keys: KeyCache,
+    rate: RateLimit,
+    /// The methods that were used since the store's [`auth_index`](Store::auth_index) became `compiled_at`.
+    compiled: BTreeMap<String, Arc<Compiled>>,
+    compiled_at: Index,
+}
+
+impl Logins {
+    /// Validates an authorized request that arrived at `opened`, and returns its command.
+    pub(super) fn prepare(
+        &mut self,
+        cx: &mut Context,
+        store: &Store,
+        (change, opened): (&AuthChange, Instant),
+        stamp: Stamp,
+    ) -> Result<Command, Stop> {
+        let command = match change {
+            AuthChange::SetMethod(method) => AuthCommand::SetMethod(self.checked_method(cx, store, method, opened)?),
+            AuthChange::DeleteMethod(name) => AuthCommand::DeleteMethod(name.clone()),
+            AuthChange::SetRule(rule) => AuthCommand::SetRule(checked_rule(store, rule)?),
+            AuthChange::DeleteRule(id) => AuthCommand::DeleteRule(*id),
+            AuthChange::Login(login) => AuthCommand::Login(self.login(cx, store, login, opened)?),
+            AuthChange::Logout(secret) => {
+                if store.token(secret).ok_or(Error::UnknownToken)?.auth_method().is_none() {
+                    let why = "Permission denied: cannot log out, because the token was not created by a login";
+                    return Err(Error::LoginDenied(why.to_owned()).into());
+                }
+                return Ok(Command::Destroy { id: secret.clone() });
+            }
+        };
+        Ok(Command::Auth { command: Box::new(command), stamp })
+    }
+
+    /// Handles the answer to a fetch. Returns whether the requests that wait for keys should be prepared again.
+    pub(super) fn handle_fetched(&mut self, cx: &mut Context, id: u64, body: Result<Bytes, String>) -> bool {
+        self.keys.handle_fetched(cx, id, body)
+    }
+
+    /// Validates a method, and checks that its keys can be fetched. An update may omit the type.
+    fn checked_method(
+        &mut self,
+        cx: &mut Context,
+        store: &Store,
+        method: &AuthMethod,
+        opened: Instant,
+    ) -> Result<AuthMethod, Stop> {
+        let mut method = method.clone();
+        if let Some(before) = store.auth_method(&method.name).filter(|_| method.kind.is_empty()) {
+            method.kind.clone_from(&before.kind);
+        }
+        let config = method.jwt_config().map_err(invalid)?;
+        check_locality(cx, &method)?;
+        let (ttl, shortest) = (method.max_token_ttl, cx.config.limits.token_ttl_min);
+        if !ttl.is_zero() && ttl < shortest {
+            let (ttl, shortest) = (duration::format(ttl), duration::format(shortest));
+            return Err(invalid(format!("MaxTokenTTL {ttl} cannot be less than {shortest}")));
+        }
+        if let KeySource::Remote(source) = &config.source {
+            // Nomad looks for the words `error checking JWKSURL`.
+            self.await_keys(cx, source, opened)?
+                .map_err(|why| invalid(format!("Invalid Auth Method: error checking {}: {why}", source.key())))?;
+        }
+        Ok(method)
+    }
+
+    /// Verifies a JWT and evaluates the binding rules.
+    fn login(
+        &mut self,
+        cx: &mut Context,
+        store: &Store,
+        login: &Login,
+        opened: Instant,
+    ) -> Result<VerifiedLogin, Stop> {
+        let method = store.auth_method(&login.auth_method).ok_or_else(|| unknown_method(&login.auth_method))?;
+        check_locality(cx, method)?;
+        let jwt = Jwt::parse(&login.bearer_token)?;
+        let compiled = self.compile(store, method)?;
+        let config = &compiled.config;
+        jwt.check_algorithm(&config.algorithms)?;
+        let (claims, issuer) = match &config.source {
+            KeySource::Fixed(keys) => (verify(&mut self.rate, cx.now, &jwt, keys, config)?, None),
+            KeySource::Remote(source) => self.verify_remotely(cx, &jwt, (source, config), opened)?,
+        };
+        let time = cx.config.time_of_day(cx.now);
+        let time = time.ok_or_else(|| invalid("cannot verify the JWT: the leader has no wall-clock time"))?;
+        let identity = config.identity(&claims, issuer.as_deref(), time)?;
+        let (datacenter, mut bound) = (&cx.config.datacenter, Bound::default());
+        for binding in &compiled.bindings {
+            let applied = binding.apply(config, &identity, datacenter, &mut bound);
+            applied.map_err(|why| invalid(format!("cannot apply a binding rule of {:?}: {why}", method.name)))?;
+        }
+        let rules = bound.rules();
+        let token = TokenSpec {
+            description: description(login),
+            grants: store.existing_grants(bound.grants),
+            local_to: (!method.is_global()).then(|| datacenter.clone()),
+            ttl: Some(method.max_token_ttl).filter(|ttl| !ttl.is_zero()),
+            auth_method: method.name.clone(),
+            ..TokenSpec::default()
+        };
+        let verified = VerifiedLogin { token, rules, method_created: method.create_index };
+        verified.check_bound()?;
+        Ok(verified)
+    }
+
+    /// Verifies a JWT with fetched keys, and fetches them again if none fits. Also returns the discovered issuer.
+    fn verify_remotely(
+        &mut self,
+        cx: &mut Context,
+        jwt: &Jwt,
+        (source, config): (&KeyUrl, &JwtConfig),
+        opened: Instant,
+    ) -> Result<(Claims, Option<String>), Stop> {
+        if let Some(until) = self.keys.renew(cx, source, opened) {
+            self.rate.take(cx.now, 1)?;
+            return Err(Stop::AwaitKeys(until));
+        }
+        match self.keys.get(source).filter(|keys| keys.set.candidates(jwt) > 0) {
+            // The limit also bounds the number of logins that wait for keys.
+            None => self.rate.take(cx.now, 1)?,
+            Some(keys) => match verify(&mut self.rate, cx.now, jwt, &keys.set, config) {
+                Ok(claims) => return Ok((claims, keys.issuer.clone())),
+                // The issuer may have replaced a key without changing its ID.
+                Err(Stop::Refuse(Error::Invalid(_))) if !self.keys.is_pausing(cx.now, source) => {}
+                Err(stop) => return Err(stop),
+            },
+        }
+        Err(match self.await_keys(cx, source, opened)? {
+            Ok(()) => jwt::Error::NoMatchingKey.into(),
+            Err(why) => invalid(format!("cannot verify the JWT: error fetching keys from {}: {why}", source.key())),
+        })
+    }
+
+    /// Returns the result of a fetch that is recent enough for a request that arrived at `opened`.
+    fn await_keys(&mut self, cx: &mut Context, source: &KeyUrl, opened: Instant) -> Result<Result<(), String>, Stop> {
+        match self.keys.refresh(cx, source, opened) {
+            Refresh::Done(result) => Ok(result),
+            Refresh::Wait(until) => Err(Stop::AwaitKeys(until)),
+        }
+    }
+
+    /// Returns a method in parsed form. A method from an archive may be invalid, and its invalid rules never match.
+    fn compile(&mut self, store: &Store, method: &AuthMethod) -> Result<Arc<Compiled>, Stop> {
+        if std::mem::replace(&mut self.compiled_at, store.auth_index()) != store.auth_index() {
+            self.compiled.clear();
+        }
+        if let Some(compiled) = self.compiled.get(&method.name) {
+            return Ok(Arc::clone(compiled));
+        }
+        let bindings = store.binding_rules(&method.name).filter_map(|rule| Binding::compile(rule).ok());
+        let config = method.jwt_config().map_err(invalid)?;
+        let compiled = Arc::new(Compiled { config, bindings: bindings.collect() });
+        self.compiled.insert(method.name.clone(), Arc::clone(&compiled));
+        Ok(compiled)
+    }
+}
+
+/// Verifies a signature within the rate limit.
+fn verify(rate: &mut RateLimit, now: Instant, jwt: &Jwt, keys: &KeySet, config: &JwtConfig) -> Result<Claims, Stop> {
+    rate.take(now, keys.candidates(jwt))?;
+    Ok(jwt.verify(keys, &config.algorithms)?)
+}
+
+fn check_locality(cx: &Context, method: &AuthMethod) -> Result<(), Stop> {
+    if method.is_global() && !authorize::keeps_tokens(&cx.config) {
+        return Err(invalid("Invalid Auth Method: TokenLocality 'global' can only be used in the primary datacenter"));
+    }
+    Ok(())
+}
+
+fn checked_rule(store: &Store, rule: &BindingRule) -> Result<BindingRule, Stop> {
+    let config = store.method_of_rule(rule)?.jwt_config().map_err(invalid)?;
+    let checked = Binding::compile(rule).and_then(|binding| binding.check_name(&config));
+    checked.map_err(|why| invalid(format!("Invalid Binding Rule: {why}")))?;
+    Ok(rule.clone())
+}
+
+fn description(login: &Login) -> String {
+    const TEXT: &str = "token created via login";
+    if login.meta.is_empty() { TEXT.to_owned() } else { format!("{TEXT}: {}", serde_json::json!(login.meta)) }
+}

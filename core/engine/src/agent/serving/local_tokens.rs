@@ -1,0 +1,179 @@
+//! Routes requests about tokens to the datacenter that stores the token.
+//!
+//! A request names a token without saying where it is stored. It therefore visits a secondary datacenter first, if that
+//! datacenter may store the token, and goes on to the primary datacenter otherwise:
+//!
+//! - The leader of the caller's own datacenter passes the request on itself.
+//! - A datacenter that the caller named with `?dc=` answers [`Error::NoPathToDatacenter`], as earlier releases do. The
+//!   caller's server then asks the primary datacenter, so no call crosses two borders.
+
+use std::sync::Arc;
+
+use crate::agent::Agent;
+use crate::agent::calls::{Caller, OpenCall, Stage};
+use crate::api::acl::{self, AuthChange, Subject};
+use crate::api::{Call, Consistency, Error, Reply, Request, Response};
+use crate::id::{Index, Ticket};
+use crate::protocol::Protocol;
+use crate::state::authorize;
+
+/// The reason why a server of a secondary datacenter does not serve a request.
+pub(super) enum Elsewhere {
+    /// The primary datacenter must serve it.
+    Primary,
+    /// The request fails.
+    Nowhere(Error),
+}
+
+fn subject_of(call: &Call) -> Option<Subject<'_>> {
+    if let Request::Acl(request) = &call.request { Some(request.subject()) } else { None }
+}
+
+impl Agent {
+    /// Returns whether this agent is a server of a secondary datacenter.
+    fn is_secondary_server(&self) -> bool {
+        let config = &self.cx.config;
+        config.server && config.acl.is_on() && !authorize::keeps_tokens(config)
+    }
+
+    /// Returns whether this secondary datacenter stores records of its own, or could do so.
+    fn may_store_tokens(&self) -> bool {
+        self.store.has_own_acl_records() || self.store.has_replicated_policies()
+    }
+
+    /// Returns whether this secondary datacenter's leader can create tokens, whose policies it must keep up to date.
+    fn can_issue_tokens(&self) -> bool {
+        self.store.has_replicated_policies() && self.cx.config.acl.replication_token.is_some()
+    }
+
+    /// Chooses the first datacenter that a request about tokens visits, and fills in what the caller left to its agent.
+    pub(super) fn locate_token(&self, caller: Caller, call: &mut Call) {
+        let config = &self.cx.config;
+        if !matches!(call.request, Request::Acl(_)) || caller.is_remote() {
+            return;
+        }
+        if !caller.is_agent() {
+            call.datacenter.take_if(|name| *name == config.datacenter);
+        }
+        authorize::name_authority(config, call);
+        let Some(subject) = subject_of(call).filter(|_| config.server && config.acl.is_on()) else { return };
+        let is_lost = |name| self.membership.remote_router(name).is_none();
+        let (is_for_primary, is_local) = (call.datacenter == config.acl.datacenter, call.datacenter.is_none());
+        let visits_own = match subject {
+            Subject::NewLocal(_) if self.remote_datacenter(call).is_some_and(is_lost) && !is_for_primary => false,
+            Subject::List if is_local => self.store.has_own_acl_records(),
+            // The server has already searched its own store for the tokens that it resolves.
+            _ if !is_for_primary || !self.is_secondary_server() || matches!(caller, Caller::Internal(_)) => return,
+            Subject::NewLocal(token) => token.local_to.as_ref() == Some(&config.datacenter) && self.may_store_tokens(),
+            Subject::Secret(secret) => self.may_be_stored_here(call, self.store.token(secret).map(|token| &**token)),
+            Subject::Accessor(accessor) => self.may_be_stored_here(call, self.store.token_by_accessor(accessor)),
+            _ => return,
+        };
+        call.datacenter = config.acl.datacenter.clone().filter(|_| !visits_own);
+        // A client agent caches the answer, so a follower must not deny a token that a login has just created.
+        if let Request::Acl(acl::Request::Resolve { id, read, .. }) = &mut call.request
+            && visits_own
+            && read.consistency == Consistency::Stale
+            && self.store.token(id).is_none()
+        {
+            read.consistency = Consistency::Default;
+        }
+    }
+
+    /// Returns whether this datacenter may store a token, given what this server's store has. The store may lag.
+    fn may_be_stored_here(&self, call: &Call, found: Option<&acl::Token>) -> bool {
+        match found {
+            Some(token) => token.is_stored_locally(),
+            // Resolving global tokens must not depend on a local leader.
+            None if call.request.is_idempotent() => self.store.has_own_acl_records() && self.raft.leader().is_some(),
+            None => self.may_store_tokens(),
+        }
+    }
+
+    /// Returns whether this secondary datacenter considers a request, although it is not the primary datacenter.
+    pub(super) fn considers_locally(&self, request: &acl::Request) -> bool {
+        self.cx.config.acl.is_on()
+            && match request.subject() {
+                Subject::Global => false,
+                Subject::Agent | Subject::Methods => true,
+                _ => !self.cx.config.server || self.may_store_tokens(),
+            }
+    }
+
+    /// Returns why this server does not serve a call that has reached it, or `None` if it does.
+    pub(super) fn served_elsewhere(&self, call: &Call) -> Option<Elsewhere> {
+        let Request::Acl(request) = &call.request else { return None };
+        if !self.is_secondary_server() {
+            return None;
+        }
+        let is_here = match request.subject() {
+            Subject::Agent => true,
+            Subject::Global => false,
+            Subject::Methods => return self.check_methods_enabled(request).err().map(Elsewhere::Nowhere),
+            Subject::List => self.store.has_own_acl_records(),
+            Subject::Secret(secret) => self.store.is_stored_locally(secret),
+            Subject::Accessor(id) => self.store.token_by_accessor(id).is_some_and(acl::Token::is_stored_locally),
+            // A policy that was just created may not have been replicated yet.
+            Subject::NewLocal(token) => {
+                token.local_to.as_ref() == Some(&self.cx.config.datacenter)
+                    && self.can_issue_tokens()
+                    && self.store.has_links(&token.grants)
+            }
+        };
+        match call.datacenter {
+            _ if is_here => None,
+            None => Some(Elsewhere::Primary),
+            // Only a call from another datacenter still names this one.
+            Some(_) => Some(Elsewhere::Nowhere(Error::NoPathToDatacenter)),
+        }
+    }
+
+    /// Fails if this secondary datacenter cannot serve a request about auth methods.
+    fn check_methods_enabled(&self, request: &acl::Request) -> Result<(), Error> {
+        let creates = matches!(request, acl::Request::Auth(change)
+            if !matches!(**change, AuthChange::DeleteMethod(_) | AuthChange::DeleteRule(_)));
+        if self.can_issue_tokens() || !creates && self.may_store_tokens() {
+            Ok(())
+        } else if self.store.protocol() < Protocol::V10 {
+            Err(self.not_yet(Protocol::V10))
+        } else {
+            Err(Error::Invalid(format!(
+                "Local tokens are disabled: auth methods in the secondary datacenter {} need token replication; set \
+                 acl.tokens.replication on its servers, upgrade the primary datacenter, and check /v1/acl/replication",
+                self.cx.config.datacenter
+            )))
+        }
+    }
+
+    /// Returns whether a reply from another secondary datacenter says that it does not store the token.
+    pub(super) fn is_stored_elsewhere(&self, call: &Call, reply: &Reply) -> bool {
+        let config = &self.cx.config;
+        matches!(reply, Err(Error::NoPathToDatacenter))
+            && subject_of(call).is_some_and(|subject| !matches!(subject, Subject::Agent | Subject::Methods))
+            && config.server
+            && config.acl.is_on()
+            && self.remote_datacenter(call).is_some()
+            && call.datacenter != config.acl.datacenter
+    }
+
+    /// Directs a call to the primary datacenter. The caller must restart it.
+    pub(super) fn direct_to_primary(&mut self, ticket: Ticket) {
+        let Some(OpenCall { call, stage, .. }) = self.calls.get_mut(ticket) else { return };
+        call.datacenter.clone_from(&self.cx.config.acl.datacenter);
+        // The token that the query watched was deleted, and the index means nothing in the primary datacenter.
+        if let Some(read) = call.request.read_options_mut().filter(|_| *stage == Stage::Blocked) {
+            read.index = Index(0);
+        }
+    }
+
+    /// Names this secondary datacenter in a resolved token from an archive of Consul, which has no datacenter. Other
+    /// agents would take the token for one of the primary datacenter.
+    pub(super) fn name_token_datacenter(&self, reply: &mut Reply) {
+        let Ok(Response::Tokens(read)) = reply else { return };
+        for token in read.value.iter_mut().filter(|token| token.is_stored_locally() && self.is_secondary_server()) {
+            let details = Arc::make_mut(token).details.iter_mut();
+            let unnamed = details.filter_map(|details| details.local_to.as_mut()).filter(|name| name.is_empty());
+            unnamed.for_each(|name| name.clone_from(&self.cx.config.datacenter));
+        }
+    }
+}

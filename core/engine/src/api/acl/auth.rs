@@ -1,0 +1,149 @@
+//! Auth methods, binding rules, login and logout.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::jwt_config::JwtConfig;
+use crate::id::Index;
+use crate::time::Duration;
+
+/// The maximum length of an auth method's name.
+const MAX_NAME_BYTES: usize = 128;
+
+/// A way to exchange an external credential for a token. Each datacenter has its own auth methods.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AuthMethod {
+    /// The unique name.
+    pub name: String,
+    /// The type of credential. Only `jwt` is supported.
+    pub kind: String,
+    /// A name for people.
+    pub display_name: String,
+    /// A text for people.
+    pub description: String,
+    /// The lifetime of the tokens that logins create. Zero means that they do not expire.
+    pub max_token_ttl: Duration,
+    /// `global` if those tokens are valid in all datacenters; `local` or empty if only in this one.
+    pub token_locality: String,
+    /// The keys and claims, as a JSON object. It is stored as text, so that clients read back what they wrote.
+    pub config: String,
+    /// The index at which the method was created, set by the store.
+    pub create_index: Index,
+    /// The index at which the method last changed, set by the store.
+    pub modify_index: Index,
+}
+
+impl AuthMethod {
+    /// Returns whether logins create tokens that are valid in all datacenters.
+    #[must_use]
+    pub fn is_global(&self) -> bool {
+        self.token_locality == "global"
+    }
+
+    /// Checks that Lictor can use the method.
+    ///
+    /// # Errors
+    /// Returns the problem with the name, the type, the locality or the configuration.
+    pub fn check(&self) -> Result<(), String> {
+        self.jwt_config().map(drop)
+    }
+
+    /// Checks the method as [`check`](Self::check) does, and returns its parsed configuration.
+    pub(crate) fn jwt_config(&self) -> Result<JwtConfig, String> {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
+        let problem = if self.name.is_empty() {
+            "no Name is set".to_owned()
+        } else if self.name.len() > MAX_NAME_BYTES || !self.name.chars().all(is_allowed) {
+            format!("invalid Name. Use at most {MAX_NAME_BYTES} alphanumeric characters, '-' and '_'")
+        } else if self.kind != "jwt" {
+            format!(
+                "Type {:?} is not supported: use \"jwt\", which also accepts Kubernetes service accounts",
+                self.kind
+            )
+        } else if !matches!(&*self.token_locality, "" | "local" | "global") {
+            "TokenLocality should be one of 'local' or 'global'".to_owned()
+        } else {
+            return JwtConfig::parse(&self.config).map_err(|why| format!("Invalid Auth Method: {why}"));
+        };
+        Err(format!("Invalid Auth Method: {problem}"))
+    }
+}
+
+/// A rule that grants an identity, a role or a policy to the logins whose claims it selects.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct BindingRule {
+    /// The ID, which the leader generates. A request with the nil ID creates a rule.
+    pub id: Uuid,
+    /// A text for people.
+    pub description: String,
+    /// The name of the auth method. It cannot change.
+    pub auth_method: String,
+    /// A filter expression over `value.NAME` and `list.NAME`. An empty selector matches every login.
+    pub selector: String,
+    /// `service`, `node`, `role`, `policy` or `templated-policy`.
+    pub bind_type: String,
+    /// The name of the granted object, which may contain `${value.NAME}`.
+    pub bind_name: String,
+    /// The `Name` variable of a templated policy, which may contain `${value.NAME}`.
+    pub bind_vars_name: String,
+    /// The index at which the rule was created, set by the store.
+    pub create_index: Index,
+    /// The index at which the rule last changed, set by the store.
+    pub modify_index: Index,
+}
+
+/// A request to exchange a JWT for a token.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Login {
+    /// The name of the auth method.
+    pub auth_method: String,
+    /// The JWT. It never enters the log.
+    pub bearer_token: String,
+    /// Values to record in the token's description.
+    pub meta: BTreeMap<String, String>,
+}
+
+impl Login {
+    /// Returns a login without metadata.
+    #[must_use]
+    pub fn new(auth_method: impl Into<String>, bearer_token: impl Into<String>) -> Self {
+        Self { auth_method: auth_method.into(), bearer_token: bearer_token.into(), meta: BTreeMap::new() }
+    }
+}
+
+/// Omits the JWT, which is a secret.
+impl fmt::Debug for Login {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Login").field("auth_method", &self.auth_method).finish_non_exhaustive()
+    }
+}
+
+/// A write that concerns auth methods. Deleting a method or rule that does not exist is not an error.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum AuthChange {
+    /// Creates or replaces an auth method. The leader first fetches the method's keys, if it names a URL.
+    SetMethod(AuthMethod),
+    /// Deletes the auth method with this name, its binding rules and its tokens.
+    DeleteMethod(String),
+    /// Replaces a binding rule, or creates one if the ID is nil.
+    SetRule(BindingRule),
+    /// Deletes a binding rule. Existing tokens keep what the rule granted.
+    DeleteRule(Uuid),
+    /// Creates a token for the holder of a JWT. The call needs no token.
+    Login(Login),
+    /// Deletes the token with this secret, if a login created it. An empty secret stands for the caller's token.
+    Logout(String),
+}
+
+impl From<AuthChange> for crate::api::Request {
+    fn from(change: AuthChange) -> Self {
+        Self::Acl(super::Request::Auth(Box::new(change)))
+    }
+}

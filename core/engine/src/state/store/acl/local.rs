@@ -1,0 +1,142 @@
+//! Tokens that only this datacenter stores, and the index of tokens by auth method.
+//!
+//! In a secondary datacenter, these tokens share one table with the replica. Replication neither sends, deletes nor
+//! checksums them.
+
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+use uuid::Uuid;
+
+use super::Tokens;
+use crate::api::acl::{Grants, Link, Token};
+use crate::id::Index;
+use crate::state::store::Store;
+use crate::time::Duration;
+
+/// Indexes of the token table. Invariant: no set in `by_method` is empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Origins {
+    /// The secrets of the tokens that are [stored locally](Token::is_stored_locally).
+    local: OrdSet<String>,
+    /// Those of them that expire, by time of day.
+    pub(super) local_expiries: OrdSet<(Duration, String)>,
+    /// The secrets of login tokens, by auth method and by whether they are stored locally.
+    by_method: OrdMap<(String, bool), OrdSet<String>>,
+}
+
+impl Origins {
+    pub(super) fn add(&mut self, token: &Token) {
+        if token.is_stored_locally() {
+            self.local.insert(token.id.clone());
+            self.local_expiries.extend(token.expires().map(|time| (time, token.id.clone())));
+        }
+        if let Some(method) = token.auth_method() {
+            self.by_method.entry((method.to_owned(), token.is_stored_locally())).or_default().insert(token.id.clone());
+        }
+    }
+
+    pub(super) fn remove(&mut self, token: &Token) {
+        if self.local.remove(&token.id).is_some()
+            && let Some(time) = token.expires()
+        {
+            self.local_expiries.remove(&(time, token.id.clone()));
+        }
+        let Some(key) = token.auth_method().map(|method| (method.to_owned(), token.is_stored_locally())) else {
+            return;
+        };
+        if let Some(secrets) = self.by_method.get_mut(&key) {
+            secrets.remove(&token.id);
+            if secrets.is_empty() {
+                self.by_method.remove(&key);
+            }
+        }
+    }
+
+    pub(super) fn is_local(&self, secret: &str) -> bool {
+        self.local.contains(secret)
+    }
+}
+
+impl Tokens {
+    /// Returns the sets of secrets that one of this datacenter's auth methods has issued. The global tokens in a replica
+    /// belong to the primary datacenter's method of the same name.
+    pub(super) fn issued_by(&self, method: &str) -> impl Iterator<Item = &OrdSet<String>> {
+        let of = |is_local| self.origins.by_method.get(&(method.to_owned(), is_local));
+        of(true).into_iter().chain(of(false).filter(|_| self.replica.is_none()))
+    }
+
+    fn has_own_records(&self) -> bool {
+        self.auth.changed > Index(0) || !self.origins.local.is_empty()
+    }
+
+    /// Replaces the local tokens, methods and rules with those of `source`, as of `index`.
+    pub(super) fn with_own_records_of(mut self, source: &Self, index: Index) -> Self {
+        if !self.has_own_records() && !source.has_own_records() {
+            return self;
+        }
+        for secret in self.origins.local.clone() {
+            self.take(&secret);
+        }
+        for row in source.origins.local.iter().filter_map(|secret| source.get(secret)) {
+            if self.get(&row.token.id).is_none() {
+                self.tombstones.remove(&super::key_of(&row.token.id));
+                self.add(Arc::clone(&row.token));
+            }
+        }
+        self.auth = source.auth.clone();
+        (self.changed, self.auth.changed) = (index, index);
+        self
+    }
+
+    /// Returns grants with links by ID, without the policies and roles that do not exist.
+    pub(super) fn existing_grants(&self, grants: Grants) -> Grants {
+        let policies = grants.policies.iter().filter_map(|link| self.policies.find(link)).map(|policy| policy.id);
+        let roles = grants.roles.iter().filter_map(|link| self.roles.find(link)).map(|role| role.id);
+        let links = |ids: OrdSet<Uuid>| ids.into_iter().map(Link::from).collect();
+        Grants { policies: links(policies.collect()), roles: links(roles.collect()), ..grants }
+    }
+}
+
+impl Store {
+    /// Returns whether a token is stored in this datacenter only.
+    pub(crate) fn is_stored_locally(&self, secret: &str) -> bool {
+        self.tokens.origins.is_local(secret)
+    }
+
+    /// Returns the token with this accessor.
+    pub(crate) fn token_by_accessor(&self, accessor: Uuid) -> Option<&Token> {
+        self.tokens.by_accessor(accessor)
+    }
+
+    /// Returns whether this datacenter has ever stored an auth method or a token of its own.
+    pub(crate) fn has_own_acl_records(&self) -> bool {
+        self.tokens.has_own_records()
+    }
+
+    /// Returns whether the store has a complete replica of the primary's policies and roles, which local tokens link to.
+    pub(crate) fn has_replicated_policies(&self) -> bool {
+        self.replicated_index() > Index(0)
+    }
+
+    /// Returns whether all linked policies and roles exist.
+    pub(crate) fn has_links(&self, grants: &Grants) -> bool {
+        let Tokens { policies, roles, .. } = &self.tokens;
+        policies.stored_links(&grants.policies).is_ok() && roles.stored_links(&grants.roles).is_ok()
+    }
+
+    /// Returns grants with links by ID, without the policies and roles that do not exist.
+    pub(crate) fn existing_grants(&self, grants: Grants) -> Grants {
+        self.tokens.existing_grants(grants)
+    }
+
+    /// Returns the time of day at which the next locally stored token expires.
+    pub(crate) fn next_local_expiry(&self) -> Option<Duration> {
+        self.tokens.origins.local_expiries.get_min().map(|(time, _)| *time)
+    }
+
+    /// Returns the store without the tokens, policies and roles that were replicated from the primary datacenter.
+    pub(crate) fn without_replica(self) -> Self {
+        Self { tokens: Tokens::default().with_own_records_of(&self.tokens, self.tokens.changed), ..self }
+    }
+}
