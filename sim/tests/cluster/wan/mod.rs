@@ -4,6 +4,7 @@ mod acl;
 mod calls;
 mod dns;
 mod keyring;
+mod login;
 mod names;
 mod outage;
 mod pool;

@@ -5,10 +5,12 @@ use proptest::prelude::*;
 use uuid::Uuid;
 
 use super::feed::portable;
-use super::{Command, Stamp};
-use crate::api::Response;
-use crate::api::acl::{ANONYMOUS, Change, Grants, Page, Policy, Request, Role, RuleSet, Token, TokenSpec};
+use super::{AuthCommand, Command, Stamp, VerifiedLogin};
+use crate::api::acl::{
+    ANONYMOUS, AuthMethod, BindingRule, Change, Grants, Page, Policy, Request, Role, RuleSet, Token, TokenSpec,
+};
 use crate::api::snapshot::Step;
+use crate::api::{Error, Reply, Response};
 use crate::id::Index;
 use crate::protocol::Protocol;
 use crate::state::store::image::{Decoder, Encoder};
@@ -182,4 +184,80 @@ proptest! {
         assert_survives_an_image(&primary);
         assert_survives_an_image(&replica);
     }
+}
+
+fn auth(store: &mut Store, command: AuthCommand) -> Reply {
+    let stamp = Stamp::new(Uuid::from_u128(5000 + u128::from(store.visible_index().0)), None);
+    let command = Command::Auth { command: Box::new(command), stamp };
+    store.apply(store.index().next(), store::Command::Acl(command)).response
+}
+
+/// Creates the auth method `m` with one rule, and returns a login with it.
+fn add_method(store: &mut Store) -> VerifiedLogin {
+    auth(store, AuthCommand::SetMethod(AuthMethod { name: "m".to_owned(), ..AuthMethod::default() })).unwrap();
+    auth(store, AuthCommand::SetRule(BindingRule { auth_method: "m".to_owned(), ..BindingRule::default() })).unwrap();
+    let token = TokenSpec { auth_method: "m".to_owned(), local_to: Some("dc2".to_owned()), ..TokenSpec::default() };
+    let method_created = store.auth_method("m").unwrap().create_index;
+    VerifiedLogin { token, rules: "operator = \"read\"".to_owned(), method_created }
+}
+
+fn local_secrets(store: &Store) -> Vec<String> {
+    store.tokens().filter(|token| token.is_stored_locally()).map(|token| token.id.clone()).collect()
+}
+
+/// Replicates until the replica is up to date.
+fn catch_up(primary: &Store, replica: &mut Store) {
+    let is_done = (0..10).any(|_| {
+        let page = step(primary, replica);
+        replica.is_confirmed_by(&page)
+    });
+    assert!(is_done, "the digests differ");
+}
+
+#[test]
+fn replication_neither_sends_nor_deletes_local_tokens() {
+    let (mut primary, mut replica) = (with_tokens("t", 3), upgraded(Protocol::V10));
+    catch_up(&primary, &mut replica);
+    for store in [&mut primary, &mut replica] {
+        let login = add_method(store);
+        auth(store, AuthCommand::Login(login)).unwrap();
+    }
+    let own = local_secrets(&replica);
+    assert!(replica.has_replicated_policies(), "a login does not detach the replica");
+    let image = primary.clone();
+    restore(&mut primary, &image);
+    catch_up(&primary, &mut replica);
+    assert_eq!((own.len(), local_secrets(&replica), replica.tokens().count()), (1, own, 5));
+}
+
+#[test]
+fn restore_in_a_secondary_replaces_its_own_records_and_keeps_the_replica() {
+    let (primary, mut replica) = (with_tokens("t", 3), upgraded(Protocol::V10));
+    catch_up(&primary, &mut replica);
+    let login = add_method(&mut replica);
+    auth(&mut replica, AuthCommand::Login(login.clone())).unwrap();
+    let image = replica.clone().without_replica();
+    assert_eq!(image.tokens().count(), 1);
+    auth(&mut replica, AuthCommand::Login(login)).unwrap();
+    auth(&mut replica, AuthCommand::DeleteMethod("m".to_owned())).unwrap();
+    assert_eq!((local_secrets(&replica).len(), replica.binding_rules("m").count()), (0, 0));
+    restore(&mut replica, &image);
+    assert_eq!((local_secrets(&replica), replica.binding_rules("m").count()), (local_secrets(&image), 1));
+    assert_eq!(replica.tokens().count(), 5);
+    let mut decoder = Decoder::new();
+    Encoder::new(Bytes::new(), replica.clone(), 64).for_each(|piece| decoder.feed(&piece).unwrap());
+    assert_eq!(decoder.finish().unwrap().1.tokens, replica.tokens);
+}
+
+#[test]
+fn login_fails_if_its_method_or_its_only_role_has_vanished() {
+    let mut store = upgraded(Protocol::V10);
+    let outdated = add_method(&mut store);
+    auth(&mut store, AuthCommand::DeleteMethod("m".to_owned())).unwrap();
+    let mut unbound = VerifiedLogin { rules: String::new(), ..add_method(&mut store) };
+    unbound.token.grants.roles.push(Uuid::from_u128(77).into());
+    for login in [outdated, unbound] {
+        assert!(matches!(auth(&mut store, AuthCommand::Login(login)), Err(Error::LoginDenied(_))));
+    }
+    assert_eq!(store.tokens().count(), 0);
 }
