@@ -72,8 +72,8 @@ impl Fault for Decommission {
 }
 
 fault! {
-    /// All hosts get new addresses at once. The servers can no longer find each other, so the operator lists the new
-    /// addresses in `raft/peers.json`. Skipped unless all servers agree on the raft configuration.
+    /// All hosts get new addresses at once. No server knows an address at which to join the others, so the operator lists
+    /// the new addresses in `raft/peers.json`. Skipped unless all servers agree on the raft configuration.
     Renumber("renumber", "renumbering", Recovery) {
         /// Time until the last host restarts.
         down_ms: u64 = 1_000,

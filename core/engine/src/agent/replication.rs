@@ -7,9 +7,11 @@ use super::raft_view::RaftView;
 use crate::api::Error;
 use crate::api::operator::Health;
 use crate::error::CommitFailure;
+use crate::gossip::Status;
 use crate::id::PeerId;
 use crate::io::{Notice, ServerEvent};
 use crate::peers::rpc::{Body, LeaderInfo};
+use crate::peers::server_info::ServerInfo;
 use crate::raft::{
     Change, ChangeError, Entry, Message, MessageKind, Position, Progress, SnapshotRequest, UnstableEntries,
 };
@@ -52,6 +54,11 @@ impl Agent {
             unstable.as_ref().map_or_else(Vec::new, |unstable| self.raft.log().from(unstable.first).cloned().collect());
         self.storage.write(&mut self.cx, self.raft.persisted_seq(), unstable, &entries);
         while let Some((to, message)) = self.raft.poll_message() {
+            if matches!(message.kind, MessageKind::PreVote { .. })
+                && let Some(address) = self.address_only_gossip_knows(to)
+            {
+                self.cx.send_to(to, address, Body::Raft(message.clone()));
+            }
             if self.can_read(to, &message) {
                 self.send(to, Body::Raft(message));
             }
@@ -127,6 +134,19 @@ impl Agent {
         let address = local.or_else(|| self.peers.candidate_address(to))?;
         self.cx.send_to(to, address, body);
         Some(address)
+    }
+
+    /// Returns a live server's address in the gossip pool, if [`Self::send`] does not use that address.
+    ///
+    /// Servers that all restart at new addresses have only the old ones in their logs. A pre-vote that is sent to this
+    /// address tells the receiver where the sender is, and the reply does the same in the other direction.
+    fn address_only_gossip_knows(&self, id: PeerId) -> Option<SocketAddr> {
+        let listed = self.raft.address(id);
+        let used = [listed, self.peers.address(id, listed)];
+        ServerInfo::all(&self.membership.gossip, &self.cx.config.datacenter)
+            .find(|server| server.id == id && server.status == Status::Alive)
+            .map(|server| server.address)
+            .filter(|address| !used.contains(&Some(*address)))
     }
 
     /// Returns whether a server can decode a message. It may have returned with an earlier build.

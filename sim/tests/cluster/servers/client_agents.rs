@@ -275,3 +275,17 @@ fn only_server_that_has_just_moved_is_reachable() {
     cluster.run(SECOND * 10);
     assert_eq!(cluster.put_at(ME, "a", "1"), DONE);
 }
+
+#[test]
+fn servers_that_all_move_elect_a_leader_once_they_have_joined() {
+    let mut cluster = three_servers(1);
+    assert_eq!(cluster.put_at(1, "a", "1"), DONE);
+    let moved = [1, 2, 3].map(|host| cluster.move_host(host));
+    cluster.run(SECOND * 10);
+    assert_eq!(cluster.leader(), None);
+    let addresses = moved[1..].iter().map(ToString::to_string).collect();
+    cluster.call(1, agent::Request::Join { addresses, wan: false });
+    cluster.run_until_leader();
+    assert_eq!(cluster.get("a"), Ok(Some("1".to_owned())));
+    assert_eq!(cluster.put_at(2, "a", "2"), DONE);
+}
