@@ -247,7 +247,7 @@ impl Driver {
             Output::Resolve { name } => self.io.resolve(name),
             Output::Discover { command } => self.io.discover(command),
             Output::ReadFile { file, limit } => self.io.read_file(file, limit),
-            Output::Fetch(_) => {}
+            Output::Fetch(fetch) => self.io.fetcher.start(fetch),
             Output::RunCheck(check) => self.io.checks.start(check),
             Output::CancelCheck(id) => self.io.checks.cancel(id),
             Output::Child(action) => self.io.children.carry_out(action),

@@ -10,6 +10,7 @@ use lictor_core::io::{FileName, Input};
 
 use crate::check_runner::CheckRunner;
 use crate::descriptors::Share;
+use crate::fetch::Fetcher;
 use crate::gossip::Pool;
 use crate::process::children::Children;
 use crate::resolve::Resolver;
@@ -45,6 +46,7 @@ pub(crate) struct Io {
     /// `None` if the agent is not in the pool of all datacenters' servers.
     pub(crate) wan: Option<GossipIo>,
     pub(crate) checks: CheckRunner,
+    pub(crate) fetcher: Fetcher,
     pub(crate) children: Children,
     resolver: Resolver,
     tasks: TaskTracker,
@@ -67,6 +69,7 @@ impl Io {
             lan: GossipIo::start(udp, &tasks, Pool::Lan)?,
             wan: wan.map(|udp| GossipIo::start(udp, &tasks, Pool::Wan)).transpose()?,
             checks: CheckRunner::new(tasks.clone()),
+            fetcher: Fetcher::new(tasks.clone()),
             children: Children::new(tasks.clone()),
             resolver: Resolver::new(),
             tasks,

@@ -19,6 +19,7 @@ pub mod dns;
 mod driver;
 mod error;
 mod event;
+mod fetch;
 mod gossip;
 pub mod guard;
 mod handle;

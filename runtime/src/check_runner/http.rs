@@ -1,6 +1,7 @@
 //! HTTP checks: plain HTTP, and HTTPS with the certificates that this system trusts. Redirects are followed, and proxies
 //! used, as by Go's client, which Consul has.
 
+mod download;
 mod go_url;
 mod proxy;
 mod redirect;
@@ -45,7 +46,7 @@ pub(super) struct Request {
 
 /// HTTP client of the checks. Each request has a connection of its own. Clones are cheap.
 #[derive(Clone)]
-pub(super) struct Client {
+pub(crate) struct Client {
     tasks: TaskTracker,
     resolver: Resolver,
     tls: Tls,
@@ -72,7 +73,7 @@ struct Step {
 }
 
 impl Client {
-    pub(super) fn new(tasks: TaskTracker, resolver: Resolver) -> Self {
+    pub(crate) fn new(tasks: TaskTracker, resolver: Resolver) -> Self {
         Self { tasks, resolver, tls: Tls::default(), proxies: Arc::new(Proxies::from_env()) }
     }
 

@@ -26,6 +26,7 @@ use tokio::time::{Instant, timeout};
 use crate::resolve::Resolver;
 use crate::task_tracker::TaskTracker;
 use docker::Docker;
+pub(crate) use http::Client as HttpClient;
 use http::{Client, Request};
 
 /// Most checks that run at the same time. The agent's own limits are far below.

@@ -110,12 +110,9 @@ impl Material {
     }
 
     /// Returns material that trusts these authorities and has no certificate of its own.
-    #[cfg(test)]
     pub(crate) fn trusting(authorities: impl IntoIterator<Item = rustls::pki_types::CertificateDer<'static>>) -> Self {
         let mut roots = RootCertStore::empty();
-        for authority in authorities {
-            roots.add(authority).unwrap();
-        }
+        roots.add_parsable_certificates(authorities);
         Self { roots: Some(Arc::new(roots)), ..Self::default() }
     }
 

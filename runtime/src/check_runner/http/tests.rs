@@ -454,3 +454,22 @@ async fn proxy_may_be_reached_by_tls() {
     assert_eq!(found, answered(200, "OK", "secret"));
     assert!(proxy.seen()[0].starts_with("GET http://web.example/x HTTP/1.1"));
 }
+
+#[tokio::test]
+async fn download_trusts_only_the_given_authority_and_limits_the_body() {
+    use base64::Engine as _;
+
+    let pem = |certificate: &CertificateDer<'_>| {
+        let body = base64::engine::general_purpose::STANDARD.encode(certificate);
+        format!("\u{feff}-----BEGIN CERTIFICATE-----\r\n{body}\r\n-----END CERTIFICATE-----\r\n")
+    };
+    let (server, certificate) = self_signed("127.0.0.1", rcgen::IsCa::NoCa).await;
+    let (_, stranger) = self_signed("127.0.0.1", rcgen::IsCa::NoCa).await;
+    let (url, (tasks, _end, _inbox)) = (server.url("/").replace("http:", "https:"), tasks());
+    let client = Client { proxies: Arc::default(), ..Client::new(tasks, Resolver::new()) };
+    assert_eq!(client.download(&url, &pem(&certificate), 6).await.unwrap(), "secret");
+    assert!(client.download(&url, &pem(&certificate), 5).await.unwrap_err().contains("limit of 5 bytes"));
+    for authorities in [pem(&stranger), String::new()] {
+        assert!(client.download(&url, &authorities, 6).await.unwrap_err().starts_with("tls: "));
+    }
+}

@@ -24,7 +24,12 @@ impl Tls {
     /// Returns configurations that trust this certificate instead of the system's.
     #[cfg(test)]
     pub(super) fn trusting(certificate: rustls::pki_types::CertificateDer<'static>) -> Self {
-        let verified = Material::trusting([certificate]).client();
+        Self::trusting_all(vec![certificate])
+    }
+
+    /// Returns configurations that trust these authorities instead of the system's.
+    pub(super) fn trusting_all(authorities: Vec<rustls::pki_types::CertificateDer<'static>>) -> Self {
+        let verified = Material::trusting(authorities).client();
         Self { verified: Arc::new(OnceCell::new_with(Some(verified))), ..Self::default() }
     }
 

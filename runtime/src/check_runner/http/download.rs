@@ -1,0 +1,60 @@
+//! Downloads of small documents with the HTTP client of the checks.
+
+use bytes::Bytes;
+use hyper::StatusCode;
+use hyper::header::{self, HeaderMap, HeaderValue};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+
+use super::{Client, GoUrl, Manner, Method, Step, Tls, credentials, with_cause};
+
+/// The maximum number of redirects that a download follows.
+const REDIRECTS: usize = 3;
+
+impl Client {
+    /// Returns the body of the response to a GET request. HTTPS servers must have a certificate from an authority in
+    /// `ca_pem`, or from one of the system's if `ca_pem` is empty. The caller limits the time.
+    ///
+    /// Fails unless the status is 200 and the body has at most `limit` bytes. An error never quotes the body.
+    pub(crate) async fn download(&self, url: &str, ca_pem: &str, limit: usize) -> Result<Bytes, String> {
+        let mut client = self.clone();
+        if !ca_pem.is_empty() {
+            let authorities = CertificateDer::pem_slice_iter(ca_pem.trim_start_matches('\u{feff}').as_bytes());
+            let authorities: Result<Vec<_>, _> = authorities.collect();
+            client.tls = Tls::trusting_all(authorities.map_err(|error| format!("invalid CA certificate: {error}"))?);
+        }
+        let manner = Manner { skip_verify: false, server_name: String::new() };
+        let mut step = first_request(url)?;
+        for _ in 0..=REDIRECTS {
+            let mut answer = client.send(&step, &manner).await?;
+            let status = answer.response.status();
+            match step.redirected(status, answer.response.headers())? {
+                Some(next) if step.url.scheme() == "https" && next.url.scheme() != "https" => {
+                    return Err("the server redirects from HTTPS to a URL without TLS".to_owned());
+                }
+                Some(next) => step = next,
+                None if status != StatusCode::OK => return Err(format!("the server responded with status {status}")),
+                None => {
+                    let body = answer.beginning(limit.saturating_add(1)).await.map_err(|error| with_cause(&error))?;
+                    let is_within_limit = body.len() <= limit;
+                    return is_within_limit
+                        .then(|| body.into())
+                        .ok_or_else(|| format!("the response exceeds the limit of {limit} bytes"));
+                }
+            }
+        }
+        Err(format!("stopped after {REDIRECTS} redirects"))
+    }
+}
+
+fn first_request(url: &str) -> Result<Step, String> {
+    let url = GoUrl::parse(url)?;
+    let mut headers = HeaderMap::new();
+    headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+    headers.insert(header::USER_AGENT, HeaderValue::from_static("Lictor"));
+    headers.insert(header::ACCEPT, HeaderValue::from_static("application/json, */*"));
+    if let Some(credentials) = credentials(&url) {
+        headers.insert(header::AUTHORIZATION, credentials);
+    }
+    Ok(Step { method: Method::GET, url, host: None, headers, body: Bytes::new() })
+}
