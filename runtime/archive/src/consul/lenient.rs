@@ -96,7 +96,7 @@ macro_rules! as_they_are {
 
 pub(super) use as_they_are;
 
-as_they_are!(bool, i64, u64, f64, Bytes, IgnoredAny);
+as_they_are!(bool, i64, u64, f64, Bytes, IgnoredAny, serde_json::Map<String, serde_json::Value>);
 
 #[cfg(test)]
 mod tests {

@@ -11,9 +11,11 @@
 //! | `lenient.rs` | deserialization of null values and of strings that are not valid UTF-8 |
 //! | `read.rs` | conversion of records to the contents of a store |
 //! | `tokens.rs` | conversion of tokens, policies and roles, in both directions |
+//! | `auth.rs` | conversion of auth methods and binding rules, in both directions |
 //! | `time.rs` | timestamps |
 //! | `write.rs` | conversion of the contents of a store to records |
 
+mod auth;
 mod lenient;
 mod read;
 mod records;

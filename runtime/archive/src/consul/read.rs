@@ -13,8 +13,9 @@ use lictor_core::time::Duration;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use uuid::Uuid;
 
+use super::auth::Auth;
 use super::records::{self, AUTOPILOT, CHUNKS, COORDINATES, INDEX, KV, POLICY, QUERY, REGISTER, ROLE};
-use super::records::{SESSION, TOKEN, TOKEN_V1, TOMBSTONE, is_elsewhere};
+use super::records::{AUTH_METHOD, BINDING_RULE, SESSION, TOKEN, TOKEN_V1, TOMBSTONE, is_elsewhere};
 use super::tokens::Tokens;
 use super::{Error, LeftOut};
 
@@ -52,6 +53,7 @@ struct Reader {
     contents: Contents,
     nodes: BTreeMap<String, catalog::Node>,
     tokens: Tokens,
+    auth: Auth,
     left_out: LeftOut,
 }
 
@@ -78,6 +80,18 @@ impl Reader {
                 let role: records::Role = value(state)?;
                 if !self.leaves_out(&role.namespace, &role.partition) {
                     self.tokens.roles.push(role);
+                }
+            }
+            AUTH_METHOD => {
+                let method: records::AuthMethod = value(state)?;
+                if !self.leaves_out(&method.namespace, &method.partition) {
+                    self.auth.methods.push(method);
+                }
+            }
+            BINDING_RULE => {
+                let rule: records::BindingRule = value(state)?;
+                if !self.leaves_out(&rule.namespace, &rule.partition) {
+                    self.auth.rules.push(rule);
                 }
             }
             COORDINATES => value::<Vec<records::NodeCoordinate>>(state)?.into_iter().for_each(|it| self.coordinate(it)),
@@ -353,6 +367,7 @@ impl Reader {
             _ => node,
         }));
         self.tokens.convert(&mut self.contents, &mut self.left_out)?;
+        self.auth.convert(&mut self.contents, &mut self.left_out)?;
         Ok((self.contents, self.left_out))
     }
 }

@@ -22,6 +22,8 @@ pub(super) const INDEX: u8 = 16;
 pub(super) const TOKEN: u8 = 17;
 pub(super) const POLICY: u8 = 19;
 pub(super) const ROLE: u8 = 23;
+pub(super) const BINDING_RULE: u8 = 25;
+pub(super) const AUTH_METHOD: u8 = 27;
 pub(super) const CHUNKS: u8 = 29;
 
 /// The key of the [`TableIndex`] that holds the index of the ACL bootstrap.
@@ -34,8 +36,6 @@ pub(super) fn name_of(kind: u8) -> String {
         12 => "intentions",
         13..=15 | 21 => "certificate authority records",
         22 => "config entries",
-        25 => "ACL binding rules",
-        27 => "ACL auth methods",
         30 => "federation states",
         31 => "system metadata",
         32 | 33 => "service mesh virtual IPs",
@@ -215,6 +215,7 @@ records! {
         node_identities: Vec<NodeIdentity>,
         templated_policies: Vec<TemplatedPolicy>,
         local: bool,
+        auth_method: String,
         create_time: Time,
         expiration_time: Time,
         namespace: String,
@@ -253,6 +254,32 @@ records! {
         templated_policies: Vec<TemplatedPolicy>,
     }
     TemplatedPolicy { template_name: String, template_variables: Option<Variables>, datacenters: Vec<String>, }
+    AuthMethod {
+        name: String,
+        kind: String = "Type",
+        display_name: String,
+        description: String,
+        max_token_ttl: u64 = "MaxTokenTTL",
+        token_locality: String,
+        config: serde_json::Map<String, serde_json::Value>,
+        namespace: String,
+        partition: String,
+        create_index: u64,
+        modify_index: u64,
+    }
+    BindingRule {
+        id: String = "ID",
+        description: String,
+        auth_method: String,
+        selector: String,
+        bind_type: String,
+        bind_name: String,
+        bind_vars: Option<Variables>,
+        namespace: String,
+        partition: String,
+        create_index: u64,
+        modify_index: u64,
+    }
     Chunks { chunk_map: BTreeMap<String, IgnoredAny>, }
 }
 

@@ -227,6 +227,45 @@ fn tokens_of_later_releases_keep_their_rights_there_and_back() {
 }
 
 #[test]
+fn jwt_methods_come_with_their_rules_and_tokens_and_others_are_counted() {
+    use serde_json::json;
+
+    let id = |number: u128| Uuid::from_u128(number).to_string();
+    let config =
+        json!({ "JWKSURL": "https://a.test/keys", "ClockSkewLeeway": 5e9, "ClaimMappings": { "sub": "name" } });
+    let rule = |number: u128, method: &str| {
+        let variables = json!({ "name": "${value.name}" });
+        let (kind, name) = ("templated-policy", "builtin/service");
+        indexed(
+            25,
+            json!({ "ID": id(number), "AuthMethod": method, "BindType": kind, "BindName": name, "BindVars": variables }),
+        )
+    };
+    let (read, left_out) = read_back(&archive_of(&[
+        indexed(17, json!({ "AccessorID": id(9), "SecretID": "s", "AuthMethod": "ci", "Local": true })),
+        rule(7, "CI"),
+        rule(8, "pods"),
+        indexed(27, json!({ "Name": "ci", "Type": "jwt", "MaxTokenTTL": 60_000_000_000_u64, "Config": config })),
+        indexed(27, json!({ "Name": "pods", "Type": "kubernetes", "Config": null })),
+    ]))
+    .unwrap();
+    let expected = "ACL auth methods of other types than jwt (1), ACL binding rules of those auth methods (1)";
+    assert_eq!(left_out.to_string(), expected);
+    let ([method], [rule], [token]) = (&read.auth_methods[..], &read.binding_rules[..], &read.tokens[..]) else {
+        panic!("{read:?}");
+    };
+    assert!(method.max_token_ttl == Duration::from_secs(60) && method.config.contains(":5000000000,"), "{method:?}");
+    assert_eq!((&*rule.auth_method, &*rule.bind_vars_name), ("ci", "${value.name}"));
+    assert!(token.auth_method() == Some("ci") && token.is_stored_locally(), "{token:?}");
+
+    let (again, left_out) = read_back(&archive(&read)).unwrap();
+    assert!(left_out.is_empty());
+    assert_eq!((&again.auth_methods, &again.binding_rules), (&read.auth_methods, &read.binding_rules));
+    assert_eq!(again.tokens, read.tokens);
+    assert!(again.into_store().unwrap().auth_method("ci").is_some());
+}
+
+#[test]
 fn texts_come_in_as_the_api_of_consul_shows_them() {
     // `archive_of` can only write valid UTF-8, so encode a placeholder and overwrite it with the invalid bytes.
     let check = serde_json::json!({ "Node": "n", "CheckID": "c", "Status": "critical", "Output": "M??ller", "CreateIndex": 5, "ModifyIndex": 6 });

@@ -76,7 +76,9 @@ impl Tokens {
                 local_to: token.local.then(String::new),
                 created: token.create_time.0.unwrap_or_default(),
                 expires: token.expiration_time.0,
-                ..TokenDetails::default()
+                resolved: None,
+                stored_locally: token.local && !token.auth_method.is_empty(),
+                auth_method: token.auth_method,
             };
             contents.tokens.push(Token { details: Some(Box::new(details)), ..bare });
         }
@@ -157,7 +159,9 @@ pub(super) fn records(contents: &Contents) -> Vec<(u8, Value<'_>)> {
     let needs_later = |token: &Token| {
         let is_limited =
             |it: &TokenDetails| it.grants != Grants::default() || it.expires.is_some() || it.local_to.is_some();
-        token.syntax != Syntax::TOKEN || token.details.as_deref().is_some_and(is_limited)
+        token.syntax != Syntax::TOKEN
+            || token.auth_method().is_some()
+            || token.details.as_deref().is_some_and(is_limited)
     };
     let is_later =
         !contents.policies.is_empty() || !contents.roles.is_empty() || contents.tokens.iter().any(needs_later);
@@ -221,6 +225,7 @@ fn later_fields(token: &Token) -> Fields<'_> {
         ("Rules", (&token.rules).into()),
         ("Roles", link_values(&details.grants.roles)),
         ("Local", details.local_to.is_some().into()),
+        ("AuthMethod", Value::Owned(details.auth_method.clone())),
         ("CreateTime", Value::Binary(created.encode())),
         ("ExpirationTime", expires.map_or(Value::Nil, |at| Value::Binary(at.encode()))),
     ]);

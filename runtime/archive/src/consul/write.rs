@@ -209,6 +209,7 @@ fn write_records(contents: &Contents, datacenter: &str, out: &mut impl Write) ->
         )?;
     }
     super::tokens::records(contents).into_iter().try_for_each(|(kind, value)| record(kind, value))?;
+    super::auth::write_records(contents, &mut record)?;
     for entry in &contents.entries {
         record(
             KV,
