@@ -34,6 +34,7 @@ mod kv;
 mod limits;
 mod locks;
 mod log_loss;
+mod login;
 mod logs;
 mod metrics;
 mod netns;
