@@ -84,6 +84,7 @@ pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
         "archives" => counts.push(("archives", stats.group("archives"))),
         "imports" => counts.push(("imports", stats.group("imports"))),
         "acl-admin" => counts.extend(["acl records", "agent tokens"].map(|group| (group, stats.group(group)))),
+        "login" => counts.push(("login", stats.group("login"))),
         "operations" => counts.push(("load", stats.group("load"))),
         "checks" => counts.push(("checks", stats.group("checks"))),
         "text" => counts.push(("text", stats.group("text"))),

@@ -17,7 +17,7 @@ use crate::plan::{
     ClientPlan, DatacenterPlan, HostPlan, KEYS, LimitsPlan, Mix, NetworkPlan, Plan, PoolPlan, SnapshotPlan,
     WITH_ACCESS_CONTROL, WanPlan,
 };
-use crate::workload::{Cluster, KINDS, access, pools, recipes, resolvers, wan_keys};
+use crate::workload::{Cluster, KINDS, access, login, pools, recipes, resolvers, wan_keys};
 pub(crate) use defaults::Outline;
 pub(crate) use for_guests::Shape;
 pub use table::SCENARIOS;
@@ -163,7 +163,7 @@ impl Plan {
     #[must_use]
     pub fn draw_sized(seed: u64, name: ScenarioName, size: Size) -> Self {
         let mut plan = Self::draw_datacenters(seed, name, size);
-        if name.forces_access_control {
+        if name.forces_access_control || plan.has(login::KEY) {
             access::add(&mut stream(seed, Stream::Workload(access::KEY, 0)), &mut plan);
         }
         plan

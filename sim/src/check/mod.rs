@@ -21,6 +21,7 @@ pub(crate) mod keyring;
 pub(crate) mod keys;
 pub(crate) mod leases;
 pub(crate) mod linear;
+pub(crate) mod login;
 pub(crate) mod names;
 pub(crate) mod needless_failures;
 pub(crate) mod news;

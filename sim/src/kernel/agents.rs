@@ -229,9 +229,7 @@ impl World {
                 let bytes = self.hosts[host].disk.contents(&file).unwrap_or_default();
                 self.feed(host, Input::FileRead { file, bytes });
             }
-            Output::Fetch(fetch) => {
-                self.feed(host, Input::Fetched { id: fetch.id, result: Err("no such host".to_owned()) })
-            }
+            Output::Fetch(fetch) => self.each_workload(|workload, world| workload.handle_fetch(world, host, &fetch))?,
             Output::Resolve { name } => {
                 let named = host_named(&name).and_then(|host| self.hosts.get(host));
                 let here = named.map(|host| host.address().ip());

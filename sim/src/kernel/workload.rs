@@ -5,7 +5,7 @@ use std::fmt;
 use lictor_core::config::Config;
 use lictor_core::exec::child::Action;
 use lictor_core::id::{CallId, CheckRunId};
-use lictor_core::io::{CheckResult, CheckRun, Notice};
+use lictor_core::io::{CheckResult, CheckRun, Fetch, Notice};
 use lictor_core::time::Duration;
 
 use super::{Answer, CheckOutcome, Checker, OpenCall, World};
@@ -55,6 +55,11 @@ pub trait Workload: fmt::Debug + Send {
 
     /// Handles an agent's request to start or cancel a run of a health check. A run that no workload answers times out.
     fn handle_check_run(&mut self, _world: &mut World, _host: usize, _event: CheckRunEvent<'_>) -> CheckOutcome {
+        Ok(())
+    }
+
+    /// Handles an agent's request to fetch the keys of an auth method. A fetch that no workload answers times out.
+    fn handle_fetch(&mut self, _world: &mut World, _host: usize, _fetch: &Fetch) -> CheckOutcome {
         Ok(())
     }
 

@@ -7,7 +7,7 @@ use crate::kernel::rng::{Stream, stream};
 use crate::plan::{
     ClientPlan, DatacenterPlan, GUESTS, HostPlan, Mix, NetworkPlan, Plan, PoolPlan, ScenarioName, WanPlan,
 };
-use crate::workload::{Cluster, KINDS, access, recipes, wan_keys};
+use crate::workload::{Cluster, KINDS, access, login, recipes, wan_keys};
 
 /// The settings of a hand-written plan that other defaults depend on.
 #[derive(Clone, Debug)]
@@ -59,7 +59,7 @@ impl Outline {
             let others = (1..self.datacenters).map(|number| self.datacenter(number, rng.u64())).collect();
             plan.wan = Some(Box::new(WanPlan { others, latency_ms: (25, 50), loss_ppm: 0, cuts: Vec::new() }));
         }
-        if self.scenario.forces_access_control || self.workloads.contains(&access::KEY) {
+        if self.scenario.forces_access_control || self.workloads.contains(&access::KEY) || plan.has(login::KEY) {
             access::add(&mut stream(self.seed, Stream::Workload(access::KEY, 0)), &mut plan);
         }
         plan

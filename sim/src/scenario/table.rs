@@ -5,7 +5,7 @@ use super::{ClientAgents, Scenario};
 const QUICK: &[u32] = &[1, 1, 1, 2, 3, 5];
 
 /// All scenarios.
-pub const SCENARIOS: [Scenario; 25] = [
+pub const SCENARIOS: [Scenario; 26] = [
     Scenario {
         name: "kv",
         about: "key-value clients on a fixed set of servers, with host, network and disk faults",
@@ -316,6 +316,22 @@ pub const SCENARIOS: [Scenario; 25] = [
         small_in: Some(2),
         piece_bytes: 2_000,
         workloads: &["acl_records", "agent_tokens"],
+    },
+    Scenario {
+        name: "login",
+        about: "workloads that log in with valid and invalid JWTs and log out, while keys rotate, auth methods are \
+                deleted and datacenters are cut off",
+        servers: &[1, 1, 2, 3, 3],
+        datacenters: &[1, 2, 2],
+        client_agents: ClientAgents::Few,
+        multipliers: &[3, 5],
+        clients: (0, 0),
+        deletes_trees: false,
+        fault_ms: (15_000, 30_000),
+        long_ms: None,
+        small_in: Some(3),
+        piece_bytes: 2_000,
+        workloads: &["login"],
     },
     Scenario {
         name: "wan-versions",

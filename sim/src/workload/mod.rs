@@ -19,6 +19,7 @@ pub mod keyring;
 pub mod keys;
 mod load;
 pub mod locks;
+pub(crate) mod login;
 mod names;
 mod old_protocol;
 pub mod operator;
@@ -68,7 +69,7 @@ pub struct Kind {
 }
 
 /// All kinds of workloads that can be drawn and read. Clients of the key-value store are part of every plan.
-pub const KINDS: [&Kind; 29] = [
+pub const KINDS: [&Kind; 30] = [
     &operator::KIND,
     &registrations::KIND,
     &locks::KIND,
@@ -98,6 +99,7 @@ pub const KINDS: [&Kind; 29] = [
     &filters::KIND,
     &checks::KIND,
     &text::KIND,
+    &login::KIND,
 ];
 
 /// Builds the workloads of a plan.
@@ -111,6 +113,8 @@ pub(crate) fn of(plan: &Plan) -> Result<Vec<Box<dyn Workload>>, String> {
         workloads.push((kind.build)(plan, settings.clone()).map_err(|why| format!("`{key}`: {why}"))?);
     }
     workloads.extend(access::AccessPlan::of(plan)?.iter().flat_map(access::workloads));
+    // Its drill cuts datacenters off, so it must follow the drill of access control.
+    workloads.sort_by_key(|workload| workload.name() == login::KEY);
     Ok(workloads)
 }
 

@@ -114,6 +114,11 @@ impl Ledger {
         self.slowest_clock = Some(self.slowest_clock.map_or(start, |slowest| slowest.min(start)));
     }
 
+    /// Returns the lowest time of day that any agent's clock can have shown at a time.
+    pub(crate) fn earliest_time_of_day(&self, at: Instant) -> Duration {
+        self.slowest_clock.unwrap_or_default() + at.since(Instant::ZERO)
+    }
+
     /// Returns the index of the last change of tokens that was committed before a time.
     pub(super) fn committed_before(&self, time: Instant) -> Index {
         self.changes.iter().rev().find(|(at, _)| *at < time).map_or(Index(0), |(_, index)| *index)
@@ -138,7 +143,7 @@ impl Ledger {
         }
         let versions = self.versions.get(secret).map(Vec::as_slice).unwrap_or_default();
         let first = versions.partition_point(|(from, _)| *from <= oldest).saturating_sub(1);
-        let time_of_day = self.slowest_clock.unwrap_or_default() + since.since(Instant::ZERO);
+        let time_of_day = self.earliest_time_of_day(since);
         let is_valid = |version: &&Version| {
             version.expires.is_none_or(|expires| time_of_day < expires + CLOCK_MARGIN)
                 && version.local_to.as_ref().is_none_or(|only| only == datacenter)

@@ -48,7 +48,7 @@ pub(crate) fn add(rng: &mut Rng, plan: &mut Plan) {
     let settings = json(&AccessPlan {
         token_ttl_ms: *rng.pick(&[500, 2_000, 5_000]),
         down_policy: *rng.pick(&[Allow, Deny, Deny, ExtendCache, ExtendCache, ExtendCache]),
-        replicates: !rng.one_in(3),
+        replicates: !rng.one_in(3) || plan.has(super::login::KEY),
         // The earlier release knows no policies.
         legacy_tokens: rng.one_in(5) || plan.has("upgrade"),
         pause_ms: (pause / 4, pause),

@@ -216,7 +216,7 @@ impl Targets<'_> {
         let (own, read) = (self.token.to_owned(), self.read());
         let permission =
             *self.rng.pick(&[ReadExec, WriteExec, Snapshot, ReadAgent, WriteAgent, ReadAcl, WriteAcl, ReadOperator]);
-        match self.rng.below(18) {
+        match self.rng.below(19) {
             0 => {
                 let (name, kind) = (self.mark.clone(), "management".to_owned());
                 acl::Request::Set(NewToken { id: own, name, kind, rules: String::new() })
@@ -230,6 +230,7 @@ impl Targets<'_> {
             7..9 => acl::Request::Permit(permission),
             16 => acl::Request::Changes { cursor: Box::default(), read },
             17 => acl::Request::Hold(permission),
+            18 => acl::Request::Auth(Box::new(self.auth_change())),
             9..12 => change(self.acl_change()),
             _ => {
                 let link = |name: &str| Link { id: Uuid::nil(), name: name.to_owned() };
@@ -241,9 +242,20 @@ impl Targets<'_> {
                     acl::Query::Policies,
                     acl::Query::Role(link(ROLE)),
                     acl::Query::Roles { policy: None },
+                    acl::Query::AuthMethods,
+                    acl::Query::BindingRules { method: String::new() },
                 ];
                 acl::Request::Query { query: self.rng.pick(&queries).clone(), read }
             }
+        }
+    }
+
+    fn auth_change(&mut self) -> acl::AuthChange {
+        match self.rng.below(4) {
+            0 => acl::AuthChange::DeleteMethod(self.mark.clone()),
+            1 => acl::AuthChange::DeleteRule(self.rng.uuid()),
+            2 => acl::AuthChange::Login(acl::Login::new(self.mark.clone(), "")),
+            _ => acl::AuthChange::Logout(String::new()),
         }
     }
 

@@ -1,0 +1,199 @@
+//! A scripted test at the end of a run. Faults excuse a failed login and a late revocation, so only a calm datacenter
+//! shows that logins work and that revocation takes no longer than `token_ttl`.
+//!
+//! 1. A new token works on every agent. After the deletion of its method, it works on none.
+//! 2. A secondary datacenter is cut off from the primary one, and the provider rotates its key.
+//! 3. A new token works on every agent. After its logout, it works on none.
+//! 4. A login succeeds while the JWKS endpoint is down.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use lictor_core::id::CallId;
+use lictor_core::time::{Duration, Instant};
+
+use super::clients::{Action, Clients};
+use super::provider::{FAR_FUTURE, Outage};
+use crate::check::CheckOutcome;
+use crate::check::access::DownPolicy;
+use crate::check::login::{Attempt, Binding, Probe, REVOCATION_SLACK};
+use crate::event_log::name;
+use crate::kernel::{Answer, OpenCall, World};
+use crate::require;
+use crate::workload::access::Board;
+
+/// The time limit of a step. The first steps may have to wait until the datacenters have found each other again.
+const STEP_LIMIT: Duration = Duration::from_secs(150);
+
+/// A step of the script. Each step concerns the newest method and the newest token, and is repeated until it succeeds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    CreateMethod,
+    CreateRule,
+    DeleteMethod,
+    Login,
+    Logout,
+    /// The token must work on every agent.
+    Accept,
+    /// Waits until all cached copies of a deleted token have expired.
+    AwaitCaches,
+    /// The token must work on no agent.
+    Refuse,
+    RotateKey,
+    SetOutage(Option<Outage>),
+    /// Cuts a secondary datacenter off from the primary one, or connects it again.
+    Isolate(bool),
+}
+
+const SCRIPT: [Step; 19] = [
+    Step::SetOutage(None),
+    Step::CreateMethod,
+    Step::CreateRule,
+    Step::Login,
+    Step::Accept,
+    Step::DeleteMethod,
+    Step::AwaitCaches,
+    Step::Refuse,
+    Step::CreateMethod,
+    Step::CreateRule,
+    Step::Isolate(true),
+    Step::RotateKey,
+    Step::Login,
+    Step::Accept,
+    Step::Logout,
+    Step::AwaitCaches,
+    Step::Refuse,
+    Step::SetOutage(Some(Outage::Refuses)),
+    Step::Login,
+];
+
+/// The drill of one datacenter.
+#[derive(Debug)]
+pub(super) struct Drill {
+    steps: VecDeque<Step>,
+    /// The time at which the current step began.
+    since: Instant,
+    /// The open calls of the current step.
+    open: BTreeSet<CallId>,
+    /// Whether the step has sent its calls, and none has failed so far.
+    is_succeeding: bool,
+    /// The last failed call, for the report.
+    last_failure: String,
+    /// The leader that had the newest key when the JWKS endpoint went down.
+    informed_leader: Option<usize>,
+}
+
+impl Drill {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            steps: SCRIPT.into_iter().chain([Step::Isolate(false)]).collect(),
+            since: now,
+            open: BTreeSet::new(),
+            is_succeeding: false,
+            last_failure: String::new(),
+            informed_leader: None,
+        }
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.steps.is_empty()
+    }
+
+    /// Completes or repeats the current step, once its calls have ended.
+    pub(super) fn advance(&mut self, world: &mut World, clients: &mut Clients) -> CheckOutcome {
+        let Some(&step) = self.steps.front().filter(|_| self.open.is_empty()) else { return Ok(()) };
+        if std::mem::take(&mut self.is_succeeding) {
+            self.steps.pop_front();
+            self.since = world.now();
+            return Ok(());
+        }
+        require!(
+            world.now().since(self.since) <= STEP_LIMIT,
+            "login/works-when-calm",
+            [],
+            "liveness: the step {step:?} of the login drill has failed for {STEP_LIMIT:?}: {}",
+            self.last_failure
+        );
+        self.is_succeeding = true;
+        for (host, action) in self.begin(world, clients, step) {
+            self.open.extend(clients.send(world, host, action));
+        }
+        Ok(())
+    }
+
+    /// Performs a step, and returns the calls that it needs.
+    fn begin(&mut self, world: &World, clients: &mut Clients, step: Step) -> Vec<(usize, Action)> {
+        let hosts: Vec<usize> = world.agents().map(|(host, _)| host).collect();
+        // The last host is a client agent, if there is one.
+        let once = |action: Action| hosts.last().map(|host| (*host, action)).into_iter().collect::<Vec<_>>();
+        let method = clients.model.methods.len().saturating_sub(1);
+        let token = clients.model.tokens.len().saturating_sub(1);
+        match step {
+            Step::CreateMethod => return once(clients.new_method(true, Duration::ZERO, false)),
+            Step::CreateRule => return once(clients.new_rule(method, Binding::Service)),
+            Step::DeleteMethod => return once(Action::DeleteMethod(method)),
+            Step::Logout => {
+                // A logout whose reply was lost cannot succeed a second time.
+                let (leader, secret) =
+                    (world.leader().and_then(|host| world.agent(host)), &clients.model.tokens[token].secret);
+                if leader.is_none_or(|leader| leader.store().token(secret).is_some()) {
+                    return once(Action::Logout { token });
+                }
+            }
+            Step::Login => {
+                // Only the leader caches keys, so its successor needs the endpoint.
+                if world.leader() != self.informed_leader {
+                    clients.provider.outage = None;
+                }
+                let (invoked, expires, service) = (world.now(), Duration::from_secs(FAR_FUTURE), Some("drill"));
+                let attempt = Attempt { method, invoked, flaw: None, expires, service, is_operator: false };
+                return once(clients.new_login(attempt));
+            }
+            Step::Accept | Step::Refuse => {
+                // The policy `allow` accepts any token that the servers cannot resolve.
+                let skips_caches = step == Step::Refuse && clients.access.down_policy == DownPolicy::Allow;
+                let probes: &[Probe] = if skips_caches { &[Probe::Own] } else { &[Probe::Own, Probe::Members] };
+                let at = |host: usize| probes.iter().map(move |&probe| (host, Action::Probe { token, probe }));
+                return hosts.iter().copied().flat_map(at).collect();
+            }
+            Step::AwaitCaches => {
+                self.is_succeeding = world.now().since(self.since) > clients.access.token_ttl() + REVOCATION_SLACK;
+            }
+            Step::RotateKey => clients.provider.current_key += 1,
+            Step::SetOutage(outage) => (clients.provider.outage, self.informed_leader) = (outage, world.leader()),
+            Step::Isolate(is_cut) => {
+                let (number, mut board) = (world.datacenter_number(), world.record.shared.lock::<Board>());
+                board.isolated.remove(&number);
+                board.isolated.extend((is_cut && !world.is_primary()).then_some(number));
+            }
+        }
+        Vec::new()
+    }
+
+    /// Handles the end of a call. `has_succeeded` is the verdict of [`Clients::handle_answer`].
+    pub(super) fn handle_answer(
+        &mut self,
+        id: CallId,
+        call: &OpenCall,
+        answer: &Answer,
+        has_succeeded: bool,
+    ) -> CheckOutcome {
+        if !self.open.remove(&id) {
+            return Ok(());
+        }
+        let (host, request) = (name(call.host), &call.call.request);
+        match self.steps.front() {
+            Some(Step::Refuse) => require!(
+                !has_succeeded,
+                "login/revoked-token-denied",
+                [Host(call.host)],
+                "the token was revoked more than `token_ttl` ago, but {host} allowed {request:?}"
+            ),
+            _ if has_succeeded => {}
+            _ => {
+                self.is_succeeding = false;
+                self.last_failure = format!("{host} answered {request:?} with {answer:?}");
+            }
+        }
+        Ok(())
+    }
+}

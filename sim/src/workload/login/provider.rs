@@ -1,0 +1,126 @@
+//! A simulated identity provider: it signs JWTs, rotates its keys, and serves them as a JSON Web Key Set (JWKS).
+//!
+//! All keys are Ed25519 keys, because those need no randomness to sign.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use bytes::Bytes;
+use lictor_core::jwt::MAX_JWT_BYTES;
+use ring::signature::{Ed25519KeyPair, KeyPair as _};
+use serde_json::{Value, json};
+
+use crate::check::login::{Attempt, Flaw, OPERATORS};
+
+const ISSUER: &str = "https://provider.test";
+const AUDIENCE: &str = "lictor";
+
+/// A time of day in seconds that no simulated clock reaches.
+pub(super) const FAR_FUTURE: u64 = 20_000_000_000;
+
+/// The number of the key in the configuration of methods that do not fetch keys. The rotating keys count from 0.
+const FIXED_KEY: u64 = u64::MAX;
+
+/// The number of a key that no method trusts.
+const UNKNOWN_KEY: u64 = u64::MAX - 1;
+
+/// The DER encoding of an Ed25519 `SubjectPublicKeyInfo`, up to the key itself.
+const KEY_INFO_PREFIX: [u8; 12] = [0x30, 0x2A, 0x30, 0x05, 0x06, 0x03, 0x2B, 0x65, 0x70, 0x03, 0x21, 0x00];
+
+/// A way in which the JWKS endpoint fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outage {
+    Refuses,
+    Hangs,
+    SendsGarbage,
+}
+
+/// The provider of one datacenter.
+#[derive(Debug, Default)]
+pub(super) struct Provider {
+    /// The number of the key that signs. The JWKS has this key and the previous one.
+    pub(super) current_key: u64,
+    pub(super) outage: Option<Outage>,
+}
+
+fn key(number: u64) -> Ed25519KeyPair {
+    Ed25519KeyPair::from_seed_unchecked(&number.to_be_bytes().repeat(4)).expect("any 32 bytes should be a valid seed")
+}
+
+fn encode(part: &Value) -> String {
+    URL_SAFE_NO_PAD.encode(part.to_string())
+}
+
+/// Returns the `Config` of an auth method that trusts the provider.
+pub(super) fn config(fetches_keys: bool) -> String {
+    let mut config = json!({
+        "JWTSupportedAlgs": ["EdDSA"],
+        "BoundIssuer": ISSUER,
+        "BoundAudiences": [AUDIENCE],
+        "ClaimMappings": { "/workload/service": "service" },
+        "ListClaimMappings": { "groups": "groups" },
+    });
+    if fetches_keys {
+        config["JWKSURL"] = format!("{ISSUER}/jwks.json").into();
+    } else {
+        let der = STANDARD.encode([&KEY_INFO_PREFIX[..], key(FIXED_KEY).public_key().as_ref()].concat());
+        config["JWTValidationPubKeys"] =
+            json!([format!("-----BEGIN PUBLIC KEY-----\n{der}\n-----END PUBLIC KEY-----\n")]);
+    }
+    config.to_string()
+}
+
+impl Provider {
+    /// Returns the response of the JWKS endpoint, or `None` if the endpoint hangs.
+    pub(super) fn respond(&self) -> Option<Result<Bytes, String>> {
+        let jwk = |number: u64| {
+            let public = URL_SAFE_NO_PAD.encode(key(number).public_key());
+            json!({ "kid": number.to_string(), "kty": "OKP", "crv": "Ed25519", "x": public })
+        };
+        match self.outage {
+            Some(Outage::Hangs) => None,
+            Some(Outage::Refuses) => Some(Err("connection refused".to_owned())),
+            Some(Outage::SendsGarbage) => Some(Ok(Bytes::from_static(b"<html>Down for maintenance</html>"))),
+            None => {
+                let keys: Vec<Value> = (self.current_key.saturating_sub(1)..=self.current_key).map(jwk).collect();
+                Some(Ok(json!({ "keys": keys }).to_string().into()))
+            }
+        }
+    }
+
+    /// Returns the JWT of an attempt. `fetches_keys` describes the attempt's method.
+    pub(super) fn jwt(&self, attempt: &Attempt, fetches_keys: bool) -> String {
+        let (own, other) = if fetches_keys { (self.current_key, FIXED_KEY) } else { (FIXED_KEY, self.current_key) };
+        let mut header = json!({ "alg": "EdDSA", "kid": own.to_string() });
+        let mut claims = json!({
+            "iss": ISSUER,
+            "aud": [AUDIENCE],
+            "nbf": 1,
+            "exp": attempt.expires.as_secs(),
+            "workload": { "service": attempt.service },
+            "groups": ["staff", if attempt.is_operator { OPERATORS } else { "guests" }],
+        });
+        let mut signer = own;
+        match attempt.flaw {
+            Some(Flaw::NotYetValid) => claims["nbf"] = (FAR_FUTURE - 1).into(),
+            Some(Flaw::UnknownKey) => signer = UNKNOWN_KEY,
+            Some(Flaw::OtherMethodsKey) => (signer, header["kid"]) = (other, other.to_string().into()),
+            Some(Flaw::Unsigned) => header["alg"] = "none".into(),
+            Some(Flaw::WrongIssuer) => claims["iss"] = "https://other.test".into(),
+            Some(Flaw::WrongAudience) => claims["aud"] = "other".into(),
+            Some(Flaw::Oversized) => claims["padding"] = "x".repeat(MAX_JWT_BYTES).into(),
+            Some(Flaw::AlteredClaims | Flaw::Truncated) | None => {}
+        }
+        let header = encode(&header);
+        let signed = format!("{header}.{}", encode(&claims));
+        let signature = URL_SAFE_NO_PAD.encode(key(signer).sign(signed.as_bytes()));
+        match attempt.flaw {
+            Some(Flaw::AlteredClaims) => {
+                claims["sub"] = "root".into();
+                format!("{header}.{}.{signature}", encode(&claims))
+            }
+            Some(Flaw::Truncated) => signed,
+            Some(Flaw::Unsigned) => format!("{signed}."),
+            _ => format!("{signed}.{signature}"),
+        }
+    }
+}
