@@ -31,7 +31,7 @@ jobs:
             exit 1
           fi
       - name: Install both programs from their packages, and run them
-        run: .ci/packages crates from-crates
+        run: .ci/packages crates from-crates verify
 
   binaries:
     strategy:
