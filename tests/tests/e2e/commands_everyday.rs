@@ -179,7 +179,8 @@ fn snapshots_pass_through_pipes() {
     agent.wait_for_leader();
     agent.put("/v1/kv/app/web/port", b"80");
     agent.put("/v1/kv/other", b"1");
-    let shell = |script: &str| with_binary(&agent, "sh", &["-c", &script.replace("lictor ", "\"$LICTOR\" ")]);
+    let shell =
+        |script: &str| with_binary(&agent, "sh", &["-c", &format!("lictor() {{ \"$LICTOR\" \"$@\"; }}; {script}")]);
     for format in ["lictor", "consul"] {
         let save = format!("lictor snapshot save -format={format} - 2>/dev/null");
         let (_, shown) = shell(&format!("{save} | lictor snapshot inspect -format=json -kvfilter=app -"));
