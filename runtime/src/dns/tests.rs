@@ -210,8 +210,8 @@ fn answers_are_cut_to_what_the_client_takes() {
     assert!((answers, additionals) == (3, 3) && length <= 512 && truncated, "{answers} {additionals} {length}");
     let (answers, additionals, length, truncated) = answered(200, Some(1232), Transport::Udp);
     assert!(answers > 10 && answers == additionals && length <= 1232 && truncated, "{answers} {additionals} {length}");
-    let (answers, _, length, _) = answered(200, Some(u16::MAX), Transport::Udp);
-    assert!(answers < 200 && (4097..=8192).contains(&length), "nobody is sent more over UDP: {length}");
+    let (answers, _, length, _) = answered(255, Some(u16::MAX), Transport::Udp);
+    assert!(answers > 100 && (4097..=8192).contains(&length), "nobody is sent more over UDP: {length}");
     let (answers, additionals, _, truncated) = answered(200, None, Transport::Tcp);
     assert_eq!((answers, additionals, truncated), (200, 200, false));
 }

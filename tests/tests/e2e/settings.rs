@@ -70,7 +70,8 @@ fn large_values_survive_a_lowered_limit_a_restart_and_a_restore() {
     assert!(agent.get("/v1/kv/large?raw").body == value);
     assert_eq!(agent.ask("PUT", "/v1/kv/small", b"eleven byte").status, 413);
     assert_eq!(txn(&agent, &[json!({ "Verb": "set", "Key": "small", "Value": "A".repeat(16) })]).status, 413);
-    agent.put("/v1/agent/service/register", br#"{"Name": "other-bodies-may-be-larger"}"#);
+    let service = br#"{"Name": "other-bodies-may-be-larger"}"#;
+    assert_eq!(agent.ask("PUT", "/v1/agent/service/register", service).status, 200);
     agent.put("/v1/kv/large", b"replaced");
     assert_eq!(agent.ask("PUT", "/v1/snapshot", &archive).status, 200);
     assert!(agent.get("/v1/kv/large?raw").body == value);
@@ -215,7 +216,7 @@ fn syslog_gets_the_log_and_never_blocks_the_agent() {
     for _ in 0..1000 {
         assert_eq!(http.request("GET", "/v1/status/leader", b"").unwrap().status, 200);
     }
-    agent.put("/v1/agent/reload", b"");
+    assert_eq!(agent.ask("PUT", "/v1/agent/reload", b"").status, 200);
     daemon.set_read_timeout(Some(TIMEOUT)).unwrap();
     let expected = format!("<157>lictor[{}]: agent: configuration reloaded", agent.id());
     let mut message = [0; 8192];
