@@ -280,6 +280,8 @@ fn only_server_that_has_just_moved_is_reachable() {
 fn servers_that_all_move_elect_a_leader_once_they_have_joined() {
     let mut cluster = three_servers(1);
     assert_eq!(cluster.put_at(1, "a", "1"), DONE);
+    (1..=3).for_each(|host| cluster.power_off(host));
+    cluster.run(SECOND);
     let moved = [1, 2, 3].map(|host| cluster.move_host(host));
     cluster.run(SECOND * 10);
     assert_eq!(cluster.leader(), None);
