@@ -49,8 +49,8 @@ fn parameters_never_reach_a_shell_as_code() {
             assert_eq!(result["Output"], format!("[={value}][x]"), "{name}: {result}");
         }
     }
-    let newline = result(&agent, &["-name=variable", &format!("-param=text=a\n{touch}")]);
-    assert_ne!(newline["Status"], "succeeded", "{newline}");
+    let newline = exec(&agent, &["-name=variable", &format!("-param=text=a\n{touch}")]);
+    assert!(newline.status.code() == Some(1) && err(&newline).contains("control characters"), "{newline:?}");
     assert!(!marker.exists());
 }
 
@@ -69,7 +69,7 @@ fn rejected_commands_fail_with_the_reason() {
         (&["-name=deploy", "-param=version=-1"], "version"),
         (&["-name=deploy", "-param=version=1", "-param=colour=red"], "colour"),
         (&["-name=reboot"], "reboot"),
-        (&["-name=missing"], "No such file"),
+        (&["-name=missing"], "no such file"),
         (&["echo", "shell"], "named"),
     ] {
         let result = result(&agent, args);

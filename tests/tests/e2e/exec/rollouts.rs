@@ -121,7 +121,7 @@ fn rolling_restart_waits_for_each_node_to_become_healthy() {
     let args = [&["exec", "-format=json", "-wait=20s"], &gated[..], &[&restart]].concat();
     let rollout = command(&agents[3], &args).stdout(Stdio::piped()).spawn().unwrap();
     for node in WEB {
-        wait_for_check(&agents[0], node, "critical");
+        wait_for_check(&agents[0], node, "warning");
         fs::write(up_file(directory, node), "").unwrap();
     }
     let output = rollout.wait_with_output().unwrap();
