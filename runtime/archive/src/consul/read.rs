@@ -361,7 +361,9 @@ impl Reader {
     }
 
     fn finish(mut self) -> Result<(Contents, LeftOut), Error> {
-        let index = self.contents.index;
+        // Consul's `LastIndex` does not cover changes of the autopilot settings.
+        let index = self.contents.index.max(self.contents.autopilot.modify_index);
+        self.contents.index = index;
         self.contents.nodes.extend(self.nodes.into_values().map(|node| match node.create_index {
             Index(0) => catalog::Node { create_index: index, modify_index: index, ..node },
             _ => node,

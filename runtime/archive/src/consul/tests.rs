@@ -266,6 +266,13 @@ fn jwt_methods_come_with_their_rules_and_tokens_and_others_are_counted() {
 }
 
 #[test]
+fn autopilot_settings_may_be_newer_than_the_last_index() {
+    let settings = serde_json::json!({ "MaxTrailingLogs": 250, "CreateIndex": 4, "ModifyIndex": 51 });
+    let (read, _) = read_back(&archive_of(&[(9, settings)])).unwrap();
+    assert_eq!(read.into_store().unwrap().index(), Index(51));
+}
+
+#[test]
 fn texts_come_in_as_the_api_of_consul_shows_them() {
     // `archive_of` can only write valid UTF-8, so encode a placeholder and overwrite it with the invalid bytes.
     let check = serde_json::json!({ "Node": "n", "CheckID": "c", "Status": "critical", "Output": "M??ller", "CreateIndex": 5, "ModifyIndex": 6 });
