@@ -26,25 +26,16 @@ services:
   server-1:
     <<: *server
     hostname: server-1
-    networks: { default: { ipv4_address: 172.29.85.11 } }
     volumes: ["server-1:/consul/data"]
     ports: ["127.0.0.1:8500:8500", "127.0.0.1:8600:8600", "127.0.0.1:8600:8600/udp"]
   server-2:
     <<: *server
     hostname: server-2
-    networks: { default: { ipv4_address: 172.29.85.12 } }
     volumes: ["server-2:/consul/data"]
   server-3:
     <<: *server
     hostname: server-3
-    networks: { default: { ipv4_address: 172.29.85.13 } }
     volumes: ["server-3:/consul/data"]
-
-# The addresses are fixed, because servers that all restart at new addresses cannot elect a leader.
-networks:
-  default:
-    ipam:
-      config: [{ subnet: 172.29.85.0/24, ip_range: 172.29.85.128/25 }]
 
 volumes:
   server-1:

@@ -1,51 +1,18 @@
 # Three servers with a gossip key and without access control. Pods reach the API at lictor:8500.
 # Create the secret and set the image first. See docs/guide/containers.md.
-
-# Each server advertises the address of its own service, which outlives the pod. Servers that all restart at new
-# addresses cannot elect a leader.
-apiVersion: v1
-kind: Service
-metadata:
-  name: lictor-0-peer
-spec:
-  publishNotReadyAddresses: true
-  selector: { statefulset.kubernetes.io/pod-name: lictor-0 }
-  ports:
-    - { name: server, port: 8300 }
-    - { name: gossip-tcp, port: 8301 }
-    - { name: gossip-udp, port: 8301, protocol: UDP }
----
-apiVersion: v1
-kind: Service
-metadata:
-  name: lictor-1-peer
-spec:
-  publishNotReadyAddresses: true
-  selector: { statefulset.kubernetes.io/pod-name: lictor-1 }
-  ports:
-    - { name: server, port: 8300 }
-    - { name: gossip-tcp, port: 8301 }
-    - { name: gossip-udp, port: 8301, protocol: UDP }
----
-apiVersion: v1
-kind: Service
-metadata:
-  name: lictor-2-peer
-spec:
-  publishNotReadyAddresses: true
-  selector: { statefulset.kubernetes.io/pod-name: lictor-2 }
-  ports:
-    - { name: server, port: 8300 }
-    - { name: gossip-tcp, port: 8301 }
-    - { name: gossip-udp, port: 8301, protocol: UDP }
----
 apiVersion: v1
 kind: Service
 metadata:
   name: lictor-servers
 spec:
+  # Gives each pod a DNS name. The servers need these names before any of them is ready.
   clusterIP: None
+  publishNotReadyAddresses: true
   selector: { app.kubernetes.io/name: lictor }
+  ports:
+    - { name: server, port: 8300 }
+    - { name: gossip-tcp, port: 8301 }
+    - { name: gossip-udp, port: 8301, protocol: UDP }
 ---
 apiVersion: v1
 kind: Service
@@ -105,25 +72,21 @@ spec:
         - name: lictor
           image: localhost/lictor:latest
           imagePullPolicy: IfNotPresent
-          command:
-            - sh
-            - -ec
-            - |
-              found=`getent hosts "$HOSTNAME-peer"` || { echo "cannot resolve the service $HOSTNAME-peer" >&2; exit 1; }
-              exec docker-entrypoint.sh "$@" "-advertise=${found%% *}"
-            - sh
           args:
             - agent
             - -server
             - -bootstrap-expect=3
-            - -serf-wan-port=-1
+            - -advertise=$(POD_IP)
             - -client=0.0.0.0
             - -ui
-            - -retry-join=lictor-0-peer
-            - -retry-join=lictor-1-peer
-            - -retry-join=lictor-2-peer
+            - -retry-join=lictor-0.lictor-servers
+            - -retry-join=lictor-1.lictor-servers
+            - -retry-join=lictor-2.lictor-servers
             - -retry-interval=5s
           env:
+            - name: POD_IP
+              valueFrom:
+                fieldRef: { fieldPath: status.podIP }
             - name: GOSSIP_KEY
               valueFrom:
                 secretKeyRef: { name: lictor, key: gossip-key }
