@@ -4,12 +4,11 @@
 
 use std::net::IpAddr;
 
-use http::{Method, StatusCode};
+use http::StatusCode;
 use ipnet::IpNet;
 
 use crate::path;
 use crate::response::Refusal;
-use crate::routes::{self, Found};
 
 /// The text of the response to a request for a blocked endpoint, in Consul's words.
 pub const BLOCKED: &str = "Endpoint is blocked by agent configuration";
@@ -77,8 +76,7 @@ impl Restrictions {
 
     /// Checks a request for a decoded and normalized path. `client` is `None` on a Unix socket, where file permissions decide
     /// who may connect.
-    pub(crate) fn check(&self, method: &Method, path: &[u8], client: Option<IpAddr>) -> Result<(), Refusal> {
-        let is_write = is_write(method, path);
+    pub(crate) fn check(&self, path: &[u8], is_write: bool, client: Option<IpAddr>) -> Result<(), Refusal> {
         let runs_job = is_write && path.starts_with(b"/v1/exec");
         if self.blocks(path) || runs_job && USED_BY_EXEC.iter().any(|used| self.blocks(used)) {
             return Err(Refusal::new(StatusCode::FORBIDDEN, BLOCKED));
@@ -89,13 +87,6 @@ impl Restrictions {
         }
         Ok(())
     }
-}
-
-/// Returns whether a request may change something. As in Consul 0.7, some endpoints that write accept any method, so a `GET` counts
-/// as a read only if its route lists that method.
-fn is_write(method: &Method, path: &[u8]) -> bool {
-    !matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS)
-        || matches!(routes::find(method, path), Found::Route(route, _) if !route.has(&Method::GET))
 }
 
 #[cfg(test)]
@@ -131,7 +122,7 @@ mod tests {
     #[test]
     fn only_listed_addresses_write() {
         let restrictions = parse(&[], &["10.1.2.3/8", "2001:db8::1"]).unwrap();
-        let may_put = |ip: &str| restrictions.check(&Method::PUT, b"/v1/kv/a", ip.parse().ok()).is_ok();
+        let may_put = |ip: &str| restrictions.check(b"/v1/kv/a", true, ip.parse().ok()).is_ok();
         assert!(["10.9.9.9", "::ffff:10.0.0.1", "2001:db8::1", "a Unix socket"].into_iter().all(may_put));
         assert!(!["11.0.0.1", "127.0.0.1", "2001:db8::2"].into_iter().any(may_put));
     }

@@ -182,7 +182,7 @@ impl Api {
         match path::clean(&decoded) {
             Some(clean) => Err(Box::new(response::moved(&head.method, &clean, head.query()))),
             None if self.options.restrictions.is_empty() => Ok(decoded),
-            None => match self.options.restrictions.check(&head.method, &decoded, head.peer.ip) {
+            None => match self.options.restrictions.check(&decoded, is_write(&head.method, &decoded), head.peer.ip) {
                 Ok(()) => Ok(decoded),
                 Err(refusal) => refuse(refusal),
             },
@@ -298,6 +298,13 @@ fn token(headers: &HeaderMap) -> Option<String> {
     };
     let token = own.map(HeaderValue::as_bytes).or_else(bearer)?;
     Some(String::from_utf8_lossy(token).into_owned())
+}
+
+/// Returns whether a request may change something. As in Consul 0.7, some endpoints that write accept any method, so a `GET` counts
+/// as a read only if its route lists that method.
+fn is_write(method: &Method, path: &[u8]) -> bool {
+    !matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS)
+        || matches!(routes::find(method, path), Found::Route(route, _) if !route.has(&Method::GET))
 }
 
 /// Returns whether a registration has a check that runs a program on the agent's machine, or in a container there.
