@@ -14,9 +14,8 @@ const KINDS_OF_MESSAGES: [&str; 7] =
     ["Request", "Command", "Body", "MessageKind", "BootstrapMessage", "ExecMessage", "ForwardOutcome"];
 
 /// What no simulation does, and who does it.
-const NOT_SIMULATED: [(&str, &str); 3] = [
+const NOT_SIMULATED: [(&str, &str); 2] = [
     ("Command::RegisterV1", "only agents with an older log format write it"),
-    ("agent::Request::AuthorizeCertificate", "only the runtime sends it"),
     ("agent::Request::SetLogLevel", "only the runtime sends it"),
 ];
 

@@ -46,6 +46,7 @@ pub(crate) async fn keep_certified(issued: Arc<Issued>, tls: PeerTls, keys: Clus
             }
             Err(_) if servers.is_empty() => schedule.without_servers(),
             Err(why) => {
+                client.issued.count_failure();
                 if reported.as_ref().is_none_or(|(at, before)| *before != why || at.elapsed() >= MINUTE) {
                     tracing::warn!("auto_encrypt: cannot get a certificate, and will retry: {why}");
                     reported = Some((Instant::now(), why));

@@ -142,7 +142,7 @@ fn named(common_name: String) -> CertificateParams {
 }
 
 /// Returns when a certificate expires, as the time since 1970.
-fn expiry(der: &[u8]) -> Option<Duration> {
+pub(super) fn expiry(der: &[u8]) -> Option<Duration> {
     let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
     Some(Duration::from_secs(u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0)))
 }

@@ -1,6 +1,8 @@
 //! The certificate that a client agent gets through `auto_encrypt`.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use lictor_core::auto_encrypt::Names;
 use rustls::SignatureScheme;
@@ -9,6 +11,9 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use tokio::sync::{Notify, watch};
 
+use super::authority::expiry;
+use crate::clock::time_of_day;
+
 /// A client agent's current certificate from `auto_encrypt`. The certificate and its key exist only in memory. Every
 /// handshake uses the newest certificate.
 #[derive(Debug)]
@@ -16,18 +21,36 @@ pub struct Issued {
     names: Names,
     current: watch::Sender<Option<Arc<CertifiedKey>>>,
     renewal: Notify,
+    failures: AtomicU64,
 }
 
 impl Issued {
     /// Returns an empty slot for a certificate that has these names in addition to the default ones.
     #[must_use]
     pub fn new(names: Names) -> Arc<Self> {
-        Arc::new(Self { names, current: watch::Sender::new(None), renewal: Notify::new() })
+        Arc::new(Self { names, current: watch::Sender::new(None), renewal: Notify::new(), failures: AtomicU64::new(0) })
     }
 
     /// Makes the agent request a new certificate without waiting for the renewal time.
     pub fn renew(&self) {
         self.renewal.notify_one();
+    }
+
+    /// Returns the time until the certificate expires, or zero if there is no valid certificate.
+    #[must_use]
+    pub fn time_left(&self) -> Duration {
+        let expires = self.current.borrow().as_ref().and_then(|current| expiry(current.cert.first()?));
+        expires.unwrap_or_default().saturating_sub(time_of_day().unwrap_or_default())
+    }
+
+    /// Returns the number of attempts in which no server issued a certificate.
+    #[must_use]
+    pub fn failures(&self) -> u64 {
+        self.failures.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn count_failure(&self) {
+        self.failures.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Waits for a call of [`renew`](Self::renew).

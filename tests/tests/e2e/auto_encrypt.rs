@@ -43,8 +43,14 @@ impl Site {
 
     fn client(&self, name: &str, server: &Agent, settings: &Value) -> Vec<String> {
         let options = [cluster::client(name, &self.0.path("")), self.configure(name, 1, settings).into()].concat();
-        cluster::joining(options, server)
+        let metrics = "-hcl=telemetry { prometheus_retention_time = \"1m\" }".to_owned();
+        cluster::joining([options, vec![metrics]].concat(), server)
     }
+}
+
+fn metric(client: &Agent, name: &str) -> u64 {
+    let (answer, prefix) = (client.get("/v1/agent/metrics?format=prometheus"), format!("lictor_auto_encrypt_{name} "));
+    answer.text().lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok()).expect(name)
 }
 
 fn wait_for_line(agent: &Agent, line: &str) {
@@ -104,6 +110,7 @@ fn issued_certificate_serves_https_and_reaches_agents_with_files() {
     });
     let client = Agent::start(&site.client("c", &server, &settings));
     wait_for_write(&client, "");
+    assert_eq!(metric(&client, "expiry_seconds").div_ceil(3600), 72);
     let (address, ca) = (format!("https://127.0.0.1:{}", https_port(&client)), site.0.text("s/auto-encrypt/ca.pem"));
     let get = |ca: &str, name: &str| {
         let (ca, name) = (format!("-ca-file={ca}"), format!("-tls-server-name={name}"));
@@ -178,6 +185,8 @@ fn failed_requests_are_explained() {
     let client = Agent::start(&site.client("c1", &unwilling, &json!({})));
     wait_for_line(&client, "check that it has auto_encrypt.allow_tls set");
     wait_for_line(&unwilling, "auto_encrypt.allow_tls is not set");
+    assert_eq!(metric(&client, "expiry_seconds"), 0);
+    assert!(metric(&client, "failures_total") > 0);
 
     let server = Agent::start(&site.server("s", 1, &json!({})));
     let foreign = Agent::start(&other.client("c2", &server, &json!({})));

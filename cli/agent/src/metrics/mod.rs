@@ -27,6 +27,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use interval::Interval;
 use lictor_http::{Connections, Hooks, MetricsBody, MetricsFormat};
+use lictor_runtime::tls::Issued;
 use lictor_runtime::{Handle, dns};
 use readings::{Catalog, Disk, Process, Readings};
 use requests::Requests;
@@ -53,6 +54,8 @@ pub(crate) struct Metrics {
     agent: Handle,
     requests: Requests,
     dns: Arc<dns::Counts>,
+    /// `None` without `auto_encrypt.tls`.
+    issued: Option<Arc<Issued>>,
     /// Set once the HTTP server runs.
     connections: OnceLock<Connections>,
     data_dir: Option<PathBuf>,
@@ -73,12 +76,14 @@ impl Metrics {
         data_dir: Option<PathBuf>,
         agent: Handle,
         dns: Arc<dns::Counts>,
+        issued: Option<Arc<Issued>>,
     ) -> Arc<Self> {
         let (publish, interval) = watch::channel(None);
         let metrics = Arc::new(Self {
             agent,
             requests: Requests::new(),
             dns,
+            issued,
             connections: OnceLock::new(),
             data_dir,
             started: SystemTime::now(),
@@ -144,6 +149,7 @@ impl Metrics {
                 agent,
                 requests: metrics.requests.read(),
                 dns: &metrics.dns,
+                issued: metrics.issued.as_deref(),
                 connections: metrics.connections.get(),
                 process: Process::read(metrics.started),
                 disk: metrics.data_dir.as_deref().and_then(Disk::read),

@@ -10,6 +10,7 @@ use lictor_core::store::Store;
 use lictor_http::Connections;
 use lictor_runtime::dns;
 use lictor_runtime::statistics::{Statistics, count_checks};
+use lictor_runtime::tls::Issued;
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
@@ -22,6 +23,8 @@ pub(super) struct Readings<'m> {
     pub(super) catalog: Option<Catalog>,
     pub(super) requests: RequestCounts,
     pub(super) dns: &'m dns::Counts,
+    /// `None` without `auto_encrypt.tls`.
+    pub(super) issued: Option<&'m Issued>,
     pub(super) connections: Option<&'m Connections>,
     pub(super) process: Process,
     /// `None` without a data directory.

@@ -6,6 +6,7 @@ use lictor_core::api::operator::ServerHealth;
 use lictor_http::{Connections, Served};
 use lictor_runtime::statistics::{CHECK_STATES, MEMBER_STATES, Pool, Replication};
 use lictor_runtime::timer::Times;
+use lictor_runtime::tls::Issued;
 
 use super::readings::Readings;
 use crate::version::{REVISION, VERSION};
@@ -272,6 +273,13 @@ static SUBJECTS: &[(&str, &[Metric])] = &[
             |r| by(["own", "reverse", "elsewhere"], [r.dns.own.read(), r.dns.reverse.read(), r.dns.elsewhere.read()]),
             "Time to answer a DNS query, by `domain`: `own` (the agent's domain), `reverse` (reverse lookup), or \
              `elsewhere` (any other name)."),
+    ]),
+    ("Certificates", &[
+        row(Gauge, "lictor.auto_encrypt.expiry_seconds", "", |r| maybe(r.issued.map(|issued| issued.time_left().as_secs())),
+            "Time until the certificate from the servers expires, or 0 if there is no valid one. Reported only by client \
+             agents with `auto_encrypt.tls`."),
+        row(Counter, "lictor.auto_encrypt.failures_total", "", |r| maybe(r.issued.map(Issued::failures)),
+            "Number of attempts in which every known server failed to issue a certificate to this client agent."),
     ]),
     ("Process", &[
         row(Gauge, "lictor.build_info", "version revision", |_| each([([VERSION, REVISION], true)]),

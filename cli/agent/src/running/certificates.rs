@@ -18,7 +18,7 @@ pub(crate) struct Certificates {
     /// For the HTTPS API; `None` if it is disabled.
     https: Option<Acceptor>,
     /// The certificate from the servers; `None` without `auto_encrypt.tls`.
-    issued: Option<Arc<Issued>>,
+    pub(crate) issued: Option<Arc<Issued>>,
 }
 
 impl Certificates {

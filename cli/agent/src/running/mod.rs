@@ -122,8 +122,13 @@ impl Running {
         let (requests, reloads) = mpsc::channel(MAX_RELOADS);
         let dns = dns::Server::start(names, plan.dns.options.clone(), runtime.handle())
             .map_err(|error| format!("cannot serve DNS: {error}"))?;
-        let metrics =
-            Metrics::start(plan.telemetry.clone(), plan.data_dir.clone(), runtime.handle(), Arc::clone(dns.counts()));
+        let metrics = Metrics::start(
+            plan.telemetry.clone(),
+            plan.data_dir.clone(),
+            runtime.handle(),
+            Arc::clone(dns.counts()),
+            certificates.issued.clone(),
+        );
         let shown = debug_config.clone();
         let hooks = metrics
             .hooked(hooks(process.map(|process| process.log.clone()), requests))

@@ -224,7 +224,7 @@ fn requests_need_what_the_table_lists() {
     }
     let variants: BTreeSet<String> = table.iter().map(|(request, _)| variant(request)).collect();
     // As many as there are: whoever adds one finds that its line is missing here.
-    assert_eq!(variants.len(), 84, "{variants:#?}");
+    assert_eq!(variants.len(), 85, "{variants:#?}");
 }
 
 fn limited(policy: Policy) -> Authority {

@@ -195,6 +195,7 @@ impl Targets<'_> {
             12 => agent::Request::StepDown,
             13 => agent::Request::Redefine(Box::default()),
             14 => agent::Request::SetLogLevel("trace".to_owned()),
+            17 => agent::Request::AuthorizeCertificate(self.any_node_name()),
             18 => agent::Request::Reconfigure(Box::default()),
             _ => agent::Request::Service { id: self.local_service_id(), known: String::new(), wait: None },
         }
