@@ -8,7 +8,6 @@
 //! | `cached.rs` | the step for a cached read |
 //! | `local.rs` | the step for a request about this agent |
 //! | `read.rs` | the step for a read: answer or block |
-//! | `login.rs` | the step for a login, and for a write of auth methods |
 //! | `write.rs` | the step for a write: validate and propose |
 //! | `forward.rs` | the step for a call that runs on another agent |
 //! | `revocation.rs` | changes of a token while its calls wait |
@@ -22,7 +21,6 @@ mod cached;
 mod forward;
 mod local;
 mod local_tokens;
-mod login;
 mod read;
 mod resolution;
 mod retry;

@@ -1,5 +1,7 @@
 //! The ends of waits. A call that can go on is advanced, and passes all gates again.
 
+use bytes::Bytes;
+
 use super::resolution::sources;
 use crate::agent::Agent;
 use crate::agent::access::{RESET_FILE, reset_index_in};
@@ -139,6 +141,15 @@ impl Agent {
                 );
             }
             self.advance(ticket);
+        }
+    }
+
+    /// Handles the answer to a fetch, and restarts the calls that wait for keys.
+    pub(in crate::agent) fn handle_fetched(&mut self, id: u64, body: Result<Bytes, String>) {
+        if self.logins.handle_fetched(&mut self.cx, id, body) {
+            for ticket in self.calls.in_stage(|open| open.stage == Stage::FetchingKeys) {
+                self.restart(ticket);
+            }
         }
     }
 

@@ -5,8 +5,9 @@ use std::net::SocketAddr;
 use crate::agent::Agent;
 use crate::agent::access::RESET_FILE;
 use crate::agent::calls::write::Validated;
-use crate::agent::calls::{Caller, Stage, write};
+use crate::agent::calls::{Caller, OpenCall, Stage, write};
 use crate::agent::leadership::Leadership;
+use crate::agent::login::Stop;
 use crate::api::{Error, Request, Response, acl, coordinate, operator};
 use crate::error::Busy;
 use crate::id::{Index, PeerId, Ticket};
@@ -16,6 +17,7 @@ use crate::raft::{Change, ChangeError, Entry, Position};
 use crate::rules::acl::Authority;
 use crate::state::authorize;
 use crate::state::store::Command;
+use crate::state::store::acl::Stamp;
 
 impl Agent {
     /// Carries out an authorized write on the leader.
@@ -64,6 +66,21 @@ impl Agent {
             }
         }
         self.propose(ticket, authority);
+    }
+
+    /// Proposes the command for an authorized [`acl::AuthChange`], or has the call wait for keys.
+    fn serve_auth(&mut self, ticket: Ticket) {
+        let Some(OpenCall { call, opened, .. }) = self.calls.get(ticket) else { return };
+        let Request::Acl(acl::Request::Auth(change)) = &call.request else { return };
+        if self.store.protocol() < Protocol::V10 {
+            return self.calls.reply(ticket, Err(self.not_yet(Protocol::V10)));
+        }
+        let stamp = Stamp::new(self.rng.uuid(), self.cx.config.time_of_day(self.cx.now));
+        match self.logins.prepare(&mut self.cx, &self.store, (change, *opened), stamp) {
+            Ok(command) => self.append(ticket, &Command::Acl(command)),
+            Err(Stop::Refuse(error)) => self.calls.reply(ticket, Err(error)),
+            Err(Stop::AwaitKeys(until)) => self.calls.enter(ticket, Stage::FetchingKeys, Some(until)),
+        }
     }
 
     /// Asks for the file that may allow another bootstrap of access control. All calls that wait for it share one read.

@@ -204,6 +204,10 @@ fn tokens() -> Vec<(Request, Need<'static>)> {
         (acl::Request::Change(Box::new(acl::Change::DeleteRole(Uuid::nil()))).into(), Need::Manage),
         (acl::Request::Query { query: acl::Query::Own(id()), read: read() }.into(), Need::OwnToken("t")),
         (acl::Request::Query { query: acl::Query::Policies, read: read() }.into(), Need::ReadAcl),
+        (acl::AuthChange::Login(acl::Login::new("m", "jwt")).into(), Need::Nothing),
+        (acl::AuthChange::Logout(id()).into(), Need::OwnToken("t")),
+        (acl::AuthChange::DeleteMethod("m".to_owned()).into(), Need::Manage),
+        (acl::Request::Query { query: acl::Query::AuthMethods, read: read() }.into(), Need::ReadAcl),
         (acl::Request::Replication.into(), Need::Nothing),
         (acl::Request::Permit(Permission::WriteExec).into(), Need::Token),
     ]
@@ -224,7 +228,7 @@ fn requests_need_what_the_table_lists() {
     }
     let variants: BTreeSet<String> = table.iter().map(|(request, _)| variant(request)).collect();
     // As many as there are: whoever adds one finds that its line is missing here.
-    assert_eq!(variants.len(), 85, "{variants:#?}");
+    assert_eq!(variants.len(), 86, "{variants:#?}");
 }
 
 fn limited(policy: Policy) -> Authority {
