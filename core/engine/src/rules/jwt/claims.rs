@@ -40,7 +40,7 @@ pub struct Expectations<'a> {
 pub struct Identity {
     /// The results of `ClaimMappings` by name. A claim that the JWT lacks has no entry.
     pub values: BTreeMap<String, String>,
-    /// The results of `ListClaimMappings` by name. A claim that the JWT lacks is an empty list.
+    /// The results of `ListClaimMappings` by name. A claim that the JWT lacks has no entry.
     pub lists: BTreeMap<String, Vec<String>>,
 }
 
@@ -111,7 +111,7 @@ impl Claims {
                 identity.values.insert(name.clone(), text);
             }
         }
-        for (claim, name) in lists {
+        for (claim, name) in lists.iter().filter(|(claim, _)| !self.find(claim).is_null()) {
             let texts: Option<Vec<String>> = elements(self.find(claim)).iter().map(scalar).collect();
             let mut texts = texts.ok_or_else(|| invalid(claim, "a list of strings, numbers or booleans"))?;
             texts.retain(|text| !text.is_empty());

@@ -211,7 +211,7 @@ fn claims_are_mapped_by_name_and_by_pointer() {
     let lists = mappings(&[("groups", "groups"), ("a/b", "single"), ("/no/such", "absent")]);
     let identity = claims.map(&values, &lists).unwrap();
     assert_eq!(json!(identity.values), json!({"flag": "true", "number": "2", "id": "18446744073709551615"}));
-    assert_eq!(json!(identity.lists), json!({"groups": ["ops", "3"], "single": ["true"], "absent": []}));
+    assert_eq!(json!(identity.lists), json!({"groups": ["ops", "3"], "single": ["true"]}));
 
     assert!(claims.map(&mappings(&[("groups", "g")]), &BTreeMap::new()).is_err());
     assert!(claims.map(&BTreeMap::new(), &mappings(&[("pod", "p")])).is_err());
