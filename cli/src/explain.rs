@@ -69,7 +69,8 @@ fn next_step(refusal: &Refusal) -> Option<&'static str> {
     } else if says("No cluster leader") {
         "Run \"lictor status\" to see why there is no leader."
     } else if says("No known Consul servers") {
-        "The agent has not found a server. Check \"lictor members\", and join a cluster with \"lictor join ADDRESS\"."
+        "The agent knows no live server. If \"lictor members\" lists the servers as failed, they are down or unreachable. \
+         If it lists no server, run \"lictor join ADDRESS\"."
     } else if says("No path to datacenter") {
         "\"lictor catalog datacenters\" lists the known datacenters, and \"lictor members -wan\" their servers."
     } else {

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use crate::client::{Client, Options};
 use crate::error::CommandError;
+use crate::help;
 use crate::line::one_line;
-use crate::{help, hint};
 
 /// Deregisters services from the agent
 #[derive(Debug, clap::Args)]
@@ -35,22 +35,22 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     };
     let client =
         Client::new(args.client).map_err(|error| CommandError(format!("Error connecting to Lictor agent: {error}")))?;
-    // The agent reports success for an unknown ID, too.
+    // Unless ACLs are enabled, the agent reports success for an unknown ID, too.
     let registered = client.call(|api| api.agent().services()).ok();
     for id in ids {
+        let is_same = |other: &str| other.to_lowercase() == id.to_lowercase();
+        let if_unknown = registered.as_ref().filter(|services| !services.keys().any(|other| is_same(other)));
+        let instances = if_unknown.into_iter().flatten().filter(|(_, service)| is_same(&service.service));
+        let advice = match instances.map(|(id, _)| one_line(id)).collect::<Vec<_>>().join(", ") {
+            ids if ids.is_empty() => String::new(),
+            ids => format!("\nThe instances of service {id:?} have these IDs: {ids}"),
+        };
         client
             .call(|api| api.agent().deregister_service(&id))
-            .map_err(|error| CommandError(format!("Error deregistering service {id:?}: {error}")))?;
-        match registered.as_ref().filter(|services| !services.contains_key(&id)) {
+            .map_err(|error| CommandError(format!("Error deregistering service {id:?}: {error}{advice}")))?;
+        match if_unknown {
             None => say!("Deregistered service: {}", one_line(&id)),
-            Some(services) => {
-                complain!("Nothing was deregistered: the agent has no service with the ID {id:?}.");
-                let instances = services.values().filter(|service| service.service == id);
-                let ids: Vec<_> = instances.map(|service| service.id.as_str()).collect();
-                if !ids.is_empty() {
-                    hint::always(format_args!("The instances of service {id:?} have these IDs: {}", ids.join(", ")));
-                }
-            }
+            Some(_) => complain!("Nothing was deregistered: the agent has no service with the ID {id:?}.{advice}"),
         }
     }
     Ok(())

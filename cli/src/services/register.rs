@@ -46,7 +46,7 @@ struct Service {
     #[arg(long, value_name = "name", default_value = "")]
     name: String,
     /// Port of the service.
-    #[arg(long, value_name = "number", default_value_t = 0, value_parser = flags::number::<u16>)]
+    #[arg(long, value_name = "number", default_value_t = 0, value_parser = port)]
     port: u16,
     /// Tag of the service. Can be specified multiple times.
     #[arg(long, value_name = "tag")]
@@ -84,7 +84,7 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
             let services = super::from_files(&args.files)?;
             // Without a misspelled field, such as its port, the service would be registered but unusable.
             if let Some(why) = services.iter().find_map(|service| service.unknown_key.as_ref()) {
-                return Err(CommandError(format!("Error: {}. No service was registered.", one_line(why))));
+                return Err(CommandError(format!("Error: no service was registered: {}", one_line(why))));
             }
             services.into_iter().map(|service| (service.name, service.body)).collect()
         }
@@ -101,6 +101,10 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     Ok(())
 }
 
+fn port(text: &str) -> Result<u16, String> {
+    flags::number(text).map_err(|_| "the port must be a number between 0 and 65535".to_owned())
+}
+
 /// Parses `key=value`.
 fn pair(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').filter(|(key, _)| !key.is_empty()).ok_or("expected key=value")?;
@@ -111,7 +115,7 @@ fn pair(text: &str) -> Result<(String, String), String> {
 fn tagged_address(text: &str) -> Result<(String, Value), String> {
     let (name, address) = pair(text).map_err(|_| "expected name=address or name=address:port")?;
     let (host, port) = match address.rsplit_once(':').filter(|(host, _)| host.ends_with(']') || !host.contains(':')) {
-        Some((host, port)) => (host, port.parse::<u16>().map_err(|_| "the port must be between 0 and 65535")?),
+        Some((host, number)) => (host, port(number)?),
         None => (&*address, 0),
     };
     Ok((name, json!({ "Address": host.trim_matches(['[', ']']), "Port": port })))

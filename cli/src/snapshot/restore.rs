@@ -1,7 +1,7 @@
 //! `lictor snapshot restore`: restores a snapshot.
 
 use std::ffi::OsString;
-use std::io::Read;
+use std::io::{BufRead as _, Read};
 use std::process::ExitCode;
 
 use super::{only_file, open};
@@ -33,6 +33,9 @@ fn restore(args: Args) -> Result<(), CommandError> {
     let failed = |error: Error| CommandError(format!("Error restoring snapshot: {error}"));
     let name = only_file(args.file)?;
     let answer = if name == "-" {
+        if std::io::stdin().lock().fill_buf().is_ok_and(<[u8]>::is_empty) {
+            return Err(failed(Error::Unsupported("standard input is empty".to_owned())));
+        }
         Client::new(args.client).and_then(|client| upload(&client, std::io::stdin(), None))
     } else {
         let file = open(&name)?;

@@ -72,6 +72,7 @@ fn services_are_registered_from_options_and_files() {
         (file("empty.json", ""), "define no service"),
         (format!("-port=1 {db}"), "not with both"),
         ("-port=1".to_owned(), "either -name or"),
+        ("-name=t -port=99999".to_owned(), "between 0 and 65535"),
     ] {
         let (status, output, errors) = line(&agent, &format!("services register {args}"));
         assert!((status, &*output) == (1, "") && errors.contains(why), "{args:?}: {output}{errors}");
@@ -161,6 +162,9 @@ fn a_terminal_is_told_why_a_request_was_denied() {
     assert_hint(&agent, &format!("kv get -token={narrow} other"), r#"lacks key "other" { policy = "read" }"#);
     assert_hint(&agent, "kv get -token=unknown other", "SecretID");
     let root = format!("-token={ROOT}");
+    assert_eq!(run(&agent, &["services", "register", &root, "-name=web", "-id=web-1"]).0, 0);
+    let by_name = run(&agent, &["services", "deregister", &root, "-id=web"]);
+    assert!(by_name.0 == 1 && by_name.2.ends_with("these IDs: web-1\n"), "{by_name:?}");
     let refused = run(&agent, &["acl", "policy", "create", &root, "-name=p", r#"-rules=key "a" { policy = "wirte" }"#]);
     assert!(refused.2.contains(r#"must be "read", "list", "write" or "deny""#), "{refused:?}");
 }
@@ -193,6 +197,9 @@ fn snapshots_pass_through_pipes() {
     let (status, shown) = shell("lictor snapshot save - >/dev/full");
     assert!(status == 1 && shown.contains("No space left"), "{shown}");
     assert_eq!(shell("echo text | lictor snapshot inspect -").0, 2);
-    assert_eq!(shell("lictor snapshot restore -").0, 1);
+    assert_eq!(
+        shell("lictor snapshot restore -"),
+        (1, "Error restoring snapshot: standard input is empty\n".to_owned())
+    );
     assert_eq!(agent.get("/v1/kv/other?raw").text(), "1");
 }
