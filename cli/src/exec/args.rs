@@ -1,6 +1,7 @@
 //! The options of `lictor exec`, and their translation into a job.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::io::{self, Read as _};
 use std::time::Duration;
 
@@ -15,6 +16,10 @@ use crate::text;
 
 /// Limit of a script in bytes. The store's limit is lower and reports the error; this one protects the memory.
 const SCRIPT_BYTES: u64 = 16 << 20;
+
+/// Options that make a job safer, so that the job does more than intended if they become part of the command.
+const SAFEGUARDS: [&str; 8] =
+    ["-dry-run", "--dry-run", "-filter", "-max-failures", "-node-meta", "-service-name", "-timeout", "-wait-healthy"];
 
 /// Runs a command on many nodes
 #[derive(Debug, clap::Args)]
@@ -50,8 +55,8 @@ pub(crate) struct Args {
     /// Key prefix under which the job's data is stored in the key-value store.
     #[arg(long, value_name = "prefix", default_value = "_rexec")]
     prefix: String,
-    /// How long to wait for further responses before the job is considered complete. Applies only if the participating
-    /// nodes are not known in advance. The time is doubled while any node is running the command. [default: 2s]
+    /// How long to wait for a response from the nodes. A node that stays silent for longer fails a rollout or ends the
+    /// job. The time is doubled while a node is running the command, and does not limit the command. [default: 2s]
     #[arg(long, value_name = "time", default_value = "2s", hide_default_value = true)]
     wait: String,
     /// Time to wait for the job to replicate to all servers before the nodes are notified. [default: 200ms]
@@ -60,7 +65,7 @@ pub(crate) struct Args {
     /// Regular expression to filter on node names.
     #[arg(long, value_name = "regexp", default_value = "", help_heading = "Targets")]
     node: String,
-    /// Exact name of a service that the nodes must run.
+    /// Full name of a service that the nodes must run. Case is ignored.
     #[arg(long, value_name = "name", help_heading = "Targets")]
     service_name: Option<String>,
     /// Regular expression to filter on service IDs. It is not anchored: web also matches webhooks.
@@ -148,6 +153,20 @@ impl Args {
         values.iter().any(|value| value.is_some()) || !self.node_meta.is_empty() || self.group
     }
 
+    /// Returns an explanation if the command's arguments contain an option that was probably meant for `lictor exec`.
+    /// `line` is the whole command line, in which `--` before the command confirms the arguments.
+    pub(super) fn misplaced_safeguard(&self, line: &[OsString]) -> Option<String> {
+        if line.iter().rev().nth(self.command.len()).is_some_and(|word| word == "--") {
+            return None;
+        }
+        let mut names = self.command.iter().filter_map(|word| word.split('=').next());
+        let option = names.find(|name| SAFEGUARDS.contains(name))?;
+        Some(format!(
+            "{option} comes after the command, so it is an argument of that command and has no effect on lictor exec. \
+             Put {option} before the command, or put -- before the command to confirm its arguments."
+        ))
+    }
+
     fn check_combinations(&self) -> Result<(), String> {
         let formats = [self.group, self.json, self.format.is_json()].into_iter().filter(|is_set| *is_set).count();
         let conflicts = [
@@ -155,6 +174,10 @@ impl Args {
             (
                 self.name.is_some() && !self.command.is_empty(),
                 "a named command takes no arguments: pass its parameters as -param=name=value",
+            ),
+            (
+                self.max_failures.is_some() && self.max_parallel.is_none() && !self.wait_healthy,
+                "-max-failures has no effect if the nodes start at once: add -max-parallel or -wait-healthy",
             ),
             (self.name.is_none() && !self.param.is_empty(), "-param applies only to named commands: add -name"),
             (
@@ -302,6 +325,17 @@ mod tests {
     }
 
     #[test]
+    fn safeguard_after_the_command_is_noticed() {
+        let is_noticed = |before: &[&str], command: &[&str]| {
+            let line: Vec<OsString> = [before, command].concat().into_iter().map(OsString::from).collect();
+            args(&[&["--"], command].concat()).misplaced_safeguard(&line).is_some()
+        };
+        assert!(is_noticed(&["exec"], &["echo", "-dry-run"]) && is_noticed(&["exec"], &["echo", "-timeout=1s"]));
+        assert!(!is_noticed(&["exec", "--"], &["echo", "-dry-run"]) && !is_noticed(&["exec"], &["echo -dry-run"]));
+        assert!(!is_noticed(&["exec"], &["find", "-name", "x"]) && !is_noticed(&["exec"], &["docker", "--filter=x"]));
+    }
+
+    #[test]
     fn parameters_are_split_at_the_first_equals_sign() {
         let params = [("a".to_owned(), "b=c".to_owned()), ("d".to_owned(), String::new())].into();
         let named = CommandSpec::Named { name: "x".into(), params };
@@ -326,6 +360,9 @@ mod tests {
             ("--name=x --param=a=1 --param=a=2", "a is given twice"),
             ("--param=a=1 a", "add -name"),
             ("--health-timeout=1s a", "add -wait-healthy"),
+            ("--max-failures=0 a", "add -max-parallel"),
+            ("--max-failures=1 --canary=1 a", "add -max-parallel"),
+            ("--service-name=web --filter=Meta.rack==1 a", "Node.Meta"),
             ("--group --json a", "exclude each other"),
         ] {
             let refused = args(&words.split(' ').collect::<Vec<_>>()).coordinator().unwrap_err();

@@ -8,7 +8,7 @@ mod results;
 mod summary;
 
 use std::future::Future;
-use std::io;
+use std::io::{self, IsTerminal as _};
 use std::process::ExitCode;
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
@@ -34,6 +34,13 @@ const INTERRUPTING: [Signal; 4] = [Signal::INT, Signal::TERM, Signal::HUP, Signa
 const FINISH_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) fn run(args: Args) -> ExitCode {
+    if let Some(explanation) = args.misplaced_safeguard(&std::env::args_os().collect::<Vec<_>>()) {
+        // Existing scripts may pass such an argument on purpose, so only a person is stopped.
+        if io::stderr().is_terminal() {
+            return error::status(Err(CommandError(explanation)));
+        }
+        complain!("Warning: {explanation}");
+    }
     let printer = Printer::new(&args);
     let coordinator = match args.coordinator() {
         Ok(coordinator) => coordinator,

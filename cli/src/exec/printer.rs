@@ -9,11 +9,11 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::time::{Duration, SystemTime};
 
 use indicatif::{ProgressBar, ProgressStyle};
-use lictor_core::exec::coordinator::{CoordinatorEvent, Lines, Outcome, Summary};
+use lictor_core::exec::coordinator::{CoordinatorEvent, Lines, NodeStatus, Outcome, Summary};
 use lictor_http::exec::{EventWriter, outcome_json};
 
 use super::args::Args;
-use super::record::Record;
+use super::record::{Record, describe};
 use super::{results, summary};
 use crate::line::one_line;
 use crate::{explain, hint};
@@ -22,6 +22,9 @@ use crate::{explain, hint};
 const TICK: Duration = Duration::from_millis(120);
 /// Limit of node names in the progress bar.
 const NAMES: usize = 8;
+
+/// The beginning of the coordinator's error for a job without targets.
+const NO_TARGET: &str = "no live node";
 
 /// Output format.
 enum Form {
@@ -43,6 +46,8 @@ pub(super) struct Printer {
     verbose: bool,
     /// Whether to print the summary and hints.
     summarizes: bool,
+    /// Whether standard output must equal that of Consul's command.
+    mimics_consul: bool,
     /// The value of `-service`.
     service: String,
     progress: Option<Progress>,
@@ -78,6 +83,7 @@ impl Printer {
             form,
             verbose: args.verbose,
             summarizes: is_terminal || args.dry_run || args.wants_summary(),
+            mimics_consul: !args.wants_summary(),
             service: args.service.clone(),
             progress: (seen && is_terminal && !args.json && !args.dry_run).then(Progress::new),
             record: Record::default(),
@@ -101,6 +107,10 @@ impl Printer {
             Form::Text { lines, ended_lines, colours } => {
                 let mut page = Page { out: &mut out, lines, ended_lines, colours: *colours, verbose: self.verbose };
                 page.print(event);
+                if !self.mimics_consul {
+                    // Omit the empty line that Consul prints after the output.
+                    ended_lines.clear();
+                }
             }
             Form::Document | Form::Groups | Form::Targets => {
                 if let CoordinatorEvent::Wrote { node, output } = event {
@@ -153,7 +163,7 @@ impl Printer {
             _ => summary::of_job(&self.record),
         };
         write_out(&out, &lines)?;
-        if has_finished {
+        if has_finished || self.record.error.as_ref().is_some_and(|error| error.starts_with(NO_TARGET)) {
             summary::hints(&self.record, &self.service).into_iter().for_each(hint::always);
         }
         Ok(())
@@ -171,7 +181,19 @@ impl Printer {
                 self.marked(vec![expected_nodes(nodes, *certain)])
             }
             CoordinatorEvent::Stopped { node } if self.verbose || self.summarizes => {
-                self.marked(vec![format!("not starting any more nodes, because the command failed on node {node}")])
+                let cause = match self.record.results.get(node).map(|result| result.status) {
+                    Some(NodeStatus::Unhealthy) => "the service did not become healthy",
+                    Some(NodeStatus::Unfinished) | None => "the agent did not respond",
+                    Some(_) => "the command failed",
+                };
+                self.marked(vec![format!("not starting any more nodes, because {cause} on node {node}")])
+            }
+            // Only a job that the agent rejected has no run time. For a program that fails to start, the redirected
+            // output must equal Consul's, which has no reason.
+            CoordinatorEvent::Reported(result)
+                if !self.summarizes && result.status == NodeStatus::CouldNotStart && result.took.is_none() =>
+            {
+                self.marked(vec![format!("{}: {}", result.node, describe(result))])
             }
             _ => Vec::new(),
         }

@@ -33,7 +33,7 @@ fn by_reason<'a>(label: &str, nodes: impl Iterator<Item = (String, &'a str)>) ->
     grouped(nodes).into_iter().map(|(reason, nodes)| format!("  {label:<7}  {}: {reason}", nodes.join(", "))).collect()
 }
 
-/// Returns hints for a job that has finished. `service` is the value of `-service`.
+/// Returns hints for a job that has finished or has no targets. `service` is the value of `-service`.
 pub(super) fn hints(record: &Record, service: &str) -> Vec<String> {
     let has_no_target = record.results.is_empty() && record.targets.as_ref().is_none_or(Vec::is_empty);
     let is_disabled = record.skipped.iter().any(|skipped| skipped.reason == SkipReason::Disabled);
@@ -47,8 +47,8 @@ pub(super) fn hints(record: &Record, service: &str) -> Vec<String> {
         ),
         (
             has_no_target && record.skipped.is_empty(),
-            "no node matches the filters, or the token cannot read the matching nodes. See 'lictor members' and \
-             'lictor catalog services'.",
+            "no node matches. 'lictor members' and 'lictor catalog services' list the nodes and services that the \
+             token may read.",
         ),
         (
             is_name || (has_no_target && !service.is_empty()),

@@ -79,6 +79,9 @@ fn rejected_commands_fail_with_the_reason() {
     let output = exec(&agent, &["-name=reboot"]);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
     assert!(err(&output).starts_with("0 succeeded, 1 failed, 0 skipped\n"), "{output:?}");
+    let output = exec(&agent, &["echo", "-dry-run"]);
+    assert!(err(&output).starts_with("Warning: -dry-run comes after the command"), "{output:?}");
+    assert!(err(&output).contains(": could not start: the agent runs only the named commands"), "{output:?}");
     nothing_is_left(&agent);
 
     let changed =
@@ -115,7 +118,7 @@ fn tokens_are_granted_individual_commands() {
     let run = |token: &str, job: &str| exec(&agent, &[&format!("-token={token}"), job]);
 
     let granted = run(greeter, "-name=greet");
-    assert!(granted.status.success() && out(&granted).contains(": hi\n"), "{granted:?}");
+    assert!(granted.status.success() && out(&granted).contains(": hi\n==> "), "{granted:?}");
     for (token, job) in [(greeter, "-name=mark"), (greeter, "uptime"), (&rexec_writer, "-name=mark")] {
         let denied = run(token, job);
         assert!(denied.status.code() == Some(1) && err(&denied).contains("403"), "{job}: {denied:?}");

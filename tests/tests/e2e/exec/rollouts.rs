@@ -77,7 +77,7 @@ fn dry_run_lists_the_targets(agent: &Agent, directory: &Path) {
         let output = exec(agent, &[&["-dry-run"], selectors, &[&touch]].concat());
         assert!(output.status.success() && out(&output) == targets, "{selectors:?}: {output:?}");
     }
-    for (selector, cause) in [("-service-name=wbe", "match"), ("-filter=Mtea.rack == 2", "Mtea")] {
+    for (selector, cause) in [("-service-name=wbe", "Hint: no node matches"), ("-filter=Mtea.rack == 2", "Mtea")] {
         let output = exec(agent, &[selector, &touch]);
         assert!(output.status.code() == Some(1) && err(&output).contains(cause), "{selector}: {output:?}");
     }

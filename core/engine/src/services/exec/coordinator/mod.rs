@@ -307,7 +307,9 @@ impl Coordinator {
                 None => {
                     self.fail(
                         now,
-                        "Failed to create session: Failed to find Consul server in remote datacenter".into(),
+                        "Failed to create session: Failed to find Consul server in remote datacenter: with ACLs, the \
+                         token needs service \"consul\" { policy = \"read\" }, and node:read for the servers"
+                            .into(),
                     );
                 }
             },
@@ -429,10 +431,10 @@ impl Coordinator {
         if addresses_nodes && self.expected.nodes.is_empty() {
             // For a plain job, no node is no failure, as in Consul.
             let by_service = !(self.options.service.is_empty() && self.options.service_name.is_empty());
-            let hidden = if by_service { "their services" } else { "the matching nodes" };
-            let why = format!(
-                "no live node with remote exec enabled matches the filters, or the token may not read {hidden}"
-            );
+            let has_filters = by_service || !self.options.node.is_empty() || self.options.selects_by_facts();
+            let problem = if has_filters { "matches the filters" } else { "was found" };
+            let needed = if by_service { "node:read and service:read" } else { "node:read" };
+            let why = format!("no live node with remote exec enabled {problem}; with ACLs, the token needs {needed}");
             return self.fail(now, why);
         }
         if self.options.dry_run {

@@ -28,7 +28,7 @@ impl NodeResult {
     pub fn new(node: impl Into<String>, status: NodeStatus) -> Self {
         let reason = match status {
             NodeStatus::Silent => {
-                "the agent did not acknowledge the job: see its log, and check that its token may write the job's keys"
+                "the agent did not acknowledge the job: it may be down, or its token may lack key:write for the job's keys"
             }
             NodeStatus::Unfinished => "the agent stopped reporting before the command ended",
             _ => "",

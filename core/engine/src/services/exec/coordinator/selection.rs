@@ -36,7 +36,11 @@ impl Selection {
         if !options.filter.is_empty() {
             let criteria = Criteria { expression: options.filter.clone(), ..Criteria::default() };
             let refined = refined::Request::new(request).with_filter(criteria);
-            refined.validate().map_err(|error| OptionsError::Invalid(error.to_string()))?;
+            let remedy = match options.service_name.is_empty() {
+                true => "",
+                false => "; with service-name, selectors begin with Node, Service or Checks, as in Node.Meta.rack",
+            };
+            refined.validate().map_err(|error| OptionsError::Invalid(format!("{error}{remedy}")))?;
             request = refined.into();
         }
         Ok(Some(Self { request, tag }))

@@ -69,14 +69,13 @@ fn rollout_without_matching_nodes_fails() {
     let named = rollout(Options { node: "nosuch".into(), ..Options::default() });
     let mut disabled = rollout(Options::default());
     disabled.take_part = BTreeMap::from([("a", false), ("b", false)]);
-    for (world, hidden) in [
-        (named, "the matching nodes"),
-        (disabled, "the matching nodes"),
-        (rollout(by_service("^web")), "their services"),
+    for (world, problem, needed) in [
+        (named, "matches the filters", "node:read"),
+        (disabled, "was found", "node:read"),
+        (rollout(by_service("^web")), "matches the filters", "node:read and service:read"),
     ] {
         let world = world.run();
-        let why =
-            format!("no live node with remote exec enabled matches the filters, or the token may not read {hidden}");
+        let why = format!("no live node with remote exec enabled {problem}; with ACLs, the token needs {needed}");
         assert_eq!((world.failure(), world.coordinator.outcome()), (&*why, Some(Outcome::Failed)));
         assert!(world.fired.is_empty(), "{:?}", world.fired);
     }
