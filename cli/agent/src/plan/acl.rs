@@ -251,7 +251,7 @@ mod tests {
         let warning = |object: Value| planned(&object).unwrap().1;
         assert!(warning(json!({ "acl_default_policy": "deny" })).contains("access control is disabled"));
         assert!(warning(json!({ "acl_master_token": "m" })).contains("access control is disabled"));
-        assert!(warning(json!({ "acl_enforce_version_8": true })).contains("despite acl_enforce_version_8:"));
+        assert!(warning(json!({ "acl_enforce_version_8": true })).contains("no effect: acl_enforce_version_8."));
         let open = warning(json!({ "acl_datacenter": "dc1", "acl_default_policy": "deny" }));
         assert!(open.contains("run commands") && open.contains("Set acl_enforce_version_8"), "{open}");
         let opened = warning(json!({ "acl": { "enabled": true }, "acl_enforce_version_8": false }));

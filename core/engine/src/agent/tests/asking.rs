@@ -72,9 +72,9 @@ fn transactions_have_limits_whether_they_read_or_write() {
     let mut lone = Lone::new();
     let many = |verb: Verb, count| txn(vec![op(verb, "a"); count]);
     for verb in [Verb::Get, Verb::Set] {
-        let request = many(verb.clone(), 65);
+        let request = many(verb.clone(), 129);
         assert_eq!(lone.agent.view().answer(lone.now, &Call::new(request.clone())), None, "the core says why");
-        assert_eq!(ask(&mut lone, request), Err(Error::TxnTooLong { count: 65, limit: 64 }));
+        assert_eq!(ask(&mut lone, request), Err(Error::TxnTooLong { count: 129, limit: 128 }));
         let key = Bytes::from(vec![b'k'; (64 << 10) + 1]);
         let long = KvOp { key, ..op(verb.clone(), "") };
         assert_eq!(ask(&mut lone, txn(vec![long])), Err(Error::KeyTooLarge { limit: 64 << 10 }));
@@ -85,7 +85,7 @@ fn transactions_have_limits_whether_they_read_or_write() {
     let large = vec![of_size(512 << 10); 4];
     assert_eq!(ask(&mut lone, txn(large)), Err(Error::TxnTooLarge { limit: 2 << 20 }));
     assert_eq!(lone.agent.store().kv_len(), 0);
-    assert_eq!(outcome(ask(&mut lone, many(Verb::Set, 64))).results.len(), 64);
+    assert_eq!(outcome(ask(&mut lone, many(Verb::Set, 128))).results.len(), 128);
 }
 
 #[test]
