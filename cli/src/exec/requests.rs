@@ -78,7 +78,7 @@ async fn exchange(client: &Client, request: &Request) -> Result<Response, Error>
             let check = |check: types::Check| catalog::Check {
                 node: check.node,
                 id: check.id,
-                status: check.status.to_string(),
+                status: check.status,
                 ..Default::default()
             };
             let checks = |checks: Vec<_>| checks.into_iter().map(check).map(Arc::new).collect();

@@ -132,7 +132,7 @@ impl Resolver {
                     failure = failure.or(Some(code));
                 }
                 Ok(Err(error)) => {
-                    unanswered.note(format_args!("the query to the upstream DNS server {recursor} failed: {error}"))
+                    unanswered.note(format_args!("the query to the upstream DNS server {recursor} failed: {error}"));
                 }
                 Err(_) => {
                     let limit = options.recursor_timeout;

@@ -91,7 +91,7 @@ impl Shown {
             Response::AclRecords(read) => match &read.value {
                 Records::Tokens(tokens) => tokens.iter().for_each(|token| self.token(token, context)),
                 Records::Policies(_) | Records::Roles(_) | Records::AuthMethods(_) | Records::BindingRules(_) => {
-                    self.read("acl", "")
+                    self.read("acl", "");
                 }
             },
             Response::RaftConfiguration(_) | Response::Autopilot(_) | Response::Health(_) | Response::Usage(_) => {

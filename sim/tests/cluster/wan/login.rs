@@ -158,7 +158,7 @@ fn requests_find_a_local_token_wherever_it_is_stored() {
             assert_eq!(cluster.ask_as(14, &token.id, put("k", "1")), DONE, "{at}");
             assert_eq!(
                 tokens(ask_there(&mut cluster, at, "dc2", query(Query::Token(token.accessor())))),
-                [token.clone()]
+                std::slice::from_ref(&token)
             );
             assert_eq!(ask_there(&mut cluster, at, "dc2", delete(&token)), DONE, "{at}");
             cluster.await_copy(&token.id, false);

@@ -338,7 +338,7 @@ mod tests {
                 Part::Text(text) => text.to_owned(),
                 Part::Placeholder(name) => format!("{{{{{name}}}}}"),
             };
-            prop_assert_eq!(parts(&argument).into_iter().map(text).collect::<String>(), argument.clone());
+            prop_assert_eq!(parts(&argument).into_iter().map(text).collect::<String>(), argument.as_str());
         }
     }
 }

@@ -469,7 +469,7 @@ impl Job {
             }
             JobStage::Running if self.waiting.is_some() => self.abandon(Loss::Leaving, context),
             JobStage::Running if matches!(self.process, ProcessState::AwaitingHealth(_)) => {
-                self.stop_awaiting_health(context)
+                self.stop_awaiting_health(context);
             }
             JobStage::Running => self.terminate(context),
             JobStage::WritingExit(_) | JobStage::Terminating | JobStage::Done => {}

@@ -1,6 +1,6 @@
 //! The result of a job on one node, and its encoding in the node's `exit` key.
 //!
-//! The value is the exit code. If the job asks for details, a newline and a JSON object follow the code.
+//! The value is the exit code. If the job asks for details, a newline and a JSON object may follow the code.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -142,6 +142,10 @@ impl Job {
     /// Records the result, which is written after the remaining output.
     fn conclude(&mut self, code: i32, status: NodeStatus, reason: &str) {
         self.process = ProcessState::Ended(code);
-        self.report = self.extensions.details.then(|| Report::new(status, reason, self.timing.took));
+        // A job that Consul could run keeps Consul's format of the key, unless there is something to explain.
+        let is_plain = self.extensions.timeout.is_none() && self.extensions.health.is_none();
+        let code_suffices = is_plain && status == NodeStatus::of_code(code) && reason.is_empty();
+        self.report =
+            (self.extensions.details && !code_suffices).then(|| Report::new(status, reason, self.timing.took));
     }
 }
