@@ -28,6 +28,8 @@ is_dev() {
 }
 
 if [ -n "${CONSUL_LOCAL_CONFIG:-}" ]; then
+  [ -d "$config_dir" ] ||
+    fail "cannot write CONSUL_LOCAL_CONFIG: the directory $config_dir does not exist: create it, or change CONSUL_CONFIG_DIR"
   # The configuration may contain keys and tokens.
   (umask 077 && printf '%s\n' "$CONSUL_LOCAL_CONFIG" >"$config_dir/local.json") ||
     fail "cannot write CONSUL_LOCAL_CONFIG to $config_dir/local.json: make the directory writable for user $(id -u)"

@@ -1,7 +1,9 @@
 //! The user's command, which runs against the local cluster.
 
+use std::env;
 use std::ffi::{OsStr, OsString};
-use std::io::{self, IsTerminal as _};
+use std::fs::File;
+use std::io::{self, IsTerminal as _, Read as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
@@ -17,6 +19,8 @@ const CANNOT_RUN: u8 = 126;
 const NOT_FOUND: u8 = 127;
 /// The signals that a terminal sends to its whole foreground process group.
 const FROM_TERMINAL: [Signal; 2] = [Signal::INT, Signal::QUIT];
+/// The number of bytes of a script in which Linux looks for the interpreter.
+const SHEBANG_BYTES: u64 = 256;
 
 /// Runs a command with the cluster's address and file in its environment, and passes signals on to it. Returns its exit
 /// status.
@@ -39,8 +43,11 @@ pub(super) async fn run(
     })
     .map_err(failed)?;
     if let Err(error) = command.started().await {
-        complain!("lictor dev: cannot run {}: {error}. Check the command after --", program.display());
-        return Ok(if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { CANNOT_RUN });
+        let is_missing = error.kind() == io::ErrorKind::NotFound;
+        let remedy = is_missing.then(|| interpreter_remedy(program)).flatten();
+        let remedy = remedy.unwrap_or("Check the command after --");
+        complain!("lictor dev: cannot run {}: {error}. {remedy}", program.display());
+        return Ok(if is_missing { NOT_FOUND } else { CANNOT_RUN });
     }
     let status = loop {
         let signal = tokio::select! {
@@ -60,6 +67,24 @@ pub(super) async fn run(
     }
     let code = status.code().and_then(|code| u8::try_from(code).ok());
     Ok(code.unwrap_or_else(|| killed_by(status.signal().unwrap_or_default())))
+}
+
+/// Returns the remedy for "No such file or directory" if `program` is a script that exists. The missing file is then
+/// the script's interpreter.
+fn interpreter_remedy(program: &OsStr) -> Option<&'static str> {
+    let path = if program.as_encoded_bytes().contains(&b'/') {
+        Path::new(program).to_owned()
+    } else {
+        env::split_paths(&env::var_os("PATH")?).map(|directory| directory.join(program)).find(|path| path.is_file())?
+    };
+    let mut start = Vec::new();
+    File::open(path).ok()?.take(SHEBANG_BYTES).read_to_end(&mut start).ok()?;
+    let line = start.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?;
+    Some(if line.ends_with(b"\r") {
+        "The script's #! line ends with a carriage return: convert its line endings from CRLF to LF"
+    } else {
+        "The script exists: check the interpreter in its #! line"
+    })
 }
 
 /// Returns the exit status that a shell reports for a process that was killed by a signal.

@@ -13,7 +13,7 @@ use hyper::StatusCode;
 use lictor_core::api::health::SERVER_SERVICE;
 use lictor_core::api::operator::Writes;
 
-use crate::client::{AgentOptions, Client, Error};
+use crate::client::{AgentOptions, Client, Error, Refusal};
 use crate::explain;
 use crate::format::Format;
 
@@ -103,16 +103,40 @@ pub(crate) fn run(args: Args) -> ExitCode {
         Err(error) => {
             let message = error.message("querying the health of the cluster");
             complain!("{message}");
-            if matches!(error, Error::Status { status: StatusCode::FORBIDDEN, .. }) {
-                complain!(
-                    "The ACL token needs operator = \"read\", and read access to the nodes and services that you \
-                     want to see."
-                );
+            if let Error::Status { status, .. } = error
+                && let Some(refusal) = Refusal::last().filter(|refusal| refusal.status == status)
+                && let Some(remedy) = remedy(&refusal)
+            {
+                complain!("{remedy}");
             }
             explain::failure(&message);
             ExitCode::from(UNKNOWN)
         }
     }
+}
+
+/// Returns the setting or permission that made the agent refuse a request, and what to do about it.
+fn remedy(refusal: &Refusal) -> Option<&'static str> {
+    let says = |words: &str| refusal.text.contains(words);
+    Some(match refusal.status {
+        StatusCode::FORBIDDEN if says("blocked by agent configuration") => {
+            "The agent's setting http_config.block_endpoints blocks an endpoint that this command needs. Query another \
+             agent with -http-addr, or unblock /v1/agent/members, /v1/status, /v1/operator/autopilot/health, \
+             /v1/catalog/services and /v1/health/state."
+        }
+        StatusCode::FORBIDDEN => {
+            "The ACL token needs operator = \"read\", and read access to the nodes and services that you want to see."
+        }
+        StatusCode::TOO_MANY_REQUESTS if says("RPC rate limit exceeded") => {
+            "The agent's rate limit is exhausted. Try again later, query a server with -http-addr, or raise \
+             limits.rpc_rate on the agent."
+        }
+        StatusCode::TOO_MANY_REQUESTS if says("rate limit exceeded") => {
+            "A server's rate limit for reads is exhausted. Try again later, or raise limits.request_limits.read_rate \
+             on the servers."
+        }
+        _ => return None,
+    })
 }
 
 impl Cluster {

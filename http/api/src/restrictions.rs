@@ -31,9 +31,15 @@ impl Restrictions {
     /// Parses the path prefixes to block, and the networks or single addresses that may write.
     ///
     /// # Errors
-    /// Returns a message for the operator if a prefix could never match, or a network is malformed.
+    /// Returns a message for the operator if a prefix has a wildcard or could never match, or a network is malformed.
     pub fn new(blocked: &[String], writers: &[String]) -> Result<Self, String> {
         let prefix = |text: &String| {
+            if text.contains('*') {
+                return Err(format!(
+                    "http_config.block_endpoints: {text:?} has a wildcard, but entries are path prefixes: use a prefix \
+                     such as \"/v1/kv/\", or write %2A for a literal *"
+                ));
+            }
             // A prefix may end within a segment, as `/v1/kv/.` does.
             let can_match =
                 |prefix: &Vec<u8>| text.starts_with('/') && path::clean(&[prefix, &b"x"[..]].concat()).is_none();
@@ -100,8 +106,8 @@ mod tests {
 
     #[test]
     fn only_keys_are_case_sensitive() {
-        let restrictions = parse(&["/v1/kv/a%20b", "/v1/kv/.", "/v1/catalog/node/db"], &[]).unwrap();
-        for path in ["/v1/kv/a b/c", "/v1/kv/.hidden", "/v1/catalog/node/DB1"] {
+        let restrictions = parse(&["/v1/kv/a%20b", "/v1/kv/.", "/v1/kv/%2A", "/v1/catalog/node/db"], &[]).unwrap();
+        for path in ["/v1/kv/a b/c", "/v1/kv/.hidden", "/v1/kv/*", "/v1/catalog/node/DB1"] {
             assert!(restrictions.blocks(path.as_bytes()), "{path}");
         }
         for path in ["/v1/kv/A b", "/v1/kv/a", "/v1/catalog/nodes"] {
@@ -111,7 +117,7 @@ mod tests {
 
     #[test]
     fn entries_that_cannot_match_are_rejected() {
-        for prefix in ["", "v1/acl", "/v1//acl", "/v1/../acl", "/v1/%zz"] {
+        for prefix in ["", "v1/acl", "/v1//acl", "/v1/../acl", "/v1/%zz", "/v1/kv/*", "/v1/*/list"] {
             assert!(parse(&[prefix], &[]).is_err(), "{prefix}");
         }
         for network in ["", "10.0.0.0/33", "localhost"] {

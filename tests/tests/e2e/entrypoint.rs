@@ -53,7 +53,7 @@ fn bad_variables_stop_the_agent_with_the_cause() {
         (&[("CONSUL_BIND_INTERFACE", "nosuch0")][..], "nosuch0"),
         (&[("CONSUL_CLIENT_INTERFACE", "nosuch1")], "nosuch1"),
         (&[("CONSUL_BIND_INTERFACE", "eth0\" }}")], "CONSUL_BIND_INTERFACE must be the name of a network interface"),
-        (&[("CONSUL_LOCAL_CONFIG", "{}"), ("CONSUL_CONFIG_DIR", "missing")], "cannot write CONSUL_LOCAL_CONFIG"),
+        (&[("CONSUL_LOCAL_CONFIG", "{}"), ("CONSUL_CONFIG_DIR", "missing")], "directory missing does not exist"),
         (&[("CONSUL_LOCAL_CONFIG", "{")], "local.json"),
     ] {
         let (status, output) = finished(start(&installed, variables, &["agent", "-dev", "-ports=auto"]));

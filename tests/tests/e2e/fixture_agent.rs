@@ -38,6 +38,17 @@ fn agents_run_side_by_side_and_serve_sessions_as_soon_as_their_files_exist() {
 }
 
 #[test]
+fn second_agent_leaves_the_file_of_a_running_agent_alone() {
+    let installed = Installed::create();
+    let (first, before) = ready(&installed, "ready", &["-dev"]);
+    let mut second = start(&installed, "ready", &["-dev"]);
+    assert_eq!(second.wait().code(), Some(1));
+    let expected = format!("belongs to the running process {}", first.id());
+    assert!(second.output().contains(&expected), "{}", second.output());
+    assert_eq!(ready_file(&first, &installed.path("ready")), before);
+}
+
+#[test]
 fn file_waits_for_a_leader() {
     let installed = Installed::create();
     let server = |name: &str, more: &[&str]| {

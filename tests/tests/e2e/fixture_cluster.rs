@@ -1,6 +1,7 @@
 //! `lictor dev`.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 
 use lictor_tests::agent::{Process, Signal};
 use lictor_tests::installed::{Installed, ask, finished, ready_file};
@@ -80,11 +81,17 @@ fn sigkill_leaves_no_process_and_no_file() {
 #[test]
 fn failures_have_a_cause_and_a_status_of_their_own() {
     let installed = Installed::create();
+    for (name, script) in [("crlf", "#!/bin/sh\r\ntrue\r\n"), ("bin/orphan", "#!/no/such/shell\n")] {
+        fs::write(installed.path(name), script).unwrap();
+        fs::set_permissions(installed.path(name), fs::Permissions::from_mode(0o755)).unwrap();
+    }
     for (arguments, expected_status, expected) in [
         (&["-servers=0"][..], 1, "servers"),
         (&["-hcl=datacentre = \"a\"", "--", "touch", "ran"], 125, "datacentre"),
         (&["-ready-file=missing/ready", "--", "touch", "ran"], 125, "cannot write the ready file"),
         (&["-servers=1", "--", "no-such-program"], 127, "cannot run no-such-program"),
+        (&["-servers=1", "--", "./crlf"], 127, "#! line ends with a carriage return"),
+        (&["-servers=1", "--", "orphan"], 127, "check the interpreter in its #! line"),
         (&["-servers=1", "--", "sh", "-c", "echo bye; kill -TERM $$"], 143, "bye"),
     ] {
         let (status, output) = installed.run("lictor", &[&["dev"], arguments].concat());

@@ -47,6 +47,14 @@ fn validate(mut config: Value) -> (bool, String) {
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
+/// Returns the error output of `lictor status`, which must fail to determine the health.
+fn status_error(agent: &Agent) -> String {
+    let address = format!("-http-addr={}", agent.address());
+    let output = Command::new(binary::lictor()).args(["status", &address]).output().unwrap();
+    assert_eq!(output.status.code(), Some(3), "{output:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
+
 fn txn(agent: &Agent, ops: &[Value]) -> Answer {
     let ops: Vec<Value> = ops.iter().map(|op| json!({ "KV": op })).collect();
     agent.ask("PUT", "/v1/txn", json!(ops).to_string().as_bytes())
@@ -110,7 +118,7 @@ fn transactions_have_128_operations_and_a_configurable_size() {
 #[test]
 fn blocked_endpoints_are_blocked_however_they_are_reached() {
     let directory = tempfile::tempdir().unwrap();
-    let blocked = ["/v1/kv/secret", "/v1/agent/monitor", "/v1/event"];
+    let blocked = ["/v1/kv/secret", "/v1/agent/monitor", "/v1/event", "/v1/status/peers"];
     let config = json!({ "http_config": { "block_endpoints": blocked }, "disable_remote_exec": false });
     let agent = server(directory.path(), &config, &[]);
     for (method, target) in [
@@ -137,6 +145,8 @@ fn blocked_endpoints_are_blocked_however_they_are_reached() {
         assert!(page.status == 200 && !page.text().contains("blocked by"), "{}", page.text());
     }
     assert_eq!(agent.get("/v1/kv/?keys").json(), json!(["public"]));
+    let said = status_error(&agent);
+    assert!(said.contains("http_config.block_endpoints") && !said.contains("ACL"), "{said}");
 
     let (is_valid, said) = validate(json!({ "http_config": { "block_endpoints": ["v1/acl"] } }));
     assert!(!is_valid && said.contains("no request path starts with \"v1/acl\""), "{said}");
@@ -192,9 +202,14 @@ fn rate_limits_reject_requests_until_a_reload_lifts_them() {
         assert!(metrics.text().lines().any(|found| found == line), "{line}\n{}", metrics.text());
     }
 
+    assert_eq!(reload(&agent, directory.path(), "server", &limits("enforcing")).status, 200);
+    assert!(status_error(&agent).contains("limits.request_limits.read_rate"));
+    assert_eq!(reload(&agent, directory.path(), "server", &limits("permissive")).status, 200);
+
     let config = json!({ "limits": { "rpc_rate": 0.001, "rpc_max_burst": 1 }, "service": { "name": "web" } });
     let limited = client_of(&agent, directory.path(), &config);
     assert_eq!(statuses(&limited), [200, 429, 429]);
+    assert!(status_error(&limited).contains("limits.rpc_rate"));
     assert_eq!(limited.get("/v1/kv/a").text(), "RPC rate limit exceeded");
     until("anti-entropy registers the service", || agent.get("/v1/catalog/services").json().get("web").map(drop));
     assert_eq!(reload(&limited, directory.path(), "client", &json!({})).status, 200);

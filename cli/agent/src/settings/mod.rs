@@ -202,7 +202,8 @@ settings! {
         txn_max_req_len as "limits.txn_max_req_len": usize, default "4194304, of which keys and values may take half";
         /// Average number of requests per second that a client agent sends to the servers for its API clients.
         rpc_rate as "limits.rpc_rate": Decimal, default "no limit", on reload;
-        /// Number of requests that a client agent may send at once before `limits.rpc_rate` applies.
+        /// Number of requests that a client agent may send at once before `limits.rpc_rate` applies. 0 means the
+        /// default.
         rpc_max_burst as "limits.rpc_max_burst": u32 = 1000, on reload;
         /// What a server does with requests beyond its read and write rates: `enforcing` rejects them, `permissive`
         /// only counts them in a metric, and `disabled` ignores the rates.

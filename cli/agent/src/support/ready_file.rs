@@ -1,12 +1,15 @@
 //! The file of `-ready-file`: a JSON object that exists only while an agent or a local cluster is ready.
+//!
+//! The writer holds a lock on the file for as long as it runs. The lock, not the process ID, tells a running writer from
+//! a dead one, because process IDs are reused and containers have their own.
 
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
 
 use lictor_runtime::read_file;
-use rustix::io::Errno;
-use rustix::process::{Pid, test_kill_process};
 use serde_json::Value;
 
 /// The maximum size of a ready file.
@@ -16,56 +19,80 @@ const MAX_BYTES: u64 = 64 * 1024;
 #[derive(Clone, Debug)]
 pub struct ReadyFile {
     path: PathBuf,
+    /// The open and locked file, once this process has written it.
+    written: Arc<OnceLock<File>>,
 }
 
 impl ReadyFile {
     /// Checks that the file can be written, and removes the ready file of a process that no longer runs.
     ///
     /// # Errors
-    /// If the directory is not writable, or if `path` is neither an empty file nor a ready file.
+    /// If the directory is not writable, if a running process uses `path`, or if `path` is neither an empty file nor a
+    /// ready file.
     pub fn prepare(path: PathBuf) -> Result<Self, String> {
-        let file = Self { path };
-        if let Ok(metadata) = fs::symlink_metadata(&file.path) {
-            let writer = metadata.is_file().then(|| writer(&file.path)).flatten();
-            if writer.is_none() && !(metadata.is_file() && metadata.len() == 0) {
-                let path = file.path.display();
-                return Err(format!("{path} exists and is not a ready file: remove it, or change -ready-file"));
-            }
-            if !writer.is_some_and(is_another_process) {
-                fs::remove_file(&file.path).map_err(|error| file.failed(&error))?;
-            }
-        }
-        file.write_temporary(b"").and_then(fs::remove_file).map_err(|error| file.failed(&error))?;
+        let file = Self { path, written: Arc::default() };
+        file.remove_stale()?;
+        let temporary = file.temporary();
+        File::create_new(&temporary).and_then(|_| fs::remove_file(&temporary)).map_err(|error| file.failed(&error))?;
         Ok(file)
     }
 
-    /// Writes the object `content` with the additional field `pid`. Readers see the whole file or none.
+    /// Writes the object `content` with the additional field `pid`. Readers see the whole file or none. Call it once.
     ///
     /// # Errors
-    /// If the file cannot be written.
+    /// If the file cannot be written, or if another process has written it since [`Self::prepare`].
     pub fn write(&self, mut content: Value) -> Result<(), String> {
         content["pid"] = std::process::id().into();
-        let temporary = self.write_temporary(format!("{content:#}\n").as_bytes());
-        let renamed = temporary.and_then(|temporary| fs::rename(temporary, &self.path));
-        renamed.map_err(|error| {
-            let _ = fs::remove_file(self.temporary());
-            self.failed(&error)
-        })
+        let temporary = self.temporary();
+        let mut file = File::create_new(&temporary).map_err(|error| self.failed(&error))?;
+        // On a file system without locks, the file is still useful.
+        let _ = file.try_lock();
+        let filled = file.write_all(format!("{content:#}\n").as_bytes()).map_err(|error| self.failed(&error));
+        let _ = self.written.set(file);
+        let published = filled.and_then(|()| self.publish(&temporary));
+        let _ = fs::remove_file(&temporary);
+        published
     }
 
     /// Removes the file if this process wrote it.
     pub fn remove(&self) {
-        remove_of(&self.path, std::process::id());
+        let own = self.written.get().and_then(|file| file.metadata().ok());
+        if let (Some(own), Ok(found)) = (own, fs::symlink_metadata(&self.path))
+            && (own.dev(), own.ino()) == (found.dev(), found.ino())
+        {
+            // The next start removes a file that is left behind.
+            let _ = fs::remove_file(&self.path);
+        }
+    }
+
+    /// Gives the complete file its final name.
+    fn publish(&self, temporary: &Path) -> Result<(), String> {
+        // Unlike a rename, a link never replaces the file of a process that started at the same time.
+        if fs::hard_link(temporary, &self.path).is_ok() {
+            return Ok(());
+        }
+        // The path is taken, or the file system has no hard links.
+        self.remove_stale()?;
+        fs::rename(temporary, &self.path).map_err(|error| self.failed(&error))
+    }
+
+    /// Removes an empty file or the ready file of a dead process. Fails if anything else is at the path.
+    fn remove_stale(&self) -> Result<(), String> {
+        let Ok(metadata) = fs::symlink_metadata(&self.path) else { return Ok(()) };
+        let path = self.path.display();
+        match metadata.is_file().then(|| writer(&self.path)).flatten() {
+            Some(pid) if is_locked(&self.path) => Err(format!(
+                "the ready file {path} belongs to the running process {pid}: stop that process, or change -ready-file"
+            )),
+            None if !(metadata.is_file() && metadata.len() == 0) => {
+                Err(format!("{path} exists and is not a ready file: remove it, or change -ready-file"))
+            }
+            _ => fs::remove_file(&self.path).map_err(|error| self.failed(&error)),
+        }
     }
 
     fn temporary(&self) -> PathBuf {
         self.path.with_added_extension(format!("{}.tmp", std::process::id()))
-    }
-
-    fn write_temporary(&self, bytes: &[u8]) -> io::Result<PathBuf> {
-        let path = self.temporary();
-        File::create_new(&path)?.write_all(bytes)?;
-        Ok(path)
     }
 
     fn failed(&self, error: &io::Error) -> String {
@@ -94,8 +121,30 @@ fn writer(path: &Path) -> Option<u32> {
     read(path)?["pid"].as_u64()?.try_into().ok()
 }
 
-/// Returns whether `pid` is a running process other than this one. A restarted container reuses its process IDs.
-fn is_another_process(pid: u32) -> bool {
-    let other = i32::try_from(pid).ok().and_then(Pid::from_raw).filter(|_| pid != std::process::id());
-    other.is_some_and(|other| test_kill_process(other) != Err(Errno::SRCH))
+/// Returns whether the writer of a ready file still holds its lock.
+fn is_locked(path: &Path) -> bool {
+    File::open(path).is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_lock_decides_between_writers_with_the_same_process_id() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("ready");
+        // The process 1 is running, but it did not write this file.
+        fs::write(&path, r#"{"pid": 1, "http": null}"#).unwrap();
+        let [first, second] = [(); 2].map(|()| ReadyFile::prepare(path.clone()).unwrap());
+        assert!(!path.exists());
+        first.write(json!({ "http": "first" })).unwrap();
+        assert!(second.write(json!({ "http": "second" })).unwrap_err().contains("belongs to the running process"));
+        second.remove();
+        assert_eq!(read(&path).unwrap()["http"], "first");
+        first.remove();
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
+    }
 }
