@@ -445,12 +445,25 @@ fn source_of(request: &Request, is_primary: bool, at_server: bool) -> Source {
         Request::Acl(acl::Request::Permit(_) | acl::Request::Hold(_) | acl::Request::Replication) if !is_primary => {
             Source::Remembered
         }
+        Request::Acl(request) if !is_primary && is_about_auth_methods(request) => Source::Remembered,
         Request::Acl(_) if !is_primary => Source::Forwarded,
         _ if !is_primary => Source::Remembered,
         _ if is_about_agent(request) && !at_server => Source::Remembered,
         _ if is_about_agent(request) || is_stale => Source::AnyServer,
         Request::Event(_) | Request::Keyring(_) | Request::Acl(acl::Request::Permit(_)) => Source::AnyServer,
         _ => Source::Leader,
+    }
+}
+
+/// Returns whether a request is about auth methods or binding rules, which each datacenter serves by itself.
+fn is_about_auth_methods(request: &acl::Request) -> bool {
+    use acl::Query::{AuthMethod, AuthMethods, BindingRule, BindingRules};
+    match request {
+        acl::Request::Auth(change) => !matches!(**change, acl::AuthChange::Logout(_)),
+        acl::Request::Query { query, .. } => {
+            matches!(query, AuthMethod(_) | AuthMethods | BindingRule(_) | BindingRules { .. })
+        }
+        _ => false,
     }
 }
 
