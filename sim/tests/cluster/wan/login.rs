@@ -175,6 +175,7 @@ fn secondary_without_replication_refuses_auth_methods() {
     });
     let reply = cluster.ask_as(14, ROOT, method("local", Duration::ZERO));
     assert!(matches!(&reply, Err(Error::Invalid(why)) if why.contains("acl.tokens.replication")), "{reply:?}");
+    assert!(reply.unwrap_err().to_string().contains("first replication"));
     let create = Change::CreateToken(TokenSpec { local_to: Some(String::new()), ..TokenSpec::default() });
     assert!(!tokens(cluster.ask_as(14, ROOT, Request::Change(Box::new(create))))[0].is_stored_locally());
 }
@@ -193,4 +194,20 @@ fn service_leaves_the_catalog_at_once_after_its_token_has_logged_out() {
     assert_eq!(logout(&mut cluster, 14, &token), DONE);
     cluster.ask_as(14, ROOT, agent::Request::DeregisterService { id: "web".to_owned() }).unwrap();
     assert!(cluster.run_until(SECOND / 2, |cluster| !has_service(cluster)));
+}
+
+#[test]
+fn agent_refuses_a_token_as_soon_as_it_has_forwarded_the_logout() {
+    let mut cluster = started(7, |config| config.acl.ttl = Some(SECOND * 30));
+    let register = || {
+        let service = ServiceDefinition { name: "web".to_owned(), ..ServiceDefinition::default() };
+        agent::Request::RegisterService(Box::new(service))
+    };
+    for at in [4, 14] {
+        add_method(&mut cluster, at, "local", Duration::ZERO);
+        let token = login(&mut cluster, at);
+        cluster.ask_as(at, &token.id, register()).unwrap();
+        assert_eq!(logout(&mut cluster, at, &token), DONE);
+        assert_eq!(cluster.ask_as(at, &token.id, register()), UNKNOWN, "{at}");
+    }
 }

@@ -31,6 +31,10 @@ impl<V, const MAX_ENTRIES: usize, const MAX_BYTES: usize> TokenCache<V, MAX_ENTR
         self.entries.get(id).map(|entry| &entry.value)
     }
 
+    pub(super) fn get_mut(&mut self, id: &str) -> Option<&mut V> {
+        self.entries.get_mut(id).map(|entry| &mut entry.value)
+    }
+
     /// Inserts a value of `bytes` bytes, after evicting as many older entries as the limits require.
     pub(super) fn insert(&mut self, id: &str, value: V, bytes: usize) {
         self.remove(id);

@@ -104,11 +104,13 @@ pub(crate) struct Answer {
     learned: Instant,
     /// The state of the replica when the question was asked.
     mark: ReplicaMark,
+    /// Whether a server has since refused a call because it does not know the token. The answer then counts as expired.
+    is_disputed: bool,
 }
 
 impl Answer {
     fn is_current(&self, sources: Sources<'_>) -> bool {
-        sources.now < self.dated + sources.ttl() || sources.now == self.learned
+        !self.is_disputed && sources.now < self.dated + sources.ttl() || sources.now == self.learned
     }
 
     /// Returns the answer as a reply to another agent.
@@ -262,7 +264,7 @@ impl KnownTokens {
             // The server may know less than this agent. Without indexes, a token that was seen revoked stays revoked.
             let is_newer = |old: &&Answer| is_behind && (meta.index > Index(0) || old.token.is_none());
             if let Some(newer) = cached.filter(is_newer) {
-                answer = Answer { dated: answer.dated, learned: answer.learned, ..newer.clone() };
+                answer = Answer { dated: answer.dated, learned: answer.learned, is_disputed: false, ..newer.clone() };
             }
         }
         self.last_answer = Some(sources.now);
@@ -279,6 +281,26 @@ impl KnownTokens {
         self.doubted.remove(id);
         self.insert(sources, id, answer);
         false
+    }
+
+    /// Records that a logout has deleted a token. Merely forgetting the token would let a lagging server confirm it again.
+    pub(crate) fn handle_logout(&mut self, sources: Sources<'_>, id: &str) {
+        // The deletion is newer than the cached answer.
+        let index = Index(self.cached(id).map_or(0, |answer| answer.index.0.saturating_add(1)));
+        let meta = ReadMeta { index, known_leader: true, ..ReadMeta::default() };
+        let answer = answer_of(sources, &self.question(sources, id.to_owned(), true), None, meta);
+        if let Some(unconfirmed) = self.doubted.get_mut(id) {
+            *unconfirmed = Some(answer.clone());
+        }
+        self.insert(sources, id, answer);
+    }
+
+    /// Makes the next call resolve a token again, because a server does not know it. That server may lag, so its refusal
+    /// does not prove a deletion.
+    pub(crate) fn dispute(&mut self, id: &str) {
+        if let Some(answer) = self.known.get_mut(id).filter(|answer| answer.token.is_some()) {
+            answer.is_disputed = true;
+        }
     }
 
     /// Records that a call has waited in vain for its token. A late answer still counts for later calls.
@@ -362,6 +384,7 @@ fn answer_of(sources: Sources<'_>, question: &Question, token: Option<Arc<Token>
         dated: Instant::from_nanos(question.asked.as_nanos().saturating_sub(age)),
         learned: sources.now,
         mark: question.mark,
+        is_disputed: false,
     }
 }
 

@@ -150,3 +150,26 @@ fn unknown_tokens_evict_no_known_ones() {
     assert_eq!(bench.may_read("t"), Some(true));
     assert!(bench.tokens.unknown.get("0").is_none() && bench.tokens.unresolved.get("0").is_none());
 }
+
+#[test]
+fn logout_revokes_at_once_and_a_lagging_server_does_not_undo_it() {
+    let mut bench = Bench::new(DownPolicy::ExtendCache);
+    bench.learn("t", &found(1));
+    bench.tokens.handle_logout(Sources { now: bench.now, config: &bench.config, replica: None }, "t");
+    assert_eq!(bench.may_read("t"), Some(false));
+    bench.pass(6);
+    assert!(bench.ask("t", &found(1), &SILENT));
+    assert_eq!(bench.may_read("t"), Some(false));
+}
+
+#[test]
+fn disputed_token_is_resolved_again() {
+    let mut bench = Bench::new(DownPolicy::ExtendCache);
+    bench.learn("t", &found(1));
+    bench.pass(1);
+    bench.tokens.dispute("t");
+    assert_eq!(bench.may_read("t"), None);
+    bench.learn("t", &found(1));
+    bench.pass(1);
+    assert_eq!(bench.may_read("t"), Some(true));
+}

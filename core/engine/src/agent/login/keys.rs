@@ -154,7 +154,7 @@ impl KeyCache {
         let Some((source, entry)) = self.entries.iter_mut().find(|(_, entry)| is_open(entry)) else { return false };
         let discovering = entry.attempt.as_mut().filter(|attempt| source.is_discovery && attempt.issuer.is_none());
         let result = match (body, discovering) {
-            (Err(reason), _) => Err(reason),
+            (Err(reason), _) => Err(with_remedy(reason, source)),
             (Ok(body), None) => KeySet::from_jwks(&body).map_err(|why| why.to_string()),
             (Ok(body), Some(attempt)) => match Discovery::parse(&source.url, &body) {
                 Err(why) => Err(why.to_string()),
@@ -181,6 +181,16 @@ impl KeyCache {
 fn fetch(cx: &mut Context, id: u64, url: String, source: &KeyUrl) {
     let ca_pem = source.ca_pem.clone();
     cx.output(Output::Fetch(Fetch { id, url, ca_pem, limit: MAX_DOCUMENT_BYTES, timeout: TIMEOUT }));
+}
+
+/// Names the method's CA setting if a fetch has failed because of the server's certificate.
+fn with_remedy(reason: String, source: &KeyUrl) -> String {
+    if !reason.starts_with("tls: ") || !reason.contains("certificate") {
+        return reason;
+    }
+    // The driver's later sentences give advice about the certificates of agents.
+    let problem = reason.split_once(". ").map_or(&*reason, |(first, _)| first);
+    format!("{problem}. If the issuer has a private CA or a self-signed certificate, put it in {}", source.ca_key())
 }
 
 /// Returns a URL for the log: without its user name, password and query.

@@ -73,3 +73,16 @@ fn discovery_names_the_issuer_and_the_key_set() {
 fn logged_url_has_no_credentials() {
     assert_eq!(without_secrets("https://user:secret@issuer.test/keys?key=secret"), "https://issuer.test/keys");
 }
+
+#[test]
+fn untrusted_certificate_suggests_the_ca_setting() {
+    for (is_discovery, key) in [(false, "JWKSCACert"), (true, "OIDCDiscoveryCACert")] {
+        let (mut cx, mut cache, source) = start(is_discovery);
+        cache.refresh(&mut cx, &source, Instant::ZERO);
+        let id = fetches(&mut cx)[0].id;
+        cache.handle_fetched(&mut cx, id, Err("tls: the certificate is not trusted. Set ca_file".to_owned()));
+        let Refresh::Done(Err(why)) = cache.refresh(&mut cx, &source, Instant::ZERO) else { panic!("no failure") };
+        assert!(why.contains("not trusted") && why.ends_with(key) && !why.contains("ca_file"), "{why}");
+        assert_eq!(with_remedy("connection refused".to_owned(), &source), "connection refused");
+    }
+}

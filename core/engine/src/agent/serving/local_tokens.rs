@@ -138,8 +138,9 @@ impl Agent {
             Err(self.not_yet(Protocol::V10))
         } else {
             Err(Error::Invalid(format!(
-                "Local tokens are disabled: auth methods in the secondary datacenter {} need token replication; set \
-                 acl.tokens.replication on its servers, upgrade the primary datacenter, and check /v1/acl/replication",
+                "Local tokens are disabled: auth methods in the secondary datacenter {} need token replication. If \
+                 its servers have just started, the first replication may not have finished: check /v1/acl/replication \
+                 and try again. Otherwise, set acl.tokens.replication on them and upgrade the primary datacenter",
                 self.cx.config.datacenter
             )))
         }

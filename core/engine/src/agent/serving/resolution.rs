@@ -10,7 +10,7 @@ use crate::agent::context::Context;
 use crate::api::acl::{self, Query};
 use crate::api::{Call, Consistency, Error, Read, ReadMeta, Reply, Request, Response};
 use crate::config::DownPolicy;
-use crate::id::Index;
+use crate::id::{Index, Ticket};
 use crate::state::authorize;
 use crate::state::store::Store;
 
@@ -61,6 +61,27 @@ impl Agent {
         }
         if let Some(id) = self.calls.tokens.poll_probe(self.cx.now) {
             self.resolve_token(id, false);
+        }
+    }
+
+    /// Updates the token cache if the reply to a forwarded call shows that a token is gone.
+    pub(super) fn note_deleted_token(&mut self, ticket: Ticket, reply: &Reply) {
+        let Some(OpenCall { call, .. }) = self.calls.get(ticket) else { return };
+        match (&call.request, reply) {
+            (Request::Acl(acl::Request::Auth(change)), Ok(_)) => {
+                if let acl::AuthChange::Logout(secret) = &**change {
+                    let secret = secret.clone();
+                    let sources = sources(&self.cx, &self.store, self.calls.tokens.replica_valid_from);
+                    self.calls.tokens.handle_logout(sources, &secret);
+                }
+            }
+            // Another datacenter does not know the local tokens of this one.
+            (_, Err(Error::UnknownToken)) if self.remote_datacenter(call).is_none() => {
+                if let Some(secret) = call.token.clone() {
+                    self.calls.tokens.dispute(&secret);
+                }
+            }
+            _ => {}
         }
     }
 

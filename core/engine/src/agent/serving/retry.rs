@@ -59,6 +59,9 @@ impl Agent {
                         _ => {}
                     }
                 }
+                if self.cx.config.acl.is_on() {
+                    self.note_deleted_token(ticket, &reply);
+                }
                 self.calls.reply(ticket, reply);
                 if has_waiting_calls {
                     self.advance_held();

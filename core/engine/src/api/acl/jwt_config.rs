@@ -40,6 +40,11 @@ impl KeyUrl {
     pub(crate) const fn key(&self) -> &'static str {
         if self.is_discovery { "OIDCDiscoveryURL" } else { "JWKSURL" }
     }
+
+    /// Returns the key of `Config` that holds the certificate authorities.
+    pub(crate) const fn ca_key(&self) -> &'static str {
+        if self.is_discovery { "OIDCDiscoveryCACert" } else { "JWKSCACert" }
+    }
 }
 
 /// The source of the keys that verify a JWT.
@@ -153,7 +158,7 @@ impl Object {
 
     fn source(&self) -> Result<KeySource, String> {
         let pems: Vec<String> = self.get("JWTValidationPubKeys", "a list of strings")?;
-        let (jwks, discovery) = (self.url("JWKSCACert", false)?, self.url("OIDCDiscoveryCACert", true)?);
+        let (jwks, discovery) = (self.url(false)?, self.url(true)?);
         match (pems.is_empty(), jwks, discovery) {
             (false, None, None) => KeySet::from_pem(&pems).map(KeySource::Fixed).map_err(|why| why.to_string()),
             (true, Some(url), None) | (true, None, Some(url)) => Ok(KeySource::Remote(url)),
@@ -161,10 +166,10 @@ impl Object {
         }
     }
 
-    fn url(&self, ca_key: &str, is_discovery: bool) -> Result<Option<KeyUrl>, String> {
-        let mut source = KeyUrl { url: String::new(), ca_pem: self.get(ca_key, "a string")?, is_discovery };
-        let key = source.key();
-        source.url = self.get(key, "a string")?;
+    fn url(&self, is_discovery: bool) -> Result<Option<KeyUrl>, String> {
+        let mut source = KeyUrl { url: String::new(), ca_pem: String::new(), is_discovery };
+        let (key, ca_key) = (source.key(), source.ca_key());
+        (source.url, source.ca_pem) = (self.get(key, "a string")?, self.get(ca_key, "a string")?);
         let scheme = source.url.split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase());
         match (scheme.as_deref(), source.ca_pem.is_empty()) {
             (_, true) if source.url.is_empty() => Ok(None),

@@ -71,7 +71,8 @@ impl Claims {
             return Err(Error::Expired(now.abs_diff(end)));
         }
         if now < start.saturating_sub(skew) {
-            return Err(Error::NotYetValid(now.abs_diff(start)));
+            let (wait, is_implied) = (now.abs_diff(start), not_before.or(issued).is_none());
+            return Err(if is_implied { Error::NoStart(wait) } else { Error::NotYetValid(wait) });
         }
         Ok(())
     }

@@ -43,6 +43,12 @@ pub enum Error {
     /// The JWT is valid only in the future.
     #[error("the JWT is not valid for another {0} s: check the clocks of the issuer and the servers")]
     NotYetValid(u64),
+    /// The JWT has only `exp`, which is further ahead than `NotBeforeLeeway` allows.
+    #[error(
+        "the JWT has neither iat nor nbf, so it is valid only shortly before exp, in {0} s: issue it with iat or nbf, \
+         or raise the auth method's NotBeforeLeeway"
+    )]
+    NoStart(u64),
     /// The JWT names another issuer than the auth method expects.
     #[error("the JWT has the issuer {0:?}, which the auth method does not accept: check BoundIssuer")]
     WrongIssuer(String),

@@ -21,20 +21,22 @@ struct Key {
 }
 
 impl KeySet {
-    /// Reads `JWTValidationPubKeys`. The first PEM block of each text is a public key or a certificate. The remaining
-    /// blocks are ignored, because the issuers in a certificate chain must not be trusted to sign JWTs.
+    /// Reads `JWTValidationPubKeys`. Every PEM block of each text is a public key or a certificate.
     ///
     /// # Errors
-    /// Fails if a text has no supported key, or if there are more than [`MAX_KEYS`] texts.
+    /// Fails if a text has no block, if a block has no supported key, or if there are more than [`MAX_KEYS`] blocks.
     pub fn from_pem(texts: &[String]) -> Result<Self, Error> {
-        if texts.len() > MAX_KEYS {
-            return Err(Error::TooManyKeys);
+        let mut keys = Vec::new();
+        for (text, position) in texts.iter().zip(1..) {
+            let invalid = |problem| Error::InvalidKey { position, problem };
+            for (label, data) in pem_blocks(text).map_err(invalid)? {
+                if keys.len() == MAX_KEYS {
+                    return Err(Error::TooManyKeys);
+                }
+                keys.push(Key { id: None, public: pem_key(label, &data).map_err(invalid)? });
+            }
         }
-        let keys = texts.iter().zip(1..).map(|(text, position)| match pem_key(text) {
-            Ok(public) => Ok(Key { id: None, public }),
-            Err(problem) => Err(Error::InvalidKey { position, problem }),
-        });
-        Ok(Self { keys: keys.collect::<Result<_, _>>()? })
+        Ok(Self { keys })
     }
 
     /// Reads a JWKS. Keys that are unsupported or meant for encryption are skipped.
@@ -114,13 +116,13 @@ fn pem_blocks(text: &str) -> Result<Vec<(&str, Vec<u8>)>, &'static str> {
     Ok(blocks)
 }
 
-fn pem_key(text: &str) -> Result<PublicKey, &'static str> {
-    match pem_blocks(text)?.first() {
-        Some(("PUBLIC KEY", data)) => der::public_key(data),
+fn pem_key(label: &str, data: &[u8]) -> Result<PublicKey, &'static str> {
+    match label {
+        "PUBLIC KEY" => der::public_key(data),
         // Some tools put a `SubjectPublicKeyInfo` under this label.
-        Some(("RSA PUBLIC KEY", data)) => der::public_key(data).or_else(|_| der::rsa_key(data)),
-        Some(("CERTIFICATE", data)) => der::public_key(der::certificate_key_info(data)?),
-        _ => Err("the PEM block must be a PUBLIC KEY or a CERTIFICATE"),
+        "RSA PUBLIC KEY" => der::public_key(data).or_else(|_| der::rsa_key(data)),
+        "CERTIFICATE" => der::public_key(der::certificate_key_info(data)?),
+        _ => Err("every PEM block must be a PUBLIC KEY or a CERTIFICATE"),
     }
 }
 

@@ -120,6 +120,19 @@ fn pem_keys_are_read_as_people_save_them() {
 }
 
 #[test]
+fn every_pem_block_of_an_entry_is_a_key() {
+    let keys = KeySet::from_pem(&[["rsa", "certificate", "ed25519"].map(pem).concat()]).unwrap();
+    for algorithm in ["RS256", "ES256", "EdDSA"] {
+        assert!(verify(&signed_with(algorithm), &keys).is_ok(), "{algorithm}");
+    }
+    let full = pem("rsa").repeat(MAX_KEYS);
+    assert!(KeySet::from_pem(std::slice::from_ref(&full)).is_ok());
+    assert_eq!(KeySet::from_pem(&[full, pem("p256")]), Err(Error::TooManyKeys));
+    let weak = KeySet::from_pem(&[["rsa", "rsa1024"].map(pem).concat()]);
+    assert!(matches!(weak, Err(Error::InvalidKey { position: 1, .. })), "{weak:?}");
+}
+
+#[test]
 fn truncated_certificates_are_rejected() {
     let body: String = pem("certificate").lines().filter(|line| !line.starts_with('-')).collect();
     let data = STANDARD.decode(body).unwrap();
@@ -176,7 +189,9 @@ fn the_validity_period_follows_the_claims_and_leeways() {
         (json!({"exp": 2000}), tuned, 1980, 2000),
     ] {
         let claims = Claims(claims);
-        assert!(matches!(claims.check(&expected, first - 1), Err(Error::NotYetValid(_))), "{claims:?}");
+        let has_start = claims.0.get("iat").or(claims.0.get("nbf")).is_some();
+        let early = claims.check(&expected, first - 1).unwrap_err().to_string();
+        assert!(early.contains(if has_start { "check the clocks" } else { "NotBeforeLeeway" }), "{claims:?}: {early}");
         assert_eq!((claims.check(&expected, first), claims.check(&expected, last)), (Ok(()), Ok(())), "{claims:?}");
         assert!(matches!(claims.check(&expected, last + 1), Err(Error::Expired(_))), "{claims:?}");
     }
