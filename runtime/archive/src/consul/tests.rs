@@ -368,3 +368,16 @@ fn legacy_rules_keep_the_meaning_that_the_writer_of_the_archive_gives_them() {
     let by_consul = archive_of(&[indexed(records::REGISTER, node), indexed(records::TOKEN_V1, token)]);
     assert_eq!(syntax_in(&by_consul), Syntax::CONSUL_TOKEN);
 }
+
+#[test]
+fn local_tokens_stay_local_and_login_tokens_keep_their_rules() {
+    let (rules, services) = ("query_prefix \"\" { policy = \"read\" }", json!([{ "ServiceName": "web" }]));
+    let (read, _) = read_back(&archive_of(&[
+        indexed(17, json!({ "SecretID": "a", "Local": true })),
+        indexed(17, json!({ "SecretID": "b", "AuthMethod": "ci", "Rules": rules, "ServiceIdentities": services })),
+    ]))
+    .unwrap();
+    let token = |secret: &str| read.tokens.iter().find(|token| token.id == secret).unwrap();
+    assert!(token("a").is_stored_locally() && !token("b").is_stored_locally());
+    assert_eq!(token("b").rules, rules);
+}

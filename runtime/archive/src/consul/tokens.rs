@@ -60,8 +60,10 @@ impl Tokens {
                 .policies
                 .extend(token.templated_policies.into_iter().filter_map(|it| of_template(it, contents, left_out)));
             // Consul uses a token's own type and rules only if the token has no policies, roles or identities.
-            let (kind, rules) =
-                if grants == Grants::default() { (token.kind, token.rules) } else { Default::default() };
+            // Only Lictor gives rules to the token of a login. They come from templates and add to its other grants.
+            let has_templates = !token.auth_method.is_empty() && !token.rules.is_empty();
+            let has_rules = has_templates || grants == Grants::default();
+            let (kind, rules) = if has_rules { (token.kind, token.rules) } else { Default::default() };
             let records::Token { secret_id: id, description: name, create_index, modify_index, .. } = token;
             let bare = older(records::TokenV1 { id, name, kind, rules, create_index, modify_index }, false);
             let mut spelling = Spelling::default();
@@ -77,10 +79,11 @@ impl Tokens {
                 created: token.create_time.0.unwrap_or_default(),
                 expires: token.expiration_time.0,
                 resolved: None,
-                stored_locally: token.local && !token.auth_method.is_empty(),
+                stored_locally: token.local,
                 auth_method: token.auth_method,
             };
-            contents.tokens.push(Token { details: Some(Box::new(details)), ..bare });
+            let syntax = if has_templates { Syntax::POLICY } else { bare.syntax };
+            contents.tokens.push(Token { details: Some(Box::new(details)), syntax, ..bare });
         }
         Ok(())
     }

@@ -211,3 +211,27 @@ fn agent_refuses_a_token_as_soon_as_it_has_forwarded_the_logout() {
         assert_eq!(cluster.ask_as(at, &token.id, register()), UNKNOWN, "{at}");
     }
 }
+
+#[test]
+fn update_keeps_the_rules_of_a_template() {
+    let mut cluster = started(8, |_| {});
+    add_method(&mut cluster, 4, "local", Duration::ZERO);
+    let mut rule = BindingRule::default();
+    (rule.auth_method, rule.bind_type, rule.bind_name) =
+        (METHOD.to_owned(), "templated-policy".to_owned(), "builtin/dns".to_owned());
+    cluster.ask_as(4, ROOT, AuthChange::SetRule(rule)).unwrap();
+    let token = login(&mut cluster, 4);
+    let spec = TokenSpec { accessor: token.accessor(), local_to: Some("dc1".to_owned()), ..TokenSpec::default() };
+    let updated = tokens(cluster.ask_as(4, ROOT, Request::Change(Box::new(Change::UpdateToken(spec))))).remove(0);
+    assert!(updated.rules.contains("query_prefix") && updated.syntax == token.syntax, "{updated:?}");
+}
+
+#[test]
+fn global_token_is_deleted_although_the_named_datacenter_is_unreachable() {
+    let mut cluster = started(9, |_| {});
+    let token = cluster.create_token(with_policy("app"));
+    cluster.await_copy(&token.id, true);
+    cluster.cut_off_primary();
+    let delete = Request::Change(Box::new(Change::DeleteToken(token.accessor())));
+    assert_eq!(ask_there(&mut cluster, 4, "dc2", delete), DONE);
+}

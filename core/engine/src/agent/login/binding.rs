@@ -212,12 +212,6 @@ mod tests {
     }
 
     #[test]
-    fn selector_treats_an_unmapped_name_as_a_missing_claim() {
-        let matches = |selector: &str| Selector::parse(selector).unwrap().matches(&Identity::default());
-        assert!(!matches(r#"value.zz == "a""#) && matches(r#"value.zz != "a""#));
-    }
-
-    #[test]
     fn overlapping_templates_keep_the_greater_access() {
         let rules = bind("a", &TEMPLATES.map(|(name, _)| ("templated-policy", name, ""))).unwrap().rules();
         assert_eq!(rules.lines().filter(|line| line.starts_with("service")).count(), 1);

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | `binding.rs` | binding rules |
 //! | `keys.rs` | the cache of fetched keys |
-//! | `rate.rs` | the rate limit of logins |
+//! | `rate.rs` | the limits on signature checks and on waiting logins |
 
 mod binding;
 mod keys;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use binding::{Binding, Bound};
 use bytes::Bytes;
 use keys::{KeyCache, Refresh};
-use rate::RateLimit;
+use rate::{RateLimit, Waiters};
 
 use super::context::Context;
 use crate::api::Error;
@@ -85,6 +85,7 @@ struct Compiled {
 pub(super) struct Logins {
     keys: KeyCache,
     rate: RateLimit,
+    pub(super) waiters: Waiters,
     /// The methods that were used since the store's [`auth_index`](Store::auth_index) became `compiled_at`.
     compiled: BTreeMap<String, Arc<Compiled>>,
     compiled_at: Index,
@@ -197,18 +198,15 @@ impl Logins {
         opened: Instant,
     ) -> Result<(Claims, Option<String>), Stop> {
         if let Some(until) = self.keys.renew(cx, source, opened) {
-            self.rate.take(cx.now, 1)?;
             return Err(Stop::AwaitKeys(until));
         }
-        match self.keys.get(source).filter(|keys| keys.set.candidates(jwt) > 0) {
-            // The limit also bounds the number of logins that wait for keys.
-            None => self.rate.take(cx.now, 1)?,
-            Some(keys) => match verify(&mut self.rate, cx.now, jwt, &keys.set, config) {
+        if let Some(keys) = self.keys.get(source).filter(|keys| keys.set.candidates(jwt) > 0) {
+            match verify(&mut self.rate, cx.now, jwt, &keys.set, config) {
                 Ok(claims) => return Ok((claims, keys.issuer.clone())),
                 // The issuer may have replaced a key without changing its ID.
                 Err(Stop::Refuse(Error::Invalid(_))) if !self.keys.is_pausing(cx.now, source) => {}
                 Err(stop) => return Err(stop),
-            },
+            }
         }
         Err(match self.await_keys(cx, source, opened)? {
             Ok(()) => jwt::Error::NoMatchingKey.into(),

@@ -1,7 +1,10 @@
-//! The limit on the signature checks of logins, which run on the leader's thread and need no token.
+//! The limits on logins, which run on the leader's thread and need no token.
+
+use std::collections::BTreeSet;
 
 use crate::api::Error;
 use crate::error::Busy;
+use crate::id::Ticket;
 use crate::time::{Duration, Instant};
 
 /// The sustained number of signature checks per second.
@@ -9,6 +12,30 @@ const PER_SECOND: u32 = 256;
 
 /// The time for which unused checks accumulate. It allows a burst of 512.
 const BURST: Duration = Duration::from_secs(2);
+
+/// The most logins that wait for keys. One burst of signature checks can verify all of them.
+const MAX_WAITERS: usize = 512;
+
+const BUSY: Error = Error::Busy { what: Busy::Logins, limit: PER_SECOND as u64 };
+
+/// The logins that wait for keys, and some that no longer do.
+#[derive(Debug, Default)]
+pub(in crate::agent) struct Waiters(BTreeSet<Ticket>);
+
+impl Waiters {
+    /// Lets a login wait. Fails if too many others are waiting, according to `is_waiting`.
+    pub(in crate::agent) fn admit(&mut self, ticket: Ticket, is_waiting: impl Fn(Ticket) -> bool) -> Result<(), Error> {
+        self.0.remove(&ticket);
+        if self.0.len() == MAX_WAITERS {
+            self.0.retain(|other| is_waiting(*other));
+        }
+        if self.0.len() == MAX_WAITERS {
+            return Err(BUSY);
+        }
+        self.0.insert(ticket);
+        Ok(())
+    }
+}
 
 /// A token bucket, represented by the time at which it is full again.
 #[derive(Debug, Default)]
@@ -22,7 +49,7 @@ impl RateLimit {
         let cost = (Duration::from_secs(1) / PER_SECOND).saturating_mul(u32::try_from(checks).unwrap_or(u32::MAX));
         let full_at = self.full_at.max(now) + cost;
         if full_at > now + BURST {
-            return Err(Error::Busy { what: Busy::Logins, limit: PER_SECOND.into() });
+            return Err(BUSY);
         }
         self.full_at = full_at;
         Ok(())
@@ -32,6 +59,14 @@ impl RateLimit {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn waiting_login_keeps_its_place_until_it_ends() {
+        let mut waiters = Waiters::default();
+        assert_eq!((0..1000).filter(|n| waiters.admit(Ticket(*n), |_| true).is_ok()).count(), MAX_WAITERS);
+        assert_eq!(waiters.admit(Ticket(0), |_| true), Ok(()));
+        assert_eq!(waiters.admit(Ticket(1000), |other| other != Ticket(0)), Ok(()));
+    }
 
     #[test]
     fn burst_is_followed_by_the_sustained_rate() {

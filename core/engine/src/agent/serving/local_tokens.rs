@@ -57,10 +57,15 @@ impl Agent {
         }
         authorize::name_authority(config, call);
         let Some(subject) = subject_of(call).filter(|_| config.server && config.acl.is_on()) else { return };
-        let is_lost = |name| self.membership.remote_router(name).is_none();
         let (is_for_primary, is_local) = (call.datacenter == config.acl.datacenter, call.datacenter.is_none());
+        let is_lost = |name| self.membership.remote_router(name).and_then(|router| router.first()).is_none();
+        let is_elsewhere = !is_for_primary && self.remote_datacenter(call).is_some();
+        let is_global = |token: &acl::Token| is_elsewhere && !token.is_stored_locally();
         let visits_own = match subject {
             Subject::NewLocal(_) if self.remote_datacenter(call).is_some_and(is_lost) && !is_for_primary => false,
+            // A token of the primary datacenter must stay manageable while the datacenter in `?dc=` is down.
+            Subject::Secret(secret) if self.store.token(secret).is_some_and(|token| is_global(token)) => false,
+            Subject::Accessor(accessor) if self.store.token_by_accessor(accessor).is_some_and(is_global) => false,
             Subject::List if is_local => self.store.has_own_acl_records(),
             // The server has already searched its own store for the tokens that it resolves.
             _ if !is_for_primary || !self.is_secondary_server() || matches!(caller, Caller::Internal(_)) => return,

@@ -261,6 +261,12 @@ impl Writer<'_> {
         let Some(before) = self.tables.by_accessor(accessor) else {
             return invalid(format!("Cannot find token \"{accessor}\""));
         };
+        // The rules of a login's token come from templates, which an update cannot name.
+        let kept = if before.auth_method().is_some() {
+            Token { rules: before.rules.clone(), syntax: before.syntax, ..Token::default() }
+        } else {
+            Token::default()
+        };
         let (id, before) = (before.id.clone(), before.details.clone().unwrap_or_default());
         if !spec.secret.is_empty() && spec.secret != id {
             return invalid("Changing a tokens SecretID is not permitted");
@@ -275,7 +281,7 @@ impl Writer<'_> {
             return invalid(format!("Cannot change expiration time of {accessor}"));
         }
         let details = TokenDetails { accessor, grants: self.stored_grants(spec.grants)?, resolved: None, ..*before };
-        Ok(self.set(Token { id, name: spec.description, details: Some(Box::new(details)), ..Token::default() }))
+        Ok(self.set(Token { id, name: spec.description, details: Some(Box::new(details)), ..kept }))
     }
 
     fn clone_token(&mut self, accessor: Uuid, description: String, stamp: Stamp) -> Result<Token, Error> {
