@@ -33,6 +33,9 @@ pub const MAX_KEY_PROOFS: usize = 64;
 /// The most certificates that a server signs per second.
 pub const SIGNATURES_PER_SECOND: u32 = 50;
 
+/// The longest lifetime that a client agent accepts in an answer. A huge value would overflow its renewal timer.
+const MAX_LIFETIME: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+
 /// The size of an uncompressed point on the curve P-256.
 const PUBLIC_KEY_BYTES: usize = 65;
 
@@ -187,7 +190,7 @@ impl Answer {
     /// Fails with the reason of a refusal, or if the bytes are not an answer.
     pub fn decode(bytes: &[u8]) -> Result<(Vec<Vec<u8>>, Duration), String> {
         match codec::decode(bytes) {
-            Ok(Self::Issued { chain, lifetime }) => Ok((chain, lifetime)),
+            Ok(Self::Issued { chain, lifetime }) => Ok((chain, lifetime.min(MAX_LIFETIME))),
             Ok(Self::Refused(why)) => Err(truncate(&why, 1024).into_owned()),
             Err(_) => Err("the server's answer is malformed".to_owned()),
         }
@@ -322,6 +325,12 @@ mod tests {
         assert!((0..bytes.len()).all(|length| CertificateRequest::decode(&bytes[..length]).is_err()));
         let keyless = CertificateRequest { public_key: Vec::new(), ..request(&[]) };
         assert!(CertificateRequest::decode(&keyless.encode()).is_err());
+    }
+
+    #[test]
+    fn lifetime_in_an_answer_is_bounded() {
+        let answer = Answer::Issued { chain: Vec::new(), lifetime: MAX_LIFETIME * 100 };
+        assert_eq!(Answer::decode(&answer.encode()), Ok((Vec::new(), MAX_LIFETIME)));
     }
 
     #[test]
