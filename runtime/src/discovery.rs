@@ -31,10 +31,6 @@ pub(crate) fn start(tasks: &TaskTracker, command: String) {
     let own = tasks.clone();
     tasks.spawn(async move {
         let output = run(&own, &command, discovery::TIMEOUT).await;
-        // The agent reports nothing if another entry of `retry_join` succeeds.
-        if let Err(cause) = &output {
-            tracing::warn!("agent: {}", discovery::failure(&command, cause));
-        }
         own.send(Input::Discovered { command, output });
     });
 }

@@ -207,6 +207,7 @@ fn log_pool(event: &PoolEvent, suffix: &str) {
         | PoolEvent::RefusedAgent { .. }
         | PoolEvent::KeyUnused { .. }
         | PoolEvent::RetryFailed { .. }
+        | PoolEvent::DiscoveryFailed { .. }
         | PoolEvent::RejoinFailed { .. }
         | PoolEvent::Unreadable { .. } => tracing::warn!("{line}"),
         PoolEvent::Joined { .. }
@@ -235,6 +236,7 @@ fn pool_line(event: &PoolEvent) -> String {
             format!("agent: Join failed: {reason}, retrying in {again_in:.1?}")
         }
         PoolEvent::GaveUp { .. }
+        | PoolEvent::DiscoveryFailed { .. }
         | PoolEvent::NameLost { .. }
         | PoolEvent::IdLost { .. }
         | PoolEvent::KeyUnused { .. } => format!("agent: {event}"),

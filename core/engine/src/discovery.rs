@@ -23,9 +23,29 @@ pub fn command_of(entry: &str) -> Option<&str> {
 /// credentials.
 #[must_use]
 pub fn failure(command: &str, cause: &str) -> String {
-    let first = command.split_whitespace().next().unwrap_or_default();
-    let program = first.split_once('=').map_or(first, |(variable, _)| variable);
-    format!("the discovery command {:?} {cause}", truncate(program, 128))
+    match program(command) {
+        Some(program) => format!("the discovery command {:?} {cause}", truncate(&program, 128)),
+        None => format!("the discovery command {cause}"),
+    }
+}
+
+/// Returns the first word of a command that is not a variable assignment, without its quotes. Returns `None` at any other
+/// shell syntax, such as a substitution, because the next word could then be part of a credential.
+fn program(command: &str) -> Option<String> {
+    let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    let is_assignment = |word: &str| word.split_once('=').is_some_and(|(name, _)| is_name(name));
+    let (mut word, mut quote) = (String::new(), None);
+    for c in command.chars().chain([' ']) {
+        match (quote, c) {
+            (None, '\'' | '"') => quote = Some(c),
+            (Some(open), _) if c == open => quote = None,
+            (None | Some('"'), '\\' | '`' | '(' | '{') | (None, ';' | '&' | '|' | '<' | '>' | '#') => return None,
+            (None, ' ' | '\t' | '\n') if word.is_empty() || is_assignment(&word) => word.clear(),
+            (None, ' ' | '\t' | '\n') => return Some(word).filter(|word| !word.contains('=')),
+            _ => word.push(c),
+        }
+    }
+    None
 }
 
 /// Splits the output of a command at white space and commas. The error completes the sentence of [`failure`].
@@ -52,6 +72,11 @@ mod tests {
     #[test]
     fn failure_omits_arguments_and_values() {
         assert_eq!(failure("discover key=secret", "failed"), "the discovery command \"discover\" failed");
-        assert!(!failure("KEY=secret discover", "failed").contains("secret"));
+        for command in ["KEY=secret find", "A='a (secret'  B=\"it's secret\" C=$D 'find' secret"] {
+            assert_eq!(failure(command, "failed"), "the discovery command \"find\" failed");
+        }
+        for command in ["A=$(echo secret) find", "A=a\\ secret find", "A=a;find secret", "A='a secret", "/a=b secret"] {
+            assert_eq!(failure(command, "failed"), "the discovery command failed");
+        }
     }
 }

@@ -492,6 +492,12 @@ pub enum PoolEvent {
         /// The time between two attempts.
         again_in: Duration,
     },
+    /// A discovery command has failed in an attempt of `retry_join` that succeeded nevertheless.
+    #[error("{reason}")]
+    DiscoveryFailed {
+        /// The program's name and the cause of the failure.
+        reason: String,
+    },
     /// The state file of the pool from a previous run is unreadable.
     #[error("cannot read {file}, so it will be recreated: {reason}")]
     Unreadable {

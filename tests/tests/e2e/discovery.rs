@@ -34,6 +34,23 @@ fn command_runs_again_until_it_prints_an_address() {
 }
 
 #[test]
+fn failure_is_logged_once_whether_or_not_the_join_succeeds() {
+    let (server, directory) = (Agent::dev(), tempfile::tempdir().unwrap());
+    let reachable = format!("-retry-join=127.0.0.1:{}", server.gossip().port());
+    for (name, other, outcome) in [("a", None, "Join failed"), ("b", Some(reachable), "Join completed")] {
+        let mut options = cluster::client(name, directory.path());
+        options.extend(["-retry-join=exec=false", "-retry-max=9", "-retry-interval=1h"].map(str::to_owned));
+        options.extend(other);
+        let client = Agent::start(&options);
+        until(outcome, || {
+            let output = client.output();
+            (output.contains(outcome) && output.contains("exited with code 1")).then_some(())
+        });
+        assert_eq!(client.output().matches("exited with code 1").count(), 1, "{}", client.output());
+    }
+}
+
+#[test]
 fn command_finds_another_datacenter() {
     let first = Agent::start(&["-dev", "-node=one", "-serf-wan-port=0"]);
     let port = first.get("/v1/agent/members?wan=1").json()[0]["Port"].clone();
@@ -46,6 +63,7 @@ fn command_finds_another_datacenter() {
 fn failures_name_their_cause_and_no_arguments() {
     for (entry, why) in [
         ("exec=true secret", "\"true\" printed no addresses"),
+        ("exec=PW=secret false", "\"false\" exited with code 1"),
         ("exec=yes secret", "printed more than 256 KiB"),
         ("exec=/no/such/program secret", "exited with code 127"),
         ("exec=echo exec=true", "exec= is allowed only in the settings"),

@@ -134,6 +134,8 @@ struct Join {
     /// The number of addresses that are this agent's own.
     own: usize,
     errors: Vec<String>,
+    /// The failures of discovery commands, which are reported even if the join succeeds.
+    command_errors: Vec<String>,
 }
 
 /// The agent's context, and the pool to be joined.
@@ -254,8 +256,8 @@ impl Joins {
             self.timers.set(Due::Discover(id), context.cx.now + DISCOVER_TIMEOUT);
             context.cx.output(Output::Discover { command: command.clone() });
         }
-        let (hosts, awaited, errors) = Default::default();
-        self.open.insert(id, Join { purpose, commands, hosts, awaited, joined: 0, own: 0, errors });
+        let (hosts, awaited, errors, command_errors) = Default::default();
+        self.open.insert(id, Join { purpose, commands, hosts, awaited, joined: 0, own: 0, errors, command_errors });
         self.add_addresses(context, id, &addresses);
         self.maybe_end(context, id);
     }
@@ -306,7 +308,7 @@ impl Joins {
         join.commands.remove(command);
         match output.clone().and_then(|output| discovery::addresses(&output)) {
             Ok(found) => self.add_addresses(context, id, &found[..found.len().min(MAX_ADDRESSES)]),
-            Err(cause) => join.errors.push(discovery::failure(command, &cause)),
+            Err(cause) => join.command_errors.push(discovery::failure(command, &cause)),
         }
         self.maybe_end(context, id);
     }
@@ -315,7 +317,7 @@ impl Joins {
     fn give_up_discovering(&mut self, context: &mut JoinContext<'_>, id: JoinId) {
         let Some(join) = self.open.get_mut(&id) else { return };
         let commands = std::mem::take(&mut join.commands);
-        join.errors.extend(commands.iter().map(|command| discovery::failure(command, "timed out")));
+        join.command_errors.extend(commands.iter().map(|command| discovery::failure(command, "timed out")));
         self.maybe_end(context, id);
     }
 
@@ -386,7 +388,7 @@ impl Joins {
         {
             return;
         }
-        let Some(Join { purpose, joined, own, errors, .. }) = open.remove(&id) else { return };
+        let Some(Join { purpose, joined, own, errors, command_errors, .. }) = open.remove(&id) else { return };
         self.timers.clear(&Due::Resolve(id));
         self.timers.clear(&Due::Discover(id));
         match purpose {
@@ -395,7 +397,7 @@ impl Joins {
                 let reply = if any { Ok(Response::Joined(joined + own)) } else { Err(Error::JoinFailed(errors)) };
                 context.cx.act(Action::Reply(ticket, reply));
             }
-            Purpose::Retry => self.end_retry(context, joined, own, errors),
+            Purpose::Retry => self.end_retry(context, joined, own, errors, command_errors),
         }
     }
 
@@ -406,11 +408,12 @@ impl Joins {
         joined: usize,
         own: usize,
         errors: Vec<String>,
+        command_errors: Vec<String>,
     ) {
         // Being joined by another agent counts as success, but reaching only our own address does not. Nor do other
         // members of the WAN pool, which always has this datacenter's servers.
         let has_other_members = self.pool == Pool::Lan && gossip.live() > 1;
-        let is_success = joined > 0 || has_other_members || errors.is_empty();
+        let is_success = joined > 0 || has_other_members || (errors.is_empty() && command_errors.is_empty());
         let Retry { interval, max: most, .. } = self.pool.retry(&cx.config);
         // Agents that start together find each other sooner. With `retry_max`, early attempts would shorten the time that
         // the operator has allowed.
@@ -418,6 +421,9 @@ impl Joins {
         let again_in = if is_early { interval.min(FIRST_RETRY * (1 << self.attempts.min(16))) } else { interval };
         self.timers.set(Due::Retry, cx.now + again_in);
         if is_success {
+            for reason in command_errors {
+                self.pool.notify(cx, PoolEvent::DiscoveryFailed { reason });
+            }
             let is_new = !std::mem::replace(&mut self.was_joined, true) || self.attempts > 0;
             self.attempts = 0;
             if is_new {
@@ -426,7 +432,7 @@ impl Joins {
             return;
         }
         self.attempts = self.attempts.saturating_add(1);
-        let (attempt, reason) = (self.attempts, Error::JoinFailed(errors).to_string());
+        let (attempt, reason) = (self.attempts, Error::JoinFailed([command_errors, errors].concat()).to_string());
         if self.was_joined {
             // After one success it retries for ever, and reports only the first failure.
             if attempt == 1 {
