@@ -26,8 +26,9 @@ pub fn validate(paths: &[PathBuf], format: &str) -> Result<Vec<String>, String> 
     if let Some(why) = plan.start_error {
         return Err(why);
     }
-    Certificates::load(&plan)?;
-    Ok([files.warnings, plan.warnings].concat())
+    let mut certificate_warnings = Vec::new();
+    Certificates::load_reporting(&plan, &mut |warning| certificate_warnings.push(warning))?;
+    Ok([files.warnings, plan.warnings, certificate_warnings].concat())
 }
 
 #[cfg(test)]

@@ -115,6 +115,9 @@ impl Instance {
             Ok::<_, String>(plan)
         };
         let plan = unblock(read).await?;
+        for warning in &plan.warnings {
+            warn!("agent: {warning}");
+        }
         let default_token = || self.running.handle().view().config().acl.token.clone();
         let token_before = default_token();
         // The tokens come first, as new services may need them.

@@ -10,7 +10,8 @@ use rustls::server::{ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{
-    CertificateError, ClientConfig, ConfigBuilder, RootCertStore, ServerConfig, SupportedProtocolVersion, WantsVerifier,
+    CertificateError, ClientConfig, ConfigBuilder, RootCertStore, ServerConfig, SignatureAlgorithm,
+    SupportedProtocolVersion, WantsVerifier,
 };
 
 use super::trust::{self, Trust};
@@ -140,6 +141,23 @@ impl Material {
             Err(error) if !trust::is_self_signed(certificate) => trust::unusable(&error, certificate),
             _ => None,
         }
+    }
+
+    /// Returns a warning if the list of cipher suites allows TLS 1.2, but only with keys of another type than the own key.
+    #[must_use]
+    pub fn cipher_suite_warning(&self) -> Option<String> {
+        let issued = self.issued.as_ref().map(|_| SignatureAlgorithm::ECDSA);
+        let key = self.identity.as_ref().map(|identity| identity.key.algorithm()).or(issued)?;
+        let mut suites = self.suites.provider().cipher_suites;
+        suites.retain(|suite| suite.tls13().is_none() && self.min_version == MinVersion::Tls12);
+        if suites.is_empty() || suites.iter().any(|suite| suite.usable_for_signature_algorithm(key)) {
+            return None;
+        }
+        let family = if key == SignatureAlgorithm::RSA { "RSA" } else { "ECDSA" };
+        Some(format!(
+            "none of the TLS 1.2 suites in tls_cipher_suites matches the certificate's {key:?} key, so only TLS 1.3 \
+             connections are accepted: add a suite that begins with TLS_ECDHE_{family}_WITH_"
+        ))
     }
 
     /// Returns the configuration of a server for clients that verify its name, such as that of the HTTP API.

@@ -6,7 +6,7 @@ use lictor_tests::agent::Process;
 use lictor_tests::{Agent, cluster, require_program, until};
 use serde_json::{Value, json};
 
-use crate::tls::{Authority, https_port};
+use crate::tls::{Authority, https_port, lictor, told};
 
 #[test]
 fn https_accepts_only_the_listed_suites() {
@@ -41,6 +41,24 @@ fn https_accepts_only_the_listed_suites() {
     configure(json!({ "tls": { "defaults": { "tls_cipher_suites": list }, "https": own } }));
     assert_eq!(agent.ask("PUT", "/v1/agent/reload", b"").text(), "");
     assert_eq!(accepted(), [false, true]);
+}
+
+#[test]
+fn reload_and_validate_warn_of_suites_that_cannot_be_used() {
+    let authority = Authority::new();
+    authority.run(&["cert", "create", "-server"]);
+    let configure =
+        |list: &str| authority.config("agent.json", "dc1-server-consul-0", &json!({ "tls_cipher_suites": list }));
+    let agent = Agent::start(&["-dev", &configure("TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384")]);
+    let warnings = ["ignoring obsolete cipher suites", "matches the certificate's ECDSA key"];
+    assert!(!warnings.iter().any(|warning| agent.output().contains(warning)), "{}", agent.output());
+    configure("TLS_RSA_WITH_AES_128_CBC_SHA,TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384");
+    assert_eq!(agent.ask("PUT", "/v1/agent/reload", b"").text(), "");
+    let validated = told(&lictor("", &["validate", &authority.text("agent.json")]).output().unwrap());
+    for warning in warnings {
+        until(warning, || agent.output().contains(warning).then_some(()));
+        assert!(validated.contains(warning), "{validated}");
+    }
 }
 
 #[test]

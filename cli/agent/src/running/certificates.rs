@@ -24,9 +24,14 @@ pub(crate) struct Certificates {
 impl Certificates {
     /// Loads the certificates that the plan names, and checks that they satisfy its settings.
     pub(crate) fn load(plan: &Plan) -> Result<Self, String> {
+        Self::load_reporting(plan, &mut log_warning)
+    }
+
+    /// Works like [`load`](Self::load), but passes warnings to `report` instead of logging them.
+    pub(crate) fn load_reporting(plan: &Plan, report: &mut dyn FnMut(String)) -> Result<Self, String> {
         let Tls { policy, verify_clients, .. } = &plan.tls;
         let issued = plan.tls.requested_names.clone().map(Issued::new);
-        let (material, https_material) = load(plan, issued.as_ref())?;
+        let (material, https_material) = load(plan, issued.as_ref(), report)?;
         let peers = uses_tls(&plan.tls).then(|| PeerTls::new(policy.clone(), &material)).transpose();
         let https = (!plan.https.is_empty()).then(|| https_material.server(*verify_clients)).transpose();
         Ok(Self {
@@ -57,7 +62,7 @@ impl Certificates {
         if self.issued.is_none() && plan.tls.requested_names.is_some() {
             return Err("auto_encrypt.tls cannot be enabled by a reload: restart the agent".to_owned());
         }
-        let (material, https_material) = load(plan, self.issued.as_ref())?;
+        let (material, https_material) = load(plan, self.issued.as_ref(), &mut log_warning)?;
         let https = self.https.as_ref().map(|acceptor| Ok((acceptor, https_material.server(plan.tls.verify_clients)?)));
         let https = https.transpose().map_err(|error: lictor_runtime::tls::Error| format!("HTTPS: {error}"))?;
         if let Some(peers) = &self.peers {
@@ -81,25 +86,41 @@ impl Certificates {
     }
 }
 
+fn log_warning(warning: impl std::fmt::Display) {
+    warn!("agent: {warning}");
+}
+
 /// Returns whether there is any setting for TLS between agents.
 fn uses_tls(Tls { files, policy, .. }: &Tls) -> bool {
     *files != Files::default() || *policy != Policy { server_name: policy.server_name.clone(), ..Policy::default() }
 }
 
 /// Loads the certificates for other agents, and those for HTTPS.
-fn load(plan: &Plan, issued: Option<&Arc<Issued>>) -> Result<(Material, Material), String> {
+fn load(
+    plan: &Plan,
+    issued: Option<&Arc<Issued>>,
+    report: &mut dyn FnMut(String),
+) -> Result<(Material, Material), String> {
     let Tls { files, https_files, suites, https_suites, .. } = &plan.tls;
-    let material = load_files(files)?;
+    let material = load_files(files, report)?;
     let is_shared = files == https_files || plan.https.is_empty();
-    let https_material = if is_shared { material.clone() } else { load_files(https_files)? };
+    let https_material = if is_shared { material.clone() } else { load_files(https_files, report)? };
     let complete = |material: Material, suites| material.with_cipher_suites(suites).with_issued(issued.cloned());
-    Ok((complete(material, suites.clone()), complete(https_material, https_suites.clone())))
+    let (material, https_material) =
+        (complete(material, suites.clone()), complete(https_material, https_suites.clone()));
+    if let Some(why) = material.cipher_suite_warning() {
+        report(format!("TLS between agents: {why}"));
+    }
+    if let Some(why) = https_material.cipher_suite_warning().filter(|_| !plan.https.is_empty()) {
+        report(format!("HTTPS: {why}"));
+    }
+    Ok((material, https_material))
 }
 
-fn load_files(files: &Files) -> Result<Material, String> {
+fn load_files(files: &Files, report: &mut dyn FnMut(String)) -> Result<Material, String> {
     let material = Material::load(files).map_err(|error| error.to_string())?;
     if let Some((why, file)) = material.warning().zip(files.cert_file.as_ref()) {
-        warn!("agent: peers and clients will reject the certificate {}: {why}", file.display());
+        report(format!("peers and clients will reject the certificate {}: {why}", file.display()));
     }
     Ok(material)
 }
