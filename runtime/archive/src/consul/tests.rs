@@ -371,6 +371,8 @@ fn legacy_rules_keep_the_meaning_that_the_writer_of_the_archive_gives_them() {
 
 #[test]
 fn local_tokens_stay_local_and_login_tokens_keep_their_rules() {
+    use serde_json::json;
+
     let (rules, services) = ("query_prefix \"\" { policy = \"read\" }", json!([{ "ServiceName": "web" }]));
     let (read, _) = read_back(&archive_of(&[
         indexed(17, json!({ "SecretID": "a", "Local": true })),
