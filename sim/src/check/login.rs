@@ -31,7 +31,7 @@ const MARK_DIGITS: usize = 6;
 /// The group that [`Binding::Operators`] selects, and the service identity that it grants.
 pub(crate) const OPERATORS: &str = "operators";
 
-/// What clients know about the existence of a method, a rule or a token.
+/// The creation and deletion of an auth method, a binding rule or a token, as observed by clients.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Existence {
     /// The time at which the creation was acknowledged.

@@ -233,7 +233,8 @@ impl Workload for Logins {
         Ok(())
     }
 
-    /// The drill follows that of access control. Each step has a limit of its own.
+    /// Returns a generous limit, because the login drill starts only after the access control drill has ended. Each step
+    /// also has its own timeout.
     fn time_to_converge(&self, _: &World) -> Duration {
         Duration::from_secs(3_600)
     }
