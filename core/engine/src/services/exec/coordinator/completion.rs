@@ -18,7 +18,9 @@ impl Coordinator {
             .map(|(name, _)| name.clone())
             .collect();
         for node in silent {
-            self.node_ended(node, false);
+            if self.rollout.as_mut().is_some_and(|rollout| rollout.give_up(&node)) {
+                self.notify(CoordinatorEvent::Stopped { node });
+            }
         }
     }
 

@@ -557,18 +557,20 @@ impl Coordinator {
             self.quiet_since = now;
             let ended = match &event {
                 CoordinatorEvent::Ended { node, code } => Some((node.clone(), *code == 0)),
+                CoordinatorEvent::Acknowledged(node)
+                | CoordinatorEvent::Heartbeat(node)
+                | CoordinatorEvent::Wrote { node, .. } => {
+                    self.rollout.iter_mut().for_each(|rollout| rollout.handle_activity(node, now));
+                    None
+                }
                 _ => None,
             };
             self.notify(event);
-            if let Some((node, success)) = ended {
-                self.node_ended(node, success);
+            if let Some((node, success)) = ended
+                && self.rollout.as_mut().is_some_and(|rollout| rollout.handle_end(&node, success))
+            {
+                self.notify(CoordinatorEvent::Stopped { node });
             }
-        }
-    }
-
-    fn node_ended(&mut self, node: String, success: bool) {
-        if self.rollout.as_mut().is_some_and(|rollout| rollout.handle_end(&node, success)) {
-            self.notify(CoordinatorEvent::Stopped { node });
         }
     }
 

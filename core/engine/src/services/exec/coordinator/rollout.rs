@@ -1,6 +1,6 @@
 //! Rollout: starts the command on some nodes at a time, and stops when it fails on too many.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
 
 use super::options::{Canary, Options};
@@ -16,6 +16,8 @@ pub(super) struct Rollout {
     waiting: VecDeque<String>,
     /// Nodes that were started and have not ended, with the time when they were started.
     running: BTreeMap<String, Instant>,
+    /// Nodes that were counted as failed because they were silent, and whose command may still be running.
+    given_up: BTreeSet<String>,
     /// Limit of nodes that run the command at a time.
     parallel: usize,
     /// Number of canaries that still have to succeed before the other nodes start.
@@ -38,6 +40,7 @@ impl Rollout {
             canaries_waiting: canaries,
             waiting,
             running: BTreeMap::new(),
+            given_up: BTreeSet::new(),
             tolerated_failures: options.max_failures,
             stopped: false,
             max_name_bytes: NAMES_BYTES.saturating_sub(options.service.len() + options.tag.len()),
@@ -79,9 +82,24 @@ impl Rollout {
         self.running.iter().map(|(name, started_at)| (name, *started_at))
     }
 
+    /// Counts a silent node as failed and frees its slot. Returns whether that stops the rollout.
+    pub(super) fn give_up(&mut self, name: &str) -> bool {
+        let stops = self.handle_end(name, false);
+        self.given_up.insert(name.to_owned());
+        stops
+    }
+
+    /// Records that a node is running the command. If it was given up, it occupies a slot again and the job waits for it.
+    pub(super) fn handle_activity(&mut self, name: &str, now: Instant) {
+        if self.given_up.contains(name) {
+            self.running.entry(name.to_owned()).or_insert(now);
+        }
+    }
+
     /// Takes the end of the command on a node. Returns whether that stops the rollout.
     pub(super) fn handle_end(&mut self, name: &str, success: bool) -> bool {
-        if self.running.remove(name).is_none() {
+        let is_counted = self.given_up.remove(name);
+        if self.running.remove(name).is_none() || is_counted {
             return false;
         }
         if success {

@@ -650,6 +650,14 @@ fn silent_node_fails_a_rollout() {
 }
 
 #[test]
+fn rollout_waits_for_a_node_that_acknowledges_after_it_was_given_up() {
+    let options = Options { max_parallel: Some(2), ..Options::default() };
+    let late = [(2500, Action::Acknowledge), (5000, Action::Exit(0))];
+    let world = World::new("uptime", options).plain("a", 3000, 0).node("b", &late).run();
+    assert_eq!((world.summary().completed, world.summary().unfinished), (2, Vec::<String>::new()));
+}
+
+#[test]
 fn slow_event_request_does_not_stop_a_rollout() {
     let options = Options { max_parallel: Some(1), ..Options::default() };
     let mut world = World::new("uptime", options).plain("a", 500, 0).plain("b", 300, 0);
