@@ -59,8 +59,11 @@ impl Certificates {
     /// Replaces the certificates and the `verify_*` settings with those of a new plan. Open connections are not
     /// affected. On error, nothing changes.
     pub(crate) fn reload(&self, plan: &Plan) -> Result<(), String> {
-        if self.issued.is_none() && plan.tls.requested_names.is_some() {
-            return Err("auto_encrypt.tls cannot be enabled by a reload: restart the agent".to_owned());
+        // Disabling it would keep the issued certificate, but drop the verification of servers that the setting implies.
+        let is_wanted = plan.tls.requested_names.is_some();
+        if is_wanted != self.issued.is_some() {
+            let change = if is_wanted { "enabled" } else { "disabled" };
+            return Err(format!("auto_encrypt.tls cannot be {change} by a reload: restart the agent"));
         }
         let (material, https_material) = load(plan, self.issued.as_ref(), &mut log_warning)?;
         let https = self.https.as_ref().map(|acceptor| Ok((acceptor, https_material.server(plan.tls.verify_clients)?)));
