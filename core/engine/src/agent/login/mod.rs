@@ -76,6 +76,7 @@ pub(super) fn check_size(login: &Login) -> Result<(), Error> {
 /// An auth method with its configuration and rules in parsed form.
 #[derive(Debug)]
 struct Compiled {
+    name: String,
     config: JwtConfig,
     bindings: Vec<Binding>,
 }
@@ -164,8 +165,8 @@ impl Logins {
         let config = &compiled.config;
         jwt.check_algorithm(&config.algorithms)?;
         let (claims, issuer) = match &config.source {
-            KeySource::Fixed(keys) => (verify(&mut self.rate, cx.now, &jwt, keys, config)?, None),
-            KeySource::Remote(source) => self.verify_remotely(cx, &jwt, (source, config), opened)?,
+            KeySource::Fixed(keys) => (verify(&mut self.rate, cx.now, &jwt, keys, &compiled)?, None),
+            KeySource::Remote(source) => self.verify_remotely(cx, &jwt, (source, &compiled), opened)?,
         };
         let time = cx.config.time_of_day(cx.now);
         let time = time.ok_or_else(|| invalid("cannot verify the JWT: the leader has no wall-clock time"))?;
@@ -194,14 +195,14 @@ impl Logins {
         &mut self,
         cx: &mut Context,
         jwt: &Jwt,
-        (source, config): (&KeyUrl, &JwtConfig),
+        (source, method): (&KeyUrl, &Compiled),
         opened: Instant,
     ) -> Result<(Claims, Option<String>), Stop> {
         if let Some(until) = self.keys.renew(cx, source, opened) {
             return Err(Stop::AwaitKeys(until));
         }
         if let Some(keys) = self.keys.get(source).filter(|keys| keys.set.candidates(jwt) > 0) {
-            match verify(&mut self.rate, cx.now, jwt, &keys.set, config) {
+            match verify(&mut self.rate, cx.now, jwt, &keys.set, method) {
                 Ok(claims) => return Ok((claims, keys.issuer.clone())),
                 // The issuer may have replaced a key without changing its ID.
                 Err(Stop::Refuse(Error::Invalid(_))) if !self.keys.is_pausing(cx.now, source) => {}
@@ -232,16 +233,16 @@ impl Logins {
         }
         let bindings = store.binding_rules(&method.name).filter_map(|rule| Binding::compile(rule).ok());
         let config = method.jwt_config().map_err(invalid)?;
-        let compiled = Arc::new(Compiled { config, bindings: bindings.collect() });
+        let compiled = Arc::new(Compiled { name: method.name.clone(), config, bindings: bindings.collect() });
         self.compiled.insert(method.name.clone(), Arc::clone(&compiled));
         Ok(compiled)
     }
 }
 
 /// Verifies a signature within the rate limit.
-fn verify(rate: &mut RateLimit, now: Instant, jwt: &Jwt, keys: &KeySet, config: &JwtConfig) -> Result<Claims, Stop> {
-    rate.take(now, keys.candidates(jwt))?;
-    Ok(jwt.verify(keys, &config.algorithms)?)
+fn verify(rate: &mut RateLimit, now: Instant, jwt: &Jwt, keys: &KeySet, method: &Compiled) -> Result<Claims, Stop> {
+    rate.take(now, &method.name, keys.candidates(jwt))?;
+    Ok(jwt.verify(keys, &method.config.algorithms).inspect_err(|_| rate.record_failure(now, &method.name))?)
 }
 
 fn check_locality(cx: &Context, method: &AuthMethod) -> Result<(), Stop> {

@@ -1,6 +1,6 @@
 //! The limits on logins, which run on the leader's thread and need no token.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::api::Error;
 use crate::error::Busy;
@@ -38,21 +38,33 @@ impl Waiters {
 }
 
 /// A token bucket, represented by the time at which it is full again.
+///
+/// An auth method that has recently seen a wrong signature cannot use the last half of the bucket. A flood of such JWTs
+/// therefore leaves checks for the other methods.
 #[derive(Debug, Default)]
 pub(super) struct RateLimit {
     full_at: Instant,
+    /// The time of each method's last wrong signature.
+    failed_at: BTreeMap<String, Instant>,
 }
 
 impl RateLimit {
-    /// Takes `checks` signature checks from the bucket. Fails and takes none if too few are left.
-    pub(super) fn take(&mut self, now: Instant, checks: usize) -> Result<(), Error> {
+    /// Takes `checks` signature checks from the bucket. Fails and takes none if too few are left for the method.
+    pub(super) fn take(&mut self, now: Instant, method: &str, checks: usize) -> Result<(), Error> {
         let cost = (Duration::from_secs(1) / PER_SECOND).saturating_mul(u32::try_from(checks).unwrap_or(u32::MAX));
         let full_at = self.full_at.max(now) + cost;
-        if full_at > now + BURST {
+        let has_failed = self.failed_at.get(method).is_some_and(|at| now < *at + BURST);
+        if full_at > now + if has_failed { BURST / 2 } else { BURST } {
             return Err(BUSY);
         }
         self.full_at = full_at;
         Ok(())
+    }
+
+    /// Records a wrong signature.
+    pub(super) fn record_failure(&mut self, now: Instant, method: &str) {
+        self.failed_at.retain(|_, at| now < *at + BURST);
+        self.failed_at.insert(method.to_owned(), now);
     }
 }
 
@@ -72,8 +84,16 @@ mod tests {
     fn burst_is_followed_by_the_sustained_rate() {
         let mut limit = RateLimit::default();
         let mut allowed = |seconds, checks| {
-            (0..1000).filter(|_| limit.take(Instant::ZERO + Duration::from_secs(seconds), checks).is_ok()).count()
+            (0..1000).filter(|_| limit.take(Instant::ZERO + Duration::from_secs(seconds), "a", checks).is_ok()).count()
         };
         assert_eq!([allowed(0, 1), allowed(1, 1), allowed(2, 64), allowed(60, 1)], [512, 256, 4, 512]);
+    }
+
+    #[test]
+    fn wrong_signatures_leave_half_of_the_checks_for_other_methods() {
+        let mut limit = RateLimit::default();
+        limit.record_failure(Instant::ZERO, "flooded");
+        let mut allowed = |method| (0..1000).filter(|_| limit.take(Instant::ZERO, method, 1).is_ok()).count();
+        assert_eq!([allowed("flooded"), allowed("other")], [256, 256]);
     }
 }
