@@ -5,6 +5,7 @@ mod out;
 
 mod acl;
 mod agent;
+mod background;
 mod catalog;
 mod completion;
 mod configtest;

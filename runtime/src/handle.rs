@@ -114,6 +114,11 @@ impl Handle {
         answer.await.ok()
     }
 
+    /// Has the agent publish the state of its scheduled snapshots. A stopped agent ignores it.
+    pub fn report_backups(&self, report: lictor_core::backup::Report) {
+        let _ = self.events.send(Event::Input(Input::Backups(report)));
+    }
+
     /// Returns the agent's clock.
     #[must_use]
     pub fn clock(&self) -> Clock {

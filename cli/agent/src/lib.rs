@@ -17,12 +17,14 @@
 // 1. `version`, `blocking`, `support`, `notify`, `pid_file`, `registered`: small helpers
 // 2. `watch`: watch definitions and handlers
 // 3. `settings`: the table of settings, and the parsers of files and options
-// 4. `log`, `metrics`
+// 4. `log`, `audit`, `backup`, `metrics`
 // 5. `plan`, `inputs`, `auto_ports`: defaults and validation
 // 6. `running`, `configtest`: sockets, certificates, and the start of the servers
 // 7. `instance`: reloads
 // 8. `embedded`, `daemon`: the two entry points
+mod audit;
 mod auto_ports;
+mod backup;
 mod blocking;
 mod configtest;
 pub mod daemon;

@@ -29,6 +29,8 @@ pub(super) fn of(cluster: &Cluster) -> Value {
         "Clients": { "Alive": alive, "Failed": failed },
         "Services": cluster.catalog.as_ref().map(|catalog| catalog.services),
         "CriticalChecks": cluster.catalog.as_ref().map(|catalog| &catalog.critical),
+        "Backup": cluster.background.backup_json(),
+        "Audit": cluster.background.audit_json(),
         "SyncFailure": cluster.sync_failure,
         "ReplicationFailure": replication.and_then(|it| it.last_error_message.as_ref()).filter(|it| !it.is_empty()),
     })

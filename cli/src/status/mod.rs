@@ -13,6 +13,7 @@ use hyper::StatusCode;
 use lictor_core::api::health::SERVER_SERVICE;
 use lictor_core::api::operator::Writes;
 
+use crate::background::Background;
 use crate::client::{AgentOptions, Client, Error, Refusal};
 use crate::explain;
 use crate::format::Format;
@@ -75,6 +76,7 @@ struct Cluster {
     sync_failure: Option<String>,
     /// `None` without access control, or if no leader answers.
     replication: Option<AclReplication>,
+    background: Background,
 }
 
 #[derive(Debug)]
@@ -159,7 +161,8 @@ impl Cluster {
             Leadership::Led(_) if has_tokens => client.call(|api| api.acl().replication()).ok(),
             _ => None,
         };
-        Ok(Self { datacenter, members, leadership, catalog, sync_failure, replication })
+        let background = Background::of(&members, &own);
+        Ok(Self { datacenter, members, leadership, catalog, sync_failure, replication, background })
     }
 
     fn verdict(&self) -> Verdict {

@@ -33,6 +33,7 @@ pub(super) fn of(cluster: &Cluster) -> String {
         screen += &(table(&[vec![titles], rows].concat()) + "\n");
     }
     screen += &(clients(cluster) + &services(cluster));
+    screen += &cluster.background.lines();
     if let Some(cause) = &cluster.sync_failure {
         // Writing to a `String` cannot fail.
         let _ = writeln!(screen, "This agent is out of sync with the catalog: {}", one_line(cause));
@@ -319,6 +320,7 @@ mod tests {
             catalog: Some(Catalog { services: 4, critical: Vec::new() }),
             sync_failure: None,
             replication: None,
+            background: Default::default(),
         }
     }
 

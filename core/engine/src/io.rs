@@ -159,6 +159,8 @@ pub enum Input {
         /// The body of a response with status 200, or the reason for the failure. The reason never quotes the body.
         result: Result<Bytes, String>,
     },
+    /// The state of this server's scheduled snapshots, which the agent publishes in its gossip tags.
+    Backups(crate::backup::Report),
 }
 
 /// An HTTP `GET` request.

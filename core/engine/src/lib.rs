@@ -17,6 +17,7 @@
 //! | [`config`] | its configuration |
 //! | [`notice`] | its notices for operators, tests and checkers |
 //! | [`recovery`] | its recovery from all its files |
+//! | [`backup`] | the schedule of its snapshots for operators |
 //! | [`protocol`] | versions of its messages and log entries |
 //!
 //! | the API | |
@@ -76,6 +77,7 @@
 pub mod agent;
 pub mod api;
 pub mod auto_encrypt;
+pub mod backup;
 pub mod config;
 pub mod discovery;
 mod disk;

@@ -19,6 +19,7 @@
 //!
 //! | module | subject |
 //! |---|---|
+//! | [`audit`] | the records of the audit log |
 //! | `translate` | **start here**: the steps from a request to a [`Question`] |
 //! | [`routes`], `reference` | the table of all routes, and its page in the manual |
 //! | `question`, `respond` | the conversion of the agent's reply into a response |
@@ -30,6 +31,7 @@
 //! | [`definition`], `unsupported_fields`, `fields`, [`go_json`] | decoding of JSON bodies by Consul's lenient rules |
 //! | [`response`], `json_writer`, [`body_writer`] | status codes, headers and bodies |
 
+pub mod audit;
 pub mod body_writer;
 mod cache_headers;
 mod cross_origin;

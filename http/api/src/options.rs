@@ -49,6 +49,11 @@ pub trait Process: fmt::Debug + Send + Sync {
 
     /// Returns further keys of the section `DebugConfig`.
     fn debug_config(&self) -> Map<String, Value>;
+
+    /// Returns further sections of `Stats`.
+    fn statistics(&self) -> Map<String, Value> {
+        Map::new()
+    }
 }
 
 /// TLS settings of an agent, with the names of Consul's configuration keys.

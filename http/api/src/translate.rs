@@ -302,7 +302,7 @@ fn token(headers: &HeaderMap) -> Option<String> {
 
 /// Returns whether a request may change something. As in Consul 0.7, some endpoints that write accept any method, so a `GET` counts
 /// as a read only if its route lists that method.
-fn is_write(method: &Method, path: &[u8]) -> bool {
+pub(crate) fn is_write(method: &Method, path: &[u8]) -> bool {
     !matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS)
         || matches!(routes::find(method, path), Found::Route(route, _) if !route.has(&Method::GET))
 }

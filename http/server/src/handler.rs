@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Instant, SystemTime};
 
 use bytes::{Buf, Bytes};
+use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt as _};
 use hyper::body::Incoming;
 use hyper::service::{Service, service_fn};
@@ -18,6 +19,7 @@ use warp::http::header::{CONTENT_LENGTH, EXPECT};
 use warp::http::request::Parts;
 use warp::http::{HeaderName, HeaderValue, Method, Request, StatusCode};
 
+use crate::audit::{self, Auditor};
 use crate::backend::Backend;
 use crate::client::Client;
 use crate::coalesce::Lists;
@@ -63,6 +65,7 @@ struct Handler {
     remarks: Remarks,
     log: RequestLog,
     ui: Option<Ui>,
+    auditor: Option<Arc<Auditor>>,
 }
 
 /// Returns the service that handles every request through `call`.
@@ -118,10 +121,16 @@ impl Handler {
             }
             header
         });
+        let auditor = hooks.audit.clone().map(|sink| Auditor::new(sink, &call));
+        let (api_call, ui_call) = match &auditor {
+            Some(auditor) => (auditor.api_backend(), auditor.ui_backend()),
+            None => (Arc::clone(&call), Arc::clone(&call)),
+        };
         Self {
+            auditor,
             api: Api::new(api_options(options, &hooks)),
-            lists: Lists::new(Arc::clone(&call), memory.clone()),
-            ui: Ui::new(&call, &memory, options),
+            lists: Lists::new(api_call, memory.clone()),
+            ui: Ui::new(&ui_call, &memory, options),
             context: Context { call, hooks, memory, limits, has_acl: options.acl_datacenter.is_some() },
             endpoints: Endpoints::new(options),
             refused,
@@ -152,7 +161,10 @@ impl Handler {
         let body = body.map(|chunk| chunk.map(|mut chunk| chunk.copy_to_bytes(chunk.remaining())));
         let mut body = pin!(body.fuse());
         let (start, mut route) = (Instant::now(), None);
-        let (Ok(mut response) | Err(mut response)) = self.handle(arrival, body.as_mut(), &mut route).await;
+        let (Ok(mut response) | Err(mut response)) = match &self.auditor {
+            None => self.handle(arrival, body.as_mut(), &mut route).await,
+            Some(auditor) => self.handle_audited(auditor, arrival, body.as_mut(), &mut route).await,
+        };
         let Head { method, uri, token, .. } = &arrival.head;
         let served = Served::new(method, route, &response, start);
         self.context.hooks.served(&served);
@@ -165,6 +177,17 @@ impl Handler {
             response.headers_mut().insert(name, value.clone());
         }
         request_body::finish(body, arrival.announced, response).await
+    }
+
+    /// Handles a request and records it. The future is boxed, so that it does not enlarge that of a server without an audit log.
+    fn handle_audited<'r>(
+        &'r self,
+        auditor: &'r Arc<Auditor>,
+        arrival: &'r Arrival,
+        body: Body<'r>,
+        found: &'r mut Option<&'static Route>,
+    ) -> BoxFuture<'r, Result<HttpResponse, HttpResponse>> {
+        Box::pin(auditor.record(&arrival.head, &arrival.client, Box::pin(self.handle(arrival, body, found))))
     }
 
     /// Parses and answers a request. Stores its route in `found`.
@@ -191,6 +214,8 @@ impl Handler {
                     let mut exchange =
                         Exchange { context, params, header_token, client, announced: *announced, body, memory };
                     let serving = async move {
+                        audit::note(|entry| entry.note_task(&task));
+                        audit::admit().await?;
                         if let Some(permission) = permission {
                             exchange.authorize(permission).await.map_err(|error| response::failed(&error))?;
                         }
@@ -211,6 +236,10 @@ impl Handler {
                 Err(failure) => return Err(failure),
             };
         };
+        if self.auditor.is_some() {
+            audit::note(|entry| entry.note_call(&question.call));
+            Box::pin(audit::admit()).await?;
+        }
         if question.has_expression() {
             Box::pin(self.validate(question.clone())).await?;
         }

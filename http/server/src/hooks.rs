@@ -10,6 +10,7 @@ use futures_util::{Stream, StreamExt as _, TryFutureExt as _};
 use serde_json::{Map, Value, json};
 use tracing::Level;
 
+use crate::audit::AuditSink;
 use crate::served::{MetricsBody, MetricsFormat, Served};
 
 /// A running reload. It returns the changed settings that need a restart.
@@ -34,6 +35,8 @@ pub struct Hooks {
     metrics: Option<Arc<Metrics>>,
     count: Option<Arc<Count>>,
     debug_config: Option<Arc<DebugConfig>>,
+    statistics: Option<Arc<DebugConfig>>,
+    pub(crate) audit: Option<Arc<dyn AuditSink>>,
 }
 
 impl Hooks {
@@ -101,6 +104,18 @@ impl Hooks {
         Self { debug_config: Some(Arc::new(keys)), ..self }
     }
 
+    /// Sets the function that returns additional sections for `Stats` in `/v1/agent/self`.
+    #[must_use]
+    pub fn on_statistics(self, sections: impl Fn() -> Map<String, Value> + Send + Sync + 'static) -> Self {
+        Self { statistics: Some(Arc::new(sections)), ..self }
+    }
+
+    /// Sets the audit log, which receives a record of each request.
+    #[must_use]
+    pub fn on_audit(self, sink: Arc<dyn AuditSink>) -> Self {
+        Self { audit: Some(sink), ..self }
+    }
+
     pub(crate) fn metrics(&self, format: MetricsFormat) -> Option<Gathering> {
         self.metrics.as_ref().map(|gather| gather(format))
     }
@@ -139,6 +154,10 @@ impl lictor_api::Process for Hooks {
             "os": std::env::consts::OS,
             "version": concat!("lictor-", env!("CARGO_PKG_VERSION")),
         })
+    }
+
+    fn statistics(&self) -> Map<String, Value> {
+        self.statistics.as_ref().map(|sections| sections()).unwrap_or_default()
     }
 
     fn debug_config(&self) -> Map<String, Value> {

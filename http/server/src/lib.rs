@@ -18,8 +18,10 @@
 //! | `request_log`, `unknown_tokens`, `remarks` | log lines about requests |
 //! | `revocation` | the end of a stream whose token loses its permission |
 //! | `hooks`, `served`, `backend`, `options` | the interface to the process and the agent |
+//! | `audit` | the records of the audit log |
 //! | `client`, `request_line`, `response` | the stream of one client, and responses in warp's body type |
 
+mod audit;
 mod backend;
 mod client;
 mod coalesce;
@@ -43,6 +45,7 @@ pub mod server;
 mod ui;
 mod unknown_tokens;
 
+pub use audit::AuditSink;
 pub use connection_limit::Connections;
 pub use hooks::Hooks;
 // These items were released under this crate's name.

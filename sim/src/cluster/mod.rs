@@ -172,6 +172,12 @@ impl Cluster {
         self.world.now()
     }
 
+    /// Returns the time on a host's own monotonic clock.
+    #[must_use]
+    pub fn clock_of(&self, host: u64) -> Instant {
+        self.world.hosts[index(host)].clock.local(self.world.now())
+    }
+
     /// Returns the time of the next event, such as the arrival of a packet. Nothing happens before then.
     #[must_use]
     pub fn next_event(&self) -> Option<Instant> {

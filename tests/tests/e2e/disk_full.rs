@@ -9,11 +9,11 @@ use lictor_tests::agent::Signal;
 use lictor_tests::{Agent, require, until};
 
 /// A small file system of its own, unmounted when dropped.
-struct SmallDisk(tempfile::TempDir);
+pub(super) struct SmallDisk(tempfile::TempDir);
 
 impl SmallDisk {
     /// `None` if this user or machine may not mount anything.
-    fn mount() -> Option<Self> {
+    pub(super) fn mount() -> Option<Self> {
         let directory = tempfile::tempdir().unwrap();
         let mount =
             Command::new("mount").args(["-t", "tmpfs", "-o", "size=12m", "lictor-test"]).arg(directory.path()).output();
@@ -25,19 +25,19 @@ impl SmallDisk {
         require("tmpfs-mounts", mounted)
     }
 
-    fn path(&self) -> &Path {
+    pub(super) fn path(&self) -> &Path {
         self.0.path()
     }
 
     /// Takes all the room that is left.
-    fn fill(&self) {
+    pub(super) fn fill(&self) {
         let mut filler = fs::File::create(self.path().join("filler")).unwrap();
         let chunk = [0; 64 << 10];
         while filler.write_all(&chunk).is_ok() {}
         while filler.write_all(&chunk[..512]).is_ok() {}
     }
 
-    fn free(&self) {
+    pub(super) fn free(&self) {
         fs::remove_file(self.path().join("filler")).unwrap();
     }
 }

@@ -4,14 +4,18 @@
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::settings::PartialConfig;
+use crate::settings::{AuditSink, PartialConfig};
 
-/// The file name that is used if `log_file` names a directory.
+/// The file names that are used if `log_file` or the path of the audit log names a directory.
 const NAME: &str = "lictor.log";
+const AUDIT_NAME: &str = "audit.json";
+
+/// The age at which the audit log is rotated by default.
+const AUDIT_AGE: Duration = Duration::from_hours(24);
 
 /// The width of the timestamp in the name of a rotated file. A fixed width makes the names sort chronologically.
 const DIGITS: usize = 19;
@@ -20,6 +24,12 @@ const DIGITS: usize = 19;
 #[derive(Clone, Debug)]
 pub(crate) struct LogFile {
     path: PathBuf,
+    /// The setting that names the file, for error messages.
+    setting: &'static str,
+    /// The name of the file if `path` is a directory.
+    name: &'static str,
+    /// The permissions of a new file.
+    mode: u32,
     max_bytes: Option<u64>,
     max_age: Duration,
     /// The number of rotated files to keep, or `None` to keep all.
@@ -41,6 +51,10 @@ impl LogFile {
         let age = config.log_rotate_duration()?;
         Ok(Some(Self {
             path: path.into(),
+            setting: "log_file",
+            name: NAME,
+            // The file is not world-readable, because logs contain names and addresses.
+            mode: 0o640,
             max_bytes: Some(config.log_rotate_bytes()? as u64).filter(|bytes| *bytes > 0),
             max_age: if age.is_zero() { PartialConfig::default().log_rotate_duration()? } else { age },
             kept: Some(config.log_rotate_max_files()?)
@@ -49,11 +63,25 @@ impl LogFile {
         }))
     }
 
+    /// Returns the settings of the audit log's file.
+    pub(crate) fn for_audit(path: &str, mode: u32, sink: &AuditSink) -> Self {
+        Self {
+            path: path.into(),
+            setting: "the audit log",
+            name: AUDIT_NAME,
+            mode,
+            max_bytes: sink.rotate_bytes.filter(|bytes| *bytes > 0).map(|bytes| bytes as u64),
+            max_age: sink.rotate_duration.filter(|age| !age.is_zero()).unwrap_or(AUDIT_AGE),
+            kept: sink.rotate_max_files.filter(|most| *most > 0),
+        }
+    }
+
     /// Opens the file for appending.
     pub(crate) fn open(&self) -> Result<RotatingFile, String> {
         let is_directory = self.path.as_os_str().as_encoded_bytes().ends_with(b"/") || self.path.is_dir();
-        let path = if is_directory { self.path.join(NAME) } else { self.path.clone() };
-        let (file, begun) = open(&path).map_err(|error| format!("cannot open log_file {}: {error}", path.display()))?;
+        let path = if is_directory { self.path.join(self.name) } else { self.path.clone() };
+        let (file, begun) = open(&path, self.mode)
+            .map_err(|error| format!("cannot open {} {}: {error}", self.setting, path.display()))?;
         Ok(RotatingFile { settings: Self { path, ..self.clone() }, file, begun })
     }
 }
@@ -65,16 +93,43 @@ impl RotatingFile {
         self.file.write_all(lines.as_bytes()).and(rotated)
     }
 
+    /// Appends whole lines and syncs them. After an error, a regular file contains none of the lines.
+    pub(crate) fn write_durably(&mut self, lines: &str, now: SystemTime) -> io::Result<()> {
+        self.maybe_rotate(lines.len() as u64, now)?;
+        let before = self.file.metadata()?;
+        if !before.is_file() {
+            return self.file.write_all(lines.as_bytes());
+        }
+        // A crash may have left half a line, which must not swallow the next one.
+        let start = if self.is_torn(before.len()) { "\n" } else { "" };
+        let written = self.file.write_all([start, lines].concat().as_bytes()).and_then(|()| self.file.sync_data());
+        // If truncation fails too, the retry repeats some lines.
+        written.inspect_err(|_| drop(self.file.set_len(before.len())))
+    }
+
+    /// Returns whether the file, which has `length` bytes, ends in the middle of a line.
+    fn is_torn(&self, length: u64) -> bool {
+        let mut last = [b'\n'];
+        length > 0
+            && File::open(self.path()).and_then(|file| file.read_exact_at(&mut last, length - 1)).is_ok()
+            && last != [b'\n']
+    }
+
+    /// Returns the path of the current file.
+    pub(crate) fn path(&self) -> &Path {
+        &self.settings.path
+    }
+
     /// Starts a new file if the current one is too old, would grow too large, or has been moved by another program.
     fn maybe_rotate(&mut self, more: u64, now: SystemTime) -> io::Result<()> {
-        let LogFile { path, max_bytes, max_age, .. } = &self.settings;
+        let LogFile { path, mode, max_bytes, max_age, .. } = &self.settings;
         let own = self.file.metadata()?;
         if !own.is_file() {
             // A device or pipe, such as /dev/stderr, must not be renamed.
             return Ok(());
         }
         if !fs::metadata(path).is_ok_and(|named| (named.dev(), named.ino()) == (own.dev(), own.ino())) {
-            (self.file, self.begun) = open(path)?;
+            (self.file, self.begun) = open(path, *mode)?;
             return Ok(());
         }
         let is_old = now.duration_since(self.begun).is_ok_and(|age| age >= *max_age);
@@ -88,7 +143,7 @@ impl RotatingFile {
                 path,
                 free.next().expect("the search for an unused file name tries timestamps until it finds one"),
             )?;
-            (self.file, self.begun) = (open(path)?.0, now);
+            (self.file, self.begun) = (open(path, *mode)?.0, now);
             self.remove_oldest()?;
         }
         Ok(())
@@ -110,10 +165,9 @@ impl RotatingFile {
     }
 }
 
-/// Opens a file for appending and returns it with its creation time. The file is not world-readable, because logs
-/// contain names and addresses.
-fn open(path: &Path) -> io::Result<(File, SystemTime)> {
-    let file = OpenOptions::new().append(true).create(true).mode(0o640).open(path)?;
+/// Opens a file for appending and returns it with its creation time.
+fn open(path: &Path, mode: u32) -> io::Result<(File, SystemTime)> {
+    let file = OpenOptions::new().append(true).create(true).mode(mode).open(path)?;
     let begun = file.metadata()?.created().unwrap_or_else(|_| SystemTime::now());
     Ok((file, begun))
 }
@@ -171,6 +225,18 @@ mod tests {
             file.write(line, now + Duration::from_hours(hours)).unwrap();
         }
         assert_eq!(contents(directory.path()), ["a\nb\n", "c\nd\n"]);
+    }
+
+    #[test]
+    fn durable_write_ends_a_torn_line_and_fails_without_its_directory() {
+        let (directory, now) = (tempfile::tempdir().unwrap(), SystemTime::now());
+        fs::write(directory.path().join(NAME), "torn").unwrap();
+        let mut file = opened(directory.path(), PartialConfig::default());
+        file.write_durably("a\n", now).unwrap();
+        file.write_durably("b\n", now).unwrap();
+        assert_eq!(contents(directory.path()), ["torn\na\nb\n"]);
+        directory.close().unwrap();
+        assert!(file.write_durably("c\n", now).is_err());
     }
 
     #[test]

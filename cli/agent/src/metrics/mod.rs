@@ -37,6 +37,8 @@ pub(crate) use telemetry::Telemetry;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::MissedTickBehavior;
 
+use crate::audit::AuditLog;
+use crate::backup::SharedStatistics;
 use crate::blocking::unblock;
 
 /// Length of an interval, as in Consul.
@@ -56,6 +58,8 @@ pub(crate) struct Metrics {
     dns: Arc<dns::Counts>,
     /// `None` without `auto_encrypt.tls`.
     issued: Option<Arc<Issued>>,
+    audit: Option<Arc<AuditLog>>,
+    backups: Option<SharedStatistics>,
     /// Set once the HTTP server runs.
     connections: OnceLock<Connections>,
     data_dir: Option<PathBuf>,
@@ -77,6 +81,8 @@ impl Metrics {
         agent: Handle,
         dns: Arc<dns::Counts>,
         issued: Option<Arc<Issued>>,
+        audit: Option<Arc<AuditLog>>,
+        backups: Option<SharedStatistics>,
     ) -> Arc<Self> {
         let (publish, interval) = watch::channel(None);
         let metrics = Arc::new(Self {
@@ -84,6 +90,8 @@ impl Metrics {
             requests: Requests::new(),
             dns,
             issued,
+            audit,
+            backups,
             connections: OnceLock::new(),
             data_dir,
             started: SystemTime::now(),
@@ -144,12 +152,15 @@ impl Metrics {
         let read = move || {
             // The thread keeps the permit even if the client disconnects.
             let _turn = turn;
+            let backups = metrics.backups.as_ref().map(|statistics| *statistics.lock());
             convert(table::read(&Readings {
                 catalog: agent.raft.map(|_| Catalog::count(agent.view.store())),
                 agent,
                 requests: metrics.requests.read(),
                 dns: &metrics.dns,
                 issued: metrics.issued.as_deref(),
+                audit: metrics.audit.as_ref().map(|log| log.health()),
+                backups,
                 connections: metrics.connections.get(),
                 process: Process::read(metrics.started),
                 disk: metrics.data_dir.as_deref().and_then(Disk::read),

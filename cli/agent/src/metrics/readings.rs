@@ -6,6 +6,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use lictor_api::audit::Health;
 use lictor_core::store::Store;
 use lictor_http::Connections;
 use lictor_runtime::dns;
@@ -15,6 +16,7 @@ use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::requests::RequestCounts;
+use crate::backup;
 
 /// All raw data at one point in time.
 pub(super) struct Readings<'m> {
@@ -25,6 +27,10 @@ pub(super) struct Readings<'m> {
     pub(super) dns: &'m dns::Counts,
     /// `None` without `auto_encrypt.tls`.
     pub(super) issued: Option<&'m Issued>,
+    /// `None` without an audit log.
+    pub(super) audit: Option<Health>,
+    /// `None` without scheduled snapshots.
+    pub(super) backups: Option<backup::Statistics>,
     pub(super) connections: Option<&'m Connections>,
     pub(super) process: Process,
     /// `None` without a data directory.

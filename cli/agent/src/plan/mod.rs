@@ -38,6 +38,7 @@ use tls::Tls;
 use crate::log::{Level, LogFile, Syslog};
 use crate::metrics::Telemetry;
 use crate::settings::PartialConfig;
+use crate::{audit, backup};
 
 /// Everything needed to start an agent.
 #[derive(Clone, Debug)]
@@ -55,6 +56,8 @@ pub(crate) struct Plan {
     pub(crate) log_level: Level,
     pub(crate) log_file: Option<LogFile>,
     pub(crate) syslog: Option<Syslog>,
+    pub(crate) audit: Option<audit::Settings>,
+    pub(crate) backup: Option<backup::Settings>,
     pub(crate) telemetry: Telemetry,
     pub(crate) node_id: Option<PeerId>,
     pub(crate) pid_file: Option<PathBuf>,
@@ -153,6 +156,8 @@ impl Plan {
             log_level: Level::parse(&node.log_level)?,
             log_file: LogFile::of(&config)?,
             syslog: Syslog::of(&config)?,
+            audit: audit::Settings::of(&config, &mut warnings)?,
+            backup: backup::Settings::of(&config, node.role.server, &mut warnings)?,
             telemetry: Telemetry::of(&config, host_name(), &mut warnings)?,
             node_id,
             pid_file: config.pid_file.as_ref().filter(|path| !path.is_empty()).map(PathBuf::from),

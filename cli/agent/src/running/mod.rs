@@ -28,6 +28,8 @@ pub(crate) use self::certificates::Certificates;
 use self::debug_config::DebugConfig;
 pub(crate) use self::listeners::Addresses;
 use self::listeners::Listeners;
+use crate::audit;
+use crate::backup::Backups;
 use crate::log::{Level, Log, json_line};
 use crate::metrics::Metrics;
 use crate::pid_file;
@@ -68,6 +70,8 @@ pub(crate) struct Running {
     pub(crate) certificates: Certificates,
     pub(crate) debug_config: DebugConfig,
     pub(crate) reloads: mpsc::Receiver<ReloadRequest>,
+    audit: Option<audit::Writer>,
+    backups: Option<Backups>,
 }
 
 impl Running {
@@ -107,6 +111,7 @@ impl Running {
         let dns_addresses: Vec<SocketAddr> = names.iter().filter_map(|sockets| sockets.address().ok()).collect();
         let debug_config = DebugConfig::new(given, &plan.tls, &dns_addresses)?;
         let http_options = http_options(plan, &config);
+        let audit_file = plan.audit.as_ref().map(audit::Settings::open).transpose()?;
         plan.pid_file.as_deref().map(pid_file::write).transpose()?;
 
         let (tls, seed) = (certificates.peers.clone(), random_seed());
@@ -122,17 +127,27 @@ impl Running {
         let (requests, reloads) = mpsc::channel(MAX_RELOADS);
         let dns = dns::Server::start(names, plan.dns.options.clone(), runtime.handle())
             .map_err(|error| format!("cannot serve DNS: {error}"))?;
+        let audit = plan.audit.clone().zip(audit_file);
+        let audit = audit.map(|(settings, file)| audit::Writer::start(settings, file, runtime.handle())).transpose()?;
+        let audit_log = audit.as_ref().map(|writer| Arc::clone(&writer.0));
+        let backups = plan.backup.clone().map(|settings| Backups::start(settings, runtime.handle()));
         let metrics = Metrics::start(
             plan.telemetry.clone(),
             plan.data_dir.clone(),
             runtime.handle(),
             Arc::clone(dns.counts()),
             certificates.issued.clone(),
+            audit_log.clone(),
+            backups.as_ref().map(|backups| backups.statistics.clone()),
         );
         let shown = debug_config.clone();
-        let hooks = metrics
+        let mut hooks = metrics
             .hooked(hooks(process.map(|process| process.log.clone()), requests))
             .on_debug_config(move || shown.keys());
+        if let Some(log) = audit_log {
+            let shown = Arc::clone(&log);
+            hooks = hooks.on_audit(log).on_statistics(move || shown.statistics());
+        }
         let http = lictor_http::Server::start(listeners, &http_options, hooks, call);
         metrics.follow(http.connections());
         Ok(Self {
@@ -148,6 +163,8 @@ impl Running {
             certificates,
             debug_config,
             reloads,
+            audit,
+            backups,
         })
     }
 
@@ -158,9 +175,13 @@ impl Running {
 
     /// Shuts down gracefully. If the future is dropped, the agent stops at once.
     pub(crate) async fn stop(self) {
-        let Self { runtime, http, .. } = self;
+        let Self { runtime, http, audit, backups, .. } = self;
+        drop(backups);
         // The core answers blocked queries when it stops. Only then can their connections close.
         tokio::join!(http.shutdown(SHUTDOWN_GRACE), runtime.shutdown());
+        if let Some(audit) = audit {
+            audit.flush().await;
+        }
     }
 }
 

@@ -113,6 +113,7 @@ mod tests {
         .unwrap();
         let expected = PartialConfig {
             node_name: Some("node1".into()),
+            audit_enabled: Some(true),
             raft_multiplier: Some(1),
             bootstrap: Some(true),
             server: Some(true),

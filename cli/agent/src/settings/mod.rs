@@ -13,6 +13,7 @@
 //! bounds, or the default. The compiler warns about a default that is never used. The `plan` module consumes the
 //! settings, and `kinds.rs` defines their types.
 
+mod audit;
 mod decimal;
 mod definitions;
 mod exec;
@@ -31,6 +32,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+pub(crate) use audit::AuditSink;
 pub(crate) use decimal::Decimal;
 pub(crate) use file::{NAMED, ParsedFile};
 use kinds::ABOVE_ZERO;
@@ -83,6 +85,27 @@ settings! {
         syslog_facility: String = "LOCAL0".into();
         /// Unix datagram socket of the syslog daemon.
         syslog_socket: String = "/dev/log".into();
+    }
+    "Audit log" {
+        /// Records every write that this agent receives through the HTTP API or the web UI. Requires `audit.sink`.
+        audit_enabled as "audit.enabled": bool = false;
+        /// The file of the audit log, as one named block with a `path`. The block may also have `rotate_bytes`,
+        /// `rotate_duration`, `rotate_max_files` and `mode`.
+        audit_sink as "audit.sink": BTreeMap<String, AuditSink>;
+        /// Also records reads, including saved snapshots and change streams.
+        audit_reads as "audit.reads": bool = false;
+        /// Refuses writes while the audit log cannot be written. Session renewals and check updates are still accepted.
+        audit_refuse_writes as "audit.refuse_writes_on_failure": bool = false;
+        /// Consul's setting for recording requests between agents. Lictor accepts only false.
+        audit_rpc_enabled as "audit.rpc_enabled": bool = false;
+    }
+    "Scheduled snapshots" {
+        /// Existing directory in which this server saves snapshots while it is the leader. Set it on all servers.
+        backup_directory as "backup.directory": String;
+        /// Time between two scheduled snapshots of the datacenter.
+        backup_interval as "backup.interval": Duration = HOUR, in Duration::from_secs(1)..=8760 * HOUR;
+        /// Number of scheduled snapshots to keep in the directory.
+        backup_retain as "backup.retain": usize = 30, in 1..;
     }
     "Metrics" {
         /// Enables the Prometheus format of `/v1/agent/metrics` if greater than 0s. The exact value does not matter,

@@ -18,7 +18,6 @@ const fn because(why: &'static str, keys: &'static [&'static str], options: &'st
 
 #[rustfmt::skip]
 pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
-    because("Lictor has no audit log", &["audit"], &[]),
     because("Lictor has no service mesh", &[
         "connect", "default_intention_policy", "addresses.grpc", "addresses.grpc_tls", "config_entries", "enable_central_service_config",
         "locality", "peering", "ports.expose_max_port", "ports.expose_min_port", "ports.grpc", "ports.grpc_tls", "ports.proxy_max_port",
@@ -56,7 +55,7 @@ pub(super) const WITHOUT_EFFECT: &[WithoutEffect] = &[
     because("raft snapshots are taken automatically as the log grows", &[
         "raft_snapshot_interval", "raft_snapshot_threshold", "raft_trailing_logs",
     ], &[]),
-    because("Lictor has no snapshot agent; run 'lictor snapshot save' regularly", &["snapshot_agent"], &[]),
+    because("Lictor has no separate snapshot agent; set backup.directory on the servers", &["snapshot_agent"], &[]),
     because("Lictor treats all servers alike, and every server becomes a voter", &[
         "autopilot.disable_upgrade_migration", "autopilot.min_quorum", "autopilot.redundancy_zone_tag", "autopilot.upgrade_version_tag",
         "non_voting_server", "read_replica",

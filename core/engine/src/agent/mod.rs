@@ -240,6 +240,7 @@ impl Agent {
             Input::TimeOfDay(time) => self.cx.set_time_of_day(time),
             Input::Disconnected { to, unsent } => self.handle_disconnected(to, &unsent),
             Input::DiskSpace { is_available } => self.storage.handle_disk_space(is_available),
+            Input::Backups(report) => self.membership.show_backups(&self.cx, report),
             Input::Timeout => {}
         }
         self.perform_actions();

@@ -77,6 +77,7 @@ pub(super) async fn start(mut exchange: Exchange<'_>, jobs: &Jobs) -> Result<Htt
     let body = exchange.read_body().await?;
     let job = exec::read(&body, exchange.params, exchange.token());
     let (command, options) = job.map_err(Refusal::into_response)?;
+    crate::audit::note(|entry| entry.note_job(&command, &options));
     let description = exec::describe(&command, &options);
     let coordinator = coordinator(command, options).map_err(Refusal::into_response)?;
     let (lines, receiver) = mpsc::channel(BUFFERED_LINES);

@@ -2,6 +2,7 @@
 
 mod acl;
 mod acl_effects;
+mod backups;
 mod bootstrap;
 mod cached;
 mod client_agents;

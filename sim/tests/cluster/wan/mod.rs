@@ -1,6 +1,7 @@
 //! Several datacenters: servers 1 to 3 and client 4 of `dc1`, servers 11 to 13 and client 14 of `dc2`.
 
 mod acl;
+mod audit;
 mod calls;
 mod dns;
 mod keyring;

@@ -201,6 +201,12 @@ impl OwnDatacenter {
 }
 
 impl Membership {
+    /// Shows the state of this server's scheduled snapshots in its tags.
+    pub(in crate::agent) fn show_backups(&mut self, cx: &Context, report: crate::backup::Report) {
+        self.backups = Some(report);
+        self.show_tags(cx);
+    }
+
     /// Shows the ID of our datacenter in our tags: to other datacenters only once it is agreed. Our neighbours are also
     /// told by which IDs we know other datacenters whose names are taken, as one of them may have lost its disk.
     pub(in crate::agent) fn show_tags(&mut self, cx: &Context) {
@@ -215,6 +221,9 @@ impl Membership {
             if identity.check().is_err() {
                 identity.tags.remove(&tag);
             }
+        }
+        if let Some(report) = &self.backups {
+            report.add_to(&mut identity);
         }
         // Without room for the ID, others never see it, and go by the name.
         let _ = self.gossip.set_tags(cx.now, identity.tags);

@@ -132,6 +132,8 @@ pub(super) struct Membership {
     next_refresh: Instant,
     /// The coordinate that was last sent to the servers, and for how many intervals it was not sent again.
     sent_coordinate: Option<(NodeCoordinate, u32)>,
+    /// The state of this server's scheduled snapshots, for its tags.
+    backups: Option<crate::backup::Report>,
 }
 
 /// Returns our part in the pool, until we have joined others.
@@ -179,6 +181,7 @@ impl Membership {
             is_view_outdated: false,
             next_refresh: now,
             sent_coordinate: None,
+            backups: None,
             gossip,
         }
     }

@@ -15,6 +15,7 @@ pub(crate) fn agent_info(info: &AgentInfo, options: &Options) -> Value {
     let mut stats = json!(info.stats);
     if let Some(process) = &options.process {
         stats["runtime"] = process.runtime();
+        process.statistics().into_iter().for_each(|(name, section)| stats[name] = section);
     }
     let mut member = json!(MemberJson::new(&info.member, false));
     // Nomad reads this tag. All members are in the default segment.

@@ -12,7 +12,9 @@ const DELEGATE: (u8, u8, u8) = (2, 4, 4);
 
 /// Returns whether Consul's members also have this tag. All tags related to datacenter IDs share one prefix.
 fn is_consuls(tag: &str) -> bool {
-    ![EXEC_TAG, IN_MEMORY_TAG].contains(&tag) && !tag.starts_with(DATACENTER_ID_TAG) && !tag.starts_with(BUILD_TAG)
+    ![EXEC_TAG, IN_MEMORY_TAG, lictor_core::backup::TAG].contains(&tag)
+        && !tag.starts_with(DATACENTER_ID_TAG)
+        && !tag.starts_with(BUILD_TAG)
 }
 
 impl<'m> MemberJson<'m> {

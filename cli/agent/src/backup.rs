@@ -1,0 +1,237 @@
+//! Drives the [`Schedule`] of snapshots: reads the clocks, and writes, verifies and deletes files.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, BufReader, BufWriter};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use lictor_core::api::{Call, Response, agent};
+use lictor_core::backup::{Clocks, Names, Save, Schedule};
+use lictor_http::archive;
+use lictor_runtime::Handle;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tracing::{error, info};
+
+use crate::blocking::unblock;
+use crate::settings::PartialConfig;
+
+/// The longest time between two polls of the schedule.
+const POLL: Duration = Duration::from_secs(1);
+
+/// The settings of scheduled snapshots.
+#[derive(Clone, Debug)]
+pub(crate) struct Settings {
+    directory: PathBuf,
+    interval: Duration,
+    retain: usize,
+}
+
+impl Settings {
+    /// Reads the settings. Returns `None` if this agent saves no snapshots.
+    pub(crate) fn of(
+        config: &PartialConfig,
+        is_server: bool,
+        warnings: &mut Vec<String>,
+    ) -> Result<Option<Self>, String> {
+        let (interval, retain) = (config.backup_interval()?, config.backup_retain()?);
+        match config.backup_directory.as_ref().filter(|directory| !directory.is_empty()) {
+            Some(directory) if is_server => return Ok(Some(Self { directory: directory.into(), interval, retain })),
+            Some(_) => {
+                warnings.push("backup.directory has no effect on a client agent: set it on the servers".to_owned())
+            }
+            None if config.backup_interval.is_some() || config.backup_retain.is_some() => {
+                warnings.push("no snapshots are scheduled, because backup.directory is not set".to_owned());
+            }
+            None => {}
+        }
+        Ok(None)
+    }
+}
+
+/// The values for metrics.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Statistics {
+    /// The time of day of the newest snapshot on any server.
+    last_good: Option<Duration>,
+    pub(crate) is_failing: bool,
+    pub(crate) saved: u64,
+    pub(crate) failed: u64,
+}
+
+impl Statistics {
+    /// Returns the age of the newest snapshot on any server.
+    pub(crate) fn age(&self) -> Option<Duration> {
+        self.last_good.map(|time| time_of_day().saturating_sub(time))
+    }
+}
+
+/// The statistics of a running schedule.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SharedStatistics(Arc<Mutex<Statistics>>);
+
+impl SharedStatistics {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Statistics> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A running schedule. Dropping it stops the schedule.
+pub(crate) struct Backups {
+    pub(crate) statistics: SharedStatistics,
+    _task: JoinSet<()>,
+}
+
+impl Backups {
+    /// Starts the schedule. Must be called within a tokio runtime.
+    pub(crate) fn start(settings: Settings, agent: Handle) -> Self {
+        let datacenter = agent.view().config().datacenter.clone();
+        let schedule = Schedule::new(&datacenter, settings.interval, settings.retain, agent.clock().now());
+        let (statistics, mut task) = (SharedStatistics::default(), JoinSet::new());
+        task.spawn(Driver { settings, agent, schedule, statistics: statistics.clone() }.run());
+        Self { statistics, _task: task }
+    }
+}
+
+struct Driver {
+    settings: Settings,
+    agent: Handle,
+    schedule: Schedule,
+    statistics: SharedStatistics,
+}
+
+fn time_of_day() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+impl Driver {
+    fn clocks(&self) -> Clocks {
+        Clocks::new(self.agent.clock().now(), time_of_day())
+    }
+
+    async fn run(mut self) {
+        match self.in_directory(list).await {
+            Ok(files) => self.schedule.handle_listing(self.clocks(), &files),
+            Err(cause) => self.schedule.handle_failure(self.clocks(), cause),
+        }
+        loop {
+            let clocks = self.clocks();
+            if self.schedule.needs_members(clocks, &self.agent.view())
+                && let Ok(Response::Members(members)) =
+                    self.agent.call(Call::new(agent::Request::Members { wan: false })).await
+            {
+                self.schedule.handle_members(clocks, &members);
+                let save = self.schedule.poll_save(self.clocks(), &self.agent.view());
+                if let Some(save) = save {
+                    self.save(save).await;
+                }
+            }
+            self.publish();
+            sleep(POLL.min(self.settings.interval / 10)).await;
+        }
+    }
+
+    async fn save(&mut self, save: Save) {
+        let (path, index) = (self.settings.directory.join(&save.name), save.image.index);
+        let names = self.schedule.names().clone();
+        let result = self.in_directory(move |directory| store(directory, &names, &save)).await;
+        if result.is_ok() {
+            info!("backup: saved and verified {} at index {index}", path.display());
+            self.statistics.lock().saved += 1;
+        } else {
+            self.statistics.lock().failed += 1;
+        }
+        let obsolete = self.schedule.handle_saved(self.clocks(), result);
+        if let Err(cause) = self.in_directory(move |directory| delete(directory, &obsolete)).await {
+            self.schedule.handle_failure(self.clocks(), cause);
+        }
+    }
+
+    /// Runs a task on a blocking thread and logs its failure. The report stays up to date even if the disk hangs.
+    async fn in_directory<T: Send + 'static>(
+        &mut self,
+        task: impl FnOnce(&Path) -> Result<T, String> + Send + 'static,
+    ) -> Result<T, String> {
+        let directory = self.settings.directory.clone();
+        let mut running = pin!(unblock(move || task(&directory)));
+        let result = loop {
+            match timeout(POLL, running.as_mut()).await {
+                Ok(result) => break result,
+                Err(_) => self.publish(),
+            }
+        };
+        result.inspect_err(|cause| {
+            let directory = self.settings.directory.display();
+            error!("backup: {cause}. Check that backup.directory {directory} exists, is writable and has free space");
+        })
+    }
+
+    fn publish(&mut self) {
+        let clocks = self.clocks();
+        if let Some(report) = self.schedule.poll_report(clocks) {
+            self.agent.report_backups(report);
+        }
+        let mut statistics = self.statistics.lock();
+        statistics.last_good = self.schedule.last_good(clocks);
+        statistics.is_failing = self.schedule.failure().is_some();
+    }
+}
+
+/// Returns the names of the regular files in a directory.
+fn list(directory: &Path) -> Result<Vec<String>, String> {
+    let entries = fs::read_dir(directory).map_err(|error| format!("cannot read the directory: {error}"))?;
+    let files = entries.flatten().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
+    Ok(files.filter_map(|entry| entry.file_name().into_string().ok()).collect())
+}
+
+/// Deletes all files that it can, and returns the last error. Another server may have deleted a file in a shared directory.
+fn delete(directory: &Path, names: &[String]) -> Result<(), String> {
+    let mut result = Ok(());
+    for name in names {
+        if let Err(error) = fs::remove_file(directory.join(name))
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            result = Err(format!("cannot delete {name}: {error}"));
+        }
+    }
+    result
+}
+
+/// Saves a snapshot, and returns the names of the files in the directory.
+fn store(directory: &Path, names: &Names, save: &Save) -> Result<Vec<String>, String> {
+    let unfinished: Vec<String> = list(directory)?.into_iter().filter(|name| names.is_temporary(name)).collect();
+    // Such a file takes space, but does not prevent a new snapshot.
+    let _ = delete(directory, &unfinished);
+    let temporary = directory.join(&save.temporary);
+    let publish = || {
+        fs::rename(&temporary, directory.join(&save.name))
+            .and_then(|()| File::open(directory)?.sync_all())
+            .map_err(|error| format!("cannot give the snapshot its final name: {error}"))
+    };
+    let stored = write(&temporary, save)
+        .map_err(|error| format!("cannot write the snapshot: {error}"))
+        .and_then(|()| verify(&temporary))
+        .and_then(|()| publish());
+    if stored.is_err() {
+        // If this fails too, the next attempt deletes the file.
+        let _ = fs::remove_file(&temporary);
+    }
+    stored.and_then(|()| list(directory))
+}
+
+fn write(path: &Path, save: &Save) -> io::Result<()> {
+    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    archive::write(&save.image, BufWriter::new(&file))?;
+    file.sync_all()
+}
+
+/// Reads a snapshot back and checks it as a restore does before it changes anything.
+fn verify(path: &Path) -> Result<(), String> {
+    let limit = lictor_http::Options::default().snapshot_bytes;
+    let file = File::open(path).map_err(archive::Error::Io);
+    let verified = file.and_then(|file| archive::verify(BufReader::new(file), limit));
+    verified.map(drop).map_err(|error| format!("cannot verify the snapshot: {error}"))
+}

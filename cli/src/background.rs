@@ -1,0 +1,111 @@
+//! The lines of `lictor status` about scheduled snapshots and the audit log.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use api_client::types::{AgentInfo, Member};
+use lictor_core::api::agent::MemberStatus;
+use lictor_core::backup::{Report, TAG};
+use lictor_core::duration;
+use serde_json::{Value, json};
+
+use crate::line::one_line;
+
+/// The state of the datacenter's scheduled snapshots, and of the audit log of the agent that was asked.
+#[derive(Debug, Default)]
+pub(crate) struct Background {
+    /// `None` if no server saves snapshots.
+    snapshots: Option<Snapshots>,
+    /// `None` if the agent has no audit log, or the token may not read its statistics.
+    audit: Option<Audit>,
+}
+
+#[derive(Debug)]
+struct Snapshots {
+    /// The age of the newest snapshot, and the server that has it.
+    newest: Option<(Duration, String)>,
+    interval: Duration,
+    /// The servers that are failing, each with the cause.
+    failures: Vec<(String, String)>,
+}
+
+#[derive(Debug)]
+struct Audit {
+    lost: u64,
+    failure: Option<String>,
+}
+
+impl Background {
+    /// Reads the reports in the members' tags, and the agent's statistics.
+    pub(crate) fn of(members: &[Member], agent: &AgentInfo) -> Self {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let lost = agent.stat("audit", "lost").and_then(|lost| lost.parse().ok());
+        let audit = lost.map(|lost| Audit { lost, failure: agent.stat("audit", "failure").map(str::to_owned) });
+        Self { snapshots: Snapshots::of(members, now), audit }
+    }
+
+    /// Returns the lines for the screen.
+    pub(crate) fn lines(&self) -> String {
+        let mut lines = self.snapshots.as_ref().map(Snapshots::lines).unwrap_or_default();
+        if let Some(Audit { lost, failure }) = &self.audit {
+            lines.extend(failure.iter().map(|cause| format!("This agent's audit log is failing: {cause}")));
+            lines.extend(
+                (*lost > 0).then(|| format!("This agent's audit log has lost records since it started: {lost}")),
+            );
+        }
+        lines.iter().map(|line| format!("{}\n", one_line(line))).collect()
+    }
+
+    /// Returns the state of scheduled snapshots as JSON.
+    pub(crate) fn backup_json(&self) -> Option<Value> {
+        let snapshots = self.snapshots.as_ref()?;
+        let failures = snapshots.failures.iter().map(|(server, cause)| json!({ "Server": server, "Cause": cause }));
+        Some(json!({
+            "AgeSeconds": snapshots.newest.as_ref().map(|(age, _)| age.as_secs()),
+            "Server": snapshots.newest.as_ref().map(|(_, server)| server),
+            "IntervalSeconds": snapshots.interval.as_secs(),
+            "Overdue": snapshots.is_overdue(),
+            "Failures": failures.collect::<Vec<_>>(),
+        }))
+    }
+
+    /// Returns the state of the audit log as JSON.
+    pub(crate) fn audit_json(&self) -> Option<Value> {
+        self.audit.as_ref().map(|audit| json!({ "Lost": audit.lost, "Failure": audit.failure }))
+    }
+}
+
+impl Snapshots {
+    fn of(members: &[Member], now: Duration) -> Option<Self> {
+        let reports: Vec<(&Member, Report)> =
+            members.iter().filter_map(|member| Some((member, Report::parse(member.tags.get(TAG)?)?))).collect();
+        let ages = reports
+            .iter()
+            .filter_map(|(member, report)| Some((now.saturating_sub(report.last_good_at(now)?), member.name.clone())));
+        let live = reports.iter().filter(|(member, _)| member.status == MemberStatus::Alive as u8);
+        Some(Self {
+            newest: ages.min(),
+            interval: reports.iter().map(|(_, report)| report.interval).max()?,
+            failures: live
+                .filter_map(|(member, report)| Some((member.name.clone(), report.failure.clone()?)))
+                .collect(),
+        })
+    }
+
+    fn is_overdue(&self) -> bool {
+        self.newest.as_ref().is_some_and(|(age, _)| *age > self.interval.saturating_mul(2))
+    }
+
+    fn lines(&self) -> Vec<String> {
+        let summary = match &self.newest {
+            None => "No scheduled snapshot has been saved yet.".to_owned(),
+            Some((age, server)) => {
+                let age = duration::format(Duration::from_secs(age.as_secs()));
+                let remark = if self.is_overdue() { " The next one is overdue." } else { "" };
+                format!("The last scheduled snapshot is {age} old, on {server}.{remark}")
+            }
+        };
+        let failures =
+            self.failures.iter().map(|(server, cause)| format!("Scheduled snapshots are failing on {server}: {cause}"));
+        [summary].into_iter().chain(failures).collect()
+    }
+}

@@ -1,0 +1,192 @@
+//! The state machine of one server's scheduled snapshots.
+
+use super::{Names, Report, TAG};
+use crate::api::agent::Member;
+use crate::api::snapshot::{self, Image};
+use crate::api::{Call, ReadOptions, Response, status};
+use crate::state::view::View;
+use crate::time::{Duration, Instant};
+
+/// The time after its start in which a server learns the reports of the others.
+const SETTLE: Duration = Duration::from_secs(5);
+
+/// The time between two readings of the reports while no snapshot is due.
+const REFRESH: Duration = Duration::from_secs(10);
+
+/// The first and the longest pause after a failure. No pause is longer than the interval.
+const FIRST_RETRY: Duration = Duration::from_secs(10);
+const LONGEST_RETRY: Duration = Duration::from_mins(10);
+
+/// The duration after which a snapshot that is still being saved is reported as a failure.
+const STALL: Duration = Duration::from_mins(15);
+
+/// The readings of a server's two clocks.
+#[derive(Clone, Copy, Debug)]
+pub struct Clocks {
+    now: Instant,
+    time_of_day: Duration,
+}
+
+impl Clocks {
+    /// Combines the agent's monotonic clock with the time since the beginning of 1970.
+    #[must_use]
+    pub const fn new(now: Instant, time_of_day: Duration) -> Self {
+        Self { now, time_of_day }
+    }
+}
+
+/// A snapshot to save. The driver writes and syncs `temporary`, verifies it, and only then renames it to `name`.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Save {
+    /// The final name of the file.
+    pub name: String,
+    /// The name of the file until it is verified.
+    pub temporary: String,
+    /// The state.
+    pub image: Image,
+}
+
+/// One server's part in the schedule.
+///
+/// The driver lists the directory once. About once a second, it then supplies the members if [`needs_members`](Self::needs_members)
+/// says so, carries out [`poll_save`](Self::poll_save), and passes [`poll_report`](Self::poll_report) to the agent.
+#[derive(Debug)]
+pub struct Schedule {
+    names: Names,
+    retain: usize,
+    own: Report,
+    /// The report that the agent has.
+    published: Option<Report>,
+    /// The time of the newest snapshot that any server has reported.
+    reported: Option<Duration>,
+    next_refresh: Instant,
+    /// The earliest time of the next attempt.
+    not_before: Instant,
+    /// The pause after the next failure.
+    backoff: Duration,
+    /// The time of day of the last failure.
+    failed_at: Duration,
+    /// The start of the attempt in progress.
+    saving: Option<Clocks>,
+}
+
+impl Schedule {
+    /// Returns the schedule of a server that has just started. It keeps `retain` snapshots, and at least one.
+    #[must_use]
+    pub fn new(datacenter: &str, interval: Duration, retain: usize, now: Instant) -> Self {
+        Self {
+            names: Names::new(datacenter),
+            retain,
+            own: Report { interval, ..Report::default() },
+            published: None,
+            reported: None,
+            next_refresh: now,
+            not_before: now + SETTLE.min(interval),
+            backoff: FIRST_RETRY,
+            failed_at: Duration::ZERO,
+            saving: None,
+        }
+    }
+
+    /// Returns the naming scheme of the files.
+    #[must_use]
+    pub const fn names(&self) -> &Names {
+        &self.names
+    }
+
+    /// Handles the names of the files that are in the directory at the start.
+    pub fn handle_listing(&mut self, clocks: Clocks, files: &[String]) {
+        let times = files.iter().filter_map(|name| self.names.time_of(name));
+        self.own.last_good = times.filter(|time| self.is_plausible(clocks, *time)).max();
+    }
+
+    fn is_plausible(&self, clocks: Clocks, time: Duration) -> bool {
+        Report { last_good: Some(time), failure: None, ..self.own }.last_good_at(clocks.time_of_day).is_some()
+    }
+
+    /// Returns the time of day of the newest snapshot on any server.
+    #[must_use]
+    pub fn last_good(&self, clocks: Clocks) -> Option<Duration> {
+        [self.own.last_good, self.reported].into_iter().flatten().filter(|time| self.is_plausible(clocks, *time)).max()
+    }
+
+    fn is_due(&self, clocks: Clocks, view: &View) -> bool {
+        let leader = || view.answer(clocks.now, &Call::new(status::Request::Leader));
+        self.saving.is_none()
+            && clocks.now >= self.not_before
+            && self.last_good(clocks).is_none_or(|last| clocks.time_of_day >= last + self.own.interval)
+            && leader() == Some(Ok(Response::Leader(Some(view.config().address))))
+    }
+
+    /// Returns whether the driver must call [`handle_members`](Self::handle_members) before [`poll_save`](Self::poll_save).
+    #[must_use]
+    pub fn needs_members(&self, clocks: Clocks, view: &View) -> bool {
+        clocks.now >= self.next_refresh || self.is_due(clocks, view)
+    }
+
+    /// Reads the reports in the tags of the LAN pool's members.
+    pub fn handle_members(&mut self, clocks: Clocks, members: &[Member]) {
+        let reports = members.iter().filter_map(|member| Report::parse(member.tags.get(TAG)?));
+        // A server that restarts has no report for a moment, so an earlier report stays valid.
+        let times = reports.filter_map(|report| report.last_good).chain(self.reported);
+        self.reported = times.filter(|time| self.is_plausible(clocks, *time)).max();
+        self.next_refresh = clocks.now + REFRESH;
+        if self.reported.is_some_and(|time| time > self.failed_at) {
+            self.own.failure = None;
+        }
+    }
+
+    /// Returns the snapshot to save, if one is due and this server leads. Pass the result to [`handle_saved`](Self::handle_saved).
+    pub fn poll_save(&mut self, clocks: Clocks, view: &View) -> Option<Save> {
+        if !self.is_due(clocks, view) {
+            return None;
+        }
+        let request = snapshot::Request::Save { read: ReadOptions::default() }.into();
+        let Response::Snapshot(read) = view.look(clocks.now, &request)? else { return None };
+        let (name, temporary) = self.names.at(clocks.time_of_day);
+        self.saving = Some(clocks);
+        Some(Save { name, temporary, image: read.value })
+    }
+
+    /// Handles the end of an attempt: the names of the files in the directory, or the cause of a failure. Returns the files to
+    /// delete. These never include the new snapshot, and a failure deletes nothing.
+    pub fn handle_saved(&mut self, clocks: Clocks, result: Result<Vec<String>, String>) -> Vec<String> {
+        let Some(started) = self.saving.take() else { return Vec::new() };
+        let mut files = match result {
+            Ok(files) => files,
+            Err(cause) => {
+                self.handle_failure(clocks, cause);
+                self.not_before = clocks.now + self.backoff.min(self.own.interval);
+                self.backoff = (self.backoff * 2).min(LONGEST_RETRY);
+                return Vec::new();
+            }
+        };
+        let (newest, _) = self.names.at(started.time_of_day);
+        (self.own.last_good, self.own.failure, self.backoff) = (self.names.time_of(&newest), None, FIRST_RETRY);
+        files.retain(|name| *name != newest && self.names.time_of(name).is_some());
+        files.sort_unstable();
+        files.truncate(files.len().saturating_sub(self.retain.saturating_sub(1)));
+        files
+    }
+
+    /// Records a failure that needs no retry of its own, such as a file that cannot be deleted.
+    pub fn handle_failure(&mut self, clocks: Clocks, cause: String) {
+        (self.own.failure, self.failed_at) = (Some(cause), clocks.time_of_day);
+    }
+
+    /// Returns this server's report if it has changed. The agent takes it as [`Input::Backups`](crate::io::Input::Backups).
+    pub fn poll_report(&mut self, clocks: Clocks) -> Option<Report> {
+        if self.saving.is_some_and(|started| clocks.now.since(started.now) >= STALL) {
+            self.handle_failure(clocks, "the snapshot is still being written after 15 minutes".to_owned());
+        }
+        let is_new = self.published.as_ref() != Some(&self.own);
+        is_new.then(|| self.published.insert(self.own.clone()).clone())
+    }
+
+    /// Returns the cause of this server's last failure, until any server has saved a newer snapshot.
+    #[must_use]
+    pub fn failure(&self) -> Option<&str> {
+        self.own.failure.as_deref()
+    }
+}

@@ -1,0 +1,375 @@
+//! The record of one request, from its arrival to its line in the log.
+
+use std::fmt::{self, Write as _};
+use std::time::SystemTime;
+
+use http::{Method, StatusCode};
+use lictor_core::api::{Call, Error, Reply, Request, Response, acl, agent, catalog, coordinate, exec, session};
+use lictor_core::config::Acl;
+use lictor_core::exec::coordinator::Options;
+use lictor_core::exec::layout::CommandSpec;
+use lictor_core::time::Instant;
+use serde::Serialize;
+use uuid::Uuid;
+
+use super::accessors::{self, Accessors, Found, Lookup};
+use super::names::{snake_case, variants};
+use super::objects::{self, Object};
+use crate::form::ServerTask;
+use crate::params::Params;
+use crate::response::Refusal;
+use crate::routes;
+use crate::translate::{self, Head};
+use crate::{cross_origin, path};
+
+/// The maximum number of objects in a record. It is the default limit on the operations of a transaction.
+const MAX_OBJECTS: usize = 128;
+
+/// Returns whether the audit log treats a request as a write. Every request is one unless it is known to only read.
+#[must_use]
+pub fn is_write(request: &Request) -> bool {
+    match request.unwrapped() {
+        Request::Acl(acl::Request::Hold(_) | acl::Request::Replication)
+        | Request::Catalog(catalog::Request::Datacenters)
+        | Request::Coordinate(coordinate::Request::Datacenters)
+        | Request::Exec(exec::Request::Collect { .. }) => false,
+        request => cross_origin::changes_something(request),
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+enum Outcome {
+    Success,
+    /// A condition of the write did not hold.
+    NotApplied,
+    Denied,
+    Failed,
+    /// The write may or may not have taken effect.
+    Unknown,
+}
+
+/// The way in which a request was authenticated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+enum Auth {
+    Disabled,
+    Anonymous,
+    Token,
+    DefaultToken,
+    RecoveryToken,
+    UnknownToken,
+    Unresolved,
+}
+
+/// A line of the log.
+#[derive(Serialize)]
+struct Line<'e> {
+    time: String,
+    node: &'e str,
+    source: &'e str,
+    accessor: Option<Uuid>,
+    auth: Auth,
+    access: &'static str,
+    operation: &'e str,
+    endpoint: &'e str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    datacenter: Option<String>,
+    objects: Vec<Object>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    omitted_objects: Option<usize>,
+    outcome: Outcome,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    status: Option<u16>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<&'e str>,
+}
+
+/// The record of a request in progress.
+pub struct Entry {
+    time: SystemTime,
+    source: String,
+    /// The method and the route's template, without any text of the client.
+    endpoint: String,
+    operation: String,
+    datacenter: Option<String>,
+    is_write: bool,
+    /// Whether the agent handles the request without a server.
+    is_local: bool,
+    /// Whether the request only keeps a session or a check alive.
+    is_heartbeat: bool,
+    auth: Auth,
+    /// The secret of the token that applies; empty if there is none.
+    secret: String,
+    caller: Option<Lookup>,
+    objects: Vec<Object>,
+    /// The tokens that the legacy API names by their secrets.
+    tokens: Vec<Lookup>,
+    outcome: Option<Outcome>,
+    status: Option<StatusCode>,
+    error: Option<String>,
+}
+
+impl fmt::Debug for Entry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Entry").field("operation", &self.operation).finish_non_exhaustive()
+    }
+}
+
+impl Entry {
+    fn new(time: SystemTime, source: String, acl: &Acl, token: Option<&str>) -> Self {
+        let is_recovery = |secret: &str| {
+            // Comparing hashes reveals nothing about the token through timing.
+            acl.agent_master_token.as_ref().is_some_and(|own| accessors::key(None, own) == accessors::key(None, secret))
+        };
+        let default = acl.token.as_deref().filter(|token| !token.is_empty());
+        let (auth, secret) = match (token.filter(|token| !token.is_empty()), default) {
+            _ if !acl.is_on() => (Auth::Disabled, ""),
+            (Some(acl::ANONYMOUS), _) | (None, None | Some(acl::ANONYMOUS)) => (Auth::Anonymous, ""),
+            (Some(secret), _) | (None, Some(secret)) if is_recovery(secret) => (Auth::RecoveryToken, secret),
+            (Some(secret), _) => (Auth::Token, secret),
+            (None, Some(secret)) => (Auth::DefaultToken, secret),
+        };
+        Self {
+            time,
+            source,
+            endpoint: String::new(),
+            operation: "http".to_owned(),
+            datacenter: None,
+            is_write: true,
+            is_local: false,
+            is_heartbeat: false,
+            auth,
+            secret: secret.to_owned(),
+            caller: None,
+            objects: Vec::new(),
+            tokens: Vec::new(),
+            outcome: None,
+            status: None,
+            error: None,
+        }
+    }
+
+    /// Begins the record of an HTTP request from the client at `source`. `acl` has the agent's current tokens.
+    #[must_use]
+    pub fn of_request(time: SystemTime, source: String, acl: &Acl, head: &Head) -> Self {
+        let decoded = path::decode(head.uri.path()).unwrap_or_default();
+        let params = Params::parse(head.query());
+        let page = decoded.strip_prefix(b"/ui/");
+        // The web UI ignores a token in the URL.
+        let token =
+            if page.is_some() { head.token.as_deref().map(Into::into) } else { params.token(head.token.as_deref()) };
+        let mut entry = Self::new(time, source, acl, token.as_deref());
+        entry.is_write = translate::is_write(&head.method, &decoded);
+        let known = [Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE];
+        let method = if known.contains(&head.method) { head.method.as_str() } else { "OTHER" };
+        entry.endpoint = match routes::find(&head.method, &decoded) {
+            routes::Found::Route(route, name) => {
+                let takes_datacenter = route.params.split(' ').any(|param| matches!(param, "dc" | "reads"));
+                entry.datacenter = params.datacenter().filter(|_| takes_datacenter);
+                entry.objects.extend(objects::in_path(route, name));
+                format!("{method} /v1/{}{}", route.path, route.name)
+            }
+            _ if page.is_some() => {
+                entry.objects.extend(page.map(|_| Object::new("page", &decoded)));
+                format!("{method} /ui/")
+            }
+            _ => format!("{method} (no route)"),
+        };
+        entry
+    }
+
+    /// Begins the record of a call that the web UI makes for the client at `source`.
+    #[must_use]
+    pub fn of_ui_call(time: SystemTime, source: String, acl: &Acl, call: &Call) -> Self {
+        let mut entry = Self::new(time, source, acl, call.token.as_deref());
+        "POST /ui/".clone_into(&mut entry.endpoint);
+        entry.note_call(call);
+        entry
+    }
+
+    /// Records the call into which the request was translated.
+    pub fn note_call(&mut self, call: &Call) {
+        let request = call.request.unwrapped();
+        self.operation = variants(request);
+        self.datacenter.clone_from(&call.datacenter);
+        self.is_write = is_write(request);
+        self.is_local = matches!(request, Request::Agent(_));
+        self.is_heartbeat = matches!(
+            request,
+            Request::Session(session::Request::Renew { .. }) | Request::Agent(agent::Request::UpdateCheck { .. })
+        );
+        let objects = objects::of_request(request);
+        if !objects.is_empty() {
+            self.objects = objects;
+        }
+        if let Some(secret) = objects::legacy_token(request) {
+            self.note_token(secret);
+        }
+    }
+
+    fn note_token(&mut self, secret: &str) {
+        if self.auth != Auth::Disabled {
+            self.tokens.push(Lookup::new(secret, self.datacenter.as_deref()));
+        }
+    }
+
+    /// Records that the HTTP server handles the request itself.
+    pub fn note_task(&mut self, task: &ServerTask) {
+        self.operation = snake_case(&format!("{task:?}"));
+        self.is_write &= !matches!(task, ServerTask::TranslateRules);
+        self.is_local = matches!(task, ServerTask::Reload);
+    }
+
+    /// Records the job that the request starts.
+    pub fn note_job(&mut self, command: &CommandSpec, options: &Options) {
+        self.objects = objects::of_job(command, options);
+    }
+
+    /// Records the agent's reply.
+    pub fn note_reply(&mut self, reply: &Reply) {
+        let response = match reply {
+            Ok(response) => response,
+            Err(error) => return self.note_error(error),
+        };
+        self.conclude(match response {
+            Response::Done(false) => Outcome::NotApplied,
+            Response::Txn(outcome) if !outcome.faults.is_empty() => Outcome::NotApplied,
+            Response::Keyrings(rings) if rings.iter().any(|ring| ring.error().is_some()) => Outcome::Unknown,
+            _ => Outcome::Success,
+        });
+        if self.is_write {
+            self.objects.extend(objects::of_response(response));
+        }
+        // An update names its token in the request already.
+        if let Response::TokenSet { id, .. } = response
+            && !self.tokens.iter().any(|token| token.is_for(id))
+        {
+            self.note_token(id);
+        }
+    }
+
+    fn note_error(&mut self, error: &Error) {
+        // The text of an error may quote the request.
+        self.error = Some(variants(error));
+        let is_in_doubt = matches!(
+            error,
+            Error::LeadershipLost
+                | Error::LeaderUnreachable
+                | Error::DatacenterSilent(_)
+                | Error::NoAnswer
+                | Error::ShuttingDown
+                | Error::CannotCommit { is_in_log: true, .. }
+        );
+        self.conclude(if is_in_doubt && self.is_write {
+            Outcome::Unknown
+        } else {
+            outcome_of(Refusal::of(error).status)
+        });
+    }
+
+    /// Records the status of the response, and the error behind it if there is one.
+    pub fn note_response(&mut self, status: StatusCode, reason: Option<&Error>) {
+        self.status = Some(status);
+        match reason {
+            _ if self.outcome.is_some() => {}
+            Some(error) => self.note_error(error),
+            None => self.conclude(outcome_of(status)),
+        }
+    }
+
+    fn conclude(&mut self, outcome: Outcome) {
+        self.outcome = Some(outcome);
+        // The servers have accepted the token, so they can name it now even if they could not before.
+        if matches!(outcome, Outcome::Success | Outcome::NotApplied) && !self.is_local {
+            self.caller.iter_mut().chain(&mut self.tokens).for_each(Lookup::retry);
+        }
+    }
+
+    /// Returns whether the request is a write, as far as it has been parsed.
+    #[must_use]
+    pub const fn is_write(&self) -> bool {
+        self.is_write
+    }
+
+    /// Returns whether the request may be refused because the log cannot be written. Refusing the renewal of a session or the
+    /// update of a check would release locks and take services out of the catalog.
+    #[must_use]
+    pub const fn may_be_refused(&self) -> bool {
+        self.is_write && !self.is_heartbeat
+    }
+
+    /// Returns the next call that is needed to find an accessor. Pass its reply to [`handle_lookup`](Self::handle_lookup).
+    pub fn poll_lookup(&mut self, accessors: &Accessors, now: Instant) -> Option<Call> {
+        if self.caller.is_none() && matches!(self.auth, Auth::Token | Auth::DefaultToken) {
+            self.caller = Some(Lookup::new(&self.secret, self.datacenter.as_deref()));
+        }
+        self.caller.iter_mut().chain(&mut self.tokens).find_map(|lookup| lookup.poll(accessors, now))
+    }
+
+    /// Handles the reply to a lookup, or `None` if none has come within [`LOOKUP_TIMEOUT`](super::LOOKUP_TIMEOUT).
+    pub fn handle_lookup(&mut self, accessors: &mut Accessors, now: Instant, reply: Option<&Reply>) {
+        if let Some(lookup) = self.caller.iter_mut().chain(&mut self.tokens).find(|lookup| !lookup.is_done()) {
+            lookup.handle_reply(accessors, now, reply);
+        }
+    }
+
+    fn identity(&self) -> (Auth, Option<Uuid>) {
+        match (self.auth, self.caller.as_ref().map(|caller| caller.found)) {
+            (Auth::Anonymous, _) => (self.auth, Some(acl::ANONYMOUS_ACCESSOR)),
+            (Auth::Disabled | Auth::RecoveryToken, _) => (self.auth, None),
+            (_, Some(Found::Nothing)) if self.outcome != Some(Outcome::Success) => (Auth::UnknownToken, None),
+            (auth, found) => {
+                let accessor = found.and_then(Found::accessor);
+                (if accessor.is_some() { auth } else { Auth::Unresolved }, accessor)
+            }
+        }
+    }
+
+    /// Returns the record as one line of JSON with its newline. `node` is the agent's name.
+    #[must_use]
+    pub fn line(&self, node: &str) -> String {
+        let (auth, accessor) = self.identity();
+        let tokens = self.tokens.iter().filter_map(|token| Some(Object::public("token", token.found.accessor()?)));
+        let named = self.objects.iter().take(MAX_OBJECTS).map(|object| object.redacted(&self.secret));
+        let line = Line {
+            time: humantime::format_rfc3339_micros(self.time).to_string(),
+            node,
+            source: &self.source,
+            accessor,
+            auth,
+            access: if self.is_write { "write" } else { "read" },
+            operation: &self.operation,
+            endpoint: &self.endpoint,
+            datacenter: self.datacenter.as_ref().map(|name| objects::redacted(name, &self.secret)),
+            objects: named.chain(tokens).collect(),
+            omitted_objects: self.objects.len().checked_sub(MAX_OBJECTS).filter(|omitted| *omitted > 0),
+            outcome: self.outcome.unwrap_or(Outcome::Unknown),
+            status: self.status.map(|status| status.as_u16()),
+            error: self.error.as_deref(),
+        };
+        one_line(&serde_json::to_string(&line).expect("a record has only strings and numbers"))
+    }
+}
+
+fn outcome_of(status: StatusCode) -> Outcome {
+    match status {
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Outcome::Denied,
+        status if status.is_success() => Outcome::Success,
+        _ => Outcome::Failed,
+    }
+}
+
+/// Ends JSON with a newline, and escapes the characters that JSON allows but that terminals and line readers interpret.
+fn one_line(json: &str) -> String {
+    let mut line = String::with_capacity(json.len() + 1);
+    for character in json.chars() {
+        if character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+            // Writing to a `String` cannot fail.
+            let _ = write!(line, "\\u{:04x}", u32::from(character));
+        } else {
+            line.push(character);
+        }
+    }
+    line + "\n"
+}

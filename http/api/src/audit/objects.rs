@@ -1,0 +1,266 @@
+//! The objects that a request concerns. A request that is not listed here is still recorded, with the name in its path.
+
+use std::fmt::Write as _;
+
+use lictor_core::api::acl::{self, AuthChange, Change, Records};
+use lictor_core::api::{Request, Response, agent, catalog, coordinate, event, kv, operator, prepared, session, txn};
+use lictor_core::exec::coordinator::Options;
+use lictor_core::exec::layout::CommandSpec;
+use lictor_core::log_text::{redact, truncate};
+use serde::Serialize;
+use uuid::Uuid;
+
+use super::names::variants;
+use crate::form::Route;
+
+/// The maximum length of a name in bytes.
+const NAME_BYTES: usize = 512;
+
+/// The length of a UUID as text, and of the part of it that is recorded.
+const UUID_BYTES: usize = 36;
+const UUID_PREFIX: usize = 8;
+
+/// An object in a record.
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct Object {
+    #[serde(rename = "type")]
+    kind: &'static str,
+    name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    verb: Option<String>,
+    /// Whether the cluster supplied the name, which is then known not to be a secret.
+    #[serde(skip)]
+    is_public: bool,
+}
+
+impl Object {
+    /// Returns an object whose name the client supplied. Bytes that are not UTF-8 are written as `\xNN`.
+    pub(super) fn new(kind: &'static str, bytes: impl AsRef<[u8]>) -> Self {
+        let mut name = String::new();
+        for chunk in bytes.as_ref().utf8_chunks() {
+            name.push_str(chunk.valid());
+            // Writing to a `String` cannot fail.
+            let _ = write!(name, "{}", chunk.invalid().escape_ascii());
+        }
+        Self { kind, name, verb: None, is_public: false }
+    }
+
+    /// Returns an object whose ID the cluster supplied.
+    pub(super) fn public(kind: &'static str, id: Uuid) -> Self {
+        Self { kind, name: id.to_string(), verb: None, is_public: true }
+    }
+
+    fn with_verb(self, verb: &impl Serialize) -> Self {
+        Self { verb: Some(variants(verb)), ..self }
+    }
+
+    /// Returns the object as it is recorded: without `secret`, and with a name of bounded length.
+    pub(super) fn redacted(&self, secret: &str) -> Self {
+        let name = if self.is_public { self.name.clone() } else { redacted(&self.name, secret) };
+        Self { name, verb: self.verb.clone(), ..*self }
+    }
+}
+
+/// Masks `secret` and other recognizable secrets in a client's text, and limits its length.
+pub(super) fn redacted(text: &str, secret: &str) -> String {
+    truncate(&shorten_uuids(&redact(text, &[secret])), NAME_BYTES).into_owned()
+}
+
+/// Cuts every UUID down to its first digits. Session IDs are part of the keys of semaphores and of `exec` jobs, and a token's
+/// secret that is sent in place of an ID looks like one.
+fn shorten_uuids(text: &str) -> String {
+    let is_uuid = |bytes: &[u8]| Uuid::try_parse_ascii(bytes).is_ok();
+    let (mut shortened, mut rest) = (String::new(), text);
+    while let Some(start) = rest.as_bytes().windows(UUID_BYTES).position(is_uuid) {
+        shortened.extend([&rest[..start + UUID_PREFIX], "-***"]);
+        rest = &rest[start + UUID_BYTES..];
+    }
+    shortened + rest
+}
+
+/// Returns an object for an ID that grants access by itself, such as that of a session. The ID may be malformed.
+fn capability(kind: &'static str, id: &str) -> Object {
+    Object::new(kind, format!("{}-***", &id[..id.floor_char_boundary(UUID_PREFIX)]))
+}
+
+/// Returns the objects that have a name.
+fn named<const N: usize>(names: [(&'static str, &str); N]) -> Vec<Object> {
+    names.into_iter().filter(|(_, name)| !name.is_empty()).map(|(kind, name)| Object::new(kind, name)).collect()
+}
+
+/// Returns an ID, or the name that stands for a missing ID.
+fn id_or_name<'t>(id: &'t str, name: &'t str) -> &'t str {
+    if id.is_empty() { name } else { id }
+}
+
+/// Returns the object in the path of a request, if the route's placeholder is known not to stand for a secret.
+pub(super) fn in_path(route: &Route, name: &[u8]) -> Option<Object> {
+    let kind = match route.name.strip_suffix(route.behind_name())? {
+        "<key>" => "key",
+        "<prefix>" => "prefix",
+        "<node>" => "node",
+        "<service>" => "service",
+        "<name>" => "name",
+        "<ID>" if route.path.starts_with("agent/") => "id",
+        _ => return None,
+    };
+    // The name of a prepared query may be its ID, which `redacted` shortens.
+    Some(Object::new(kind, name.strip_suffix(route.behind_name().as_bytes()).unwrap_or(name)))
+}
+
+/// Returns the objects that a request names.
+pub(super) fn of_request(request: &Request) -> Vec<Object> {
+    match request {
+        Request::Kv(kv::Request::Put { key, mode, .. }) => vec![Object::new("key", key).with_verb(mode)],
+        Request::Kv(kv::Request::Get { key, .. } | kv::Request::Delete { key, .. }) => vec![Object::new("key", key)],
+        Request::Kv(
+            kv::Request::List { prefix, .. }
+            | kv::Request::Keys { prefix, .. }
+            | kv::Request::DeleteTree { prefix, .. },
+        ) => vec![Object::new("prefix", prefix)],
+        Request::Txn(txn) => txn.ops.iter().map(of_operation).collect(),
+        Request::Session(session::Request::Create(session)) => {
+            named([("node", session.node.as_deref().unwrap_or_default())])
+        }
+        Request::Session(
+            session::Request::Destroy { id } | session::Request::Renew { id, .. } | session::Request::Info { id, .. },
+        ) => vec![capability("session", id)],
+        Request::Catalog(catalog::Request::Register(what) | catalog::Request::RegisterKeepingNode(what)) => {
+            let service = what.service.as_ref().map_or("", |service| id_or_name(&service.id, &service.name));
+            let checks = what.checks.iter().map(|check| Object::new("check", id_or_name(&check.id, &check.name)));
+            named([("node", &what.node.name), ("service", service)]).into_iter().chain(checks).collect()
+        }
+        Request::Catalog(catalog::Request::Deregister(what)) => {
+            named([("node", &what.node), ("service", &what.service_id), ("check", &what.check_id)])
+        }
+        Request::Coordinate(coordinate::Request::Update(update)) => named([("node", &update.node)]),
+        Request::Event(event::Request::Fire(event)) => named([
+            ("event", &event.name),
+            ("node-filter", &event.node_filter),
+            ("service-filter", &event.service_filter),
+            ("tag-filter", &event.tag_filter),
+        ]),
+        Request::Prepared(prepared::Request::Create(query)) => named([("query", &query.name)]),
+        Request::Prepared(
+            prepared::Request::Update { id, .. } | prepared::Request::Delete { id } | prepared::Request::Get { id, .. },
+        ) => vec![capability("query", id)],
+        Request::Operator(operator::Request::RemovePeer(operator::Peer::Address(peer) | operator::Peer::Id(peer))) => {
+            named([("server", peer)])
+        }
+        Request::Operator(operator::Request::TransferLeader { to: Some(id) }) => named([("server", &id.0.to_string())]),
+        Request::Exec(request) => named([("prefix", request.prefix())]),
+        Request::Agent(request) => of_agent(request),
+        Request::Acl(acl::Request::Change(change)) => of_acl_change(change),
+        Request::Acl(acl::Request::Auth(change)) => of_auth_change(change),
+        _ => Vec::new(),
+    }
+}
+
+fn of_operation(op: &txn::Op) -> Object {
+    match op {
+        txn::Op::Kv(op) => {
+            let is_tree = matches!(op.verb, txn::Verb::GetTree | txn::Verb::DeleteTree);
+            Object::new(if is_tree { "prefix" } else { "key" }, &op.key).with_verb(&op.verb)
+        }
+        txn::Op::Catalog(op) => match &op.record {
+            txn::Record::Node(node) => Object::new("node", id_or_name(&node.name, &node.id)),
+            txn::Record::Service(it) => Object::new("service", format!("{}/{}", it.node, id_or_name(&it.id, &it.name))),
+            txn::Record::Check(it) => Object::new("check", format!("{}/{}", it.node, id_or_name(&it.id, &it.name))),
+        }
+        .with_verb(&op.verb),
+    }
+}
+
+fn of_agent(request: &agent::Request) -> Vec<Object> {
+    use agent::Request as Agent;
+    match request {
+        Agent::Join { addresses, .. } => addresses.iter().map(|address| Object::new("address", address)).collect(),
+        Agent::RegisterService(it) | Agent::ReplaceService(it) => named([("service", id_or_name(&it.id, &it.name))]),
+        Agent::DeregisterService { id } | Agent::ServiceMaintenance { id, .. } => named([("service", id)]),
+        Agent::RegisterCheck(it) => named([("check", id_or_name(&it.id, &it.name))]),
+        Agent::DeregisterCheck { id } | Agent::UpdateCheck { id, .. } => named([("check", id)]),
+        Agent::ForceLeave { node, .. } => named([("node", node)]),
+        Agent::SetToken { which, .. } => named([("agent-token", &variants(which))]),
+        _ => Vec::new(),
+    }
+}
+
+/// Returns the record with this ID, unless the ID is nil.
+fn with_id(kind: &'static str, id: Uuid) -> Vec<Object> {
+    (!id.is_nil()).then(|| Object::new(kind, id.to_string())).into_iter().collect()
+}
+
+fn of_acl_change(change: &Change) -> Vec<Object> {
+    match change {
+        Change::CreateToken(token) | Change::UpdateToken(token) => with_id("token", token.accessor),
+        Change::CloneToken { accessor, .. } | Change::DeleteToken(accessor) => with_id("token", *accessor),
+        Change::SetPolicy(policy) => named([("policy", &policy.name)]),
+        Change::DeletePolicy(id) => with_id("policy", *id),
+        Change::SetRole(role) => named([("role", &role.name)]),
+        Change::DeleteRole(id) => with_id("role", *id),
+        Change::Bootstrap { .. } => Vec::new(),
+    }
+}
+
+fn of_auth_change(change: &AuthChange) -> Vec<Object> {
+    match change {
+        AuthChange::SetMethod(method) => named([("auth-method", &method.name)]),
+        AuthChange::DeleteMethod(name) => named([("auth-method", name)]),
+        AuthChange::SetRule(rule) => named([("auth-method", &rule.auth_method)]),
+        AuthChange::DeleteRule(id) => with_id("binding-rule", *id),
+        AuthChange::Login(login) => named([("auth-method", &login.auth_method)]),
+        _ => Vec::new(),
+    }
+}
+
+/// Returns the secret by which a request of the legacy ACL API names a token. The record has that token's accessor instead.
+pub(super) fn legacy_token(request: &Request) -> Option<&str> {
+    let secret = match request {
+        Request::Acl(acl::Request::Set(token)) => &token.id,
+        Request::Acl(acl::Request::Clone { id } | acl::Request::Destroy { id } | acl::Request::Info { id, .. }) => id,
+        _ => return None,
+    };
+    Some(secret.as_str()).filter(|secret| !secret.is_empty())
+}
+
+/// Returns the objects that a write has created or stored.
+pub(super) fn of_response(response: &Response) -> Vec<Object> {
+    match response {
+        Response::SessionCreated(id) => vec![capability("session", &id.to_string())],
+        Response::QueryCreated(id) => vec![capability("query", &id.to_string())],
+        Response::Fired(event) => vec![Object::public("event", event.id)],
+        Response::AclRecords(read) => match &read.value {
+            Records::Tokens(all) => all.iter().map(|token| Object::public("token", token.accessor())).collect(),
+            Records::Policies(all) => all.iter().map(|policy| Object::public("policy", policy.id)).collect(),
+            Records::Roles(all) => all.iter().map(|role| Object::public("role", role.id)).collect(),
+            Records::BindingRules(all) => all.iter().map(|rule| Object::public("binding-rule", rule.id)).collect(),
+            _ => Vec::new(),
+        },
+        _ => Vec::new(),
+    }
+}
+
+/// Returns the targets of an `exec` job, and the name of its command if it has one. A command line may contain secrets.
+pub(super) fn of_job(command: &CommandSpec, options: &Options) -> Vec<Object> {
+    let name = if let CommandSpec::Named { name, .. } = command { name.as_str() } else { "" };
+    named([
+        ("command", name),
+        ("node-filter", &options.node),
+        ("service-filter", &options.service),
+        ("tag-filter", &options.tag),
+        ("service", &options.service_name),
+    ])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_bounded_and_have_no_secrets() {
+        let name = |bytes: &[u8]| Object::new("key", bytes).redacted("hunter2").name;
+        assert_eq!(name("é/adf4238a-882b-9ddc-4a9d-5b6758e4159e/job".as_bytes()), "é/adf4238a-***/job");
+        assert_eq!(name(b"a/hunter2/\xff"), "a/***/\\xff");
+        assert!(name(&[b'x'; 5000]).ends_with("x... (5000 bytes)"));
+    }
+}

@@ -1,0 +1,151 @@
+//! Scheduled snapshots through leader changes, restarts and failing disks. The tests drive each server's [`Schedule`] as the agent
+//! process does, with a list of names for its directory.
+
+use std::collections::BTreeMap;
+
+use lictor_core::api::{Response, agent};
+use lictor_core::backup::{Clocks, Report, Schedule, TAG};
+use lictor_core::io::Input;
+use lictor_core::time::Duration;
+use lictor_sim::Cluster;
+
+use crate::support::{SECOND, three_servers};
+
+const INTERVAL: Duration = Duration::from_secs(60);
+const RETAIN: usize = 2;
+
+/// Files that belong to the operator, or to a datacenter that shares the directory.
+const FOREIGN: [&str; 2] = ["backup.snap", "lictor-dc1-east-1000000000000.snap"];
+
+struct Servers {
+    cluster: Cluster,
+    schedules: BTreeMap<u64, Schedule>,
+    directories: BTreeMap<u64, Vec<String>>,
+    time_of_day: Duration,
+    is_full: bool,
+    /// The times of the saved snapshots, and of the failed attempts.
+    saved: Vec<Duration>,
+    failed: Vec<Duration>,
+}
+
+impl Servers {
+    fn start(seed: u64) -> Self {
+        let mut servers = Self {
+            cluster: three_servers(seed),
+            schedules: BTreeMap::new(),
+            directories: (1..=3).map(|host| (host, FOREIGN.map(str::to_owned).to_vec())).collect(),
+            time_of_day: Duration::from_secs(1_800_000_000),
+            is_full: false,
+            saved: Vec::new(),
+            failed: Vec::new(),
+        };
+        (1..=3).for_each(|host| servers.start_schedule(host));
+        servers
+    }
+
+    fn clocks(&self, host: u64) -> Clocks {
+        Clocks::new(self.cluster.clock_of(host), self.time_of_day)
+    }
+
+    fn start_schedule(&mut self, host: u64) {
+        let mut schedule = Schedule::new("dc1", INTERVAL, RETAIN, self.cluster.clock_of(host));
+        schedule.handle_listing(self.clocks(host), &self.directories[&host]);
+        self.schedules.insert(host, schedule);
+    }
+
+    fn restart(&mut self, host: u64) {
+        self.cluster.restart(host);
+        self.start_schedule(host);
+    }
+
+    fn members(&mut self, host: u64) -> Vec<agent::Member> {
+        match self.cluster.ask(host, agent::Request::Members { wan: false }) {
+            Ok(Response::Members(members)) => members,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn run(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            self.cluster.run(SECOND);
+            self.time_of_day += SECOND;
+            (1..=3).for_each(|host| self.poll(host));
+        }
+    }
+
+    fn poll(&mut self, host: u64) {
+        let (members, clocks) = (self.members(host), self.clocks(host));
+        let (view, schedule) = (self.cluster.agent(host).view(), self.schedules.get_mut(&host).unwrap());
+        if schedule.needs_members(clocks, view) {
+            schedule.handle_members(clocks, &members);
+        }
+        if let Some(save) = schedule.poll_save(clocks, view) {
+            assert!(self.cluster.agent(host).raft().is_leader(), "follower {host} saves a snapshot");
+            let directory = self.directories.get_mut(&host).unwrap();
+            let result = if self.is_full {
+                self.failed.push(self.time_of_day);
+                Err("no space left on device, ".repeat(30))
+            } else {
+                self.saved.push(self.time_of_day);
+                directory.push(save.name.clone());
+                Ok(directory.clone())
+            };
+            let obsolete = schedule.handle_saved(clocks, result);
+            directory.retain(|name| !obsolete.contains(name));
+            assert!(if self.is_full { obsolete.is_empty() } else { directory.contains(&save.name) }, "{obsolete:?}");
+            assert!(directory[..2] == FOREIGN && directory.len() <= FOREIGN.len() + RETAIN, "{directory:?}");
+        }
+        if let Some(report) = schedule.poll_report(clocks) {
+            self.cluster.input(host, Input::Backups(report));
+        }
+    }
+
+    /// Returns the failures that a server knows from gossip.
+    fn failures_at(&mut self, host: u64) -> Vec<String> {
+        self.members(host).iter().filter_map(|member| Report::parse(member.tags.get(TAG)?)?.failure).collect()
+    }
+}
+
+fn gaps(times: &[Duration]) -> Vec<u64> {
+    times.windows(2).map(|pair| (pair[1] - pair[0]).as_secs()).collect()
+}
+
+#[test]
+fn backups_keep_their_schedule_through_restarts_and_leader_changes() {
+    for seed in 0..3 {
+        let mut servers = Servers::start(seed);
+        for round in 0..20 {
+            servers.run(23);
+            match servers.cluster.leader() {
+                Some(leader) if round % 5 != 4 => servers.restart(leader),
+                _ => (1..=3).for_each(|host| servers.restart(host)),
+            }
+        }
+        let gaps = gaps(&servers.saved);
+        assert!(gaps.len() >= 5 && gaps.iter().all(|gap| (60..=80).contains(gap)), "seed {seed}: {gaps:?}");
+    }
+}
+
+#[test]
+fn failed_backup_is_retried_and_shown_until_one_succeeds() {
+    let mut servers = Servers::start(1);
+    servers.run(150);
+    servers.is_full = true;
+    servers.run(250);
+    assert_eq!(gaps(&servers.failed)[..4], [10, 20, 40, 60]);
+    let follower = servers.cluster.follower();
+    assert!(matches!(&servers.failures_at(follower)[..], [cause] if cause.starts_with("no space left")));
+    servers.is_full = false;
+    servers.run(65);
+    assert_eq!((servers.saved.len(), servers.failures_at(follower)), (4, Vec::new()));
+}
+
+#[test]
+fn clock_that_is_set_back_neither_stops_backups_nor_deletes_the_newest() {
+    let mut servers = Servers::start(2);
+    servers.run(150);
+    servers.time_of_day -= Duration::from_hours(24);
+    servers.saved.clear();
+    servers.run(150);
+    assert_eq!(gaps(&servers.saved), [60, 60]);
+}

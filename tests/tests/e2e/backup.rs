@@ -1,0 +1,73 @@
+//! Scheduled snapshots: their files, their restoration, and their failures.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use lictor_tests::cluster::{client, joining, server_of};
+use lictor_tests::{Agent, until};
+
+use super::audit::{PROMETHEUS, lictor, metric, wait_for_status};
+
+fn backup(directory: &Path) -> String {
+    format!(r#"-hcl=backup {{ directory = "{}" interval = "1s" retain = 2 }}"#, directory.display())
+}
+
+/// Returns the complete scheduled snapshots, oldest first.
+fn snapshots(directory: &Path) -> Vec<PathBuf> {
+    let names = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let mut names: Vec<_> = names.filter(|name| name.starts_with("lictor-dc1-") && name.ends_with(".snap")).collect();
+    names.sort();
+    names.iter().map(|name| directory.join(name)).collect()
+}
+
+fn saved(agent: &Agent) -> f64 {
+    metric(agent, r#"lictor_backup_attempts_total{result="saved"}"#).unwrap()
+}
+
+#[test]
+fn scheduled_snapshots_are_private_pruned_and_restorable() {
+    let directory = tempfile::tempdir().unwrap();
+    let [foreign, unfinished] =
+        ["mine.snap", "lictor-dc1-1000000000000.snap.tmp"].map(|name| directory.path().join(name));
+    fs::write(&foreign, "mine").unwrap();
+    fs::write(&unfinished, "half").unwrap();
+    let agent = Agent::start(&["-dev", PROMETHEUS, &backup(directory.path())]);
+    agent.wait_for_leader();
+    agent.put("/v1/kv/a", b"saved");
+    let before = saved(&agent);
+    until("old snapshots are deleted", || {
+        (saved(&agent) >= before + 3.0 && snapshots(directory.path()).len() == 2).then_some(())
+    });
+    assert!(foreign.exists() && !unfinished.exists());
+    assert!(metric(&agent, "lictor_backup_age_seconds").is_some_and(|age| age < 60.0));
+    let copy = directory.path().join("copy");
+    until("the newest is copied", || fs::copy(snapshots(directory.path()).last()?, &copy).ok());
+    assert_eq!(fs::metadata(&copy).unwrap().permissions().mode() & 0o777, 0o600);
+
+    agent.put("/v1/kv/a", b"later");
+    let (is_restored, output) = lictor(&agent, &["snapshot", "restore", copy.to_str().unwrap()]);
+    assert!(is_restored, "{output}");
+    assert_eq!(agent.get("/v1/kv/a?raw").text(), "saved");
+}
+
+#[test]
+fn failure_shows_at_a_client_agent_until_a_snapshot_succeeds() {
+    let directory = tempfile::tempdir().unwrap();
+    let backups = directory.path().join("backups");
+    let server =
+        Agent::start(&[server_of(1, "s1", directory.path()), vec![backup(&backups), PROMETHEUS.to_owned()]].concat());
+    let other = Agent::start(&joining(client("c1", directory.path()), &server));
+    wait_for_status(&other, "No scheduled snapshot has been saved yet.");
+    wait_for_status(&other, "Scheduled snapshots are failing on s1: cannot read the directory: No such file");
+    assert_eq!(
+        (metric(&server, "lictor_backup_failing"), metric(&server, "lictor_backup_age_seconds")),
+        (Some(1.0), None)
+    );
+    assert!(server.output().contains("backup: cannot read the directory"), "{}", server.output());
+
+    fs::create_dir(&backups).unwrap();
+    wait_for_status(&other, " old, on s1.");
+    assert!(!lictor(&other, &["status"]).1.contains("failing"));
+    assert_eq!(metric(&server, "lictor_backup_failing"), Some(0.0));
+}
