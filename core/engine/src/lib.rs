@@ -98,7 +98,7 @@ pub mod text_file;
 pub use disk::{file, state_file, wal};
 pub use peers::{keyring, rpc, server_info, wire};
 pub use rules::{acl, hcl, jwt};
-pub use services::{check_run, dns, event, exec, registrations};
+pub use services::{causes, check_run, dns, event, exec, registrations};
 pub use state::{prepared, snapshot, store, view, watch};
 
 #[doc(no_inline)]

@@ -8,7 +8,7 @@
 //!   that deletes a node by ID invalidates the node's sessions. Restores can be conditional, and lock delays apply to the locks
 //!   that a restore removes. Followers report full disks, and errors and server health name the cause.
 //!   A forwarded read takes its filter along. Transactions have the verb `get-or-empty`, and errors name rate limits.
-//!   Datacenters store auth methods, binding rules and their own local tokens.
+//!   Datacenters store auth methods, binding rules and their own local tokens. Servers report their recent activity.
 //!
 //! A message is encoded in the oldest version that can represent its content, as determined by its layout (`peers/layout/`). A
 //! log command may only use features of the version that is *in force*: see [`Store::protocol`](crate::store::Store::protocol).

@@ -105,6 +105,7 @@ pub(crate) fn respond(reply: &Reply, shape: Shape, target: Target<'_>, options: 
         | Response::SnapshotPiece(_)
         | Response::CaughtUpAt(_)
         | Response::AclChanges(_)
+        | Response::Activity(_)
         | Response::TokenUnchanged => response::plain(
             StatusCode::INTERNAL_SERVER_ERROR,
             "the agent returned an internal response that has no HTTP representation",

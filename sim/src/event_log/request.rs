@@ -373,6 +373,7 @@ fn operator(request: &operator::Request) -> Line {
             put("operator/autopilot/configuration", "").params("cas", cas).json(&record(settings))
         }
         Operator::AutopilotHealth => get("operator/autopilot/health", ""),
+        Operator::Activity { .. } => internal("operator/activity"),
         Operator::Usage { .. } => get("operator/usage", ""),
     }
 }

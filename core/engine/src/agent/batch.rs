@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::Agent;
 use super::calls::{Caller, resend};
+use super::journal::Journal;
 use super::raft_view::RaftView;
 use crate::agent::services::events;
 use crate::api::{Error, Reply, Response, snapshot};
@@ -12,7 +13,7 @@ use crate::io::{Notice, Output, ServerEvent};
 use crate::peers::rpc::{Body, ForwardOutcome};
 use crate::raft::{Entry, Event, Payload};
 use crate::recovery::needed;
-use crate::state::store::Command;
+use crate::state::store::{Command, StoreChange};
 use crate::state::store::kv::Sweeping;
 use crate::time::Duration;
 
@@ -108,6 +109,11 @@ impl Agent {
         match &entry.payload {
             Payload::Noop => {
                 self.store.note_applied(entry.index);
+                if entry.term == self.raft.status().term
+                    && let Some(leader) = self.raft.leader().and_then(|id| self.membership.view().names.get(&id))
+                {
+                    self.journal.observe_election(&self.store, self.cx.config.time_of_day(self.cx.now), leader);
+                }
                 // No call can have proposed it.
                 Err(Error::LeadershipLost)
             }
@@ -136,6 +142,7 @@ impl Agent {
             self.cx.notify(Notice::Servers(ServerEvent::InForce { version: to }));
         }
         self.leadership.note_command(&self.cx, &self.membership.gossip, &command);
+        let holders = Journal::holders(&self.store, &command);
         let replaces_much =
             matches!(command, Command::Restore { step: snapshot::Step::Finish { .. } | snapshot::Step::Abort, .. });
         let before = replaces_much.then(|| self.store.clone());
@@ -147,6 +154,9 @@ impl Agent {
             (self.open_batch, self.owes_timeouts) = (true, true);
         }
         self.storage.snapshots.retire(before);
+        if !holders.is_empty() || !matches!(applied.touched[..], [StoreChange::Key(_)]) {
+            self.journal.observe(&self.store, self.cx.config.time_of_day(self.cx.now), holders, &applied.touched);
+        }
         applied.touched.iter().for_each(|change| self.handle_change(change));
         applied.response
     }

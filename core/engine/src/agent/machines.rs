@@ -239,6 +239,7 @@ impl Agent {
         self.storage.snapshots.retire(Some(std::mem::replace(&mut self.store, store)));
         self.storage.handle_installed(&mut self.cx, receipt);
         self.handle_change(&StoreChange::Everything);
+        self.journal.reload(&self.store);
         for ticket in self.calls.proposed_up_to(meta.position.index) {
             // The snapshot may include the proposal or not.
             self.calls.reply(ticket, Err(Error::LeadershipLost));

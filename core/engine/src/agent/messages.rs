@@ -46,6 +46,11 @@ impl Agent {
                 if lacks_space && knows.min(self.cx.config.protocol) >= Protocol::V10 {
                     self.cx.reply_to(from, address, knows, Body::NoSpace);
                 }
+                if let MessageKind::Append { prev, commit, .. } = &message.kind
+                    && *commit > prev.index
+                {
+                    self.journal.note_replay(*commit);
+                }
                 if let MessageKind::PreVote { .. } | MessageKind::Vote { .. } = message.kind {
                     self.peers.note_candidate(from, address);
                 }

@@ -32,6 +32,7 @@ mod cache;
 mod calls;
 mod context;
 mod file_tasks;
+mod journal;
 mod leadership;
 mod login;
 mod machines;
@@ -54,6 +55,7 @@ use calls::shared::SharedResult;
 use calls::write::Lookahead;
 use calls::{Caller, Calls};
 use context::Context;
+use journal::Journal;
 use leadership::Leadership;
 use login::Logins;
 use membership::Membership;
@@ -101,6 +103,8 @@ pub struct Agent {
     services: Services,
     access: Access,
     logins: Logins,
+    /// Recent activity, for the web UI. Empty on a client agent.
+    journal: Journal,
     peers: Peers,
     /// The time of the last change of leader.
     led_since: Instant,
@@ -171,6 +175,7 @@ impl Agent {
         };
         let mut agent = Self {
             view: Arc::new(View::new(&config, &raft, false, Arc::new(store.clone()), membership.view(), statistics)),
+            journal: Journal::new(&store, raft.log().last().index, config.time_of_day(now)),
             cx: Context::new(config, now),
             rng,
             raft,

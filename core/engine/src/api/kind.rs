@@ -119,6 +119,7 @@ macro_rules! kind_of {
             Request::Operator(request) => match request {
                 Operator::RaftConfiguration { read }
                 | Operator::Usage { read }
+                | Operator::Activity { read, .. }
                 | Operator::AutopilotConfiguration { read } => Kind::Read(Source::Cluster, read),
                 Operator::SetAutopilotConfiguration { .. } => Kind::Write,
                 Operator::AddPeer { .. }

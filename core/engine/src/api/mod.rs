@@ -5,6 +5,7 @@
 //! encode.
 
 pub mod acl;
+pub mod activity;
 pub mod agent;
 pub mod cached;
 pub mod catalog;
@@ -369,6 +370,8 @@ pub enum Response {
     LocalHealth(Vec<(catalog::Service, Vec<catalog::Check>)>),
     /// [`acl::Request::Changes`].
     AclChanges(Read<Box<acl::Page>>),
+    /// [`operator::Request::Activity`].
+    Activity(Box<activity::Activity>),
     /// [`cached::Request`].
     Cached(cached::Answer),
     /// [`refined::Request`]: the leader's response, because that of another server was too stale.

@@ -51,6 +51,15 @@ pub enum Request {
         /// Consistency.
         read: ReadOptions,
     },
+    /// Returns the recent activity that the answering server has recorded. Needs no `operator` rule: the result is filtered.
+    Activity {
+        /// The maximum number of events.
+        events: usize,
+        /// Whether to return the times of the failing checks.
+        with_failing: bool,
+        /// The consistency; the read never blocks.
+        read: ReadOptions,
+    },
 }
 
 /// A server, as an operator names it.

@@ -1,5 +1,6 @@
 //! What one agent does for its own machine.
 
+pub mod causes;
 pub mod check_run;
 pub mod dns;
 pub mod event;

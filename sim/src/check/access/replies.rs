@@ -2,6 +2,7 @@
 //! changes no row. Both matches are exhaustive, so a new request or response does not compile without a decision.
 
 use lictor_core::api::acl::{self, Permission, Records};
+use lictor_core::api::activity::Subject;
 use lictor_core::api::catalog::{Check, Node, Service};
 use lictor_core::api::kv::Entry;
 use lictor_core::api::prepared::Query;
@@ -96,6 +97,19 @@ impl Shown {
             },
             Response::RaftConfiguration(_) | Response::Autopilot(_) | Response::Health(_) | Response::Usage(_) => {
                 self.read("operator", "");
+            }
+            Response::Activity(activity) => {
+                activity.failing.iter().for_each(|check| self.read("node", &check.node));
+                for event in &activity.events {
+                    let is_of_session = matches!(event.kind.subject(), Subject::Locks | Subject::Jobs);
+                    self.read(if is_of_session { "session" } else { "node" }, &event.node);
+                    if !event.service.is_empty() {
+                        self.read("service", &event.service);
+                    }
+                    if !event.key.is_empty() {
+                        self.read("key", &String::from_utf8_lossy(&event.key));
+                    }
+                }
             }
             Response::Keyrings(_) => self.read("keyring", ""),
             Response::Cached(answer) => self.add(&answer.response, context),

@@ -23,6 +23,9 @@ impl Agent {
         let served = match (&call.request, call.request.kind()) {
             (_, Kind::Read(Source::Table, _)) => return self.answer_or_block(ticket, authority),
             (_, Kind::Read(Source::PreparedQuery, _)) => return self.execute(ticket),
+            (Request::Operator(crate::api::operator::Request::Activity { events, with_failing, .. }), _) => {
+                Served::Now(Ok(Response::Activity(Box::new(self.journal.read(authority, *events, *with_failing)))))
+            }
             (_, Kind::Read(Source::Cluster, _)) => return self.answer_from_view(ticket),
             (Request::Session(session::Request::Renew { id }), _) => {
                 Served::Now(self.leadership.renew(self.cx.now, &self.store, id))

@@ -102,7 +102,8 @@ enums! {
         4 AutopilotConfiguration { read },
         5 SetAutopilotConfiguration { settings, cas },
         6 AutopilotHealth;
-        V9: 7 Usage { read }
+        V9: 7 Usage { read };
+        V10: 8 Activity { events, with_failing, read }
     }
     Peer { 0 Address(address), 1 Id(id) }
     snapshot::Request {

@@ -2,6 +2,7 @@
 
 use super::{Invalid, Layout, Reader, Writer, enums, structs};
 use crate::api::acl::Replication;
+use crate::api::activity::{self, Activity, FailingSince};
 use crate::api::agent::{AgentInfo, Member, MemberStatus, Settings};
 use crate::api::catalog::{self, NodeServices};
 use crate::api::coordinate::Datacenter;
@@ -65,6 +66,9 @@ structs! {
         id, node, address, leader, voter, healthy, dead, last_contact, last_term, last_index, stable_for;
         V10: problem
     }
+    Activity { recorded_since, sees_all_health, events, failing }
+    FailingSince { node, check, status, time }
+    activity::Event { time, kind, node, service, key, name, detail }
     Usage { nodes, services, instances, servers }
     Ring { wan, datacenter, keys, nodes, refused, errors }
     Inbox { id, peer, address }
@@ -117,12 +121,17 @@ enums! {
         40 SnapshotPiece(read),
         41 Snapshot(read);
         V9: 42 AclRecords(read), 43 Usage(read), 44 LocalHealth(services);
-        V10: 45 AclChanges(read)
+        V10: 45 AclChanges(read), 52 Activity(activity)
     } => local(Cached, Refetched)
     MemberStatus { 0 None, 1 Alive, 2 Leaving, 3 Left, 4 Failed }
     OpResult { 0 Kv { entry, with_value }, 1 Catalog(record) }
     CommitFailure { 0 NoSpace(servers), 1 Stalled(servers) }
     Problem { 0 Silent, 1 DiskFull, 2 DiskSlow, 3 NotReplicating, 4 Lagging, 5 CannotCommit }
+    activity::Kind {
+        0 LeaderElected, 1 MemberJoined, 2 MemberFailed, 3 MemberRecovered, 4 NodeRemoved, 5 CheckPassing, 6 CheckWarning,
+        7 CheckCritical, 8 CheckRemoved, 9 MaintenanceStarted, 10 MaintenanceEnded, 11 LockAcquired, 12 LockReleased,
+        13 SessionEnded, 14 JobStarted, 15 JobEnded
+    }
     EventFilter { 0 Node, 1 Service, 2 Tag }
     UuidError { 0 Length, 1 Hyphens(count), 2 HalfByte, 3 Digit(byte) }
     Busy {

@@ -153,6 +153,11 @@ impl Authority {
         self.grants_all(|policy| &policy.services, b"", Access::Read)
     }
 
+    /// Returns whether the caller may read every possible node.
+    pub(crate) fn may_read_all_nodes(&self) -> bool {
+        !self.has_version_8() || self.grants_all(|policy| &policy.nodes, b"", Access::Read)
+    }
+
     /// Returns whether the caller may read a service. Everybody may read what belongs to no service, and by the rules of
     /// Consul 0.7 the servers' own.
     #[must_use]

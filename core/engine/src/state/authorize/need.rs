@@ -287,6 +287,7 @@ fn of_operator(request: &operator::Request) -> Need<'_> {
         | operator::Request::AutopilotConfiguration { .. }
         | operator::Request::Usage { .. }
         | operator::Request::AutopilotHealth => Need::ReadOperator,
+        operator::Request::Activity { .. } => Need::Token,
         operator::Request::RemovePeer(_)
         | operator::Request::AddPeer { .. }
         | operator::Request::TransferLeader { .. }

@@ -1,0 +1,304 @@
+//! A server's record of recent activity: elections, members, health changes, locks and remote execution jobs.
+//!
+//! The journal observes the log entries that the server applies. It is in memory only, and has no timers and no outputs. An entry that was
+//! committed before this server received it has no known time, so it updates the journal's state without creating an event.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use crate::api::activity::{Activity, Event, FailingSince, Kind, Subject};
+use crate::api::catalog::Check;
+use crate::api::health::{PASSING, SERF_CHECK_ID};
+use crate::api::kv::{self, Key};
+use crate::api::session::Session;
+use crate::api::{ReadOptions, Response};
+use crate::id::{Index, SessionId};
+use crate::rules::acl::Authority;
+use crate::services::causes::{Fault, summary};
+use crate::state::store::catalog::{CatalogTopic, Name};
+use crate::state::store::kv::{Command as KvCommand, Mode};
+use crate::state::store::txn::Op;
+use crate::state::store::{Command, SessionTopic, Store, StoreChange, StoreQuery, Topic};
+use crate::time::Duration;
+
+/// The number of events that are kept for each [`Subject`].
+const EVENTS: usize = 200;
+
+/// The maximum total length of an event's node, service and key. Authorization needs them in full, so a longer event is not recorded.
+const SUBJECT_BYTES: usize = 1 << 10;
+
+/// The length to which the name of a check or a session is truncated.
+const NAME_BYTES: usize = 128;
+
+/// The maximum number of failing checks in a reply.
+const FAILING_CHECKS: usize = 4096;
+
+/// The prefix of the session names that `lictor exec` and `consul exec` use.
+const JOB_SESSION: &str = "Remote Exec";
+
+/// The keys that a command tries to lock or unlock, with their holders before the command.
+pub(super) type Holders = Vec<(Key, Option<SessionId>)>;
+
+/// A check that is not passing, and the time at which it entered its status, if that is known.
+type Failing = (Arc<Check>, Option<Duration>);
+
+/// The recent events, and the state that is needed to detect further ones.
+#[derive(Debug, Default)]
+pub(super) struct Journal {
+    started: Option<Duration>,
+    /// The last index that was committed before this server received its entry, or that was on disk at the start.
+    replayed: Index,
+    /// The events with their serial numbers, the newest last.
+    events: BTreeMap<Subject, VecDeque<(u64, Event)>>,
+    serial: u64,
+    /// The store's failing checks by node and check ID.
+    failing: BTreeMap<Name, BTreeMap<String, Failing>>,
+    /// The live sessions whose end is an event: those of jobs, and those that may hold locks.
+    sessions: BTreeMap<SessionId, Arc<Session>>,
+}
+
+impl Journal {
+    /// Creates the journal of a server that starts with `store` and a log that ends at `last`.
+    pub(super) fn new(store: &Store, last: Index, now: Option<Duration>) -> Self {
+        let mut journal = Self { started: now, replayed: last, ..Self::default() };
+        journal.reload(store);
+        journal
+    }
+
+    /// Records that the entries up to `commit` took effect at an unknown time in the past.
+    pub(super) fn note_replay(&mut self, commit: Index) {
+        self.replayed = self.replayed.max(commit);
+    }
+
+    /// Reads the state again after the whole store was replaced. An unchanged check keeps its time.
+    pub(super) fn reload(&mut self, store: &Store) {
+        let before = std::mem::take(&mut self.failing);
+        for check in store.nodes().flat_map(|node| store.checks_of(&node.name)).filter(|check| check.status != PASSING) {
+            let node = Name::of(&check.node);
+            let known = before.get(&node).and_then(|checks| checks.get(&check.id));
+            let since = known.filter(|(old, _)| old == check).and_then(|(_, since)| *since);
+            self.failing.entry(node).or_default().insert(check.id.clone(), (Arc::clone(check), since));
+        }
+        self.sessions = store.sessions().map(|session| (session.id, Arc::clone(session))).collect();
+    }
+
+    /// Returns the current holders of the keys that `command` locks or unlocks. Call this before the command is applied.
+    #[inline]
+    pub(super) fn holders(store: &Store, command: &Command) -> Holders {
+        let locked = |command: &KvCommand| match command {
+            KvCommand::Put { key, mode: Mode::Lock { .. } | Mode::Unlock(_), .. } => Some((key.clone(), holder(store, key))),
+            _ => None,
+        };
+        match command {
+            Command::Kv(command) => locked(command).map_or_else(Vec::new, |holder| vec![holder]),
+            Command::Txn(ops) => ops.iter().filter_map(|op| if let Op::Write(write) = op { locked(write) } else { None }).collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Records the election of `leader`, whose first entry the store has just applied.
+    pub(super) fn observe_election(&mut self, store: &Store, now: Option<Duration>, leader: &str) {
+        self.record(now.filter(|_| store.index() > self.replayed), event(Kind::LeaderElected, leader));
+    }
+
+    /// Records the effects of the command that the store has just applied.
+    pub(super) fn observe(&mut self, store: &Store, now: Option<Duration>, holders: Holders, changes: &[StoreChange]) {
+        let now = now.filter(|_| store.index() > self.replayed);
+        // Most registrations involve only passing checks. They need no scan of their node.
+        let involves_failure = changes.iter().any(
+            |change| matches!(change, StoreChange::Topic(Topic::Catalog(CatalogTopic::State(state))) if &**state != PASSING),
+        );
+        for change in changes {
+            match change {
+                StoreChange::Everything => self.reload(store),
+                StoreChange::Topic(Topic::Catalog(CatalogTopic::Node(node))) if store.node(node.as_str()).is_none() => {
+                    self.failing.remove(node);
+                    self.record(now, event(Kind::NodeRemoved, node.as_str()));
+                }
+                StoreChange::Topic(Topic::Catalog(CatalogTopic::NodeChecks(node))) => {
+                    let serf = store.check(node.as_str(), SERF_CHECK_ID);
+                    if let Some(serf) = serf.filter(|it| it.create_index == store.visible_index() && it.status == PASSING) {
+                        self.record(now, event(Kind::MemberJoined, &serf.node));
+                    }
+                    if involves_failure {
+                        self.compare_checks(store, now, node);
+                    }
+                }
+                StoreChange::Topic(Topic::Sessions(SessionTopic::One(id))) => self.observe_session(store, now, *id),
+                _ => {}
+            }
+        }
+        for (key, before) in holders.into_iter().collect::<BTreeMap<_, _>>() {
+            let after = holder(store, &key);
+            for (kind, id) in [(Kind::LockReleased, before), (Kind::LockAcquired, after)] {
+                let session = id.filter(|_| before != after).and_then(|id| store.session(id));
+                if let Some(session) = session.filter(|session| !is_job(session)) {
+                    self.sessions.insert(session.id, Arc::clone(session));
+                    // The key is copied, because the command's key shares the buffer of the whole log entry.
+                    self.record(now, Event { key: Key::copy_from_slice(&key), ..session_event(kind, session) });
+                }
+            }
+        }
+    }
+
+    fn compare_checks(&mut self, store: &Store, now: Option<Duration>, node: &Name) {
+        let (mut before, mut after) = (self.failing.remove(node).unwrap_or_default(), BTreeMap::new());
+        for check in store.checks_of(node.as_str()).filter(|check| check.status != PASSING) {
+            let since = match before.remove(&check.id) {
+                Some((old, since)) if old.status == check.status => since,
+                _ => {
+                    let kind = match Fault::of(check) {
+                        Some(Fault::Dead) => Kind::MemberFailed,
+                        Some(Fault::Maintenance) => Kind::MaintenanceStarted,
+                        Some(Fault::Critical) => Kind::CheckCritical,
+                        Some(Fault::Warning) | None => Kind::CheckWarning,
+                    };
+                    self.record(now, Event { detail: summary(check), ..check_event(kind, check) });
+                    now
+                }
+            };
+            after.insert(check.id.clone(), (Arc::clone(check), since));
+        }
+        for (old, _) in before.values() {
+            let kind = match (Fault::of(old), store.check(&old.node, &old.id).is_some()) {
+                (Some(Fault::Maintenance), _) => Kind::MaintenanceEnded,
+                (Some(Fault::Dead), true) => Kind::MemberRecovered,
+                (_, true) => Kind::CheckPassing,
+                (_, false) => Kind::CheckRemoved,
+            };
+            self.record(now, check_event(kind, old));
+        }
+        if !after.is_empty() {
+            self.failing.insert(node.clone(), after);
+        }
+    }
+
+    fn observe_session(&mut self, store: &Store, now: Option<Duration>, id: SessionId) {
+        match store.session(id) {
+            Some(session) if is_job(session) => {
+                if self.sessions.insert(id, Arc::clone(session)).is_none() {
+                    self.record(now, session_event(Kind::JobStarted, session));
+                }
+            }
+            Some(_) => {}
+            None => {
+                let Some(session) = self.sessions.remove(&id) else { return };
+                let kind = if is_job(&session) { Kind::JobEnded } else { Kind::SessionEnded };
+                self.record(now, session_event(kind, &session));
+            }
+        }
+    }
+
+    /// Stores an event, unless its time is unknown or its subject is too long.
+    fn record(&mut self, time: Option<Duration>, event: Event) {
+        let bytes = event.node.len() + event.service.len() + event.key.len();
+        let Some(time) = time.filter(|_| bytes <= SUBJECT_BYTES) else { return };
+        let events = self.events.entry(event.kind.subject()).or_default();
+        if events.len() == EVENTS {
+            events.pop_front();
+        }
+        self.serial += 1;
+        events.push_back((self.serial, Event { time, ..event }));
+    }
+
+    /// Returns the latest `count` events that the caller may read, and the times of the failing checks if `with_failing` is set.
+    pub(super) fn read(&self, authority: &Authority, count: usize, with_failing: bool) -> Activity {
+        let mut events = Vec::new();
+        for of_subject in self.events.values() {
+            events.extend(of_subject.iter().rev().filter(|(_, event)| may_read(authority, event)).take(count));
+        }
+        events.sort_by_key(|(serial, _)| Reverse(*serial));
+        let is_readable = |check: &Check| authority.may_read_node(&check.node) && authority.may_read_service(&check.service_name);
+        let failing = self.failing.values().flat_map(BTreeMap::values).filter(|(check, _)| is_readable(check));
+        let failing = failing.filter_map(|(check, since)| {
+            let time = (*since)?;
+            Some(FailingSince { node: check.node.clone(), check: check.id.clone(), status: check.status.clone(), time })
+        });
+        Activity {
+            recorded_since: self.started,
+            sees_all_health: authority.may_read_all_services() && authority.may_read_all_nodes(),
+            events: events.into_iter().take(count).map(|(_, event)| event.clone()).collect(),
+            failing: failing.take(if with_failing { FAILING_CHECKS } else { 0 }).collect(),
+        }
+    }
+}
+
+/// Returns whether the caller may read all objects that an event names.
+fn may_read(authority: &Authority, event: &Event) -> bool {
+    match event.kind.subject() {
+        Subject::Locks | Subject::Jobs => {
+            authority.may_read_sessions(&event.node) && (event.key.is_empty() || authority.may_read_key(&event.key))
+        }
+        _ => authority.may_read_node(&event.node) && authority.may_read_service(&event.service),
+    }
+}
+
+#[cold]
+fn holder(store: &Store, key: &Key) -> Option<SessionId> {
+    let request = kv::Request::Get { key: key.clone(), read: ReadOptions::default() };
+    let Ok(Response::KvEntries(read)) = store.read(StoreQuery::Kv(&request))?.reply else { return None };
+    read.value.into_iter().next()?.session
+}
+
+fn is_job(session: &Session) -> bool {
+    session.name.starts_with(JOB_SESSION)
+}
+
+fn event(kind: Kind, node: &str) -> Event {
+    let (time, service, key, name, detail) = Default::default();
+    Event { time, kind, node: node.to_owned(), service, key, name, detail }
+}
+
+fn check_event(kind: Kind, check: &Check) -> Event {
+    let name = truncated(if check.name.is_empty() { &check.id } else { &check.name });
+    Event { service: check.service_name.clone(), name, ..event(kind, &check.node) }
+}
+
+fn session_event(kind: Kind, session: &Session) -> Event {
+    Event { name: truncated(&session.name), ..event(kind, &session.node) }
+}
+
+fn truncated(name: &str) -> String {
+    name[..name.floor_char_boundary(NAME_BYTES)].to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::catalog::{Node, Registration};
+
+    /// Applies the registration of a node check at the next index. The time in seconds equals the index.
+    fn report(journal: &mut Journal, store: &mut Store, id: &str, status: &str, output: &str) {
+        let (node, index) = (Node { name: "a".into(), address: "10.0.0.1".into(), ..Node::default() }, store.index().next());
+        let check = Check { node: "a".into(), id: id.into(), status: status.into(), output: output.into(), ..Check::default() };
+        let registration = Registration { node, checks: vec![check], ..Registration::default() };
+        let applied = store.apply(index, Command::Register(Box::new(registration)));
+        journal.observe(store, Some(Duration::from_secs(index.0)), Vec::new(), &applied.touched);
+    }
+
+    #[test]
+    fn times_are_those_of_status_changes_that_the_server_saw_happen() {
+        let mut store = Store::default();
+        let mut journal = Journal::new(&store, Index(1), None);
+        report(&mut journal, &mut store, "replayed", "critical", "");
+        report(&mut journal, &mut store, "disk", "critical", "95 %");
+        report(&mut journal, &mut store, "disk", "critical", "96 %");
+        report(&mut journal, &mut store, "replayed", "critical", "new output");
+        let activity = journal.read(&Authority::everything(), 10, true);
+        let times: Vec<_> = activity.failing.iter().map(|it| (&*it.check, it.time.as_secs())).collect();
+        assert_eq!((times, activity.events.len()), (vec![("disk", 2)], 1));
+    }
+
+    #[test]
+    fn flapping_check_does_not_displace_other_subjects() {
+        let mut store = Store::default();
+        let mut journal = Journal::default();
+        report(&mut journal, &mut store, SERF_CHECK_ID, "passing", "");
+        for status in ["critical", "passing"].repeat(EVENTS) {
+            report(&mut journal, &mut store, "disk", status, "");
+        }
+        let events = journal.read(&Authority::everything(), usize::MAX, false).events;
+        assert_eq!((events.len(), events[0].kind, events[EVENTS].kind), (EVENTS + 1, Kind::CheckPassing, Kind::MemberJoined));
+    }
+}
