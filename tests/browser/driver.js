@@ -16,7 +16,14 @@ async function main() {
     async open(options) {
       const context = await browser.newContext({ locale: "en-GB", timezoneId: "UTC", ...options });
       context.setDefaultTimeout(Number(timeout));
-      const tab = { page: await context.newPage(), errors: [], requests: new Set() };
+      return commands.add(await context.newPage());
+    },
+
+    /** Opens a tab in the same browser profile as another one, without an opener. */
+    openBeside: async (tab) => commands.add(await tabs[tab].page.context().newPage()),
+
+    add(page) {
+      const tab = { page, errors: [], requests: new Set() };
       tab.page.on("pageerror", (error) => tab.errors.push(String(error)));
       // An answer with a status of 400 or more is for the test to judge.
       const isError = (message) => message.type() === "error" && !message.text().startsWith("Failed to load resource");
@@ -27,7 +34,10 @@ async function main() {
       return tabs.push(tab) - 1;
     },
 
-    close: (tab) => tabs[tab].page.context().close(),
+    close(tab) {
+      const context = tabs[tab].page.context();
+      return context.pages().length > 1 ? tabs[tab].page.close() : context.close();
+    },
 
     async page(tab, method, args) {
       const result = await tabs[tab].page[method](...args);

@@ -111,6 +111,14 @@ impl Tab<'_> {
         self.browser.command(&json!(["page", self.number, method, arguments]))
     }
 
+    /// Opens a page in a new tab of the same browser profile.
+    #[must_use]
+    pub fn open_beside(&self, url: &str) -> Self {
+        let tab = Self { browser: self.browser, number: self.browser.command(&json!(["openBeside", self.number])) };
+        tab.go(url);
+        tab
+    }
+
     /// Loads a page.
     #[track_caller]
     pub fn go(&self, url: &str) {

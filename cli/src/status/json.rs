@@ -31,6 +31,7 @@ pub(super) fn of(cluster: &Cluster) -> Value {
         "CriticalChecks": cluster.catalog.as_ref().map(|catalog| &catalog.critical),
         "Backup": cluster.background.backup_json(),
         "Audit": cluster.background.audit_json(),
+        "Causes": cluster.catalog.as_ref().map(|catalog| catalog.report.causes.iter().map(|cause| catalog.json(cause)).collect::<Vec<_>>()),
         "SyncFailure": cluster.sync_failure,
         "ReplicationFailure": replication.and_then(|it| it.last_error_message.as_ref()).filter(|it| !it.is_empty()),
     })

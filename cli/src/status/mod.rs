@@ -1,19 +1,19 @@
 //! `lictor status`: the health of the cluster on one screen.
 
+mod causes;
 mod json;
 mod screen;
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::process::ExitCode;
 
 use api_client::endpoints::agent::Pool;
-use api_client::types::{AclReplication, Check, ClusterHealth, Member};
+use api_client::types::{AclReplication, ClusterHealth, Member};
 use hyper::StatusCode;
-use lictor_core::api::health::SERVER_SERVICE;
 use lictor_core::api::operator::Writes;
 
 use crate::background::Background;
+use self::causes::Catalog;
 use crate::client::{AgentOptions, Client, Error, Refusal};
 use crate::explain;
 use crate::format::Format;
@@ -21,15 +21,12 @@ use crate::format::Format;
 /// Exit status if the health is unknown. With the others, it is what monitoring programs expect of a check.
 const UNKNOWN: u8 = 3;
 
-/// Most critical nodes that are asked for their services.
-const NODES_ASKED: usize = 100;
-
 /// Displays the health of the cluster
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
     long_about = "Displays the health of the servers, how many more server failures the cluster can tolerate, and\n\
-                  which health checks are critical.\n\n\
+                  which nodes and services are failing, grouped by cause.\n\n\
                   The exit status depends only on the servers. It is 0 if all servers are healthy, 1 if any server\n\
                   is unhealthy, 2 if writes are failing or there is no leader, and 3 if the agent cannot be\n\
                   queried.\n\n\
@@ -87,13 +84,6 @@ enum Leadership {
     Lost { voters: Vec<SocketAddr> },
     /// The agent reaches no server, for this reason.
     Unreachable(String),
-}
-
-#[derive(Debug)]
-struct Catalog {
-    /// Number of names of services.
-    services: usize,
-    critical: Vec<Check>,
 }
 
 pub(crate) fn run(args: Args) -> ExitCode {
@@ -191,34 +181,6 @@ impl Leadership {
         }
         Ok(unless_unavailable(client.call(|_| operator.health()))?.map_or(Self::Lost { voters }, Self::Led))
     }
-}
-
-impl Catalog {
-    /// Asks any server, so that there is an answer without a leader, too.
-    fn ask(client: &Client) -> Result<Self, Error> {
-        let services = client.call(|api| api.catalog().services().stale())?;
-        let services = services.keys().filter(|name| *name != SERVER_SERVICE).count();
-        let mut critical = client.call(|api| api.health().state("critical").stale())?;
-        let mut concerned = Vec::new();
-        for check in critical.iter().filter(|check| check.service_name.is_empty()).take(NODES_ASKED) {
-            // A name such as `..` is no path. The node is listed all the same.
-            concerned.extend(for_each_service(check, client).unwrap_or_default());
-        }
-        critical.extend(concerned);
-        Ok(Self { services, critical })
-    }
-}
-
-/// Returns a copy of a node's check for each service on that node.
-fn for_each_service(check: &Check, client: &Client) -> Result<Vec<Check>, Error> {
-    let node = client.call(|api| api.catalog().node(&check.node).stale())?.unwrap_or_default();
-    let names: BTreeSet<String> = node.services.into_values().map(|service| service.service).collect();
-    let copy = |name| {
-        let mut copy = check.clone();
-        (copy.id, copy.service_name) = (String::new(), name);
-        copy
-    };
-    Ok(names.into_iter().filter(|name| name != SERVER_SERVICE).map(copy).collect())
 }
 
 /// Returns whether the agent says that the servers do not answer it.

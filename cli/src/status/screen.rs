@@ -1,4 +1,4 @@
-//! The screen of `lictor status`: a verdict, the servers, and what is critical.
+//! The screen of `lictor status`: a verdict, the servers, and the causes of failures.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -6,17 +6,15 @@ use std::net::SocketAddr;
 
 use api_client::types::{Check, ClusterHealth, Member, ServerHealth};
 use lictor_core::api::health::SERF_CHECK_ID;
+use lictor_core::causes::{Cause, Fault};
 use lictor_core::config::BUILD_TAG;
 
 use super::{Cluster, Leadership, Verdict};
 use crate::line::one_line;
 use crate::table::table;
 
-/// Most critical checks that are listed.
+/// The maximum number of causes that are listed.
 const LISTED: usize = 10;
-
-/// Most characters of a check's output that are shown.
-const REASON_CHARS: usize = 160;
 
 /// Returns the screen. Whatever others have named or written stays on its line.
 pub(super) fn of(cluster: &Cluster) -> String {
@@ -173,20 +171,26 @@ fn clients(cluster: &Cluster) -> String {
     }
 }
 
-/// Counts the services, and lists the critical checks with their reasons: those of nodes first, as they concern all services there.
+/// Counts the services, and lists the causes of failures.
 fn services(cluster: &Cluster) -> String {
     let Some(catalog) = &cluster.catalog else { return "\n".to_owned() };
-    // The table has said so.
+    // The table of servers already shows a dead server.
     let is_news = |check: &&Check| check.id != SERF_CHECK_ID || cluster.server(&check.node).is_none();
-    let mut critical: Vec<_> = catalog.critical.iter().filter(is_news).collect();
-    critical.sort_by_key(|check| (&check.service_name, &check.node));
+    let critical: Vec<_> = catalog.critical.iter().filter(is_news).collect();
+    let is_listed = |cause: &&Cause| {
+        cause.fault != Fault::Dead || !cause.services.is_empty() || cluster.server(&cause.check().node).is_none()
+    };
+    let causes: Vec<_> = catalog.report.causes.iter().filter(is_listed).collect();
+    let mut rows = table(&causes.iter().take(LISTED).map(|cause| catalog.row(cause)).collect::<Vec<_>>());
+    if causes.len() > LISTED {
+        let _ = writeln!(rows, "  and {} more; use -format=json for the full list", causes.len() - LISTED);
+    }
     let mut text = format!(" {}", counted(catalog.services, "service"));
     if critical.is_empty() {
-        return text + ", nothing critical.\n";
+        return if causes.is_empty() { text + ", nothing critical.\n" } else { text + ", nothing critical:\n" + &rows };
     }
     let (of_nodes, of_services): (Vec<&Check>, Vec<_>) =
         critical.iter().partition(|check| check.service_name.is_empty());
-    // A text takes everything.
     let _ = write!(
         text,
         ", {} of them critical",
@@ -199,32 +203,7 @@ fn services(cluster: &Cluster) -> String {
             counted(of_nodes.iter().map(|it| &it.node).collect::<BTreeSet<_>>().len(), "critical node")
         );
     }
-    text += ":\n";
-    let rows: Vec<_> =
-        critical.iter().take(LISTED).map(|check| vec![String::new(), subject(check), reason(check)]).collect();
-    text += &table(&rows);
-    if critical.len() > LISTED {
-        let _ =
-            writeln!(text, "  and {} more; see /v1/health/state/critical for the full list", critical.len() - LISTED);
-    }
-    text
-}
-
-fn subject(check: &Check) -> String {
-    match check.service_name.as_str() {
-        "" => format!("node {}", check.node),
-        service => format!("{service} on {}", check.node),
-    }
-}
-
-/// Returns the beginning of a check's output. Maintenance has its reason in the notes, and a check that never ran has only a name.
-fn reason(check: &Check) -> String {
-    let reason = [&check.output, &check.notes].map(|text| text.trim()).into_iter().find(|text| !text.is_empty());
-    let Some(reason) = reason else { return format!("{}: no output", check.name) };
-    match reason.char_indices().nth(REASON_CHARS) {
-        Some((end, _)) => format!("{} ...", &reason[..end]),
-        None => reason.to_owned(),
-    }
+    text + ":\n" + &rows
 }
 
 fn counted(count: usize, noun: &str) -> String {
@@ -284,7 +263,7 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
-    use crate::status::Catalog;
+    use crate::status::causes::{Catalog, findings};
 
     fn address(number: usize) -> SocketAddr {
         format!("10.0.0.{number}:8300").parse().unwrap()
@@ -317,7 +296,7 @@ mod tests {
             datacenter: "dc1".to_owned(),
             members: from_value(members).unwrap(),
             leadership: Leadership::Led(from_value(health).unwrap()),
-            catalog: Some(Catalog { services: 4, critical: Vec::new() }),
+            catalog: Some(catalog(Vec::new())),
             sync_failure: None,
             replication: None,
             background: Default::default(),
@@ -325,8 +304,21 @@ mod tests {
     }
 
     fn check(node: &str, id: &str, service: &str, output: &str) -> Check {
-        from_value(json!({ "Node": node, "CheckID": id, "Name": id, "ServiceName": service, "Output": output }))
-            .unwrap()
+        let check = json!({
+            "Node": node, "CheckID": id, "Name": id, "Status": "critical", "ServiceID": service, "ServiceName": service,
+            "Output": output,
+        });
+        from_value(check).unwrap()
+    }
+
+    /// Returns a catalog of four services. Those with a critical check have one instance.
+    fn catalog(critical: Vec<Check>) -> Catalog {
+        let mut findings = findings(&critical);
+        for service in ["api", "web"] {
+            findings.add_instance("s3", service, service);
+        }
+        critical.iter().for_each(|check| findings.set_total(&check.service_name, 1));
+        Catalog { services: 4, report: findings.group(), critical }
     }
 
     #[test]
@@ -361,7 +353,7 @@ mod tests {
         let refused = r#"Get "http://10.0.0.9/": dial tcp 10.0.0.9:80: connect: connection refused"#;
         let critical =
             vec![check("s3", SERF_CHECK_ID, "", "Agent not live"), check("c1", "service:pay", "pay", refused)];
-        cluster.catalog = Some(Catalog { services: 4, critical });
+        cluster.catalog = Some(catalog(critical));
         let screen = of(&cluster).replace("1.2.3", "0.3.0");
         let page =
             std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guide/monitoring.md")).unwrap();
@@ -399,13 +391,13 @@ s2      10.0.0.2  voter  FAILED   1.2.3
     #[test]
     fn many_long_and_hostile_checks_fit_one_screen() {
         let hostile = "\u{1b}[2J\ndc1: HEALTHY ".repeat(2);
-        let services = (0..30).map(|_| check(&hostile, "a", &hostile, &hostile.repeat(100)));
+        let services = (0..30).map(|number| check(&hostile, "a", &format!("{hostile}{number}"), &hostile.repeat(100)));
         let critical = services.chain([check("c1", "disk", "", "")]).collect();
-        let screen = of(&Cluster { catalog: Some(Catalog { services: 4, critical }), ..cluster("h") });
+        let screen = of(&Cluster { catalog: Some(catalog(critical)), ..cluster("h") });
         let lines: Vec<_> = screen.lines().skip(5).collect();
-        assert_eq!(lines[0], "1 client agent, alive. 4 services, 1 of them critical; 1 critical node:");
-        assert!(lines[1].starts_with("  node c1 ") && lines[1].ends_with(" disk: no output"), "{screen}");
-        assert_eq!(lines[LISTED + 1..], ["  and 21 more; see /v1/health/state/critical for the full list"]);
+        assert_eq!(lines[0], "1 client agent, alive. 4 services, 30 of them critical; 1 critical node:");
+        assert!(lines[1].starts_with("  DOWN ") && lines[1].contains(" 0 of 1 available "), "{screen}");
+        assert_eq!(lines[LISTED + 1..], ["  and 21 more; use -format=json for the full list"]);
         assert!(!screen.contains('\u{1b}') && lines.iter().all(|line| line.len() < 400), "{screen}");
     }
 }

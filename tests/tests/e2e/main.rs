@@ -55,6 +55,7 @@ mod tls;
 mod tls_cipher_suites;
 mod ui;
 mod ui_browser;
+mod ui_overview;
 mod upgrade;
 mod wan;
 mod watches;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use lictor_tests::agent::server_options;
+use lictor_tests::cluster::{client, joining, server_of};
 use lictor_tests::{Agent, Answer, Http, until};
 use serde_json::{Value, json};
 
@@ -85,7 +86,7 @@ fn ui_is_served_only_where_it_is_asked_for() {
         let agent = Agent::start(&options);
         assert_eq!(agent.get("/ui/lictor.js").status, if is_served { 200 } else { 404 }, "{options:?}");
         let root = ask(&agent, "GET /", &["Accept: text/html,*/*"], "");
-        assert_eq!(root.header("location"), is_served.then_some("/ui/dc1/services"), "{options:?}");
+        assert_eq!(root.header("location"), is_served.then_some("/ui/dc1/overview"), "{options:?}");
         assert_eq!(agent.get("/").status, 200, "programs are not led there");
     }
 }
@@ -101,7 +102,7 @@ fn pages_have_nothing_that_the_token_may_not_read() {
         assert!(!answer.text().contains(secret) && !answer.text().contains(ROOT), "{page} shows a secret");
         answer.text().split("<footer").next().unwrap().to_owned()
     };
-    for page in ["services", "services/web", "nodes", "nodes/c1", "kv/", "kv/?q=cl", "locks", "servers", "find?q=cl"] {
+    for page in ["overview", "activity", "services", "services/web", "nodes", "nodes/c1", "kv/", "kv/?q=cl", "locks", "servers", "find?q=cl"] {
         assert!(main(page, &[&root]).contains("classified"), "{page}");
         for headers in [&[&*reader][..], &[], &["X-Consul-Token: unknown"]] {
             assert!(!main(page, headers).contains("classified"), "{page} with {headers:?}");
@@ -202,16 +203,53 @@ fn long_lists_are_paged_with_what_fails_first() {
     write(&agent, "/v1/catalog/register", &json!({ "Node": "c2", "Address": "10.0.1.2", "Check": node_check }));
     let names = |query: &str| {
         let page = agent.get(&format!("/ui/dc1/services?{query}"));
-        let list = page.text().split("</section>").next().unwrap();
-        list.split("<span class=\"name\">")
-            .skip(1)
-            .map(|row| row.split('<').next().unwrap().to_owned())
-            .collect::<Vec<_>>()
+        let rows = page.text().split("<tr data-key=\"").skip(1);
+        rows.map(|row| row.split('"').next().unwrap().to_owned()).collect::<Vec<_>>()
     };
     assert_eq!(names("")[..3], ["svc120", "svc119", "consul"]);
     assert_eq!((names("").len(), names("page=3").len()), (50, 22));
-    assert_eq!(names("q=SVC11").len(), 10);
-    assert_eq!(agent.get("/ui/dc1/services").text().matches("<small>c2: disk is full</small>").count(), 2);
+    assert_eq!((names("q=SVC11").len(), names("q=v2&page=3").len()), (10, 21));
+    assert_eq!([&names("sort=name")[1], &names("sort=-name")[1]], ["svc000", "svc119"]);
+    assert_eq!([names("state=down"), names("state=degraded")], [["svc120"], ["svc119"]]);
+    assert_eq!(names("state=%22%3E&sort=%00"), names(""));
+    assert_eq!(agent.get("/ui/dc1/services").text().matches(">c2: disk is full<").count(), 2);
+}
+
+#[test]
+fn client_agent_shows_the_times_and_events_from_before_its_start() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = Agent::start(&server_of(1, "s1", directory.path()));
+    server.wait_for_leader();
+    register(&server, "pay", "c2", "critical", "it broke");
+    let session = |name: &str| {
+        let created = write(&server, "/v1/session/create", &json!({ "Name": name, "Node": "c2", "Checks": [] }));
+        created["ID"].as_str().unwrap().to_owned()
+    };
+    let (holder, job) = (session("export"), session("Remote Exec"));
+    for verb in ["acquire", "acquire", "release"] {
+        server.put(&format!("/v1/kv/jobs/lock?{verb}={holder}"), b"");
+    }
+    server.put(&format!("/v1/session/destroy/{job}"), b"");
+
+    let options = [joining(client("c1", directory.path()), &server), vec!["-ui".to_owned()]].concat();
+    let other = Agent::start(&options);
+    let page = until("the client agent has joined", || {
+        Some(other.get("/ui/dc1/activity").text().to_owned()).filter(|page| page.contains("c1</a> joined"))
+    });
+    for event in ["became the leader", "became critical", "acquired the lock", "released the lock", "was started", "</a> ended"] {
+        assert_eq!(page.matches(event).count(), 1, "{event}: {page}");
+    }
+    assert!(other.get("/ui/dc1/overview").text().contains("since <time"));
+
+    // A restarted server replays the failure from its log, and does not know when it happened.
+    drop((other, server));
+    let server = Agent::start(&[server_of(1, "s1", directory.path()), vec!["-ui".to_owned()]].concat());
+    server.wait_for_leader();
+    let page = until("the log is replayed", || {
+        Some(server.get("/ui/dc1/services/pay").text().to_owned()).filter(|page| page.contains("it broke"))
+    });
+    assert!(!page.split("<main").nth(1).unwrap().contains("<time"), "{page}");
+    assert!(!server.get("/ui/dc1/activity").text().contains("became critical"));
 }
 
 #[test]

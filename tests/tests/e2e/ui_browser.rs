@@ -12,7 +12,7 @@ use crate::ui::{GUARDED, HOSTILE, ROOT, register, write};
 
 const REFUSED: &str = "Get \"http://10.0.1.4:8080/health\": dial tcp 10.0.1.4:8080: connect: connection refused";
 
-fn url(agent: &Agent, path: &str) -> String {
+pub(crate) fn url(agent: &Agent, path: &str) -> String {
     format!("http://{}{path}", agent.address())
 }
 
@@ -22,13 +22,13 @@ fn picture(tab: &Tab<'_>, name: &str) {
     }
 }
 
-fn window(width: u32, height: u32, scheme: &str) -> Value {
+pub(crate) fn window(width: u32, height: u32, scheme: &str) -> Value {
     json!({ "viewport": { "width": width, "height": height }, "colorScheme": scheme })
 }
 
 /// Clicks on a link, waits for the page with this heading, and checks it.
 #[track_caller]
-fn visit(tab: &Tab<'_>, link: &str, heading: &str) {
+pub(crate) fn visit(tab: &Tab<'_>, link: &str, heading: &str) {
     tab.click(link);
     tab.wait_for_text("h1", heading);
     tab.assert_sound();
@@ -71,10 +71,10 @@ fn pages_follow_a_cluster_whose_checks_and_servers_fail() {
     tab.evaluate("window.isTheSameLoad = true");
     let healthy = "All 3 servers are healthy. Writes work, and the cluster can tolerate 1 server failure.";
     tab.wait_for_text("#banner", healthy);
-    tab.wait_for_text(".master li", "c2: the index takes 93 % of its disk");
+    tab.wait_for_text(".causes li", "the index takes 93 % of its disk on c2");
     tab.assert_sound();
     visit(&tab, "nav >> text=Nodes", "Nodes");
-    visit(&tab, ".master a:has-text('c2')", "c2");
+    visit(&tab, "td a:text-is('c2')", "c2");
     visit(&tab, "nav >> text=Locks", "Locks");
     tab.wait_for_text("tr", "pay-c2 on c2");
     visit(&tab, "td >> text=pay-c2", "pay-c2");
@@ -92,7 +92,7 @@ fn pages_follow_a_cluster_whose_checks_and_servers_fail() {
     tab.click(".below > details > summary >> nth=0");
     register(&s1, "pay", "c4", "critical", REFUSED);
     tab.wait_for_text("pre", REFUSED);
-    tab.wait_for_text(".master li:first-child", "c4: connection refused");
+    tab.wait_for_text(".lead", "Degraded · 1 of 2 instances available");
     tab.wait_for_text("details[open] summary:focus", "1 passing check");
     tab.click("summary:focus");
 
@@ -101,7 +101,9 @@ fn pages_follow_a_cluster_whose_checks_and_servers_fail() {
     drop(others.remove(leader(&s1, &others).unwrap_or(0)));
     tab.wait_for_text("#banner", "1 of 3 servers is not healthy. Writes work, but will stop if one more server fails.");
     tab.wait_for_text("#banner", "silent since");
-    tab.wait_for_text(".master li", "the node is not responding");
+    visit(&tab, "nav >> text=Overview", "Overview");
+    tab.wait_for_text(".causes li", "the node is not responding");
+    tab.wait_for_text(".events li", "stopped responding");
     tab.assert_sound();
     picture(&tab, "services");
     let phone = browser.open_with(&url(&s1, "/ui/dc1/services"), &window(390, 620, "dark"));
@@ -115,7 +117,7 @@ fn pages_follow_a_cluster_whose_checks_and_servers_fail() {
     visit(&tab, "nav >> text=Servers", "Servers");
     tab.wait_for_text("main", "No leader is responding");
     visit(&tab, "nav >> text=Services", "Services");
-    tab.wait_for_text("pre", REFUSED);
+    tab.wait_for_text("td", "c4: connection refused");
 
     s1.end(Signal::KILL);
     tab.wait_for_text("#connection", "Reconnecting");
@@ -169,7 +171,7 @@ fn editor_shows_a_conflict_and_overwrites_nothing() {
     tab.wait_for_text("#flash", "The key was deleted.");
     assert_eq!(agent.get("/v1/kv/shop/pay/limits").status, 404);
     tab.fill("#filter input", "FIRST");
-    tab.wait_for_text(".master li:only-child", "providers/first");
+    tab.wait_for_text("tbody tr:only-child", "providers/first");
     tab.press("#filter input", "ArrowDown");
     tab.press(":focus", "Enter");
     tab.wait_for_text("h1:focus", "shop/pay/providers/first");
@@ -215,7 +217,7 @@ fn token_stays_in_the_tab_and_decides_what_is_shown() {
         tab.fill("#secret", secret);
         tab.press("#secret", "Enter");
     };
-    tab.wait_for_text("main", "No services to show.");
+    tab.wait_for_text("main", "Without a token, its health is unknown.");
     sign_in("not-a-token");
     tab.wait_for_text("#refusal", "the cluster does not recognize this token");
     tab.assert_sound();

@@ -13,8 +13,8 @@ use crate::io::{Notice, Output, ServerEvent};
 use crate::peers::rpc::{Body, ForwardOutcome};
 use crate::raft::{Entry, Event, Payload};
 use crate::recovery::needed;
-use crate::state::store::{Command, StoreChange};
 use crate::state::store::kv::Sweeping;
+use crate::state::store::{Command, StoreChange};
 use crate::time::Duration;
 
 /// The pause between two sweeps of the store's backlog and of the log.

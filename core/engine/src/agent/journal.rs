@@ -74,7 +74,8 @@ impl Journal {
     /// Reads the state again after the whole store was replaced. An unchanged check keeps its time.
     pub(super) fn reload(&mut self, store: &Store) {
         let before = std::mem::take(&mut self.failing);
-        for check in store.nodes().flat_map(|node| store.checks_of(&node.name)).filter(|check| check.status != PASSING) {
+        for check in store.nodes().flat_map(|node| store.checks_of(&node.name)).filter(|check| check.status != PASSING)
+        {
             let node = Name::of(&check.node);
             let known = before.get(&node).and_then(|checks| checks.get(&check.id));
             let since = known.filter(|(old, _)| old == check).and_then(|(_, since)| *since);
@@ -87,12 +88,16 @@ impl Journal {
     #[inline]
     pub(super) fn holders(store: &Store, command: &Command) -> Holders {
         let locked = |command: &KvCommand| match command {
-            KvCommand::Put { key, mode: Mode::Lock { .. } | Mode::Unlock(_), .. } => Some((key.clone(), holder(store, key))),
+            KvCommand::Put { key, mode: Mode::Lock { .. } | Mode::Unlock(_), .. } => {
+                Some((key.clone(), holder(store, key)))
+            }
             _ => None,
         };
         match command {
             Command::Kv(command) => locked(command).map_or_else(Vec::new, |holder| vec![holder]),
-            Command::Txn(ops) => ops.iter().filter_map(|op| if let Op::Write(write) = op { locked(write) } else { None }).collect(),
+            Command::Txn(ops) => {
+                ops.iter().filter_map(|op| if let Op::Write(write) = op { locked(write) } else { None }).collect()
+            }
             _ => Vec::new(),
         }
     }
@@ -118,7 +123,9 @@ impl Journal {
                 }
                 StoreChange::Topic(Topic::Catalog(CatalogTopic::NodeChecks(node))) => {
                     let serf = store.check(node.as_str(), SERF_CHECK_ID);
-                    if let Some(serf) = serf.filter(|it| it.create_index == store.visible_index() && it.status == PASSING) {
+                    if let Some(serf) =
+                        serf.filter(|it| it.create_index == store.visible_index() && it.status == PASSING)
+                    {
                         self.record(now, event(Kind::MemberJoined, &serf.node));
                     }
                     if involves_failure {
@@ -209,7 +216,8 @@ impl Journal {
             events.extend(of_subject.iter().rev().filter(|(_, event)| may_read(authority, event)).take(count));
         }
         events.sort_by_key(|(serial, _)| Reverse(*serial));
-        let is_readable = |check: &Check| authority.may_read_node(&check.node) && authority.may_read_service(&check.service_name);
+        let is_readable =
+            |check: &Check| authority.may_read_node(&check.node) && authority.may_read_service(&check.service_name);
         let failing = self.failing.values().flat_map(BTreeMap::values).filter(|(check, _)| is_readable(check));
         let failing = failing.filter_map(|(check, since)| {
             let time = (*since)?;
@@ -270,8 +278,10 @@ mod tests {
 
     /// Applies the registration of a node check at the next index. The time in seconds equals the index.
     fn report(journal: &mut Journal, store: &mut Store, id: &str, status: &str, output: &str) {
-        let (node, index) = (Node { name: "a".into(), address: "10.0.0.1".into(), ..Node::default() }, store.index().next());
-        let check = Check { node: "a".into(), id: id.into(), status: status.into(), output: output.into(), ..Check::default() };
+        let (node, index) =
+            (Node { name: "a".into(), address: "10.0.0.1".into(), ..Node::default() }, store.index().next());
+        let check =
+            Check { node: "a".into(), id: id.into(), status: status.into(), output: output.into(), ..Check::default() };
         let registration = Registration { node, checks: vec![check], ..Registration::default() };
         let applied = store.apply(index, Command::Register(Box::new(registration)));
         journal.observe(store, Some(Duration::from_secs(index.0)), Vec::new(), &applied.touched);
@@ -299,6 +309,9 @@ mod tests {
             report(&mut journal, &mut store, "disk", status, "");
         }
         let events = journal.read(&Authority::everything(), usize::MAX, false).events;
-        assert_eq!((events.len(), events[0].kind, events[EVENTS].kind), (EVENTS + 1, Kind::CheckPassing, Kind::MemberJoined));
+        assert_eq!(
+            (events.len(), events[0].kind, events[EVENTS].kind),
+            (EVENTS + 1, Kind::CheckPassing, Kind::MemberJoined)
+        );
     }
 }

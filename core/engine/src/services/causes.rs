@@ -212,7 +212,12 @@ impl Findings {
             };
             // The other results of a dead node are out of date.
             let current = if fault == Fault::Dead { &checks[..1] } else { checks };
-            Cause { severity, fault, checks: current.iter().map(|(_, check)| Arc::clone(check)).collect(), services: names }
+            Cause {
+                severity,
+                fault,
+                checks: current.iter().map(|(_, check)| Arc::clone(check)).collect(),
+                services: names,
+            }
         };
         let mut causes = Vec::new();
         for (node, checks) in &self.of_nodes {
@@ -279,11 +284,19 @@ mod tests {
 
     fn check(node: &str, id: &str, service: &str, status: &str) -> Arc<Check> {
         let (node, id, status) = (node.to_owned(), id.to_owned(), status.to_owned());
-        Arc::new(Check { node, id, status, service_id: service.into(), service_name: service.into(), ..Check::default() })
+        Arc::new(Check {
+            node,
+            id,
+            status,
+            service_id: service.into(),
+            service_name: service.into(),
+            ..Check::default()
+        })
     }
 
     fn described(report: &Report) -> Vec<String> {
-        let describe = |cause: &Cause| format!("{} {:?} {}", cause.severity.name(), cause.nodes(), cause.services.join(","));
+        let describe =
+            |cause: &Cause| format!("{} {:?} {}", cause.severity.name(), cause.nodes(), cause.services.join(","));
         report.causes.iter().map(describe).collect()
     }
 
@@ -332,8 +345,14 @@ mod tests {
     #[test]
     fn summary_is_the_cause() {
         for (output, cause) in [
-            ("Get \"http://10.0.1.4:8080/health\": dial tcp 10.0.1.4:8080: connect: connection refused", "connection refused"),
-            ("HTTP GET http://10.0.1.4:8080/health/ready: 503 Service Unavailable Output: a: b", "503 Service Unavailable"),
+            (
+                "Get \"http://10.0.1.4:8080/health\": dial tcp 10.0.1.4:8080: connect: connection refused",
+                "connection refused",
+            ),
+            (
+                "HTTP GET http://10.0.1.4:8080/health/ready: 503 Service Unavailable Output: a: b",
+                "503 Service Unavailable",
+            ),
             ("\ndisk: 93 % full\n/var", "disk: 93 % full"),
             ("", "ping has no output"),
         ] {

@@ -35,6 +35,8 @@ fn endpoint(request: &Request) -> Option<(&'static str, &[u8])> {
         ) => return Some(("kv/", &key[..])),
         // The UI's clock reads only the index.
         Request::Txn(txn) if txn.ops.is_empty() => ("", ""),
+        // `Reader::activity` removes the events of blocked endpoints.
+        Request::Operator(operator::Request::Activity { .. }) => ("", ""),
         Request::Catalog(catalog::Request::Services { .. }) => ("catalog/services", ""),
         Request::Catalog(catalog::Request::Nodes { .. }) => ("catalog/nodes", ""),
         Request::Catalog(catalog::Request::Node { name, .. }) => ("catalog/node/", name),

@@ -10,6 +10,7 @@ use super::place::{Page, Place, Records};
 use super::reader::{Failure, Visitor};
 use super::render::Rendered;
 use super::send::{ICON, SCRIPT, STYLE, VERSION};
+use super::sign_in;
 use super::widgets::{ROWS, clip};
 use lictor_api::params::Params;
 
@@ -63,7 +64,7 @@ pub(super) fn document(ui: &Ui, page: &Rendered, banner: &Markup, flash: Option<
             span.scripted { "This page updates automatically" }
             noscript { "Without JavaScript, this page does not update automatically and you cannot sign in" }
         }
-        @if ui.has_access_control { (sign_in()) }
+        @if ui.has_access_control { (sign_in::dialog()) }
     };
     html_of(&head, &body, cursor)
 }
@@ -95,18 +96,20 @@ pub(super) fn bar(visitor: Visitor<'_>, token: &Result<Option<String>, Failure>,
     let section = section_of(&place.page);
     let access = ("Access", Page::Access(Records::Tokens, None));
     let sections = [
+        ("Overview", Page::Overview),
         ("Services", Page::Services(None)),
         ("Nodes", Page::Nodes(None)),
         ("Keys", Page::Folder(Key::new())),
         ("Locks", Page::Locks(None)),
         ("Servers", Page::Servers),
+        ("Activity", Page::Activity),
     ];
     let sections = sections.into_iter().chain(visitor.ui.has_access_control.then_some(access));
     // Sort by name for a stable order. The API sorts by current round-trip time.
     let mut others: Vec<_> = datacenters.iter().filter(|name| **name != place.datacenter).take(ROWS).collect();
     others.sort();
     html! {
-        a.brand href=(place.to(Page::Services(None))) { "Lictor" }
+        a.brand href=(place.to(Page::Overview)) { "Lictor" }
         @if others.is_empty() {
             span.datacenter { (place.datacenter) }
         } @else {
@@ -125,10 +128,10 @@ pub(super) fn bar(visitor: Visitor<'_>, token: &Result<Option<String>, Failure>,
                 placeholder="Find a service, node or key" aria-label="Find a service, node or key" aria-keyshortcuts="/";
         }
         @if visitor.ui.has_access_control {
-            button.scripted #token type="button" data-refused[*token == Err(Failure::UnknownToken)] {
+            button.scripted #token type="button" title="Change the token or sign out" data-signs-in data-refused[*token == Err(Failure::UnknownToken)] {
                 @match token {
                     Ok(None) => "Sign in",
-                    Ok(Some(name)) => { span.soft { "Token " } (clip(name, 32)) },
+                    Ok(Some(name)) => { span.unseen { "Signed in with the token " } (clip(name, 32)) },
                     Err(Failure::UnknownToken) => "Token rejected",
                     Err(_) => "Token",
                 }
@@ -145,26 +148,6 @@ fn section_of(page: &Page) -> Page {
         Page::Folder(_) | Page::Key(_) => Page::Folder(Key::new()),
         Page::Locks(_) => Page::Locks(None),
         Page::Access(..) => Page::Access(Records::Tokens, None),
-        Page::Servers | Page::Find | Page::Unknown => page.clone(),
-    }
-}
-
-/// Renders the sign-in dialog. The token field has no `name`, so that a browser never submits it with a form.
-fn sign_in() -> Markup {
-    html! {
-        dialog #sign-in aria-labelledby="sign-in-title" {
-            form method="dialog" {
-                h2 #sign-in-title { "Sign in" }
-                label for="secret" { "ACL token secret" }
-                input #secret type="password" required pattern=r"\s*[!-~]+\s*" autocomplete="off";
-                p.soft { "The token is stored in this tab only, until you sign out or close the tab." }
-                div #refusal role="alert" {}
-                div.buttons {
-                    button.primary { "Sign in" }
-                    button #cancel type="button" { "Cancel" }
-                    button #sign-out type="button" { "Sign out" }
-                }
-            }
-        }
+        Page::Overview | Page::Activity | Page::Servers | Page::Find | Page::Unknown => page.clone(),
     }
 }

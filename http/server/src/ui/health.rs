@@ -1,49 +1,72 @@
-//! Renders health checks: their severity and the cause of a failure.
+//! Renders health states and health checks.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use lictor_core::api::catalog::Check;
-use lictor_core::api::health::{CRITICAL, PASSING, SERF_CHECK_ID, UNKNOWN, WARNING};
-use lictor_core::registrations::{NODE_MAINTENANCE, SERVICE_MAINTENANCE};
+use lictor_core::api::activity::Activity;
+use lictor_core::api::catalog::{Check, Service};
+use lictor_core::api::health::SERVER_SERVICE;
+use lictor_core::causes::{Fault, Severity, summary};
 use maud::{Markup, html};
 
-use super::reader::{Failure, Reader};
-use super::widgets::{Paged, Row, clip, heading, link, list, moment, name};
+use super::reader::Reader;
+use super::widgets::{clip, epoch_time, name};
 
 /// The maximum number of bytes of a check's output that are shown. Agents keep no more than this; only checks registered directly in the
 /// catalog can have longer output.
 const OUTPUT_BYTES: usize = 4 << 10;
 
-/// The length above which a list shows only the last clause of an output line.
-const GIST_BYTES: usize = 60;
+/// The maximum length of a one-line output that is shown without folding.
+const UNFOLDED_BYTES: usize = 160;
 
 /// A health status, ordered from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Status {
     Critical,
     Warning,
-    /// The health is unknown, for example because there is no check.
+    Maintenance,
+    /// The health is unknown, because there is no check or the check's node is dead.
     Unchecked,
     Passing,
 }
 
 impl Status {
     pub(super) fn of(check: &Check) -> Self {
-        match &*check.status {
-            PASSING => Self::Passing,
-            CRITICAL => Self::Critical,
+        Self::of_fault(Fault::of(check))
+    }
+
+    pub(super) const fn of_fault(fault: Option<Fault>) -> Self {
+        match fault {
+            None => Self::Passing,
+            Some(Fault::Maintenance) => Self::Maintenance,
+            Some(Fault::Warning) => Self::Warning,
+            Some(_) => Self::Critical,
+        }
+    }
+
+    pub(super) const fn of_severity(severity: Severity) -> Self {
+        match severity {
+            Severity::Down => Self::Critical,
+            Severity::Maintenance => Self::Maintenance,
             _ => Self::Warning,
         }
     }
 
-    pub(super) fn needs_attention(self) -> bool {
-        self <= Self::Warning
+    /// Returns the status of an instance and its deciding check, given the `checks` on its node.
+    pub(super) fn of_instance<'c>(service: &Service, checks: &'c [Arc<Check>]) -> (Self, Option<&'c Check>) {
+        let is_own = |check: &Check| check.service_id.eq_ignore_ascii_case(&service.id);
+        let deciding = deciding(checks.iter().filter(|check| check.service_id.is_empty() || is_own(check)));
+        // A passing node check does not show that a service works, unless the service is the agent itself.
+        let is_checked = service.name == SERVER_SERVICE || checks.iter().any(|check| is_own(check));
+        (deciding.map_or(if is_checked { Self::Passing } else { Self::Unchecked }, Self::of), deciding)
     }
 
     pub(super) const fn class(self) -> &'static str {
         match self {
             Self::Critical => "bad",
             Self::Warning => "warn",
+            Self::Maintenance => "paused",
             Self::Unchecked => "plain",
             Self::Passing => "good",
         }
@@ -54,134 +77,134 @@ impl Status {
         let label = match self {
             Self::Critical => "critical",
             Self::Warning => "warning",
-            Self::Unchecked => "not checked",
+            Self::Maintenance => "maintenance",
+            Self::Unchecked => "unknown",
             Self::Passing => "passing",
         };
         html! { span.icon.(self.class()) role="img" aria-label=(label) title=(label) {} }
     }
-}
 
-/// Returns all checks that are not passing, worst first. Within a status, node checks come before service checks.
-pub(super) async fn failing(reader: &Reader<'_>) -> Result<Vec<Arc<Check>>, Failure> {
-    let (critical, warning, unknown) =
-        tokio::try_join!(reader.checks_in(CRITICAL), reader.checks_in(WARNING), reader.checks_in(UNKNOWN))?;
-    let mut checks: Vec<_> = critical.into_iter().chain(warning).chain(unknown).collect();
-    sort(&mut checks);
-    Ok(checks)
-}
-
-/// Sorts checks worst first. Within a status, node checks come before service checks.
-pub(super) fn sort(checks: &mut [Arc<Check>]) {
-    checks.sort_by_key(|check| (Status::of(check), !check.service_id.is_empty()));
-}
-
-/// Returns a short summary of why a check is not passing.
-pub(super) fn gist(check: &Check) -> String {
-    if check.id == SERF_CHECK_ID {
-        return "the node is not responding".to_owned();
+    /// Returns the word for a service or a node in this status.
+    pub(super) const fn state(self) -> &'static str {
+        match self {
+            Self::Critical => "Down",
+            Self::Warning => "Degraded",
+            Self::Maintenance => "Maintenance",
+            Self::Unchecked => "Unknown",
+            Self::Passing => "Healthy",
+        }
     }
-    if check.id == NODE_MAINTENANCE || check.id.starts_with(SERVICE_MAINTENANCE) {
-        return "in maintenance".to_owned();
+
+    /// Renders the icon together with the word for the state.
+    pub(super) fn badge(self) -> Markup {
+        html! { span.badge.(self.class()) { span.icon.(self.class()) aria-hidden="true" {} " " span.word { (self.state()) } } }
     }
-    let Some(line) = check.output.lines().map(str::trim).find(|line| !line.is_empty()) else {
-        return format!("{} has no output", clip(&check.name, GIST_BYTES));
-    };
-    // The output of an HTTP check has the status before the body, and an error has its cause at the end.
-    let line = line.split_once(" Output: ").map_or(line, |(status, _)| status);
-    let cause = if line.len() > GIST_BYTES { line.rsplit(": ").next().unwrap_or(line) } else { line };
-    clip(cause, 2 * GIST_BYTES).into_owned()
 }
 
-/// Renders a check and its output, preceded by its `owner` if one is given. The output of a passing check is collapsed.
-pub(super) fn check(reader: &Reader<'_>, check: &Check, owner: Option<Markup>) -> Markup {
-    let (status, output) = (Status::of(check), check.output.trim());
-    let title = name(if check.name.is_empty() { &check.id } else { &check.name });
-    let whole = html! { pre.(status.class()) { (clip(output, OUTPUT_BYTES)) } };
-    html! {
-        div.check {
-            p.line {
-                (status.icon())
-                span.name { @if let Some(owner) = owner { (owner) span.soft { " · " (title) } } @else { (title) } }
-                span.num title="Last change of status or output" { (moment(reader.time_of(check.modify_index))) }
-            }
-            @if !check.notes.is_empty() { p.soft { (name(&check.notes)) } }
-            @match (status.needs_attention(), output.is_empty()) {
-                (true, false) => (whole),
-                (false, false) => details { summary { "Output" } (whole) },
-                (true, true) if check.notes.is_empty() => p.soft { "This check has no output. A new check is critical \
-                    until it reports its first result." },
-                (_, true) => {},
+/// Returns the failing check that decides the state of an instance or a node.
+pub(super) fn deciding<'c>(checks: impl Iterator<Item = &'c Arc<Check>>) -> Option<&'c Check> {
+    let failing = checks.filter_map(|check| Some((Fault::of(check)?, &**check)));
+    failing.min_by_key(|(fault, check)| (*fault, !check.service_id.is_empty())).map(|(_, check)| check)
+}
+
+/// Returns why a check is not passing, for a place that does not show the check's status.
+pub(super) fn reason(check: &Check) -> String {
+    match Fault::of(check) {
+        Some(Fault::Maintenance) => format!("maintenance: {}", summary(check)),
+        _ => summary(check),
+    }
+}
+
+/// The times at which failing checks entered their status, by node, check ID and status.
+#[derive(Default)]
+pub(super) struct Onsets(BTreeMap<(String, String, String), Duration>);
+
+impl Onsets {
+    pub(super) fn of(activity: &Activity) -> Self {
+        Self(activity.failing.iter().map(|it| ((it.node.clone(), it.check.clone(), it.status.clone()), it.time)).collect())
+    }
+
+    /// Reads the times from a server. Without them, a page shows its checks without times.
+    pub(super) async fn read(reader: &Reader<'_>) -> Self {
+        reader.activity(0, true).await.map(|activity| Self::of(&activity)).unwrap_or_default()
+    }
+
+    /// Renders the time of the earliest change among `checks`. Renders nothing unless all their times are known.
+    pub(super) fn since(&self, checks: &[Arc<Check>]) -> Markup {
+        let times = checks.iter().map(|it| self.0.get(&(it.node.clone(), it.id.clone(), it.status.clone())));
+        // `None` sorts first, so one unknown time makes the minimum unknown.
+        html! { @if let Some(earliest) = times.min().flatten() { "since " (epoch_time(*earliest)) } }
+    }
+}
+
+/// Checks of one node, in the order in which they are shown.
+pub(super) struct Checks<'c> {
+    /// The failing checks, the worst first.
+    pub(super) failing: Vec<&'c Arc<Check>>,
+    /// The passing checks. If the node is dead, these are all checks except the one that says so.
+    pub(super) others: Vec<&'c Arc<Check>>,
+    pub(super) is_dead: bool,
+}
+
+impl<'c> Checks<'c> {
+    pub(super) fn of(checks: &'c [Arc<Check>]) -> Self {
+        let is_dead = checks.iter().any(|check| Fault::of(check) == Some(Fault::Dead));
+        // Maintenance mode is a setting, so it does not go out of date.
+        let is_current = |fault: Fault| !is_dead || fault <= Fault::Maintenance;
+        let (mut failing, others): (Vec<_>, Vec<_>) = checks.iter().partition(|check| Fault::of(check).is_some_and(is_current));
+        failing.sort_by_key(|check| (Status::of(check), !check.service_id.is_empty()));
+        Self { failing, others, is_dead }
+    }
+
+    /// Returns the name for one of the other checks.
+    pub(super) const fn noun(&self) -> &'static str {
+        if self.is_dead { "unknown check" } else { "passing check" }
+    }
+
+    /// Renders one of the checks, preceded by its `owner`.
+    pub(super) fn render(&self, check: &Arc<Check>, onsets: &Onsets, owner: &Markup) -> Markup {
+        let is_outdated = self.is_dead && Fault::of(check).is_none_or(|fault| fault > Fault::Maintenance);
+        let status = if is_outdated { Status::Unchecked } else { Status::of(check) };
+        html! {
+            div.check {
+                p.line {
+                    (status.icon())
+                    span.name { (owner) (title(check)) }
+                    @if !is_outdated { span.num { (onsets.since(std::slice::from_ref(check))) } }
+                }
+                @if is_outdated { p.soft { "Unknown, because the node is not responding. The last result was " (name(&check.status)) "." } }
+                @if !check.notes.is_empty() { p.soft { (name(&check.notes)) } }
+                (output(check, status))
             }
         }
     }
 }
 
-/// Renders one page of checks. Each check is shown with its service, and with its node if `of_many_nodes` is set.
-pub(super) fn checks(reader: &Reader<'_>, checks: &[Arc<Check>], of_many_nodes: bool) -> Markup {
-    let (place, paged) = (reader.place, Paged::detail(reader.place, checks));
-    let owner = |Check { node, service_name: service, .. }: &Check| match (service.is_empty(), of_many_nodes) {
-        (true, false) => None,
-        (true, true) => Some(html! { "Node " strong { (link(&place.node(node), node)) } }),
-        (false, _) => Some(html! {
-            strong { (link(&place.service(service), service)) }
-            @if of_many_nodes { " on " (link(&place.node(node), node)) }
-        }),
-    };
-    html! {
-        ul.cards {
-            @for one in paged.rows { li data-key={ (name(&one.node)) "/" (name(&one.id)) } { (check(reader, one, owner(one))) } }
-        }
-        (paged.links)
-    }
+/// Returns the display name of a check.
+pub(super) fn title(check: &Check) -> String {
+    name(if check.name.is_empty() { &check.id } else { &check.name }).into_owned()
 }
 
-/// Renders the failing checks for the detail pane.
-pub(super) fn overview(reader: &Reader<'_>, failing: &[Arc<Check>]) -> Markup {
+/// Renders a check's output as text.
+pub(super) fn full_output(check: &Check) -> Markup {
+    html! { pre { (clip(check.output.trim(), OUTPUT_BYTES)) } }
+}
+
+/// Renders a check's output, folded unless it is one short line of a failing check.
+fn output(check: &Check, status: Status) -> Markup {
+    let (text, is_failing) = (check.output.trim(), status <= Status::Warning);
     html! {
-        @if failing.is_empty() {
-            p.empty {
-                (Status::Passing.icon()) " No checks are failing"
-                @if reader.visitor.ui.has_access_control { " among those that your token can read" } "."
+        @if text.is_empty() {
+            @if is_failing && check.notes.is_empty() {
+                p.soft { "This check has no output. A new check is critical until it reports its first result." }
             }
+        } @else if !is_failing {
+            details { summary { "Output" } (full_output(check)) }
+        } @else if text.len() <= UNFOLDED_BYTES && !text.contains('\n') {
+            (full_output(check))
         } @else {
-            (heading("Failing checks", failing.len()))
-            (checks(reader, failing, true))
-        }
-    }
-}
-
-/// Renders one page of a list in two groups, "Needs attention" and "Healthy". `ailing` and `total` count the rows on all pages.
-pub(super) fn grouped(rows: Vec<(Status, Row)>, ailing: usize, total: usize) -> Markup {
-    let (mut first, mut second) = (Vec::new(), Vec::new());
-    for (status, row) in rows {
-        if status.needs_attention() { &mut first } else { &mut second }.push(Row { icon: status.icon(), ..row });
-    }
-    html! {
-        @for (title, count, rows) in [("Needs attention", ailing, first), ("Healthy", total - ailing, second)] {
-            @if !rows.is_empty() { div data-key=(title) { (heading(title, count.max(rows.len()))) (list(&rows)) } }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn gist_is_the_cause() {
-        for (output, cause) in [
-            (
-                "Get \"http://10.0.1.4:8080/health\": dial tcp 10.0.1.4:8080: connect: connection refused",
-                "connection refused",
-            ),
-            (
-                "HTTP GET http://10.0.1.4:8080/health/ready: 503 Service Unavailable Output: a: b",
-                "503 Service Unavailable",
-            ),
-            ("\ndisk: 93 % full\n/var", "disk: 93 % full"),
-            ("", "ping has no output"),
-        ] {
-            assert_eq!(gist(&Check { name: "ping".into(), output: output.into(), ..Check::default() }), cause);
+            p { (summary(check)) }
+            details { summary { "Full output" } (full_output(check)) }
         }
     }
 }

@@ -14,6 +14,11 @@
   /** Time without a keystroke after which a list is filtered. */
   const TYPING_MS = 150;
 
+  /** Time for which a new tab waits for the token of another tab before it shows the page without one. */
+  const SHARING_MS = 150;
+
+  /** Connects the tabs of this origin, which includes the port. */
+  const tabs = new BroadcastChannel("lictor");
   const root = document.documentElement;
   /** What this tab shows, in the agent's words. */
   let cursor = root.dataset.cursor ?? "";
@@ -28,8 +33,8 @@
   let typing = 0;
 
   root.classList.add("script");
-  // A browser loads a page without the token. That one is never shown.
-  root.classList.toggle("pending", storedToken() !== "");
+  // A browser loads a page without the token. That page stays hidden until it is clear that no tab has a token.
+  root.classList.add("pending");
 
   /** Returns the URL without its fragment. */
   function here() {
@@ -195,6 +200,11 @@
 
   /** Shows what has changed, but never touches a draft. @param {Document} page */
   function update(page) {
+    if (!hasDraft() && document.querySelector("details.confirm[open]") && page.getElementById("main")) {
+      // The subject of an open confirmation must not change under the pointer.
+      postponed = page;
+      return apply(page, ["bar", "banner"]);
+    }
     if (!hasDraft()) {
       if (page.documentElement.dataset.version !== root.dataset.version) return location.reload();
       apply(page, PARTS);
@@ -221,6 +231,7 @@
       if (fresh && id === "main") [document.title, postponed] = [page.title, undefined];
     }
     if (focused instanceof HTMLElement && focused !== document.activeElement) focused.focus({ preventScroll: true });
+    document.dispatchEvent(new CustomEvent("lictor:updated"));
   }
 
   /** Returns what tells a node from its siblings, wherever it moves. @param {Node} node */
@@ -315,31 +326,55 @@
     dialog().showModal();
   }
 
-  /** Tries a token on the page that is shown, and keeps it unless it is refused. */
-  async function signIn() {
-    const field = /** @type {HTMLInputElement} */ (part("secret"));
+  /** Returns whether the browser has stored the token for this tab. @param {string} token */
+  function storeToken(token) {
+    try {
+      sessionStorage.setItem(TOKEN, token);
+      return true;
+    } catch {
+      return false;
+    }
+  }
+
+  /** Tries a form's token on the page that is shown. Keeps and shares the token unless it is refused. @param {HTMLFormElement} form */
+  async function signIn(form) {
+    const field = /** @type {HTMLInputElement} */ (form.querySelector("input"));
     const token = field.value.trim();
     const failure = await load(here(), { token }, (page) => {
       if (page.querySelector("#token[data-refused]")) throw new RangeError("the cluster does not recognize this token");
-      try {
-        sessionStorage.setItem(TOKEN, token);
-      } catch {
-        throw new RangeError("this browser does not allow the page to store the token");
-      }
+      if (!storeToken(token)) throw new RangeError("this browser does not allow the page to store the token");
+      tabs.postMessage({ kind: "token", token });
       field.value = "";
       dialog().close();
       update(page);
     });
-    say("refusal", "notice bad", failure && `Not signed in: ${failure}.`);
+    const refusal = form.querySelector("[role=alert]");
+    if (refusal?.isConnected) say(refusal.id, "notice bad", failure && `Not signed in: ${failure}.`);
   }
 
   function signOut() {
     if (!mayLeave()) return;
+    tabs.postMessage({ kind: "forget", token: storedToken() });
+    forgetToken();
+  }
+
+  function forgetToken() {
     sessionStorage.removeItem(TOKEN);
-    // What the token has shown goes at once, even if the agent does not answer.
+    // The token's data disappears at once, even if the agent does not answer.
     part("main").replaceChildren();
     dialog().close();
     go(here(), { inPlace: true });
+  }
+
+  /** Handles a message from another tab. A tab that has a token never replaces it. @param {{kind: string, token: string}} message */
+  function handleMessage({ kind, token }) {
+    const own = storedToken();
+    if (kind === "ask" && own) tabs.postMessage({ kind: "token", token: own });
+    if (kind === "forget" && own && own === token) forgetToken();
+    if (kind === "token" && !own && storeToken(token)) {
+      if (hasDraft()) follow();
+      else go(here(), { inPlace: true });
+    }
   }
 
   // Events
@@ -358,19 +393,21 @@
 
   document.addEventListener("click", (event) => {
     if (!(event.target instanceof Element)) return;
-    if (event.target.closest("#token")) return openDialog();
+    if (event.defaultPrevented) return;
+    if (event.target.closest("[data-signs-in]")) return openDialog();
     if (event.target.closest("#cancel")) return dialog().close();
     if (event.target.closest("#sign-out")) return signOut();
     const link = event.target.closest("a");
-    if (!link || link.hash || event.ctrlKey || event.metaKey || event.shiftKey || event.altKey) return;
+    if (!link || link.hash || link.hasAttribute("download") || event.ctrlKey || event.metaKey || event.shiftKey || event.altKey) return;
     event.preventDefault();
     if (link.hasAttribute("data-discards") || mayLeave()) go(link.href);
   });
 
   document.addEventListener("submit", (event) => {
     const form = /** @type {HTMLFormElement} */ (event.target);
+    if (event.defaultPrevented) return;
     event.preventDefault();
-    if (form.method === "dialog") signIn();
+    if (form.method === "dialog") signIn(form);
     // A second click on Save would be in conflict with the first.
     else if (form.method === "post") loading || go(form.action, { form: fieldsOf(form) });
     else if (mayLeave()) go(searchUrl(form), { inPlace: form.id === "filter" });
@@ -400,8 +437,8 @@
     } else if (event.key === "Enter" && hasModifier && event.target.closest("#editor")) {
       event.preventDefault();
       editor(document)?.requestSubmit();
-    } else if (step && !hasModifier && !event.altKey && event.target.closest(".list, #filter")) {
-      const stops = [...part("main").querySelectorAll("#filter [type=search], .list a")];
+    } else if (step && !hasModifier && !event.altKey && event.target.closest(".list, tbody, #filter")) {
+      const stops = [...part("main").querySelectorAll("#filter [type=search], .list a, td:first-child a")];
       const stop = stops[stops.indexOf(event.target) + step];
       if (!(stop instanceof HTMLElement)) return;
       event.preventDefault();
@@ -420,7 +457,19 @@
   document.addEventListener("DOMContentLoaded", () => {
     document.addEventListener("visibilitychange", follow);
     showLocalTimes(document);
-    if (storedToken()) go(here(), { inPlace: true });
-    else follow();
+    tabs.addEventListener("message", ({ data }) => handleMessage(data));
+    if (storedToken()) {
+      go(here(), { inPlace: true });
+      return;
+    }
+    follow();
+    if (!document.getElementById("token")) return root.classList.remove("pending");
+    tabs.postMessage({ kind: "ask" });
+    setTimeout(() => loading || root.classList.remove("pending"), SHARING_MS);
   });
+
+  // The event does not bubble.
+  document.addEventListener("toggle", () => postponed && !hasDraft() && update(postponed), true);
+
+  Object.assign(window, { lictor: { token: storedToken, go } });
 })();

@@ -13,11 +13,14 @@
 //! | `blocked` | `http_config.block_endpoints` for the calls of pages and forms |
 //! | `clock` | the wall-clock time at which an index was reached |
 //! | `frame`, `banner` | the layout around each page; the banner that shows whether writes work |
-//! | `widgets`, `health` | components that pages share |
-//! | `services`, `nodes`, `keys`, `editor`, `locks`, `servers`, `access`, `find` | the pages |
+//! | `sign_in` | the forms that ask for a token |
+//! | `survey` | the failing checks, grouped by cause |
+//! | `widgets`, `lists`, `health` | components that pages share |
+//! | `overview`, `activity`, `services`, `nodes`, `keys`, `editor`, `locks`, `servers`, `access`, `find` | the pages |
 //! | `send` | responses, including the style sheet and the script |
 
 mod access;
+mod activity;
 mod banner;
 mod blocked;
 mod clock;
@@ -27,15 +30,19 @@ mod forms;
 mod frame;
 mod health;
 mod keys;
+mod lists;
 mod live;
 mod locks;
 mod nodes;
+mod overview;
 mod place;
 mod reader;
 mod render;
 mod send;
 mod servers;
 mod services;
+mod sign_in;
+mod survey;
 mod widgets;
 
 use std::sync::Arc;
@@ -55,6 +62,7 @@ use clock::Clock;
 use forms::Submitted;
 use frame::Flash;
 use lictor_api::params::Params;
+use lictor_api::restrictions::Restrictions;
 use live::Cursor;
 use place::{Page, Place};
 use reader::Visitor;
@@ -78,6 +86,7 @@ pub(crate) struct Ui {
     options: UiOptions,
     datacenter: String,
     has_access_control: bool,
+    restrictions: Restrictions,
     clock: Arc<Clock>,
     renderings: Semaphore,
     watchers: Semaphore,
@@ -124,6 +133,7 @@ impl Ui {
             options: own,
             datacenter: options.datacenter.clone(),
             has_access_control: options.acl_datacenter.is_some(),
+            restrictions: options.restrictions.clone(),
             clock,
             renderings: Semaphore::new(RENDERINGS),
             watchers: Semaphore::new(WATCHERS),
@@ -141,7 +151,7 @@ impl Ui {
             return asset;
         }
         if matches!(visit.path, b"/" | b"/ui" | b"/ui/") {
-            return send::see_other(&Place::new(&self.datacenter, Page::Services(None)).to_string());
+            return send::see_other(&Place::new(&self.datacenter, Page::Overview).to_string());
         }
         if visit.token.is_some_and(|token| token.len() > TOKEN_BYTES) {
             return Refusal::bad_request("the token is too long").into_response();

@@ -1,30 +1,34 @@
-//! The node pages: a list with unhealthy nodes first, and the checks, services and sessions of one node.
+//! The node pages: the list of all nodes, and the checks, services and sessions of one node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
-use lictor_core::api::catalog::{Check, Node, NodeServices, Service};
+use futures_util::future::try_join_all;
+use lictor_core::api::catalog::{Check, Node, NodeServices};
+use lictor_core::causes::Fault;
 use maud::{Markup, html};
 
-use super::health::{self, Status};
+use super::health::{self, Checks, Onsets, Status};
+use super::lists::{self, Column};
 use super::place::{Page, Place};
 use super::reader::{Failure, Reader};
 use super::widgets::{
-    Content, Paged, ROWS, Row, Search, count, fact, heading, list, metadata, more, name, nothing, search_field,
+    Content, Paged, ROWS, Search, count, fact, heading, link, list, metadata, more, name, nothing, table, tags,
 };
-use super::{locks, services};
+use super::{locks, services, survey};
 
-/// Renders the list of nodes. The detail pane shows the `opened` node, or else all failing checks.
+/// The maximum number of metadata pairs in a row.
+const SHOWN: usize = 4;
+
+const COLUMNS: [Column; 5] = [("Node", "name"), ("State", "state"), ("Address", "address"), ("~Checks", ""), ("~Metadata", "")];
+
+/// Renders the `opened` node, or else the list of nodes.
 pub(super) async fn page(reader: &Reader<'_>, opened: Option<&str>) -> Result<Content, Failure> {
-    let (nodes, failing) = tokio::try_join!(reader.nodes(), health::failing(reader))?;
-    let beside = match opened {
-        Some(name) => node(reader, name).await?,
-        None => Content::new(
-            "Nodes",
-            &html! { p.lead { (count(nodes.len(), "node")) } (health::overview(reader, &failing)) },
-        ),
-    };
-    Ok(beside.beside("nodes", &all(reader.place, &nodes, &failing, opened), opened.is_some()))
+    match opened {
+        Some(name) => node(reader, name).await,
+        None => all(reader).await,
+    }
 }
 
 /// Returns whether a node's name, address or metadata matches a search.
@@ -32,77 +36,151 @@ pub(super) fn is_found(node: &Node, search: &Search) -> bool {
     [&node.name, &node.address].into_iter().chain(node.meta.values()).any(|text| search.matches(text))
 }
 
-fn all(place: &Place, nodes: &[Arc<Node>], failing: &[Arc<Check>], opened: Option<&str>) -> Markup {
-    // `failing` is sorted worst first. Reversing it makes each node's worst check the last one inserted.
-    let worst: BTreeMap<&str, &Check> = failing.iter().rev().map(|check| (&*check.node, &**check)).collect();
-    // A failing service check gives its node a warning, never a critical status.
-    let rated = |check: &Check| if check.service_id.is_empty() { Status::of(check) } else { Status::Warning };
-    let status_of = |node: &Node| worst.get(&*node.name).map_or(Status::Passing, |check| rated(check));
-    let search = Search::of(place);
-    let mut found: Vec<_> =
-        nodes.iter().filter(|node| is_found(node, &search)).map(|node| (status_of(node), node)).collect();
-    found.sort_by_key(|(status, _)| *status);
+/// Returns the failing node check that decides a node's state. The checks of its services do not count.
+fn deciding(checks: &[Arc<Check>]) -> Option<&Check> {
+    health::deciding(checks.iter().filter(|check| check.service_id.is_empty()))
+}
+
+fn state_of(checks: &[Arc<Check>]) -> Status {
+    let is_checked = checks.iter().any(|check| check.service_id.is_empty());
+    deciding(checks).map_or(if is_checked { Status::Passing } else { Status::Unchecked }, Status::of)
+}
+
+async fn all(reader: &Reader<'_>) -> Result<Content, Failure> {
+    let (place, search) = (reader.place, Search::of(reader.place));
+    let (nodes, failing) = tokio::try_join!(reader.nodes(), survey::failing(reader))?;
+    let mut by_node: BTreeMap<String, Vec<Arc<Check>>> = BTreeMap::new();
+    for check in failing {
+        by_node.entry(check.node.clone()).or_default().push(check);
+    }
+    let mut found = Vec::new();
+    for node in nodes.iter().filter(|node| is_found(node, &search)) {
+        found.push((by_node.get(&node.name).and_then(|checks| deciding(checks)).map_or(Status::Passing, Status::of), node));
+    }
+    if lists::order(place).0 == "address" {
+        found.sort_by_cached_key(|(_, node)| (node.address.parse::<IpAddr>().ok(), node.address.clone()));
+    }
+    let controls = lists::select(place, "Filter by name, address or metadata", &mut found);
     let paged = Paged::list(place, &found);
-    let rows = paged.rows.iter().map(|(status, node)| {
-        let note = worst.get(&*node.name).map_or_else(String::new, |check| match &*check.service_name {
-            "" => health::gist(check),
-            service => format!("{service}: {}", health::gist(check)),
-        });
-        let row = Row::new(place.beside(Page::Nodes(Some(node.name.clone()))), &node.name);
-        (*status, Row { is_current: opened == Some(&node.name), figure: name(&node.address).into_owned(), note, ..row })
-    });
-    html! {
-        (search_field(place, "Filter by name, address or metadata"))
-        @if found.is_empty() { (nothing(place, "nodes")) }
-        (health::grouped(rows.collect(), found.partition_point(|(status, _)| status.needs_attention()), found.len()))
+    // The failing checks are watched already. Watching these reads too would render the page for every new output of a passing check.
+    let (unwatched, mut reads) = (&Reader::new(reader.visitor), Vec::new());
+    for &(_, node) in paged.rows {
+        reads.push(async move { Ok::<_, Failure>(row(place, node, &unwatched.checks_of(&node.name).await?)) });
+    }
+    let rows = try_join_all(reads).await.map_err(|failure| reader.note(failure))?;
+    let body = html! {
+        (controls)
+        @if rows.is_empty() {
+            (nothing(place, "nodes"))
+        } @else {
+            (lists::sortable(place, "Nodes", &COLUMNS, &html! { @for row in &rows { (row) } }))
+        }
         (paged.links)
+    };
+    Ok(Content::new("Nodes", &body))
+}
+
+fn row(place: &Place, node: &Node, checks: &[Arc<Check>]) -> Markup {
+    let is_failing = |check: &Check| Fault::of(check).is_some_and(|fault| fault != Fault::Maintenance);
+    let failing: BTreeSet<&str> = checks.iter().filter(|check| is_failing(check)).map(|check| &*check.service_name).collect();
+    let state = state_of(checks);
+    let note = match deciding(checks) {
+        Some(check) => health::reason(check),
+        None if !failing.is_empty() => format!("{} failing", count(failing.len(), "service")),
+        None if state == Status::Unchecked => "the node has no health check of its own".to_owned(),
+        None => String::new(),
+    };
+    let meta: Vec<_> = node.meta.iter().filter(|(_, value)| !value.is_empty()).collect();
+    let shown: Vec<_> = meta.iter().take(SHOWN).map(|(key, value)| format!("{key}={value}")).collect();
+    html! {
+        tr data-key=(name(&node.name)) {
+            td { (link(&place.node(&node.name), &node.name)) }
+            td { (state.badge()) }
+            td.num { (name(&node.address)) }
+            td.wide.optional.soft { (note) }
+            td.tags.optional { (tags(&shown)) (more(meta.len(), SHOWN)) }
+        }
     }
 }
 
 async fn node(reader: &Reader<'_>, node: &str) -> Result<Content, Failure> {
-    let (found, mut checks, sessions) =
-        tokio::try_join!(reader.node(node), reader.checks_of(node), reader.sessions_of(node))?;
-    let Some(NodeServices { node, services }) = found else { return Ok(Content::missing("node")) };
-    let place = reader.place;
-    // Group the checks by service, so that each service scans only its own checks and the node's.
-    let mut by_service: BTreeMap<String, Vec<Arc<Check>>> = BTreeMap::new();
-    for check in &checks {
-        by_service.entry(check.service_id.to_lowercase()).or_default().push(Arc::clone(check));
-    }
-    let checks_of = |id: &str| by_service.get(&id.to_lowercase()).map_or(&[][..], Vec::as_slice);
-    let status_of =
-        |service: &Service| services::status_on_node(service, &[checks_of(""), checks_of(&service.id)].concat());
-    let mut rated: Vec<_> = services.iter().map(|service| (status_of(service), service)).collect();
-    rated.sort_by_key(|(status, _)| *status);
-    let service_rows = rated.iter().take(ROWS).map(|(status, service)| Row {
-        icon: status.icon(),
-        figure: services::address(service, &node),
-        note: if service.id == service.name { String::new() } else { service.id.clone() },
-        ..Row::new(place.service(&service.name), &service.name)
-    });
+    let (found, checks, sessions, onsets) =
+        tokio::join!(reader.node(node), reader.checks_of(node), reader.sessions_of(node), Onsets::read(reader));
+    let Some(found) = found? else { return Ok(Content::missing("node")) };
+    let (place, node, checks, sessions) = (reader.place, &found.node, checks?, sessions?);
     let session_rows =
         sessions.iter().take(ROWS).map(|session| locks::row(place.to(Page::Locks(Some(session.id.0))), session));
-    health::sort(&mut checks);
     let other_addresses = node.tagged_addresses.iter().flatten().filter(|(_, address)| **address != node.address);
     let body = html! {
+        p.lead {
+            (state_of(&checks).badge())
+            @if let Some(check) = deciding(&checks) { " · " (health::reason(check)) }
+        }
         dl {
             (fact("Address", name(&node.address)))
             (metadata(&other_addresses.map(|(kind, address)| (format!("Address ({kind})"), address.clone())).collect()))
             @if !node.id.is_empty() { (fact("ID", html! { code { (name(&node.id)) } })) }
             (metadata(&node.meta))
         }
+        // ACTIONS node
         (heading("Checks", checks.len()))
         @if checks.is_empty() {
             p.empty { "This node has no health checks, so its health is unknown." }
         } @else {
-            (health::checks(reader, &checks, false))
+            (check_list(place, &Checks::of(&checks), &onsets))
         }
-        @if !services.is_empty() {
-            (heading("Services", services.len())) (list(&service_rows.collect::<Vec<_>>())) (more(services.len(), ROWS))
-        }
+        @if !found.services.is_empty() { (heading("Services", found.services.len())) (service_table(place, &found, &checks)) }
         @if !sessions.is_empty() {
             (heading("Sessions", sessions.len())) (list(&session_rows.collect::<Vec<_>>())) (more(sessions.len(), ROWS))
         }
     };
     Ok(Content::new(&node.name, &body))
+}
+
+/// Renders one page of a node's checks. The failing checks come first, and the others are folded.
+fn check_list(place: &Place, checks: &Checks<'_>, onsets: &Onsets) -> Markup {
+    let all = [&checks.failing[..], &checks.others[..]].concat();
+    let paged = Paged::detail(place, &all);
+    let (failing, others) = paged.rows.split_at(checks.failing.len().saturating_sub(paged.start).min(paged.rows.len()));
+    let render = |check: &Arc<Check>| {
+        let service = &check.service_name;
+        let owner = html! { @if !service.is_empty() { strong { (link(&place.service(service), service)) } " · " } };
+        checks.render(check, onsets, &owner)
+    };
+    html! {
+        ul.cards {
+            @for &check in failing { li data-key=(name(&check.id)) { (render(check)) } }
+            @if !others.is_empty() {
+                li { details { summary { (count(others.len(), checks.noun())) } @for &check in others { (render(check)) } } }
+            }
+        }
+        (paged.links)
+    }
+}
+
+/// Renders one page of the instances on a node, the worst first.
+fn service_table(place: &Place, found: &NodeServices, checks: &[Arc<Check>]) -> Markup {
+    // Group the checks by service, so that each service scans only its own checks and the node's.
+    let mut by_service: BTreeMap<String, Vec<Arc<Check>>> = BTreeMap::new();
+    for check in checks {
+        by_service.entry(check.service_id.to_lowercase()).or_default().push(Arc::clone(check));
+    }
+    let checks_of = |id: &str| by_service.get(&id.to_lowercase()).map_or(&[][..], Vec::as_slice);
+    let mut rated = Vec::new();
+    for service in &found.services {
+        rated.push((Status::of_instance(service, &[checks_of(""), checks_of(&service.id)].concat()).0, service));
+    }
+    rated.sort_by_key(|(status, _)| *status);
+    let paged = Paged::list(place, &rated);
+    let rows = html! {
+        @for (status, service) in paged.rows {
+            tr data-key=(name(&service.id)) {
+                td { (status.icon()) " " (link(&place.service(&service.name), &service.name)) }
+                td.num { (services::address(service, &found.node)) }
+                td.optional.soft { (name(&service.id)) }
+                td.wide.optional { (tags(service.tags.as_deref().unwrap_or_default())) }
+            }
+        }
+    };
+    html! { (table("Services", &["Service", "Address", "~Instance", "~Tags"], &rows)) (paged.links) }
 }

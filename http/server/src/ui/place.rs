@@ -16,12 +16,17 @@ const SEARCH_CHARS: usize = 256;
 /// The maximum length in bytes of a name that has a page. A longer name may not fit into a URL once it is percent-encoded.
 const NAME_BYTES: usize = 16 << 10;
 
+/// The maximum length of `?state=` and `?sort=` in bytes.
+const WORD_BYTES: usize = 16;
+
 /// The maximum length of a datacenter's name in bytes.
 const DATACENTER_BYTES: usize = 255;
 
-/// The subject of a page. The optional value of a list page is the item that is open in the detail pane.
+/// The subject of a page. The optional value of a list page selects the page of one item instead.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Page {
+    Overview,
+    Activity,
     Services(Option<String>),
     Nodes(Option<String>),
     /// The keys with a prefix that is empty or ends with a slash.
@@ -63,6 +68,10 @@ pub(super) struct Place {
     pub(super) page: Page,
     /// `?q=`: the text by which the list is filtered.
     pub(super) search: String,
+    /// `?state=`: the state or subject by which the list is filtered; empty for none.
+    pub(super) state: String,
+    /// `?sort=`: the column by which the list is sorted, after a minus sign for descending order; empty for the default.
+    pub(super) sort: String,
     /// `?page=`, converted to zero-based: the page number of the list.
     pub(super) list_page: usize,
     /// `?part=`, converted to zero-based: the page number of the detail pane.
@@ -71,7 +80,8 @@ pub(super) struct Place {
 
 impl Place {
     pub(super) fn new(datacenter: &str, page: Page) -> Self {
-        Self { datacenter: datacenter.to_owned(), page, search: String::new(), list_page: 0, detail_page: 0 }
+        let (search, state, sort) = Default::default();
+        Self { datacenter: datacenter.to_owned(), page, search, state, sort, list_page: 0, detail_page: 0 }
     }
 
     /// Parses a decoded path with its query. Returns `None` if there is no such page.
@@ -87,7 +97,9 @@ impl Place {
         let name = odd_name.or(Some(split(rest).0)).filter(|name| !name.is_empty()).map(text);
         let id = |id: &[u8]| if id.is_empty() { Some(None) } else { Uuid::try_parse_ascii(id).ok().map(Some) };
         let page = match section {
-            b"" | b"services" => Page::Services(name),
+            b"" | b"overview" => Page::Overview,
+            b"activity" => Page::Activity,
+            b"services" => Page::Services(name),
             b"nodes" => Page::Nodes(name),
             b"kv" => match (odd_name, rest.strip_suffix(b"/edit")) {
                 (Some(key), _) if rest == b"edit" => Page::Key(Key::copy_from_slice(key)),
@@ -109,7 +121,10 @@ impl Place {
             _ => return None,
         };
         let number = |name| params.text(name).and_then(|number| number.parse::<usize>().ok()).unwrap_or(1).max(1) - 1;
+        let word = |name| params.first(name).filter(|word| word.len() <= WORD_BYTES && word.iter().all(is_plain)).map(text);
         Some(Self {
+            state: word("state").unwrap_or_default(),
+            sort: word("sort").unwrap_or_default(),
             datacenter: text(datacenter).to_ascii_lowercase(),
             page,
             search: params.text("q").unwrap_or_default().trim().chars().take(SEARCH_CHARS).collect(),
@@ -181,6 +196,8 @@ impl Place {
             Page::Folder(prefix) => of_key(prefix, ""),
             Page::Key(key) => of_key(key, "/edit"),
             Page::Locks(id) => with_id("locks", id),
+            Page::Overview => named("overview", None),
+            Page::Activity => named("activity", None),
             Page::Servers => named("servers", None),
             Page::Access(records, id) => with_id(&format!("acls/{}", records.name()), id),
             Page::Find => named("find", None),
@@ -197,6 +214,8 @@ impl fmt::Display for Place {
         let query = [
             odd_name.map(|name| format!("name={}", percent_encode(name, NON_ALPHANUMERIC))),
             (!self.search.is_empty()).then(|| format!("q={}", utf8_percent_encode(&self.search, NON_ALPHANUMERIC))),
+            (!self.state.is_empty()).then(|| format!("state={}", self.state)),
+            (!self.sort.is_empty()).then(|| format!("sort={}", self.sort)),
             number("page", self.list_page),
             number("part", self.detail_page),
         ];
@@ -234,7 +253,8 @@ mod tests {
     #[test]
     fn urls_of_consuls_ui_lead_to_the_same_things() {
         for (url, page) in [
-            ("/ui/dc1", Page::Services(None)),
+            ("/ui/dc1", Page::Overview),
+            ("/ui/dc1/services", Page::Services(None)),
             ("/ui/dc1/services/web/instances", Page::Services(Some("web".into()))),
             ("/ui/DC1/nodes/n1/health-checks", Page::Nodes(Some("n1".into()))),
             ("/ui/dc1/services/a%2Fb/instances", Page::Services(Some("a/b".into()))),

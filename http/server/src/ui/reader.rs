@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::select_all;
+use lictor_core::api::activity::{Activity, Event, Subject};
 use lictor_core::api::agent::Member;
 use lictor_core::api::catalog::{Check, Filter, Node, NodeServices};
 use lictor_core::api::kv::{Entries, Entry, Key};
@@ -126,6 +127,8 @@ impl fmt::Display for Failure {
 pub(super) struct Sources {
     /// Blocking queries that return once the result of a read has changed.
     queries: Vec<Call>,
+    /// The call for the newest activity event, and its last result. Polling this call is much cheaper than rendering the page.
+    newest_event: Option<(Call, Option<Event>)>,
     /// Whether the page shows data that has no blocking query and must be polled.
     is_polled: bool,
     /// Whether a call has failed for a reason other than the token.
@@ -139,10 +142,22 @@ impl Sources {
         if self.is_polled || self.has_failed || watching.is_err() {
             return sleep(POLL).await;
         }
-        if self.queries.is_empty() {
+        let mut queries: Vec<_> = self.queries.into_iter().map(|query| (ui.call)(query)).collect();
+        if let Some((call, seen)) = self.newest_event {
+            let backend = Arc::clone(&ui.call);
+            queries.push(Box::pin(async move {
+                loop {
+                    sleep(POLL).await;
+                    match backend(call.clone()).await {
+                        Ok(Response::Activity(activity)) if activity.events.first() == seen.as_ref() => {}
+                        reply => return reply,
+                    }
+                }
+            }));
+        }
+        if queries.is_empty() {
             return pending().await;
         }
-        let queries: Vec<_> = self.queries.into_iter().map(|query| (ui.call)(query)).collect();
         let has_failed = select_all(queries).await.0.is_err();
         if has_failed {
             // Back off, because the servers may have reached their limit of blocking queries.
@@ -186,9 +201,9 @@ impl<'r> Reader<'r> {
         self.sources().is_polled = true;
     }
 
-    /// Returns the time at which an index was reached, or `None` for a remote datacenter.
+    /// Returns the time at which an index was reached, or `None` if that is not known.
     pub(super) fn time_of(&self, index: Index) -> Option<Moment> {
-        self.visitor.is_local().then(|| self.visitor.ui.clock.time_of(index))
+        self.visitor.is_local().then(|| self.visitor.ui.clock.time_of(index)).filter(|moment| matches!(moment, Moment::At(_)))
     }
 
     /// Filters a list. A long list is filtered on a blocking thread, so that it does not delay other requests.
@@ -289,6 +304,26 @@ impl<'r> Reader<'r> {
         let timeout = if matches!(query, acl::Query::Own(_)) { SHORT_TIMEOUT } else { READ_TIMEOUT };
         let request = acl::Request::Query { query, read: stale() };
         take!(self.call(request.into(), timeout), Response::AclRecords(read) => read.value)
+    }
+
+    /// Returns the latest `events` that a server has recorded, and the times of the failing checks if `with_failing` is set. A failure
+    /// is not recorded, because servers of earlier releases reject the call.
+    pub(super) async fn activity(&self, events: usize, with_failing: bool) -> Result<Activity, Failure> {
+        let request = |events, with_failing| Request::from(operator::Request::Activity { events, with_failing, read: stale() });
+        let unrecorded = Self::new(self.visitor);
+        let mut activity: Activity = take!(unrecorded.look(request(events, with_failing)), Response::Activity(it) => *it)?;
+        if events > 0 {
+            self.sources().newest_event = Some((self.visitor.call(request(1, false)), activity.events.first().cloned()));
+        }
+        let blocks = |path: &[&[u8]]| self.visitor.ui.restrictions.blocks(&path.concat());
+        activity.events.retain(|event| match event.kind.subject() {
+            Subject::Leader => !blocks(&[b"/v1/status/leader"]),
+            Subject::Locks | Subject::Jobs => {
+                !blocks(&[b"/v1/session/list"]) && (event.key.is_empty() || !blocks(&[b"/v1/kv/", &event.key[..]]))
+            }
+            _ => !blocks(&[b"/v1/health/node/", event.node.as_bytes()]),
+        });
+        Ok(activity)
     }
 
     pub(super) async fn datacenters(&self) -> Result<Vec<String>, Failure> {

@@ -11,7 +11,7 @@ use super::editor::Draft;
 use super::place::Page;
 use super::reader::{Failure, POLL, Reader, Sources, Visitor};
 use super::widgets::Content;
-use super::{access, find, frame, keys, locks, nodes, servers, services};
+use super::{access, activity, find, frame, keys, locks, nodes, overview, servers, services, sign_in};
 
 /// The render cooldown as a multiple of the render time. However busy the cluster is, a tab thus uses less than 1 % of a core, unless its
 /// page is so slow that `LONGEST_REST` caps the cooldown.
@@ -43,6 +43,8 @@ pub(super) async fn render(visitor: Visitor<'_>, draft: Option<&Draft>) -> Rende
         (_, Err(failure @ Failure::UnknownToken)) => Content::failed(failure),
         (content, _) => content.unwrap_or_else(|failure| Content::failed(&failure)),
     };
+    let is_anonymous = visitor.ui.has_access_control && visitor.token.is_empty() && draft.is_none();
+    let content = if is_anonymous { sign_in::for_anonymous(&reader, content).await } else { content };
     let bar = frame::bar(visitor, &token, &datacenters.unwrap_or_default());
     let sources = reader.into_sources();
     // Time spent waiting for an unresponsive server is not CPU time, so it does not lengthen the cooldown.
@@ -52,6 +54,8 @@ pub(super) async fn render(visitor: Visitor<'_>, draft: Option<&Draft>) -> Rende
 
 async fn content(reader: &Reader<'_>, draft: Option<&Draft>) -> Result<Content, Failure> {
     let page = match &reader.place.page {
+        Page::Overview => overview::page(reader).boxed(),
+        Page::Activity => activity::page(reader).boxed(),
         Page::Services(name) => services::page(reader, name.as_deref()).boxed(),
         Page::Nodes(name) => nodes::page(reader, name.as_deref()).boxed(),
         Page::Folder(prefix) => keys::folder(reader, prefix, draft).map(Ok).boxed(),

@@ -1,121 +1,104 @@
-//! The service pages: a list with unhealthy services first, and the instances of one service.
+//! The service pages: the list of all services, and the instances of one service.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use futures_util::future::try_join_all;
-use lictor_core::api::catalog::{Check, Node, Service};
-use lictor_core::api::health::{Instance, SERVER_SERVICE};
+use lictor_core::api::catalog::{Node, Service};
+use lictor_core::api::health::Instance;
 use maud::{Markup, html};
 
-use super::health::{self, Status};
-use super::place::{Page, Place};
+use super::health::{self, Checks, Onsets, Status};
+use super::lists::{self, Column};
+use super::place::Place;
 use super::reader::{Failure, Reader};
-use super::widgets::{
-    Content, Paged, Row, Search, count, heading, link, metadata, more, name, nothing, number, search_field, tags,
-};
-
-/// The maximum number of failing nodes whose services are looked up. Each lookup takes one call.
-const FAILING_NODES: usize = 256;
+use super::survey::Survey;
+use super::widgets::{Content, Paged, Search, count, heading, link, metadata, more, name, nothing, number, tags};
 
 /// The maximum number of failure causes that a row names, and of nodes per cause.
 const NAMED: usize = 3;
 
-/// The maximum number of checks shown per instance, and of prepared queries per service.
+/// The maximum number of checks shown per instance, of prepared queries per service, and of tags per row.
 const SHOWN: usize = 8;
 
-/// Renders the list of services. The detail pane shows the `opened` service, or else all failing checks.
+const COLUMNS: [Column; 5] = [("Service", "name"), ("State", "state"), ("Available", ""), ("~Cause", ""), ("~Tags", "tags")];
+
+/// Renders the `opened` service, or else the list of services.
 pub(super) async fn page(reader: &Reader<'_>, opened: Option<&str>) -> Result<Content, Failure> {
-    let (names, failing) = tokio::try_join!(reader.services(), health::failing(reader))?;
-    let beside = async {
-        let Some(name) = opened else {
-            let body = html! { p.lead { (count(names.len(), "service")) } (health::overview(reader, &failing)) };
-            return Ok(Content::new("Services", &body));
-        };
-        service(reader, name).await
-    };
-    let (list, beside) = tokio::try_join!(list(reader, &names, &failing, opened), beside)?;
-    Ok(beside.beside("services", &list, opened.is_some()))
+    match opened {
+        Some(name) => service(reader, name).await,
+        None => list(reader).await,
+    }
 }
 
-/// Renders one page of the list. The failing checks determine the order, so instances are read only for the visible rows.
-async fn list(
-    reader: &Reader<'_>,
-    names: &BTreeMap<String, Vec<String>>,
-    failing: &[Arc<Check>],
-    opened: Option<&str>,
-) -> Result<Markup, Failure> {
+/// Renders one page of the list. The failing checks determine the order, so healthy services are read only for the visible rows.
+async fn list(reader: &Reader<'_>) -> Result<Content, Failure> {
     let (place, search) = (reader.place, Search::of(reader.place));
-    let (ailing, is_complete) = ailing(reader, failing).await.map_err(|failure| reader.note(failure))?;
-    let found = names.iter().filter(|(name, tags)| search.matches(name) || tags.iter().any(|tag| search.matches(tag)));
-    let mut found: Vec<_> =
-        found.map(|(name, _)| (ailing.get(name).copied().unwrap_or(Status::Passing), name)).collect();
-    found.sort_by_key(|(status, _)| *status);
+    let (names, survey) = tokio::try_join!(reader.services(), Survey::take(reader, 0))?;
+    let mut found = Vec::new();
+    for (name, tags) in &names {
+        if search.matches(name) || tags.iter().any(|tag| search.matches(tag)) {
+            let affected = survey.report.services.get(name);
+            found.push((affected.map_or(Status::Passing, |it| Status::of_severity(it.severity)), (name, tags)));
+        }
+    }
+    if lists::order(place).0 == "tags" {
+        found.sort_by_key(|(_, (_, tags))| (tags.is_empty(), *tags));
+    }
+    let controls = lists::select(place, "Filter by name or tag", &mut found);
     let paged = Paged::list(place, &found);
     let mut reads = Vec::new();
-    for (_, name) in paged.rows {
-        reads.push(async move { Ok::<_, Failure>(row(place, name, &reader.instances(name).await?, opened)) });
+    for &(_, (name, tags)) in paged.rows {
+        reads.push(async move { Ok::<_, Failure>(row(place, name, tags, &reader.instances(name).await?)) });
     }
-    let mut rows = try_join_all(reads).await?;
-    rows.sort_by_key(|(_, row)| !row.is_alarming);
-    Ok(html! {
-        (search_field(place, "Filter by name or tag"))
-        @if !is_complete { p.notice.warn { "Because so many nodes are failing, this list is only partly sorted by \
-            health. Some unhealthy services may appear among the healthy ones." } }
-        @if found.is_empty() { (nothing(place, "services")) }
-        (health::grouped(rows, found.partition_point(|(status, _)| status.needs_attention()), found.len()))
+    let rows = try_join_all(reads).await?;
+    let body = html! {
+        (controls)
+        (survey.caveat())
+        @if rows.is_empty() {
+            (nothing(place, "services"))
+        } @else {
+            (lists::sortable(place, "Services", &COLUMNS, &html! { @for row in &rows { (row) } }))
+        }
         (paged.links)
-    })
-}
-
-/// Returns the worst status of each service that has a failing service or node check. Also returns whether the result is complete, which it
-/// is unless more than `FAILING_NODES` nodes fail.
-async fn ailing(reader: &Reader<'_>, failing: &[Arc<Check>]) -> Result<(BTreeMap<String, Status>, bool), Failure> {
-    // Use a separate reader, because these reads are too many to watch with blocking queries. Their results rarely change unless the checks
-    // or the service names change too.
-    let reader = &Reader::new(reader.visitor);
-    let (mut services, mut nodes, mut reads) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
-    for check in failing {
-        let status = Status::of(check);
-        if !check.service_id.is_empty() {
-            services.entry(check.service_name.clone()).or_insert(status);
-        } else if nodes.insert(&check.node) && reads.len() < FAILING_NODES {
-            reads.push(async move { Ok::<_, Failure>((status, reader.node(&check.node).await?)) });
-        }
-    }
-    for (status, node) in try_join_all(reads).await? {
-        for service in node.iter().flat_map(|node| &node.services) {
-            let worst = services.entry(service.name.clone()).or_insert(status);
-            *worst = status.min(*worst);
-        }
-    }
-    Ok((services, nodes.len() <= FAILING_NODES))
-}
-
-fn row(place: &Place, name: &str, instances: &[Instance], opened: Option<&str>) -> (Status, Row) {
-    let status = instances.iter().map(status_of).min().unwrap_or(Status::Unchecked);
-    let total = number(instances.len());
-    let figure = if status.needs_attention() { format!("{} of {total}", number(serving(instances))) } else { total };
-    let note = match status {
-        _ if instances.is_empty() => "your token cannot read any node that runs this service".to_owned(),
-        Status::Critical | Status::Warning => why(instances, status),
-        Status::Unchecked | Status::Passing => String::new(),
     };
-    let to = place.beside(Page::Services(Some(name.to_owned())));
-    let is_alarming = status == Status::Critical && serving(instances) == 0;
-    (status, Row { is_current: opened == Some(name), is_alarming, figure, note, ..Row::new(to, name) })
+    Ok(Content::new("Services", &body))
 }
 
-/// Describes the most frequent causes of `status`, and the nodes that each affects.
-fn why(instances: &[Instance], status: Status) -> String {
+fn row(place: &Place, service: &str, all_tags: &[String], instances: &[Instance]) -> Markup {
+    let state = state_of(instances);
+    html! {
+        tr data-key=(name(service)) {
+            td { (link(&place.service(service), service)) }
+            td { (state.badge()) }
+            td.num { @if !instances.is_empty() { (number(available(instances))) " of " (number(instances.len())) } }
+            td.wide.optional.soft {
+                @match state {
+                    _ if instances.is_empty() => "your token cannot read any node that runs this service",
+                    Status::Unchecked => "an instance has no health check",
+                    _ => (name(&why(instances))),
+                }
+            }
+            td.tags.optional { (tags(&all_tags[..all_tags.len().min(SHOWN)])) (more(all_tags.len(), SHOWN)) }
+        }
+    }
+}
+
+/// Returns the state of a service: critical if it is down, and a warning if it is degraded.
+fn state_of(instances: &[Instance]) -> Status {
+    match instances.iter().map(status_of).min() {
+        Some(Status::Critical) if available(instances) > 0 => Status::Warning,
+        worst => worst.unwrap_or(Status::Unchecked),
+    }
+}
+
+/// Describes the most frequent causes of failure, and the nodes that each affects.
+fn why(instances: &[Instance]) -> String {
     let mut causes: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
-    for Instance { node, checks, .. } in instances {
-        // Prefer a node check: while a node is failing, its service checks add no information.
-        let failing = checks.iter().filter(|check| Status::of(check) == status);
-        if let Some(check) = failing.min_by_key(|check| !check.service_id.is_empty()) {
-            causes.entry(health::gist(check)).or_default().insert(&node.name);
+    for Instance { node, service, checks } in instances {
+        if let (_, Some(check)) = Status::of_instance(service, checks) {
+            causes.entry(health::reason(check)).or_default().insert(&node.name);
         }
     }
     let mut causes: Vec<_> = causes.into_iter().collect();
@@ -133,22 +116,12 @@ fn first<'t>(texts: impl ExactSizeIterator<Item = Cow<'t, str>>, separator: &str
 }
 
 fn status_of(instance: &Instance) -> Status {
-    status_on_node(&instance.service, &instance.checks)
+    Status::of_instance(&instance.service, &instance.checks).0
 }
 
-/// Returns the status of a service, given the `checks` on its node.
-pub(super) fn status_on_node(service: &Service, checks: &[Arc<Check>]) -> Status {
-    let is_own = |check: &Check| check.service_id.eq_ignore_ascii_case(&service.id);
-    let relevant = checks.iter().filter(|check| check.service_id.is_empty() || is_own(check));
-    // A passing node check does not show that a service works, unless the service is the agent itself.
-    let is_checked = service.name == SERVER_SERVICE || checks.iter().any(|check| is_own(check));
-    let best = if is_checked { Status::Passing } else { Status::Unchecked };
-    relevant.map(|check| Status::of(check)).fold(best, Status::min)
-}
-
-/// Counts the instances that DNS returns: those that are not critical.
-fn serving(instances: &[Instance]) -> usize {
-    instances.iter().filter(|instance| status_of(instance) != Status::Critical).count()
+/// Counts the instances that DNS returns: those that are neither critical nor in maintenance.
+fn available(instances: &[Instance]) -> usize {
+    instances.iter().filter(|instance| !matches!(status_of(instance), Status::Critical | Status::Maintenance)).count()
 }
 
 /// Returns the address at which a service is reached.
@@ -162,7 +135,7 @@ pub(super) fn address(service: &Service, node: &Node) -> String {
 }
 
 async fn service(reader: &Reader<'_>, service: &str) -> Result<Content, Failure> {
-    let (instances, queries) = tokio::join!(reader.instances(service), reader.prepared_queries());
+    let (instances, queries, onsets) = tokio::join!(reader.instances(service), reader.prepared_queries(), Onsets::read(reader));
     let (mut instances, mut queries) = (instances?, queries.unwrap_or_default());
     if instances.is_empty() {
         return Ok(Content::missing("service"));
@@ -174,11 +147,12 @@ async fn service(reader: &Reader<'_>, service: &str) -> Result<Content, Failure>
     let domain = reader.visitor.ui.options.domain.trim_end_matches('.');
     let body = html! {
         p.lead {
-            (number(serving(&instances))) " of " (count(instances.len(), "instance")) " available · "
+            (state_of(&instances).badge()) " · "
+            (number(available(&instances))) " of " (count(instances.len(), "instance")) " available · "
             code { (name(service)) ".service." (datacenter) (domain) }
         }
         (heading("Instances", instances.len()))
-        ul.cards { @for one in paged.rows { (instance(reader, one)) } }
+        ul.cards { @for one in paged.rows { (instance(reader, &onsets, one)) } }
         (paged.links)
         @if !queries.is_empty() {
             (heading("Prepared queries", queries.len()))
@@ -191,19 +165,17 @@ async fn service(reader: &Reader<'_>, service: &str) -> Result<Content, Failure>
     Ok(Content::new(service, &body))
 }
 
-/// Renders an instance with its failing checks. Passing checks and metadata are collapsed.
-fn instance(reader: &Reader<'_>, instance: &Instance) -> Markup {
+/// Renders an instance with its failing checks. The other checks and the metadata are folded.
+fn instance(reader: &Reader<'_>, onsets: &Onsets, instance: &Instance) -> Markup {
     let Instance { node, service, checks } = instance;
-    let status = status_of(instance);
-    let mut checks = checks.clone();
-    health::sort(&mut checks);
-    let (failing, passing) = checks.split_at(checks.partition_point(|check| Status::of(check).needs_attention()));
-    let shown = |checks: &[Arc<Check>]| {
+    let (status, checks) = (status_of(instance), Checks::of(checks));
+    let [failing, others] = [&checks.failing, &checks.others].map(|some| {
         html! {
-            @for check in checks.iter().take(SHOWN) { (health::check(reader, check, None)) }
-            (more(checks.len(), SHOWN))
+            @for check in some.iter().take(SHOWN) { (checks.render(check, onsets, &html! {})) }
+            (more(some.len(), SHOWN))
         }
-    };
+    });
+    let has_others = !checks.others.is_empty();
     html! {
         li data-key={ (name(&node.name)) "/" (name(&service.id)) } {
             p.line {
@@ -215,19 +187,19 @@ fn instance(reader: &Reader<'_>, instance: &Instance) -> Markup {
                 span.num { (address(service, node)) }
             }
             div.below {
-                (shown(failing))
-                @if status == Status::Unchecked { p.soft { "This instance has no health checks, so its health is \
-                    unknown." } }
-                @if !passing.is_empty() || !service.meta.is_empty() {
+                (failing)
+                @if status == Status::Unchecked { p.soft { "This instance has no health checks, so its health is unknown." } }
+                @if has_others || !service.meta.is_empty() {
                     details {
                         summary {
-                            @if passing.is_empty() { "Metadata" } @else { (count(passing.len(), "passing check")) }
-                            @if !passing.is_empty() && !service.meta.is_empty() { ", metadata" }
+                            @if has_others { (count(checks.others.len(), checks.noun())) } @else { "Metadata" }
+                            @if has_others && !service.meta.is_empty() { ", metadata" }
                         }
-                        (shown(passing))
+                        (others)
                         @if !service.meta.is_empty() { dl { (metadata(&service.meta)) } }
                     }
                 }
+                // ACTIONS instance
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use maud::{Markup, Render, html};
 use warp::http::StatusCode;
@@ -16,6 +16,9 @@ pub(super) const ROWS: usize = 50;
 
 /// The maximum number of bytes of a name that are shown.
 const NAME_BYTES: usize = 512;
+
+/// The length up to which a name fits into every column.
+const UNBROKEN_BYTES: usize = 16;
 
 /// The maximum number of tags, and of metadata pairs, that are shown.
 const MAX_TAGS: usize = 32;
@@ -92,6 +95,9 @@ pub(super) fn search_field(place: &Place, label: &str) -> Markup {
     html! {
         form.filter #filter role="search" aria-label=(label) action=(path) {
             @if let Some(name) = odd_name { input type="hidden" name="name" value=(String::from_utf8_lossy(name)); }
+            @for (name, value) in [("state", &place.state), ("sort", &place.sort)] {
+                @if !value.is_empty() { input type="hidden" name=(name) value=(value); }
+            }
             input type="search" name="q" value=(place.search) placeholder=(label) aria-label=(label) autocomplete="off";
         }
     }
@@ -109,6 +115,8 @@ pub(super) fn nothing(place: &Place, things: &str) -> Markup {
 /// One page of rows, and the pagination links.
 pub(super) struct Paged<'r, T> {
     pub(super) rows: &'r [T],
+    /// The position of the first row in the whole list.
+    pub(super) start: usize,
     pub(super) links: Markup,
 }
 
@@ -137,7 +145,7 @@ impl<'r, T> Paged<'r, T> {
                 }
             }
         };
-        Self { rows: &rows[start..end], links }
+        Self { rows: &rows[start..end], start, links }
     }
 }
 
@@ -168,7 +176,7 @@ impl Render for Row {
         html! {
             li data-key=(url) {
                 a href=(url) aria-current=[self.is_current.then_some("true")] {
-                    (self.icon) span.name { (self.name) } " " span.num.alarm[self.is_alarming] { (self.figure) }
+                    (self.icon) span.name { (breakable(&self.name)) } " " span.num.alarm[self.is_alarming] { (self.figure) }
                     @if !self.note.is_empty() { " " small { (name(&self.note)) } }
                 }
             }
@@ -186,13 +194,19 @@ pub(super) fn heading(title: &str, count: usize) -> Markup {
     html! { h2 { (title) " " span.num { (number(count)) } } }
 }
 
-/// Renders a table that scrolls horizontally on narrow screens.
+/// Renders a table. Narrow screens hide a column whose title starts with `~` and whose cells have the class `optional`.
 pub(super) fn table(label: &str, titles: &[&str], rows: &Markup) -> Markup {
-    html! {
-        div.table role="group" aria-label=(label) tabindex="0" {
-            table { thead { tr { @for title in titles { th scope="col" { (title) } } } } tbody { (rows) } }
-        }
-    }
+    scrolling_table(label, &html! { @for title in titles { (column_header(title)) } }, rows)
+}
+
+/// Renders the header of a column for [`table`].
+pub(super) fn column_header(title: &str) -> Markup {
+    html! { th.optional[title.starts_with('~')] scope="col" { (title.trim_start_matches('~')) } }
+}
+
+/// Renders a table that scrolls horizontally if it does not fit.
+pub(super) fn scrolling_table(label: &str, headers: &Markup, rows: &Markup) -> Markup {
+    html! { div.table role="group" aria-label=(label) tabindex="0" { table { thead { tr { (headers) } } tbody { (rows) } } } }
 }
 
 /// Returns a term with its value, for a `dl`.
@@ -220,7 +234,13 @@ pub(super) fn more(total: usize, shown: usize) -> Markup {
 
 /// Renders a link with a user-supplied label, which is truncated if necessary.
 pub(super) fn link(to: &Place, text: &str) -> Markup {
-    html! { a href=(to) { (name(text)) } }
+    html! { a href=(to) { (breakable(text)) } }
+}
+
+/// Renders a name so that a line can break after each of its parts instead of within a word.
+pub(super) fn breakable(text: &str) -> Markup {
+    let text = name(text);
+    html! { @if text.len() <= UNBROKEN_BYTES { (text) } @else { @for part in text.split_inclusive(['/', '.', '_']) { (part) wbr; } } }
 }
 
 /// Renders a button that asks for confirmation before it submits a form.
@@ -236,18 +256,22 @@ pub(super) fn confirmed(place: &Place, action: &str, consequence: &str, fields: 
 /// Renders a time in UTC. The script converts it to the user's time zone.
 pub(super) fn time(time: SystemTime) -> Markup {
     // The formatter supports only the years 1970 to 9999.
-    let last = SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(253_402_300_799);
+    let last = SystemTime::UNIX_EPOCH + Duration::from_secs(253_402_300_799);
     let text = humantime::format_rfc3339_seconds(time.clamp(SystemTime::UNIX_EPOCH, last)).to_string();
     html! { time datetime=(text) { (text.replace('T', " ").replace('Z', " UTC")) } }
 }
 
-/// Renders the time of a change: exact, as an upper bound, or "unknown".
+/// Renders a time that is given as the duration since the Unix epoch.
+pub(super) fn epoch_time(since_epoch: Duration) -> Markup {
+    SystemTime::UNIX_EPOCH.checked_add(since_epoch).map(time).unwrap_or_default()
+}
+
+/// Renders the time of a change, or a dash if only an upper bound is known.
 pub(super) fn moment(moment: Option<Moment>) -> Markup {
     html! {
         @match moment {
             Some(Moment::At(at)) => (time(at)),
-            Some(Moment::Before(at)) => { "before " (time(at)) },
-            None => "unknown",
+            Some(Moment::Before(_)) | None => span title="The time of this change is not known" { "–" },
         }
     }
 }

@@ -1,0 +1,110 @@
+//! The failing nodes and services of `lictor status`, grouped by cause as on the web UI's overview.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use api_client::types::Check;
+use lictor_core::api::catalog;
+use lictor_core::api::health::{CRITICAL, SERVER_SERVICE, UNKNOWN, WARNING};
+use lictor_core::causes::{Cause, Findings, Report, summary};
+use serde_json::{Value, json};
+
+use crate::client::{Client, Error};
+
+/// The maximum number of failing nodes whose services are looked up, and of affected services whose instances are counted.
+const LOOKUPS: usize = 256;
+
+/// The maximum number of nodes or services that a row names.
+const NAMED: usize = 3;
+
+/// The health of the catalog.
+#[derive(Debug, Default)]
+pub(super) struct Catalog {
+    /// The number of service names.
+    pub(super) services: usize,
+    /// The critical checks, and a copy of each critical node check for every service on that node.
+    pub(super) critical: Vec<Check>,
+    pub(super) report: Report,
+}
+
+impl Catalog {
+    /// Reads from any server, so that there is an answer without a leader too.
+    pub(super) fn ask(client: &Client) -> Result<Self, Error> {
+        let services = client.call(|api| api.catalog().services().stale())?;
+        let services = services.keys().filter(|name| *name != SERVER_SERVICE).count();
+        let in_state = |state: &'static str| client.call(|api| api.health().state(state).stale());
+        let (mut critical, warning, unknown) = (in_state(CRITICAL)?, in_state(WARNING)?, in_state(UNKNOWN)?);
+        let mut findings = findings(critical.iter().chain(&warning).chain(&unknown));
+        let mut copies = Vec::new();
+        // A lookup fails for a name that is not a valid path, such as `..`. The cause is listed all the same.
+        for node in findings.failing_nodes().iter().take(LOOKUPS) {
+            let found = client.call(|api| api.catalog().node(node).stale()).ok().flatten().unwrap_or_default();
+            let mut names = BTreeSet::new();
+            for (id, instance) in found.services.iter().filter(|(_, instance)| instance.service != SERVER_SERVICE) {
+                findings.add_instance(node, id, &instance.service);
+                names.insert(&instance.service);
+            }
+            for check in critical.iter().filter(|check| check.node == *node && check.service_name.is_empty()) {
+                copies.extend(names.iter().map(|name| {
+                    let mut copy = check.clone();
+                    (copy.id, copy.service_name) = (String::new(), String::clone(name));
+                    copy
+                }));
+            }
+        }
+        for service in findings.affected_services().iter().take(LOOKUPS) {
+            if let Ok(instances) = client.call(|api| api.catalog().service(service).stale()) {
+                findings.set_total(service, instances.len());
+            }
+        }
+        critical.extend(copies);
+        Ok(Self { services, critical, report: findings.group() })
+    }
+
+    /// Returns the table row of a cause: its severity, subject, effect and reason.
+    pub(super) fn row(&self, cause: &Cause) -> Vec<String> {
+        let (check, nodes) = (cause.check(), Vec::from_iter(cause.nodes()));
+        let (subject, effect) = match (cause.is_node(), self.availability(cause)) {
+            (true, _) if cause.services.is_empty() => (format!("node {}", check.node), String::new()),
+            (true, _) => (format!("node {}", check.node), format!("affects {}", first(&cause.services))),
+            (false, counts) => (
+                format!("{} on {}", check.service_name, first(&nodes)),
+                counts.map(|(available, total)| format!("{available} of {total} available")).unwrap_or_default(),
+            ),
+        };
+        vec![String::new(), cause.severity.name().to_uppercase(), subject, effect, summary(check)]
+    }
+
+    /// Returns a cause for `-format=json`.
+    pub(super) fn json(&self, cause: &Cause) -> Value {
+        let (available, instances) = self.availability(cause).unzip();
+        json!({
+            "Kind": if cause.is_node() { "node" } else { "service" },
+            "Severity": cause.severity.name(),
+            "Nodes": cause.nodes(),
+            "Services": cause.services,
+            "Available": available,
+            "Instances": instances,
+            "Reason": summary(cause.check()),
+        })
+    }
+
+    /// Returns the numbers of available and of all instances if the cause is a service.
+    fn availability(&self, cause: &Cause) -> Option<(usize, usize)> {
+        self.report.services.get(&cause.check().service_name)?.availability
+    }
+}
+
+/// Converts checks from the API's type, and starts to group them.
+pub(super) fn findings<'c>(checks: impl IntoIterator<Item = &'c Check>) -> Findings {
+    Findings::new(checks.into_iter().cloned().map(|check| {
+        let Check { node, id, name, status, notes, output, service_id, service_name, .. } = check;
+        Arc::new(catalog::Check { node, id, name, status, notes, output, service_id, service_name, ..Default::default() })
+    }))
+}
+
+/// Joins the first `NAMED` names and appends the number of remaining ones.
+fn first(names: &[impl AsRef<str>]) -> String {
+    let named = names.iter().take(NAMED).map(AsRef::as_ref).collect::<Vec<&str>>().join(", ");
+    if names.len() > NAMED { format!("{named} and {} more", names.len() - NAMED) } else { named }
+}

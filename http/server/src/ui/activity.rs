@@ -1,0 +1,100 @@
+//! The activity page: the recent events that a server has recorded.
+
+use lictor_api::text;
+use lictor_core::api::activity::{Activity, Event, Kind, Subject};
+use maud::{Markup, html};
+
+use super::health::Status;
+use super::place::{Page, Place};
+use super::reader::{Failure, Reader};
+use super::widgets::{Content, Paged, Search, epoch_time, link, nothing, search_field};
+
+/// The values of `?state=`, with their labels and the events that they select.
+const SUBJECTS: [(&str, &str, Option<Subject>); 6] = [
+    ("", "All", None),
+    ("leader", "Leader", Some(Subject::Leader)),
+    ("members", "Members", Some(Subject::Members)),
+    ("health", "Health", Some(Subject::Health)),
+    ("locks", "Locks", Some(Subject::Locks)),
+    ("jobs", "Exec jobs", Some(Subject::Jobs)),
+];
+
+pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
+    let (place, search) = (reader.place, Search::of(reader.place));
+    let mut activity = reader.activity(usize::MAX, false).await.map_err(|failure| reader.note(failure))?;
+    let chosen = SUBJECTS.iter().find(|(value, ..)| *value == place.state).and_then(|(.., subject)| *subject);
+    activity.events.retain(|event| {
+        let texts = [&event.node, &event.service, &event.name, &event.detail, &text(&event.key)];
+        chosen.is_none_or(|subject| subject == event.kind.subject()) && texts.iter().any(|text| search.matches(text))
+    });
+    let paged = Paged::list(place, &activity.events);
+    let body = html! {
+        p.lead { (scope(&activity)) }
+        div.controls {
+            (search_field(place, "Filter by node, service or key"))
+            nav.chips aria-label="Filter by subject" {
+                @for (value, label, subject) in SUBJECTS {
+                    @let to = Place { state: value.to_owned(), list_page: 0, ..place.clone() };
+                    a href=(to) aria-current=[(subject == chosen).then_some("true")] { (label) }
+                }
+            }
+        }
+        @if paged.rows.is_empty() { (nothing(place, "events")) } @else { (events(place, paged.rows)) }
+        (paged.links)
+    };
+    Ok(Content::new("Activity", &body))
+}
+
+/// Renders the period that the record covers.
+fn scope(activity: &Activity) -> Markup {
+    html! {
+        "The latest events that one server has recorded since it started"
+        @if let Some(since) = activity.recorded_since { " (" (epoch_time(since)) ")" } "."
+    }
+}
+
+/// Renders a list of events.
+pub(super) fn events(place: &Place, events: &[Event]) -> Markup {
+    html! {
+        ul.events {
+            @for event in events {
+                @let (status, sentence) = describe(place, event);
+                li {
+                    span.num { (epoch_time(event.time)) }
+                    span.icon.(status.map_or("dot", Status::class)) aria-hidden="true" {}
+                    span.name { (sentence) @if event.kind != Kind::MemberFailed && !event.detail.is_empty() { span.soft { ": " (event.detail) } } }
+                }
+            }
+        }
+    }
+}
+
+/// Returns the status that an event leads to, if it concerns health, and the event as a sentence.
+fn describe(place: &Place, event: &Event) -> (Option<Status>, Markup) {
+    let node = link(&place.node(&event.node), &event.node);
+    let owner = html! {
+        @if event.service.is_empty() { "Node " } @else { (link(&place.service(&event.service), &event.service)) " on " } (node)
+    };
+    let check = |verb: &str| html! { (owner) " · " (event.name) " " (verb) };
+    let session = html! { @if event.name.is_empty() { "A session" } @else { "Session “" (event.name) "”" } " on " (node) };
+    let key = link(&place.to(Page::Key(event.key.clone())), &text(&event.key));
+    match event.kind {
+        Kind::LeaderElected => (None, html! { (node) " became the leader" }),
+        Kind::MemberJoined => (None, html! { (owner) " joined" }),
+        Kind::MemberFailed => (Some(Status::Critical), html! { (owner) " stopped responding" }),
+        Kind::MemberRecovered => (Some(Status::Passing), html! { (owner) " is responding again" }),
+        Kind::NodeRemoved => (None, html! { "Node " (event.node) " was removed from the catalog" }),
+        Kind::CheckPassing => (Some(Status::Passing), check("is passing again")),
+        Kind::CheckWarning => (Some(Status::Warning), check("has a warning")),
+        Kind::CheckCritical => (Some(Status::Critical), check("became critical")),
+        Kind::CheckRemoved => (None, check("was deregistered")),
+        Kind::MaintenanceStarted => (Some(Status::Maintenance), html! { (owner) " entered maintenance" }),
+        Kind::MaintenanceEnded => (None, html! { (owner) " left maintenance" }),
+        Kind::LockAcquired => (None, html! { (session) " acquired the lock " (key) }),
+        Kind::LockReleased => (None, html! { (session) " released the lock " (key) }),
+        Kind::SessionEnded => (None, html! { (session) " ended, and holds no more locks" }),
+        Kind::JobStarted => (None, html! { "Exec job “" (event.name) "” was started from " (node) }),
+        Kind::JobEnded => (None, html! { "Exec job “" (event.name) "” from " (node) " ended" }),
+        _ => (None, html! { (owner) " changed" }),
+    }
+}

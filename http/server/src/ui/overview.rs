@@ -1,0 +1,151 @@
+//! The overview: counts, one row for each cause of a failure, and the latest events.
+
+use lictor_core::causes::{Cause, Fault, Report, Severity, summary};
+use maud::{Markup, html};
+
+use super::activity;
+use super::health::{self, Onsets, Status};
+use super::place::{Page, Place};
+use super::reader::{Failure, Reader};
+use super::survey::Survey;
+use super::widgets::{Content, Paged, ROWS, count, heading, link, more, number, unread};
+
+/// The number of events on the page.
+const EVENTS: usize = 6;
+
+/// The maximum number of nodes that a row names, and of checks that it unfolds to.
+const NAMED: usize = 3;
+
+pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
+    let place = reader.place;
+    let (survey, services, nodes, recent) =
+        tokio::join!(Survey::take(reader, ROWS), reader.services(), reader.nodes(), reader.activity(EVENTS, true));
+    let (survey, services, nodes) = (survey?, services?.len(), nodes?.len());
+    let report = &survey.report;
+    let onsets = recent.as_ref().map(Onsets::of).unwrap_or_default();
+    let sees_all = !reader.visitor.ui.has_access_control || recent.as_ref().is_ok_and(|it| it.sees_all_health);
+    let paged = Paged::list(place, &report.causes);
+    let body = html! {
+        (counts(place, report, services, nodes))
+        (survey.caveat())
+        @if !report.causes.is_empty() {
+            (heading("Needs attention", report.causes.len()))
+            ul.causes { @for cause in paged.rows { (row(place, report, &onsets, cause)) } }
+            (paged.links)
+            @if !sees_all { p.soft { "Your token may not be able to read all nodes and services. Others may be failing too." } }
+        } @else if sees_all {
+            p.empty { (Status::Passing.icon()) " No checks are failing." }
+        } @else {
+            p.empty {
+                (Status::Unchecked.icon()) " No checks are failing on the " (count(nodes, "node")) " and "
+                (count(services, "service")) " that your token can read. The health of any others is unknown."
+            }
+        }
+        h2 { "Recent activity" }
+        @match &recent {
+            Ok(recent) if recent.events.is_empty() => p.empty { "No events to show." },
+            Ok(recent) => { (activity::events(place, &recent.events)) p { a href=(place.to(Page::Activity)) { "All activity" } } },
+            Err(failure) => (unread(failure)),
+        }
+    };
+    Ok(Content::new("Overview", &body))
+}
+
+/// Renders the numbers of services and nodes in each state, as links to the filtered lists.
+fn counts(place: &Place, report: &Report, services: usize, nodes: usize) -> Markup {
+    let part = |page: Page, severity: Severity, count: usize| {
+        let (status, to) = (Status::of_severity(severity), Place { state: severity.name().to_owned(), ..place.to(page) });
+        html! {
+            @if count > 0 {
+                a href=(to) {
+                    span.icon.(status.class()) aria-hidden="true" {} " " (number(count))
+                    @if severity == Severity::Maintenance { " in" } " " (severity.name())
+                }
+            }
+        }
+    };
+    let nodes_with = |faults: &[Fault]| report.causes.iter().filter(|it| it.is_node() && faults.contains(&it.fault)).count();
+    html! {
+        div.tiles {
+            p {
+                a.total href=(place.to(Page::Services(None))) { (count(services, "service")) }
+                @for severity in [Severity::Down, Severity::Degraded, Severity::Maintenance] {
+                    (part(Page::Services(None), severity, report.services.values().filter(|it| it.severity == severity).count()))
+                }
+            }
+            p {
+                a.total href=(place.to(Page::Nodes(None))) { (count(nodes, "node")) }
+                (part(Page::Nodes(None), Severity::Down, nodes_with(&[Fault::Dead, Fault::Critical])))
+                (part(Page::Nodes(None), Severity::Degraded, nodes_with(&[Fault::Warning])))
+                (part(Page::Nodes(None), Severity::Maintenance, nodes_with(&[Fault::Maintenance])))
+            }
+        }
+    }
+}
+
+fn row(place: &Place, report: &Report, onsets: &Onsets, cause: &Cause) -> Markup {
+    let (check, status) = (cause.check(), Status::of_severity(cause.severity));
+    let (to, subject) =
+        if cause.is_node() { (place.node(&check.node), &check.node) } else { (place.service(&check.service_name), &check.service_name) };
+    let nodes = cause.nodes();
+    let has_output = cause.fault > Fault::Maintenance && cause.checks.iter().any(|check| !check.output.trim().is_empty());
+    html! {
+        li.(status.class()) data-key={ (to) "#" (cause.severity.name()) } {
+            (status.badge())
+            div.subject {
+                strong { @if cause.is_node() { "Node " } (link(&to, subject)) }
+                small { (impact(report, cause)) }
+            }
+            div.why {
+                p {
+                    (summary(check))
+                    @if !cause.is_node() {
+                        span.soft { " on " }
+                        @for (position, node) in nodes.iter().take(NAMED).enumerate() {
+                            @if position > 0 { ", " } (link(&place.node(node), node))
+                        }
+                        (more(nodes.len(), NAMED))
+                    }
+                }
+                @if cause.is_node() && !cause.services.is_empty() { (affected(place, report, cause)) }
+                @if has_output {
+                    details {
+                        summary { "Output" }
+                        @for check in cause.checks.iter().take(NAMED) {
+                            p.soft { (health::title(check)) " on " (link(&place.node(&check.node), &check.node)) }
+                            (health::full_output(check))
+                        }
+                        (more(cause.checks.len(), NAMED))
+                    }
+                }
+            }
+            span.num { (onsets.since(&cause.checks)) }
+        }
+    }
+}
+
+/// Describes how much a cause takes away.
+fn impact(report: &Report, cause: &Cause) -> String {
+    if cause.is_node() {
+        return format!("affects {}", count(cause.services.len(), "service"));
+    }
+    match report.services.get(&cause.check().service_name).and_then(|service| service.availability) {
+        Some((available, total)) => format!("{} of {} available", number(available), number(total)),
+        None => String::new(),
+    }
+}
+
+/// Renders the services on a failing node. Those that are down are named first.
+fn affected(place: &Place, report: &Report, cause: &Cause) -> Markup {
+    // A row has room for few names, and a page for 50 rows.
+    const SHOWN: usize = 16;
+    html! {
+        p.affected {
+            @for service in cause.services.iter().take(SHOWN) {
+                @let is_down = report.services.get(service).is_some_and(|it| it.severity == Severity::Down);
+                span.tag.alarm[is_down] { (link(&place.service(service), service)) @if is_down { " is down" } } " "
+            }
+            (more(cause.services.len(), SHOWN))
+        }
+    }
+}

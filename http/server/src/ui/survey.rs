@@ -1,0 +1,72 @@
+//! Collects the failing checks of a datacenter, and the lookups that are needed to group them by cause.
+
+use std::sync::Arc;
+
+use futures_util::future::try_join_all;
+use lictor_core::api::catalog::Check;
+use lictor_core::api::health::{CRITICAL, UNKNOWN, WARNING};
+use lictor_core::causes::{Findings, Report};
+use maud::{Markup, html};
+
+use super::reader::{Failure, Reader};
+
+/// The maximum number of failing nodes whose services are looked up. Each lookup takes one call.
+const FAILING_NODES: usize = 256;
+
+/// The maximum number of affected services whose instances are counted. Each count takes one call.
+const COUNTED_SERVICES: usize = 256;
+
+/// The causes of all failures that the token can read.
+pub(super) struct Survey {
+    pub(super) report: Report,
+    /// Whether every lookup was made.
+    is_complete: bool,
+}
+
+impl Survey {
+    /// Reads and groups the failing checks. The page is rendered again when a check changes, or one of the first `watched` services.
+    pub(super) async fn take(reader: &Reader<'_>, watched: usize) -> Result<Self, Failure> {
+        let mut findings = Findings::new(failing(reader).await?);
+        // The lookups are too many to watch with blocking queries. Their results rarely change unless the checks change too.
+        let unwatched = &Reader::new(reader.visitor);
+        let (nodes, mut reads) = (findings.failing_nodes(), Vec::new());
+        for node in nodes.iter().take(FAILING_NODES) {
+            reads.push(unwatched.node(node));
+        }
+        for found in try_join_all(reads).await.map_err(|failure| reader.note(failure))?.into_iter().flatten() {
+            for service in &found.services {
+                findings.add_instance(&found.node.name, &service.id, &service.name);
+            }
+        }
+        let (services, mut counts) = (findings.affected_services(), Vec::new());
+        for (position, service) in services.iter().enumerate().take(COUNTED_SERVICES) {
+            let reader = if position < watched { reader } else { unwatched };
+            counts.push(async move { Ok::<_, Failure>(reader.instances(service).await?.len()) });
+        }
+        let counts = try_join_all(counts).await.map_err(|failure| reader.note(failure))?;
+        for (service, total) in services.iter().zip(counts) {
+            findings.set_total(service, total);
+        }
+        let is_complete = nodes.len() <= FAILING_NODES && services.len() <= COUNTED_SERVICES;
+        Ok(Self { report: findings.group(), is_complete })
+    }
+
+    /// Renders a warning if lookups were skipped.
+    pub(super) fn caveat(&self) -> Markup {
+        html! {
+            @if !self.is_complete {
+                p.notice.warn {
+                    "Too many nodes or services are failing to look up all of them. Some services may be in a worse state \
+                    than this page counts. A service's own page is always accurate."
+                }
+            }
+        }
+    }
+}
+
+/// Returns all checks that are not passing.
+pub(super) async fn failing(reader: &Reader<'_>) -> Result<Vec<Arc<Check>>, Failure> {
+    let (critical, warning, unknown) =
+        tokio::try_join!(reader.checks_in(CRITICAL), reader.checks_in(WARNING), reader.checks_in(UNKNOWN))?;
+    Ok(critical.into_iter().chain(warning).chain(unknown).collect())
+}
