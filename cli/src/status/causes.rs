@@ -99,7 +99,17 @@ impl Catalog {
 pub(super) fn findings<'c>(checks: impl IntoIterator<Item = &'c Check>) -> Findings {
     Findings::new(checks.into_iter().cloned().map(|check| {
         let Check { node, id, name, status, notes, output, service_id, service_name, .. } = check;
-        Arc::new(catalog::Check { node, id, name, status, notes, output, service_id, service_name, ..Default::default() })
+        Arc::new(catalog::Check {
+            node,
+            id,
+            name,
+            status,
+            notes,
+            output,
+            service_id,
+            service_name,
+            ..Default::default()
+        })
     }))
 }
 

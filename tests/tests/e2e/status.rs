@@ -35,7 +35,12 @@ fn critical_node_takes_its_services_with_it() {
     let node = r#"{"Node": "far away", "Address": "192.0.2.1", "Service": {"Service": "db"},
         "Check": {"Name": "disk", "Status": "critical", "Output": "it is full"}}"#;
     agent.put("/v1/catalog/register", node.as_bytes());
-    wait_for(&agent, "", 0, &["1 service, 1 of them critical; 1 critical node:", "DOWN  node far away  affects db  it is full"]);
+    wait_for(
+        &agent,
+        "",
+        0,
+        &["1 service, 1 of them critical; 1 critical node:", "DOWN  node far away  affects db  it is full"],
+    );
 }
 
 #[test]
@@ -47,7 +52,8 @@ fn exit_status_follows_the_servers() {
     let other = Agent::start(&joining(client("c1", directory.path()), &first));
     other.ask("PUT", "/v1/agent/service/register", br#"{"Name": "pay", "Check": {"TTL": "1h"}}"#);
     other.ask("PUT", "/v1/agent/check/fail/service:pay?note=no%20database", b"");
-    let services = "1 client agent, alive. 1 service, 1 of them critical:\n  DOWN  pay on c1  0 of 1 available  no database\n";
+    let services =
+        "1 client agent, alive. 1 service, 1 of them critical:\n  DOWN  pay on c1  0 of 1 available  no database\n";
     wait_for(
         &other,
         "",

@@ -102,7 +102,19 @@ fn pages_have_nothing_that_the_token_may_not_read() {
         assert!(!answer.text().contains(secret) && !answer.text().contains(ROOT), "{page} shows a secret");
         answer.text().split("<footer").next().unwrap().to_owned()
     };
-    for page in ["overview", "activity", "services", "services/web", "nodes", "nodes/c1", "kv/", "kv/?q=cl", "locks", "servers", "find?q=cl"] {
+    for page in [
+        "overview",
+        "activity",
+        "services",
+        "services/web",
+        "nodes",
+        "nodes/c1",
+        "kv/",
+        "kv/?q=cl",
+        "locks",
+        "servers",
+        "find?q=cl",
+    ] {
         assert!(main(page, &[&root]).contains("classified"), "{page}");
         for headers in [&[&*reader][..], &[], &["X-Consul-Token: unknown"]] {
             assert!(!main(page, headers).contains("classified"), "{page} with {headers:?}");
@@ -236,7 +248,9 @@ fn client_agent_shows_the_times_and_events_from_before_its_start() {
     let page = until("the client agent has joined", || {
         Some(other.get("/ui/dc1/activity").text().to_owned()).filter(|page| page.contains("c1</a> joined"))
     });
-    for event in ["became the leader", "became critical", "acquired the lock", "released the lock", "was started", "</a> ended"] {
+    for event in
+        ["became the leader", "became critical", "acquired the lock", "released the lock", "was started", "</a> ended"]
+    {
         assert_eq!(page.matches(event).count(), 1, "{event}: {page}");
     }
     assert!(other.get("/ui/dc1/overview").text().contains("since <time"));

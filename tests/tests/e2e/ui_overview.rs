@@ -27,7 +27,8 @@ fn dead_node_and_unrelated_failures_fit_on_one_screen() {
     register(&agent, "redis", "c1", "critical", "connection refused");
     register(&agent, "redis", "c2", "passing", "");
     register(&agent, "stock", "c2", "passing", "");
-    let maintenance = json!({ "CheckID": "_service_maintenance:stock-c2", "ServiceID": "stock-c2", "Notes": "migration" });
+    let maintenance =
+        json!({ "CheckID": "_service_maintenance:stock-c2", "ServiceID": "stock-c2", "Notes": "migration" });
     for (node, mut check) in [("c2", maintenance), ("c3", json!({ "CheckID": "serfHealth" }))] {
         (check["Name"], check["Status"]) = (json!("state"), json!("critical"));
         write(&agent, "/v1/catalog/register", &json!({ "Node": node, "Address": "10.0.1.9", "Check": check }));

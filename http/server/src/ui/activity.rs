@@ -76,7 +76,8 @@ fn describe(place: &Place, event: &Event) -> (Option<Status>, Markup) {
         @if event.service.is_empty() { "Node " } @else { (link(&place.service(&event.service), &event.service)) " on " } (node)
     };
     let check = |verb: &str| html! { (owner) " · " (event.name) " " (verb) };
-    let session = html! { @if event.name.is_empty() { "A session" } @else { "Session “" (event.name) "”" } " on " (node) };
+    let session =
+        html! { @if event.name.is_empty() { "A session" } @else { "Session “" (event.name) "”" } " on " (node) };
     let key = link(&place.to(Page::Key(event.key.clone())), &text(&event.key));
     match event.kind {
         Kind::LeaderElected => (None, html! { (node) " became the leader" }),

@@ -121,7 +121,13 @@ pub(super) struct Onsets(BTreeMap<(String, String, String), Duration>);
 
 impl Onsets {
     pub(super) fn of(activity: &Activity) -> Self {
-        Self(activity.failing.iter().map(|it| ((it.node.clone(), it.check.clone(), it.status.clone()), it.time)).collect())
+        Self(
+            activity
+                .failing
+                .iter()
+                .map(|it| ((it.node.clone(), it.check.clone(), it.status.clone()), it.time))
+                .collect(),
+        )
     }
 
     /// Reads the times from a server. Without them, a page shows its checks without times.
@@ -151,7 +157,8 @@ impl<'c> Checks<'c> {
         let is_dead = checks.iter().any(|check| Fault::of(check) == Some(Fault::Dead));
         // Maintenance mode is a setting, so it does not go out of date.
         let is_current = |fault: Fault| !is_dead || fault <= Fault::Maintenance;
-        let (mut failing, others): (Vec<_>, Vec<_>) = checks.iter().partition(|check| Fault::of(check).is_some_and(is_current));
+        let (mut failing, others): (Vec<_>, Vec<_>) =
+            checks.iter().partition(|check| Fault::of(check).is_some_and(is_current));
         failing.sort_by_key(|check| (Status::of(check), !check.service_id.is_empty()));
         Self { failing, others, is_dead }
     }

@@ -21,7 +21,8 @@ use super::{locks, services, survey};
 /// The maximum number of metadata pairs in a row.
 const SHOWN: usize = 4;
 
-const COLUMNS: [Column; 5] = [("Node", "name"), ("State", "state"), ("Address", "address"), ("~Checks", ""), ("~Metadata", "")];
+const COLUMNS: [Column; 5] =
+    [("Node", "name"), ("State", "state"), ("Address", "address"), ("~Checks", ""), ("~Metadata", "")];
 
 /// Renders the `opened` node, or else the list of nodes.
 pub(super) async fn page(reader: &Reader<'_>, opened: Option<&str>) -> Result<Content, Failure> {
@@ -55,7 +56,10 @@ async fn all(reader: &Reader<'_>) -> Result<Content, Failure> {
     }
     let mut found = Vec::new();
     for node in nodes.iter().filter(|node| is_found(node, &search)) {
-        found.push((by_node.get(&node.name).and_then(|checks| deciding(checks)).map_or(Status::Passing, Status::of), node));
+        found.push((
+            by_node.get(&node.name).and_then(|checks| deciding(checks)).map_or(Status::Passing, Status::of),
+            node,
+        ));
     }
     if lists::order(place).0 == "address" {
         found.sort_by_cached_key(|(_, node)| (node.address.parse::<IpAddr>().ok(), node.address.clone()));
@@ -82,7 +86,8 @@ async fn all(reader: &Reader<'_>) -> Result<Content, Failure> {
 
 fn row(place: &Place, node: &Node, checks: &[Arc<Check>]) -> Markup {
     let is_failing = |check: &Check| Fault::of(check).is_some_and(|fault| fault != Fault::Maintenance);
-    let failing: BTreeSet<&str> = checks.iter().filter(|check| is_failing(check)).map(|check| &*check.service_name).collect();
+    let failing: BTreeSet<&str> =
+        checks.iter().filter(|check| is_failing(check)).map(|check| &*check.service_name).collect();
     let state = state_of(checks);
     let note = match deciding(checks) {
         Some(check) => health::reason(check),

@@ -54,7 +54,8 @@ pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
 /// Renders the numbers of services and nodes in each state, as links to the filtered lists.
 fn counts(place: &Place, report: &Report, services: usize, nodes: usize) -> Markup {
     let part = |page: Page, severity: Severity, count: usize| {
-        let (status, to) = (Status::of_severity(severity), Place { state: severity.name().to_owned(), ..place.to(page) });
+        let (status, to) =
+            (Status::of_severity(severity), Place { state: severity.name().to_owned(), ..place.to(page) });
         html! {
             @if count > 0 {
                 a href=(to) {
@@ -64,7 +65,8 @@ fn counts(place: &Place, report: &Report, services: usize, nodes: usize) -> Mark
             }
         }
     };
-    let nodes_with = |faults: &[Fault]| report.causes.iter().filter(|it| it.is_node() && faults.contains(&it.fault)).count();
+    let nodes_with =
+        |faults: &[Fault]| report.causes.iter().filter(|it| it.is_node() && faults.contains(&it.fault)).count();
     html! {
         div.tiles {
             p {
@@ -85,10 +87,14 @@ fn counts(place: &Place, report: &Report, services: usize, nodes: usize) -> Mark
 
 fn row(place: &Place, report: &Report, onsets: &Onsets, cause: &Cause) -> Markup {
     let (check, status) = (cause.check(), Status::of_severity(cause.severity));
-    let (to, subject) =
-        if cause.is_node() { (place.node(&check.node), &check.node) } else { (place.service(&check.service_name), &check.service_name) };
+    let (to, subject) = if cause.is_node() {
+        (place.node(&check.node), &check.node)
+    } else {
+        (place.service(&check.service_name), &check.service_name)
+    };
     let nodes = cause.nodes();
-    let has_output = cause.fault > Fault::Maintenance && cause.checks.iter().any(|check| !check.output.trim().is_empty());
+    let has_output =
+        cause.fault > Fault::Maintenance && cause.checks.iter().any(|check| !check.output.trim().is_empty());
     html! {
         li.(status.class()) data-key={ (to) "#" (cause.severity.name()) } {
             (status.badge())

@@ -121,7 +121,8 @@ impl Place {
             _ => return None,
         };
         let number = |name| params.text(name).and_then(|number| number.parse::<usize>().ok()).unwrap_or(1).max(1) - 1;
-        let word = |name| params.first(name).filter(|word| word.len() <= WORD_BYTES && word.iter().all(is_plain)).map(text);
+        let word =
+            |name| params.first(name).filter(|word| word.len() <= WORD_BYTES && word.iter().all(is_plain)).map(text);
         Some(Self {
             state: word("state").unwrap_or_default(),
             sort: word("sort").unwrap_or_default(),

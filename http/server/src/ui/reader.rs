@@ -203,7 +203,10 @@ impl<'r> Reader<'r> {
 
     /// Returns the time at which an index was reached, or `None` if that is not known.
     pub(super) fn time_of(&self, index: Index) -> Option<Moment> {
-        self.visitor.is_local().then(|| self.visitor.ui.clock.time_of(index)).filter(|moment| matches!(moment, Moment::At(_)))
+        self.visitor
+            .is_local()
+            .then(|| self.visitor.ui.clock.time_of(index))
+            .filter(|moment| matches!(moment, Moment::At(_)))
     }
 
     /// Filters a list. A long list is filtered on a blocking thread, so that it does not delay other requests.
@@ -309,11 +312,14 @@ impl<'r> Reader<'r> {
     /// Returns the latest `events` that a server has recorded, and the times of the failing checks if `with_failing` is set. A failure
     /// is not recorded, because servers of earlier releases reject the call.
     pub(super) async fn activity(&self, events: usize, with_failing: bool) -> Result<Activity, Failure> {
-        let request = |events, with_failing| Request::from(operator::Request::Activity { events, with_failing, read: stale() });
+        let request =
+            |events, with_failing| Request::from(operator::Request::Activity { events, with_failing, read: stale() });
         let unrecorded = Self::new(self.visitor);
-        let mut activity: Activity = take!(unrecorded.look(request(events, with_failing)), Response::Activity(it) => *it)?;
+        let mut activity: Activity =
+            take!(unrecorded.look(request(events, with_failing)), Response::Activity(it) => *it)?;
         if events > 0 {
-            self.sources().newest_event = Some((self.visitor.call(request(1, false)), activity.events.first().cloned()));
+            self.sources().newest_event =
+                Some((self.visitor.call(request(1, false)), activity.events.first().cloned()));
         }
         let blocks = |path: &[&[u8]]| self.visitor.ui.restrictions.blocks(&path.concat());
         activity.events.retain(|event| match event.kind.subject() {

@@ -22,7 +22,8 @@ const NAMED: usize = 3;
 /// The maximum number of checks shown per instance, of prepared queries per service, and of tags per row.
 const SHOWN: usize = 8;
 
-const COLUMNS: [Column; 5] = [("Service", "name"), ("State", "state"), ("Available", ""), ("~Cause", ""), ("~Tags", "tags")];
+const COLUMNS: [Column; 5] =
+    [("Service", "name"), ("State", "state"), ("Available", ""), ("~Cause", ""), ("~Tags", "tags")];
 
 /// Renders the `opened` service, or else the list of services.
 pub(super) async fn page(reader: &Reader<'_>, opened: Option<&str>) -> Result<Content, Failure> {
@@ -135,7 +136,8 @@ pub(super) fn address(service: &Service, node: &Node) -> String {
 }
 
 async fn service(reader: &Reader<'_>, service: &str) -> Result<Content, Failure> {
-    let (instances, queries, onsets) = tokio::join!(reader.instances(service), reader.prepared_queries(), Onsets::read(reader));
+    let (instances, queries, onsets) =
+        tokio::join!(reader.instances(service), reader.prepared_queries(), Onsets::read(reader));
     let (mut instances, mut queries) = (instances?, queries.unwrap_or_default());
     if instances.is_empty() {
         return Ok(Content::missing("service"));

@@ -10,7 +10,9 @@ use super::widgets::Content;
 /// Returns the content for a visitor without a token: the sign-in form if the anonymous token cannot read the page, or else the page
 /// below a notice.
 pub(super) async fn for_anonymous(reader: &Reader<'_>, content: Content) -> Content {
-    if content.status == StatusCode::FORBIDDEN && reader.visitor.ui.restrictions.is_empty() || sees_nothing(reader).await {
+    if content.status == StatusCode::FORBIDDEN && reader.visitor.ui.restrictions.is_empty()
+        || sees_nothing(reader).await
+    {
         return page();
     }
     let body = html! {
