@@ -12,8 +12,8 @@ use api_client::types::{AclReplication, ClusterHealth, Member};
 use hyper::StatusCode;
 use lictor_core::api::operator::Writes;
 
-use crate::background::Background;
 use self::causes::Catalog;
+use crate::background::Background;
 use crate::client::{AgentOptions, Client, Error, Refusal};
 use crate::explain;
 use crate::format::Format;

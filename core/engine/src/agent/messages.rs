@@ -38,6 +38,11 @@ impl Agent {
             // A client agent takes no part in raft or its bootstrap.
             Body::Raft(_) | Body::Moved { .. } | Body::Bootstrap(_) | Body::LeaderQuery if !self.cx.config.server => {}
             Body::Raft(mut message) => {
+                if let MessageKind::Append { prev, commit, .. } = &message.kind
+                    && *commit > prev.index
+                {
+                    self.journal.note_replay(*commit);
+                }
                 let lacks_space = match &mut message.kind {
                     MessageKind::Append { entries, .. } => !self.keep_fitting(entries),
                     MessageKind::Heartbeat { .. } => self.storage.is_full(),
@@ -45,11 +50,6 @@ impl Agent {
                 };
                 if lacks_space && knows.min(self.cx.config.protocol) >= Protocol::V10 {
                     self.cx.reply_to(from, address, knows, Body::NoSpace);
-                }
-                if let MessageKind::Append { prev, commit, .. } = &message.kind
-                    && *commit > prev.index
-                {
-                    self.journal.note_replay(*commit);
                 }
                 if let MessageKind::PreVote { .. } | MessageKind::Vote { .. } = message.kind {
                     self.peers.note_candidate(from, address);
