@@ -15,13 +15,13 @@ def service(number, output=""):
     return load.registration(f"n{number % 500}", f"s{number}", status="passing" if number % 100 else "critical", output=output)
 
 
-def tab(server, end):
+def tab(server, end, page="services"):
     """Asks as the script of a page does."""
     cursor = "0"
     while (left := end - time.monotonic()) > 0:
         with contextlib.closing(server.connect()) as connection, contextlib.suppress(TimeoutError):
             connection.timeout = left
-            connection.request("GET", "/ui/dc1/services", headers={"X-Lictor-Seen": cursor})
+            connection.request("GET", f"/ui/dc1/{page}", headers={"X-Lictor-Seen": cursor})
             if found := re.search(r'data-cursor="([^"]*)', connection.getresponse().read().decode()):
                 cursor = found[1]
         time.sleep(0.2)
@@ -33,8 +33,8 @@ def changes(server, end):
         time.sleep(0.1)
 
 
-def share(server, seconds, *users):
-    """Returns the share of a core that a server takes beside some users."""
+def percent(server, seconds, *users):
+    """Returns the percentage of a core that a server uses while the `users` run."""
     began, before = time.monotonic(), server.processor_time()
     threads = [threading.Thread(target=user, args=(server, began + seconds)) for user in users]
     for thread in threads:
@@ -42,7 +42,11 @@ def share(server, seconds, *users):
     time.sleep(seconds)
     for thread in threads:
         thread.join()
-    return f"{(server.processor_time() - before) / (time.monotonic() - began) * 100:.1f} %"
+    return (server.processor_time() - before) / (time.monotonic() - began) * 100
+
+
+def share(server, seconds, *users):
+    return f"{percent(server, seconds, *users):.1f} %"
 
 
 def run(options):

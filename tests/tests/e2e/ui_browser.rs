@@ -16,7 +16,7 @@ pub(crate) fn url(agent: &Agent, path: &str) -> String {
     format!("http://{}{path}", agent.address())
 }
 
-fn picture(tab: &Tab<'_>, name: &str) {
+pub(crate) fn picture(tab: &Tab<'_>, name: &str) {
     if std::env::var_os("LICTOR_WRITE").is_some() {
         tab.screenshot(&Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../docs/guide/ui/{name}.png")));
     }
@@ -105,11 +105,9 @@ fn pages_follow_a_cluster_whose_checks_and_servers_fail() {
     tab.wait_for_text(".causes li", "the node is not responding");
     tab.wait_for_text(".events li", "stopped responding");
     tab.assert_sound();
-    picture(&tab, "services");
     let phone = browser.open_with(&url(&s1, "/ui/dc1/services"), &window(390, 620, "dark"));
     phone.assert_sound();
     assert_eq!(phone.evaluate("document.documentElement.scrollWidth"), 390);
-    picture(&phone, "phone");
     drop(phone);
 
     drop(others);
@@ -129,58 +127,26 @@ fn pages_follow_a_cluster_whose_checks_and_servers_fail() {
 }
 
 #[test]
-fn editor_shows_a_conflict_and_overwrites_nothing() {
+fn pages_work_by_keyboard_and_without_scripts_and_rest_while_hidden() {
     let Some(browser) = Browser::start() else { return };
     // Browsers say less about their requests to an address that is not the machine's own.
     let agent = Agent::start_in(browser.namespace(), &["-dev", "-node=s1", "-client=10.77.0.1"]);
     agent.wait_for_leader();
-    let stored = || agent.get("/v1/kv/shop/pay/limits?raw").text().to_owned();
-    let value = |tab: &Tab<'_>| tab.call("inputValue", &json!(["#value"]));
     for key in ["shop/pay/currencies", "shop/pay/providers/first", "shop/search/url"] {
         agent.put(&format!("/v1/kv/{key}"), b"x");
     }
-    let tab = browser.open_with(&url(&agent, "/ui/dc1/kv/"), &window(1180, 640, "light"));
-    tab.assert_sound();
-    tab.fill("#key", "shop/pay/limits");
-    tab.fill("#value", "\nretries = 3\n");
-    tab.click("button:text('Create')");
-    tab.wait_for_text("#flash", "The key was saved.");
-    assert_eq!(stored(), "\nretries = 3\n");
-
-    // An editor without a draft follows the key.
-    agent.put("/v1/kv/shop/pay/limits?flags=7", b"retries = 3\r\ntimeout = \"2s\"");
-    tab.wait_for_text(".lead", "flags 7");
-    assert_eq!(value(&tab), "retries = 3\ntimeout = \"2s\"");
-
-    let (mine, theirs) = ("retries = 3\ntimeout = \"5s\"", "retries = 3\r\ntimeout = \"10s\"");
-    tab.fill("#value", mine);
-    agent.put("/v1/kv/shop/pay/limits?flags=7", theirs.as_bytes());
-    tab.wait_for_text("#outdated", "Someone else changed this key");
-    tab.press("#value", "Control+Enter");
-    tab.wait_for_text("#theirs mark", "10s");
-    assert_eq!((value(&tab), stored()), (json!(mine), theirs.to_owned()));
-    tab.assert_sound();
-    picture(&tab, "conflict");
-    tab.click("text=Replace their value with mine");
-    tab.wait_for_text("#flash", "The key was saved.");
-    assert_eq!(stored(), mine.replace('\n', "\r\n"));
-    assert_eq!(agent.get("/v1/kv/shop/pay/limits").json()[0]["Flags"], 7);
-
-    tab.click("summary:has-text('Delete this key')");
-    tab.click("button.danger");
-    tab.wait_for_text("#flash", "The key was deleted.");
-    assert_eq!(agent.get("/v1/kv/shop/pay/limits").status, 404);
-    tab.fill("#filter input", "FIRST");
+    let tab = browser.open_with(&url(&agent, "/ui/dc1/kv/shop/pay/"), &window(1180, 640, "light"));
+    tab.fill("#filter [type=search]", "FIRST");
     tab.wait_for_text("tbody tr:only-child", "providers/first");
-    tab.press("#filter input", "ArrowDown");
+    tab.press("#filter [type=search]", "ArrowDown");
     tab.press(":focus", "Enter");
     tab.wait_for_text("h1:focus", "shop/pay/providers/first");
     tab.call("goBack", &json!([]));
-    tab.wait_for_text(".master li:only-child", "providers/first");
+    tab.wait_for_text("tbody tr:only-child", "providers/first");
 
     register(&agent, HOSTILE, HOSTILE, "critical", HOSTILE);
     visit(&tab, "nav >> text=Services", "Services");
-    visit(&tab, ".master li:first-child a", HOSTILE);
+    visit(&tab, "tbody tr:first-child a", HOSTILE);
     assert_eq!((tab.text("h1"), tab.text("pre")), (HOSTILE.to_owned(), HOSTILE.to_owned()));
     assert_eq!(tab.evaluate("document.querySelectorAll('img, body script').length"), 0);
 
@@ -201,7 +167,7 @@ fn editor_shows_a_conflict_and_overwrites_nothing() {
     let plain =
         browser.open_with(&url(&agent, "/ui/dc1/kv/shop/search/url/edit"), &json!({ "javaScriptEnabled": false }));
     plain.fill("#value", "one\ntwo");
-    plain.click("button:text('Save')");
+    plain.click("button:text-is('Save')");
     plain.wait_for_text("#flash", "The key was saved.");
     assert_eq!(agent.get("/v1/kv/shop/search/url?raw").text(), "one\ntwo");
 }
@@ -225,11 +191,11 @@ fn token_stays_in_the_tab_and_decides_what_is_shown() {
     tab.click("#cancel");
 
     sign_in(reader["SecretID"].as_str().unwrap());
-    tab.wait_for_text(".master li:only-child", "web");
+    tab.wait_for_text("tbody tr:only-child", "web");
     tab.go(&url(&agent, "/ui/dc1/kv/public/motd/edit"));
     tab.wait_for_text("#token", "on call");
     tab.fill("#value", "changed");
-    tab.click("button:text('Save')");
+    tab.click("button:text-is('Save')");
     tab.wait_for_text(".notice", "Not saved: your token does not have the required permission.");
     assert_eq!(tab.evaluate("[document.cookie, localStorage.length]"), json!(["", 0]));
     let accessor = reader["AccessorID"].as_str().unwrap();
@@ -237,10 +203,10 @@ fn token_stays_in_the_tab_and_decides_what_is_shown() {
     // The draft outlives the change of tokens.
     sign_in(ROOT);
     tab.wait_for_text("#token:not(:has-text('on call'))", "Token");
-    tab.click("button:text('Save')");
+    tab.click("button:text-is('Save')");
     tab.wait_for_text("#flash", "The key was saved.");
     visit(&tab, "nav >> text=Access", "Tokens");
-    visit(&tab, ".master >> text=on call", "on call");
+    visit(&tab, "td >> text=on call", "on call");
     visit(&tab, "dd >> text=support", "support");
     visit(&tab, "dd >> text=read-web", "read-web");
     tab.wait_for_text("pre", "service \"web\"");

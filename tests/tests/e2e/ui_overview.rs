@@ -5,7 +5,7 @@ use lictor_tests::browser::{Browser, Tab};
 use serde_json::json;
 
 use crate::ui::{GUARDED, HOSTILE, ROOT, guard, register, write};
-use crate::ui_browser::{url, visit, window};
+use crate::ui_browser::{picture, url, visit, window};
 
 /// Returns the texts of all elements that match a CSS selector.
 fn texts(tab: &Tab<'_>, selector: &str) -> Vec<String> {
@@ -39,11 +39,13 @@ fn dead_node_and_unrelated_failures_fit_on_one_screen() {
     assert_eq!(texts(&tab, ".causes .subject strong"), ["checkout", "Node c3", "redis", "stock"]);
     assert_eq!(texts(&tab, ".causes .badge"), ["Down", "Degraded", "Degraded", "Maintenance"]);
     assert_eq!(texts(&tab, ".causes time").len(), 4);
-    for (width, height) in [(390, 760), (1280, 720)] {
+    for (name, width, height, scheme) in [("phone", 390, 760, "dark"), ("services", 1280, 720, "light")] {
+        tab.call("emulateMedia", &json!([{ "colorScheme": scheme }]));
         tab.call("setViewportSize", &json!([{ "width": width, "height": height }]));
         let fits = "[document.querySelector('.causes').getBoundingClientRect().bottom <= innerHeight, document.documentElement.scrollWidth]";
         assert_eq!(tab.evaluate(fits), json!([true, width]));
         tab.assert_sound();
+        picture(&tab, name);
     }
     tab.click(".causes summary >> nth=0");
     tab.wait_for_text("pre", "<p>body</p>");
