@@ -54,6 +54,8 @@ mod status;
 mod tls;
 mod tls_cipher_suites;
 mod ui;
+mod ui_actions;
+mod ui_actions_keys;
 mod ui_browser;
 mod ui_overview;
 mod upgrade;

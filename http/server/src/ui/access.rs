@@ -1,17 +1,25 @@
-//! The pages for tokens, policies and roles. They never show a secret, even if the user may read it, because screens get shared.
+//! The pages for tokens, policies and roles. Screens get shared, so a secret is shown only once, when its token is created.
+
+mod edit;
+mod effective;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use lictor_core::api::acl::{self, Grants, Kind, Link, Policy, Query, Role, Token};
+use lictor_core::api::acl::{
+    self, ANONYMOUS_ACCESSOR, GLOBAL_MANAGEMENT, Grants, Kind, Link, Policy, Query, Role, RuleSet, Token,
+};
 use maud::{Markup, html};
 use uuid::Uuid;
 
+use super::forms::hidden;
 use super::place::{Page, Place, Records};
 use super::reader::{Failure, Reader};
 use super::widgets::{
-    Content, Paged, ROWS, Row, Search, clip, fact, heading, link, list, more, name, nothing, search_field, tags, time,
+    Content, Paged, ROWS, Row, Search, clip, confirmed, fact, heading, link, list, more, name, nothing, search_field,
+    table, tags, time, unread,
 };
+pub(super) use edit::{delete, form_page, save};
 
 /// The maximum number of bytes of rules that are shown.
 const RULES_BYTES: usize = 128 << 10;
@@ -34,42 +42,94 @@ impl Summary {
     }
 }
 
-/// Renders the list of one kind of ACL record, with the `opened` record in the detail pane.
+/// Renders the `opened` record, or else the list of one kind of record.
 pub(super) async fn page(reader: &Reader<'_>, records: Records, opened: Option<Uuid>) -> Result<Content, Failure> {
     let (place, search) = (reader.place, Search::of(reader.place));
     if !reader.visitor.ui.has_access_control {
-        return Ok(Content::new(
-            "Access control is disabled",
-            &html! { p.lead { "All requests are allowed without a token." } },
-        ));
+        return Ok(disabled());
     }
-    let all = reader.records(match records {
-        Records::Tokens => Query::Tokens { policy: None, role: None },
-        Records::Policies => Query::Policies,
-        Records::Roles => Query::Roles { policy: None },
-    });
-    let all = all.await?;
-    let beside = match opened {
-        Some(id) => record(reader, &all, id).await?,
-        None => Content::new(title(records), &html! { p.lead { (explanation(records)) } }),
-    };
-    let mut found = summaries(&all);
-    found.retain(|one| [&one.name, &one.note, &one.id.to_string()].iter().any(|text| search.matches(text)));
-    let paged = Paged::list(place, &found);
-    let rows =
-        paged.rows.iter().map(|one| Row { is_current: opened == Some(one.id), ..one.row(place.beside(one.page())) });
-    let list = html! {
+    let all = reader.records(all_of(records)).await?;
+    let tabs = html! {
         nav.tabs aria-label="Access control" {
             @for kind in Records::ALL {
                 a href=(place.to(Page::Access(kind, None))) aria-current=[(kind == records).then_some("true")] { (title(kind)) }
             }
         }
+    };
+    let content = match opened {
+        Some(id) => record(reader, &all, id).await?,
+        None => {
+            let mut found = summaries(&all);
+            found.retain(|one| [&one.name, &one.note, &one.id.to_string()].iter().any(|text| search.matches(text)));
+            listing(place, records, &found)
+        }
+    };
+    Ok(Content { body: html! { (tabs) (content.body) }, ..content })
+}
+
+fn listing(place: &Place, records: Records, found: &[Summary]) -> Content {
+    let paged = Paged::list(place, found);
+    let rows = html! {
+        @for one in paged.rows {
+            tr data-key=(one.id.to_string()) {
+                td { (link(&place.to(one.page()), &one.name)) }
+                td.wide { (name(&one.note)) }
+                td.num.optional { code { (one.id.to_string()) } }
+            }
+        }
+    };
+    let titles = match records {
+        Records::Tokens => ["Description", "Policies and roles", "~Accessor"],
+        Records::Policies => ["Name", "Description", "~ID"],
+        Records::Roles => ["Name", "Policies", "~ID"],
+    };
+    let body = html! {
+        p.lead { (explanation(records)) }
+        div.buttons.tools { a.button.primary href=(place.to(Page::AccessForm(records, None))) { "New " (noun(records)) } }
         (search_field(place, "Filter by name or ID"))
-        @if found.is_empty() { (nothing(place, records.name())) }
-        (list(&rows.collect::<Vec<_>>()))
+        @if found.is_empty() { (nothing(place, records.name())) } @else { (table(title(records), &titles, &rows)) }
         (paged.links)
     };
-    Ok(beside.beside(records.name(), &list, opened.is_some()))
+    Content::new(title(records), &body)
+}
+
+fn disabled() -> Content {
+    Content::new("Access control is disabled", &html! { p.lead { "All requests are allowed without a token." } })
+}
+
+const fn all_of(records: Records) -> Query {
+    match records {
+        Records::Tokens => Query::Tokens { policy: None, role: None },
+        Records::Policies => Query::Policies,
+        Records::Roles => Query::Roles { policy: None },
+    }
+}
+
+const fn noun(records: Records) -> &'static str {
+    match records {
+        Records::Tokens => "token",
+        Records::Policies => "policy",
+        Records::Roles => "role",
+    }
+}
+
+/// Renders the buttons that edit and delete a record. Built-in records cannot be deleted.
+fn buttons(place: &Place, records: Records, id: Uuid) -> Markup {
+    let effect = match records {
+        Records::Tokens => {
+            "Every request with this token will be rejected, including yours if you are signed in with it."
+        }
+        Records::Policies => "All tokens and roles that use this policy lose its rules, including its denials.",
+        Records::Roles => "All tokens that have this role lose its rules, including its denials.",
+    };
+    html! {
+        div.actions {
+            a.button href=(place.to(Page::AccessForm(records, Some(id)))) { "Edit" }
+            @if ![GLOBAL_MANAGEMENT, ANONYMOUS_ACCESSOR].contains(&id) {
+                (confirmed(place, &format!("Delete this {}", noun(records)), effect, &hidden("do", "delete")))
+            }
+        }
+    }
 }
 
 /// Returns a token's display name: its name, or its accessor ID if it has no name.
@@ -88,7 +148,7 @@ const fn title(records: Records) -> &'static str {
 const fn explanation(records: Records) -> &'static str {
     match records {
         Records::Tokens => {
-            "A token grants the permissions of its policies, roles and identities. Token secrets are never shown here."
+            "A token grants the permissions of its policies, roles and identities. Its secret is shown only when it is created."
         }
         Records::Policies => "A policy is a named set of rules. It can be attached to any number of tokens and roles.",
         Records::Roles => {
@@ -137,7 +197,7 @@ async fn record(reader: &Reader<'_>, all: &acl::Records, id: Uuid) -> Result<Con
         }
         acl::Records::Policies(policies) => {
             let users = vec![Query::Roles { policy: Some(id) }, Query::Tokens { policy: Some(id), role: None }];
-            (policies.iter().find(|one| one.id == id).map(|one| policy(one)), "policy", users)
+            (policies.iter().find(|one| one.id == id).map(|one| policy(place, one)), "policy", users)
         }
         acl::Records::Roles(roles) => {
             let users = vec![Query::Tokens { policy: None, role: Some(id) }];
@@ -146,6 +206,10 @@ async fn record(reader: &Reader<'_>, all: &acl::Records, id: Uuid) -> Result<Con
         acl::Records::AuthMethods(_) | acl::Records::BindingRules(_) => (None, "record", Vec::new()),
     };
     let Some(mut content) = found else { return Ok(Content::missing(missing)) };
+    if let Some((grants, own)) = sources_of(all, id) {
+        let effective = effective::render(reader, &grants, own).await;
+        content.body = html! { (content.body) (effective.unwrap_or_else(|failure| unread(&failure))) };
+    }
     for query in users {
         let users = summaries(&reader.records(query).await?);
         let Some(first) = users.first() else { continue };
@@ -154,6 +218,22 @@ async fn record(reader: &Reader<'_>, all: &acl::Records, id: Uuid) -> Result<Con
         content.body = html! { (content.body) (heading(&title, users.len())) (list(&rows)) (more(users.len(), ROWS)) };
     }
     Ok(content)
+}
+
+/// Returns the grants of the token or role `id`, and the rules that a legacy token has by itself.
+fn sources_of(all: &acl::Records, id: Uuid) -> Option<(Grants, Option<RuleSet>)> {
+    match all {
+        acl::Records::Roles(roles) => Some((roles.iter().find(|role| role.id == id)?.grants.clone(), None)),
+        acl::Records::Tokens(tokens) => {
+            let token = tokens.iter().find(|token| token.accessor() == id)?;
+            let own = match token.kind {
+                Kind::Management => RuleSet::for_everything("write"),
+                Kind::Client => RuleSet { text: token.rules.clone(), syntax: token.syntax, datacenters: Vec::new() },
+            };
+            Some((token.details.as_ref().map(|details| details.grants.clone()).unwrap_or_default(), Some(own)))
+        }
+        _ => None,
+    }
 }
 
 fn token(place: &Place, token: &Token) -> Content {
@@ -172,12 +252,13 @@ fn token(place: &Place, token: &Token) -> Content {
                 (grants(place, &details.grants))
             }
         }
+        (buttons(place, Records::Tokens, token.accessor()))
         (rules(&token.rules))
     };
     Content::new(&name_of(token), &body)
 }
 
-fn policy(policy: &Policy) -> Content {
+fn policy(place: &Place, policy: &Policy) -> Content {
     let datacenters = &policy.rules.datacenters;
     let valid = fact(
         "Valid in",
@@ -189,12 +270,13 @@ fn policy(policy: &Policy) -> Content {
     );
     Content::new(
         &policy.name,
-        &html! { (described(policy.id, &policy.description, &valid)) (rules(&policy.rules.text)) },
+        &html! { (described(policy.id, &policy.description, &valid)) (buttons(place, Records::Policies, policy.id)) (rules(&policy.rules.text)) },
     )
 }
 
 fn role(place: &Place, role: &Role) -> Content {
-    Content::new(&role.name, &described(role.id, &role.description, &grants(place, &role.grants)))
+    let facts = described(role.id, &role.description, &grants(place, &role.grants));
+    Content::new(&role.name, &html! { (facts) (buttons(place, Records::Roles, role.id)) })
 }
 
 fn described(id: Uuid, description: &str, facts: &Markup) -> Markup {

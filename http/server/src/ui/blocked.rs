@@ -5,7 +5,9 @@ use std::future::ready;
 use std::sync::Arc;
 
 use lictor_api::restrictions::{BLOCKED, Restrictions};
+use lictor_core::api::acl::{Change, Query};
 use lictor_core::api::{Call, Error, Request, acl, agent, catalog, health, kv, operator, prepared, session, status};
+use uuid::Uuid;
 
 use crate::backend::Backend;
 
@@ -15,12 +17,55 @@ pub(super) fn restrict(call: &Backend, restrictions: &Restrictions) -> Backend {
     if restrictions.is_empty() {
         return call;
     }
-    let restricted: Backend = Arc::new(move |next: Call| match endpoint(&next.request) {
-        Some((route, name)) if !restrictions.blocks(&[&b"/v1/"[..], route.as_bytes(), name].concat()) => call(next),
-        // A call without a known endpoint is rejected too, so that a new page cannot bypass the setting.
-        _ => Box::pin(ready(Err(Error::Invalid(BLOCKED.to_owned())))),
+    let restricted: Backend = Arc::new(move |next: Call| {
+        if allows(&restrictions, &next.request) {
+            call(next)
+        } else {
+            Box::pin(ready(Err(Error::Invalid(BLOCKED.to_owned()))))
+        }
     });
     restricted
+}
+
+/// Returns whether the endpoint of a request is open. A request without a known endpoint is rejected, so that a new page cannot bypass
+/// the setting.
+fn allows(restrictions: &Restrictions, request: &Request) -> bool {
+    let is_open = |route: &str, name: &[u8]| !restrictions.blocks(&[&b"/v1/"[..], route.as_bytes(), name].concat());
+    match request {
+        // An import must not write keys that `/v1/kv` would refuse.
+        Request::Txn(txn) if !txn.ops.is_empty() => {
+            is_open("txn", b"") && txn.ops.iter().all(|op| op.on_key().is_some_and(|op| is_open("kv/", &op.key)))
+        }
+        Request::Acl(request) => acl_path(request).is_some_and(|path| is_open("acl/", path.as_bytes())),
+        _ => endpoint(request).is_some_and(|(route, name)| is_open(route, name)),
+    }
+}
+
+/// Returns the path below `/v1/acl/` for a request. Returns `None` if the UI does not make such requests.
+fn acl_path(request: &acl::Request) -> Option<String> {
+    let (route, id) = match request {
+        acl::Request::Query { query, .. } => match query {
+            Query::Own(_) => ("token/self", Uuid::nil()),
+            Query::Tokens { .. } => ("tokens", Uuid::nil()),
+            Query::Policies => ("policies", Uuid::nil()),
+            Query::Roles { .. } => ("roles", Uuid::nil()),
+            Query::Token(id) => ("token", *id),
+            Query::Policy(link) => ("policy", link.id),
+            Query::Role(link) => ("role", link.id),
+            _ => return None,
+        },
+        acl::Request::Change(change) => match &**change {
+            Change::CreateToken(token) | Change::UpdateToken(token) => ("token", token.accessor),
+            Change::SetPolicy(policy) => ("policy", policy.id),
+            Change::SetRole(role) => ("role", role.id),
+            Change::DeleteToken(id) => ("token", *id),
+            Change::DeletePolicy(id) => ("policy", *id),
+            Change::DeleteRole(id) => ("role", *id),
+            Change::Bootstrap { .. } | Change::CloneToken { .. } => return None,
+        },
+        _ => return None,
+    };
+    Some(if id.is_nil() { route.to_owned() } else { format!("{route}/{id}") })
 }
 
 /// Returns the route and the name in the path of the endpoint for a request. Returns `None` if the UI does not make such requests.
@@ -30,6 +75,7 @@ fn endpoint(request: &Request) -> Option<(&'static str, &[u8])> {
             kv::Request::Get { key, .. }
             | kv::Request::Put { key, .. }
             | kv::Request::Delete { key, .. }
+            | kv::Request::DeleteTree { prefix: key }
             | kv::Request::List { prefix: key, .. }
             | kv::Request::Keys { prefix: key, .. },
         ) => return Some(("kv/", &key[..])),
@@ -49,14 +95,14 @@ fn endpoint(request: &Request) -> Option<(&'static str, &[u8])> {
         Request::Session(session::Request::Node { node, .. }) => ("session/node/", node),
         Request::Session(session::Request::Info { id, .. }) => ("session/info/", id),
         Request::Session(session::Request::Destroy { id }) => ("session/destroy/", id),
-        Request::Acl(acl::Request::Query { query: acl::Query::Own(_), .. }) => ("acl/token/self", ""),
-        Request::Acl(acl::Request::Query { query: acl::Query::Tokens { .. }, .. }) => ("acl/tokens", ""),
-        Request::Acl(acl::Request::Query { query: acl::Query::Policies, .. }) => ("acl/policies", ""),
-        Request::Acl(acl::Request::Query { query: acl::Query::Roles { .. }, .. }) => ("acl/roles", ""),
-        Request::Acl(acl::Request::Query { query: acl::Query::Token(_), .. }) => ("acl/token/", ""),
-        Request::Acl(acl::Request::Query { query: acl::Query::Policy(_), .. }) => ("acl/policy/", ""),
-        Request::Acl(acl::Request::Query { query: acl::Query::Role(_), .. }) => ("acl/role/", ""),
         Request::Agent(agent::Request::Members { .. }) => ("agent/members", ""),
+        Request::Agent(agent::Request::ForceLeave { node, .. }) => ("agent/force-leave/", node),
+        Request::Agent(agent::Request::NodeMaintenance { .. }) => ("agent/maintenance", ""),
+        Request::Agent(agent::Request::ServiceMaintenance { id, .. }) => ("agent/service/maintenance/", id),
+        Request::Agent(agent::Request::DeregisterService { id }) => ("agent/service/deregister/", id),
+        Request::Catalog(catalog::Request::RegisterKeepingNode(_)) => ("catalog/register", ""),
+        Request::Catalog(catalog::Request::Deregister(_)) => ("catalog/deregister", ""),
+        Request::Operator(operator::Request::TransferLeader { .. }) => ("operator/raft/transfer-leader", ""),
         Request::Status(status::Request::Leader) => ("status/leader", ""),
         Request::Status(status::Request::Peers) => ("status/peers", ""),
         Request::Operator(operator::Request::RaftConfiguration { .. }) => ("operator/raft/configuration", ""),

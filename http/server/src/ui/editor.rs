@@ -1,31 +1,34 @@
 //! The key editor. It saves with check-and-set, so that it never overwrites a change that the user has not seen.
 
-use std::collections::BTreeSet;
+pub(super) mod diff;
+
 use std::fmt::Write as _;
 
+use lictor_api::text;
 use lictor_core::api::kv::{Entry, Key};
 use lictor_core::id::Index;
 use maud::{Markup, html};
+use serde::de::IgnoredAny;
 use warp::http::StatusCode;
 
+use super::forms::{self, Form, hidden};
 use super::place::{Page, Place};
 use super::reader::Failure;
 use super::widgets::{count, link};
-use lictor_api::text;
+use crate::response::Refusal;
 
 /// The maximum number of bytes in the hex dump of a binary value.
 const DUMPED_BYTES: usize = 512;
 
-/// The maximum number of lines that are compared and highlighted in a conflict.
-const MARKED_LINES: usize = 1000;
-
 /// Contents of the editor.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Edit {
     /// The value, with `\n` line endings.
     pub(super) text: String,
     /// Whether the stored value has `\r\n` line endings. Browsers do not preserve the difference.
-    pub(super) is_crlf: bool,
+    is_crlf: bool,
+    /// Whether the stored value is a JSON object or array.
+    was_json: bool,
     pub(super) flags: u64,
     /// Modify index of the value that was edited; 0 for a new key.
     pub(super) index: Index,
@@ -34,66 +37,118 @@ pub(super) struct Edit {
 impl Edit {
     /// Returns the editor's contents for an entry, or `None` if a round trip through a browser would change the value.
     fn of(entry: &Entry) -> Option<Self> {
-        let value = str::from_utf8(&entry.value).ok()?;
+        let value = diff::as_text(&entry.value)?;
         let text = value.replace("\r\n", "\n");
-        let edit = Self { is_crlf: text.len() < value.len(), text, flags: entry.flags, index: entry.modify_index };
-        let is_plain = edit.text.chars().all(|c| !c.is_control() || matches!(c, '\n' | '\t'));
-        (is_plain && edit.value() == value).then_some(edit)
+        let was_json = without_mark(value).trim_start().starts_with(['{', '[']) && check_json(value).is_ok();
+        let is_crlf = text.len() < value.len();
+        let edit = Self { is_crlf, was_json, text, flags: entry.flags, index: entry.modify_index };
+        (!edit.text.contains('\r') && edit.value() == value).then_some(edit)
+    }
+
+    pub(super) fn submitted(form: &Form<'_>) -> Result<Self, Refusal> {
+        Ok(Self {
+            text: form.text("value")?,
+            is_crlf: form.number("crlf")? != 0,
+            was_json: form.has("json"),
+            flags: form.number("flags")?,
+            index: Index(form.number("index")?),
+        })
     }
 
     /// Returns the value to store.
     pub(super) fn value(&self) -> String {
         if self.is_crlf { self.text.replace('\n', "\r\n") } else { self.text.clone() }
     }
+
+    /// Returns whether the value should be JSON: the key's name says so, the stored value is JSON, or a new value starts like an object.
+    fn expects_json(&self, key: &[u8]) -> bool {
+        self.was_json
+            || key.to_ascii_lowercase().ends_with(b".json")
+            || self.index == Index(0) && self.text.trim_start().starts_with('{')
+    }
+
+    /// Returns the syntax error, with its line and column, of a value that should be JSON.
+    pub(super) fn json_error(&self, key: &[u8]) -> Option<String> {
+        self.expects_json(key).then(|| check_json(&self.text).err()).flatten().map(|error| error.to_string())
+    }
+}
+
+fn without_mark(text: &str) -> &str {
+    text.strip_prefix('\u{feff}').unwrap_or(text)
+}
+
+fn check_json(text: &str) -> serde_json::Result<IgnoredAny> {
+    serde_json::from_str(without_mark(text))
+}
+
+/// The reason why an edit was not saved.
+pub(super) enum Hold {
+    /// The user asked to see the changes first.
+    Review,
+    /// The value has this JSON syntax error.
+    InvalidJson(String),
+    /// The check-and-set failed.
+    Conflict,
+    Failed(Failure),
 }
 
 /// An edit that was not saved.
 pub(super) struct Draft {
     pub(super) key: Key,
     pub(super) edit: Edit,
-    /// The reason why saving failed; `None` for a check-and-set conflict.
-    pub(super) failure: Option<Failure>,
+    pub(super) hold: Hold,
 }
 
 impl Draft {
     pub(super) fn status(&self) -> StatusCode {
-        self.failure.as_ref().map_or(StatusCode::CONFLICT, Failure::status)
+        match &self.hold {
+            Hold::Review => StatusCode::OK,
+            Hold::InvalidJson(_) => StatusCode::UNPROCESSABLE_ENTITY,
+            Hold::Conflict => StatusCode::CONFLICT,
+            Hold::Failed(failure) => failure.status(),
+        }
     }
 
-    /// Renders why the draft was not saved. After a server error the write may still have been applied, so the wording differs.
+    /// Renders why the draft was not saved. `conflict` describes a failed check-and-set.
     fn notice(&self, conflict: &Markup) -> Markup {
-        html! {
-            p.notice.bad role="alert" {
-                @match &self.failure {
-                    Some(failure) if failure.status().is_server_error() => { strong { "Saving failed: " } (failure.to_string()) "." },
-                    Some(failure) => { strong { "Not saved: " } (failure.to_string()) "." },
-                    None => { strong { "Not saved: " } (conflict) },
-                }
-            }
+        match &self.hold {
+            Hold::Review => html! {},
+            Hold::InvalidJson(why) => forms::unsaved(&forms::invalid(format!("the value is not valid JSON: {why}"))),
+            Hold::Conflict => html! { p.notice.bad role="alert" { strong { "Not saved: " } (conflict) } },
+            Hold::Failed(failure) => forms::unsaved(failure),
         }
     }
 }
 
 /// Renders the form for a new key, with the name prefilled with `prefix`.
 pub(super) fn for_new_key(place: &Place, prefix: &Key, draft: Option<&Draft>) -> Markup {
-    let name = html! {
-        label for="key" { "Key" }
-        input #key type="text" name="key" value=(text(draft.map_or(prefix, |draft| &draft.key))) required
-            autocomplete="off" autocapitalize="off" spellcheck="false";
-    };
-    let Some(draft) = draft else { return form(place, &name, &Edit::default(), "Create", false) };
-    let conflict = html! { (link(&place.to(Page::Key(draft.key.clone())), &text(&draft.key))) " already exists." };
-    html! { (draft.notice(&conflict)) (form(place, &name, &draft.edit, "Create", true)) }
+    let key = draft.map_or(prefix, |draft| &draft.key);
+    let name = forms::text_field("key", "Key", &text(key), "Slashes separate folders.");
+    let empty = Edit::default();
+    let editor = Editor { place, key, edit: draft.map_or(&empty, |draft| &draft.edit), draft }.render(&name, "Create");
+    let conflict = html! { (link(&place.to(Page::Key(key.clone())), &text(key))) " already exists." };
+    html! { @if let Some(draft) = draft { (draft.notice(&conflict)) } (editor) }
 }
 
 /// Renders the editor for a key. `entry` is `None` if the key does not exist.
-pub(super) fn for_key(place: &Place, entry: Option<&Entry>, draft: Option<&Draft>) -> Markup {
+pub(super) fn for_key(place: &Place, key: &Key, entry: Option<&Entry>, draft: Option<&Draft>) -> Markup {
+    let fresh = |edit: &Edit, action| Editor { place, key, edit, draft: None }.render(&html! {}, action);
     match (entry, draft) {
-        (_, Some(draft)) if draft.failure.is_some() => for_draft(place, draft),
-        (_, Some(draft)) => conflict(place, entry, draft),
-        (None, None) => form(place, &html! {}, &Edit::default(), "Create", false),
+        (_, Some(draft)) => match draft.hold {
+            Hold::Conflict => conflict(place, entry, draft),
+            Hold::Review if entry.map_or(Index(0), |entry| entry.modify_index) != draft.edit.index => {
+                conflict(place, entry, draft)
+            }
+            Hold::Review => {
+                let stored = entry.map_or(&[][..], |entry| &entry.value[..]);
+                let changes = diff::render(stored, draft.edit.value().as_bytes(), ["Stored value", "Your value"]);
+                html! { h2 { "Changes that are not saved yet" } (changes) (for_draft(place, draft)) }
+            }
+            Hold::InvalidJson(_) | Hold::Failed(_) => for_draft(place, draft),
+        },
+        (None, None) => fresh(&Edit::default(), "Create"),
         (Some(entry), None) => match Edit::of(entry) {
-            Some(edit) => form(place, &html! {}, &edit, "Save", false),
+            Some(edit) => fresh(&edit, "Save"),
             None => html! {
                 p.soft {
                     "This value is not plain text, and editing it in a browser would corrupt it. Use "
@@ -107,61 +162,65 @@ pub(super) fn for_key(place: &Place, entry: Option<&Entry>, draft: Option<&Draft
 
 /// Renders the editor with the submitted contents.
 pub(super) fn for_draft(place: &Place, draft: &Draft) -> Markup {
-    html! { (draft.notice(&html! { "someone else has changed this key." })) (form(place, &html! {}, &draft.edit, "Save", true)) }
+    let editor = Editor { place, key: &draft.key, edit: &draft.edit, draft: Some(draft) };
+    html! { (draft.notice(&html! { "someone else has changed this key." })) (editor.render(&html! {}, "Save")) }
 }
 
-/// Renders the stored value above the draft. Only this form has the current index, so only it can overwrite that value.
+/// Renders the differences between the stored value and the draft. Only this form has the current index, so only it can overwrite that value.
 fn conflict(place: &Place, entry: Option<&Entry>, draft: &Draft) -> Markup {
     let (index, flags) = entry.map_or((Index(0), draft.edit.flags), |entry| (entry.modify_index, entry.flags));
-    let edit = Edit { text: draft.edit.text.clone(), is_crlf: draft.edit.is_crlf, flags, index };
+    let edit = Edit { flags, index, ..draft.edit.clone() };
+    let editor = Editor { place, key: &draft.key, edit: &edit, draft: Some(draft) };
     let Some(entry) = entry else {
-        let notice = draft.notice(&html! { "someone else deleted this key while you were editing it." });
-        return html! { (notice) (form(place, &html! {}, &edit, "Create it again", true)) };
+        let notice = forms::unsaved(&forms::conflict("someone else deleted this key while you were editing it"));
+        return html! { (notice) (editor.render(&html! {}, "Create it again")) };
     };
-    let own_lines: BTreeSet<_> = edit.text.lines().take(MARKED_LINES).collect();
+    let why = "someone else changed this key while you were editing it. Their value was not overwritten";
     html! {
-        (draft.notice(&html! { "someone else changed this key while you were editing it. Their value was not \
-                                overwritten." }))
-        h2 { "Their value" }
-        @if let Some(theirs) = Edit::of(entry) {
-            pre #theirs {
-                // Browsers drop one leading newline.
-                "\n"
-                @for (number, line) in theirs.text.split_inclusive('\n').enumerate() {
-                    @if number >= MARKED_LINES || own_lines.contains(line.trim_end_matches('\n')) { (line) } @else { mark { (line) } }
-                }
-            }
-        } @else {
-            (dump(&entry.value))
-        }
-        (form(place, &html! {}, &edit, "Replace their value with mine", true))
+        (forms::unsaved(&forms::conflict(why)))
+        div #theirs { (diff::render(&entry.value, edit.value().as_bytes(), ["Their value", "Your value"])) }
+        (editor.render(&html! {}, "Replace their value with mine"))
     }
 }
 
-/// Renders the form. The script does not replace the form if `is_unsaved` is set or the user has typed in the form.
-fn form(place: &Place, name: &Markup, edit: &Edit, action: &str, is_unsaved: bool) -> Markup {
-    html! {
-        form #editor method="post" action=(place) data-unsaved[is_unsaved] {
-            input type="hidden" name="index" value=(edit.index.0);
-            input type="hidden" name="flags" value=(edit.flags);
-            input type="hidden" name="crlf" value=(u8::from(edit.is_crlf));
+/// The form of the editor.
+struct Editor<'e> {
+    place: &'e Place,
+    key: &'e Key,
+    edit: &'e Edit,
+    draft: Option<&'e Draft>,
+}
+
+impl Editor<'_> {
+    /// Renders the form, with the field `name` above the value and `action` on the main button.
+    fn render(&self, name: &Markup, action: &str) -> Markup {
+        let Self { place, key, edit, draft } = *self;
+        let label = if draft.is_some() { "Your value" } else { "Value" };
+        let fields = html! {
+            (hidden("index", edit.index.0)) (hidden("flags", edit.flags)) (hidden("crlf", u8::from(edit.is_crlf)))
+            @if edit.was_json { (hidden("json", 1)) }
             (name)
-            label for="value" { @if is_unsaved { "Your value" } @else { "Value" } }
-            textarea #value name="value" rows=(edit.text.lines().count().clamp(6, 22) + 2) autocomplete="off" spellcheck="false" {
-                // Browsers drop one leading newline.
-                "\n" (edit.text)
+            div.code data-json[edit.expects_json(key)] {
+                (forms::text_area("value", label, &edit.text, edit.text.lines().count().clamp(6, 22) + 2, ""))
+                pre #colours aria-hidden="true" {}
             }
+            p.hint #syntax role="status" {}
             div #outdated role="alert" {}
             div.buttons {
                 button.primary aria-keyshortcuts="Control+Enter" { (action) }
-                @if is_unsaved { a href=(place) data-discards { "Discard my changes" } }
+                @if draft.is_some_and(|draft| matches!(draft.hold, Hold::InvalidJson(_))) {
+                    button name="do" value="force" { "Save anyway" }
+                }
+                @if edit.index != Index(0) { button name="do" value="review" { "Show changes" } }
+                @if draft.is_some() { a href=(place) data-discards { "Discard my changes" } }
             }
-        }
+        };
+        forms::draft_form(place, draft.is_some(), &fields)
     }
 }
 
 /// Renders a hex dump of the start of a value.
-fn dump(value: &[u8]) -> Markup {
+pub(super) fn dump(value: &[u8]) -> Markup {
     let mut lines = String::new();
     for line in value[..value.len().min(DUMPED_BYTES)].chunks(16) {
         let hex: Vec<_> = line.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -170,7 +229,7 @@ fn dump(value: &[u8]) -> Markup {
         let _ = writeln!(lines, "{:47}  {plain}", hex.join(" "));
     }
     html! {
-        pre { (lines) }
+        pre.hex tabindex="0" { (lines) }
         @if value.len() > DUMPED_BYTES { p.soft { "and " (count(value.len() - DUMPED_BYTES, "more byte")) } }
     }
 }
@@ -191,5 +250,16 @@ mod tests {
         for value in [&b"a\r\nb\n"[..], b"a\rb", b"a\0", b"\xff"] {
             assert_eq!(edit(value), None, "{value:?}");
         }
+    }
+
+    #[test]
+    fn json_is_checked_where_it_is_expected() {
+        let error = |key: &str, text: &str, was_json, index| {
+            Edit { text: text.to_owned(), was_json, index: Index(index), ..Edit::default() }.json_error(key.as_bytes())
+        };
+        assert!(error("a.JSON", "{\n1", false, 5).is_some_and(|why| why.contains("line 2")));
+        assert!(error("a", "[1", true, 5).is_some() && error("a", "{1", false, 0).is_some());
+        assert_eq!(error("a", "[section]", false, 0).or(error("a", "{{ template }}", false, 5)), None);
+        assert_eq!(error("a.json", "\u{feff}{}\n", true, 5), None);
     }
 }

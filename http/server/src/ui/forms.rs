@@ -1,85 +1,196 @@
-//! Form submissions. A form is posted to the page that contains it. Cross-origin submissions are rejected before they reach this module.
+//! Form submissions. A form is posted to the page that contains it. Cross-origin submissions, and those from addresses that may not
+//! write, are rejected before they reach this module.
 
-use lictor_core::api::kv::{self, Key, PutMode};
-use lictor_core::api::{Request, session};
-use lictor_core::id::Index;
-use warp::http::StatusCode;
-
-use super::editor::{Draft, Edit};
-use super::frame::Flash;
-use super::keys;
-use super::place::{Page, Place};
-use super::reader::Visitor;
-use crate::response::Refusal;
 use lictor_api::params::Params;
 use lictor_api::path;
+use lictor_core::api::{Request, Response, session};
+use maud::{Markup, Render, html};
+use warp::http::StatusCode;
 
-/// The maximum number of fields in a form. Every field takes memory, even an empty one.
-const MAX_FIELDS: usize = 16;
+use super::frame::Flash;
+use super::place::{KeyTool, Page, Place};
+use super::reader::{Failure, Visitor};
+use super::widgets::Content;
+use super::{access, actions, keys};
+use crate::response::Refusal;
+
+/// The maximum number of fields in a form. Every field takes memory, even an empty one. Each linked policy or role is a field.
+const MAX_FIELDS: usize = 4096;
 
 /// The result of a form submission.
 pub(super) enum Submitted {
     /// The change was applied. The page at this URL shows the confirmation.
     Done(String),
-    Unsaved(Draft),
+    /// Content that exists only as the response to this form: a draft, a preview, or the secret of a new token.
+    Shown(Content),
     Failed(Flash),
+}
+
+/// The fields of a submitted form.
+pub(super) struct Form<'f>(Params<'f>);
+
+impl Form<'_> {
+    /// Returns the field `do`, which selects the action. Returns an empty string for the form's default action.
+    pub(super) fn action(&self) -> &str {
+        self.0.first("do").map_or("", |action| str::from_utf8(action).unwrap_or("?"))
+    }
+
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.0.has(name)
+    }
+
+    pub(super) fn all(&self, name: &str) -> impl Iterator<Item = &[u8]> {
+        self.0.all(name)
+    }
+
+    /// Returns a typed text with `\n` line endings. Fails if the field is absent or not UTF-8.
+    pub(super) fn text(&self, name: &str) -> Result<String, Refusal> {
+        let text = self.0.first(name).and_then(|text| str::from_utf8(text).ok()).ok_or_else(malformed)?;
+        Ok(text.replace("\r\n", "\n"))
+    }
+
+    /// Returns a typed text, or an empty string if the field is absent.
+    pub(super) fn optional(&self, name: &str) -> Result<String, Refusal> {
+        if self.has(name) { self.text(name) } else { Ok(String::new()) }
+    }
+
+    pub(super) fn number(&self, name: &str) -> Result<u64, Refusal> {
+        self.text(name)?.parse().map_err(|_| malformed())
+    }
+
+    /// Returns the name in a field that [`hidden_name`] rendered.
+    pub(super) fn name(&self, field: &str) -> Result<String, Refusal> {
+        path::decode(&self.text(field)?).and_then(|name| String::from_utf8(name.into()).ok()).ok_or_else(malformed)
+    }
+}
+
+pub(super) fn malformed() -> Refusal {
+    Refusal::bad_request("the submitted form is malformed or does not belong to this page")
 }
 
 /// Applies the change that a form requests. Fails with status 400 if the form is malformed or does not belong to the page.
 pub(super) async fn submit(visitor: Visitor<'_>, form: &[u8]) -> Result<Submitted, Refusal> {
-    let malformed = || Refusal::bad_request("the submitted form is malformed or does not belong to this page");
     let form = str::from_utf8(form).ok().filter(|form| form.split('&').count() <= MAX_FIELDS).ok_or_else(malformed)?;
-    let (fields, place) = (Params::parse(form), visitor.place);
-    let number = |name| fields.text(name).and_then(|number| number.parse::<u64>().ok()).ok_or_else(malformed);
-    let edit = || {
-        let text = fields.first("value").and_then(|text| str::from_utf8(text).ok()).ok_or_else(malformed)?;
-        let (is_crlf, flags, index) = (number("crlf")? != 0, number("flags")?, Index(number("index")?));
-        Ok::<_, Refusal>(Edit { text: text.replace("\r\n", "\n"), is_crlf, flags, index })
-    };
-    Ok(match (&place.page, fields.first("do")) {
-        (Page::Key(key), None) => save(visitor, key.clone(), edit()?, place.clone()).await,
-        (Page::Folder(_), None) => {
-            // Normalize the name. The API redirects names such as `/a` and `a//b`, so such a key would be unreachable.
-            let path = [b"/", fields.first("key").unwrap_or_default()].concat();
-            let key = Key::from(path::clean(&path).unwrap_or(path)).slice(1..);
-            if key.is_empty() {
-                return Err(Refusal::bad_request("the key name must not be empty"));
-            }
-            save(visitor, key.clone(), edit()?, place.to(Page::Key(key))).await
-        }
-        (Page::Key(key), Some(b"delete")) => {
-            let request = kv::Request::Delete { key: key.clone(), cas: Some(Index(number("index")?)) };
-            let then = done(&place.to(Page::Folder(keys::folder_of(key))), "deleted");
-            change(visitor, request.into(), then, "Deleting the key").await
-        }
-        (Page::Locks(Some(id)), Some(b"end")) => {
+    let (form, place) = (&Form(Params::parse(form)), visitor.place);
+    match (&place.page, form.action()) {
+        (Page::Key(key), _) => Box::pin(keys::submit(visitor, key, form)).await,
+        (Page::Folder(_) | Page::KeyTool(KeyTool::New, _), _) => Box::pin(keys::create(visitor, form)).await,
+        (Page::KeyTool(tool, key), _) => Box::pin(keys::submit_tool(visitor, *tool, key, form)).await,
+        (Page::Services(_) | Page::Nodes(_) | Page::Servers, _) => Box::pin(actions::submit(visitor, form)).await,
+        (Page::Access(records, Some(id)), "delete") => Ok(Box::pin(access::delete(visitor, *records, *id)).await),
+        (Page::AccessForm(records, id), "") => Box::pin(access::save(visitor, *records, *id, form)).await,
+        (Page::Locks(Some(id)), "end") => {
             let request = session::Request::Destroy { id: id.to_string() };
-            change(visitor, request.into(), done(&place.to(Page::Locks(None)), "ended"), "Ending the session").await
+            Ok(change(visitor, request.into(), done(&place.to(Page::Locks(None)), "ended"), "Ending the session").await)
         }
-        _ => return Err(malformed()),
-    })
+        _ => Err(malformed()),
+    }
 }
 
-async fn save(visitor: Visitor<'_>, key: Key, edit: Edit, then: Place) -> Submitted {
-    let (value, mode) = (edit.value().into(), PutMode::Cas(edit.index));
-    match visitor.write(kv::Request::Put { key: key.clone(), value, flags: edit.flags, mode }.into()).await {
-        Ok(true) => done(&then, "saved"),
-        result => Submitted::Unsaved(Draft { key, edit, failure: result.err() }),
+/// Sends a write. A condition that did not hold counts as a conflict.
+pub(super) async fn apply(visitor: Visitor<'_>, request: Request) -> Result<(), Failure> {
+    match visitor.send(request).await? {
+        Response::Done(false) => Err(conflict("someone else changed it in the meantime")),
+        _ => Ok(()),
     }
 }
 
 /// Applies a change that has no draft to preserve. `what` names the operation in the error message.
-async fn change(visitor: Visitor<'_>, request: Request, then: Submitted, what: &str) -> Submitted {
-    let (status, why) = match visitor.write(request).await {
-        Ok(true) => return then,
-        Ok(false) => (StatusCode::CONFLICT, "someone else changed it in the meantime".to_owned()),
-        Err(failure) => (failure.status(), failure.to_string()),
-    };
-    Submitted::Failed(Flash { text: format!("{what} failed: {why}."), failure: Some(status) })
+pub(super) async fn change(visitor: Visitor<'_>, request: Request, then: Submitted, what: &str) -> Submitted {
+    apply(visitor, request).await.map_or_else(|failure| failed(what, &failure), |()| then)
 }
 
-/// Returns a redirect to a page that confirms the operation `what`; see [`Flash::of`].
-fn done(place: &Place, what: &str) -> Submitted {
+/// Returns the message that the operation `what` has failed.
+pub(super) fn failed(what: &str, failure: &Failure) -> Submitted {
+    Submitted::Failed(Flash { text: format!("{what} failed: {}", sentence(failure)), failure: Some(failure.status()) })
+}
+
+/// Returns the failure of a change that the current state does not allow.
+pub(super) fn conflict(why: impl Into<String>) -> Failure {
+    Failure::Other(StatusCode::CONFLICT, why.into())
+}
+
+/// Returns the failure of a change whose input is invalid.
+pub(super) fn invalid(why: impl Into<String>) -> Failure {
+    Failure::Other(StatusCode::UNPROCESSABLE_ENTITY, why.into())
+}
+
+/// Returns the failure of a call whose response has the wrong type.
+pub(super) fn unexpected() -> Failure {
+    Failure::Other(StatusCode::BAD_GATEWAY, "the agent returned an unexpected type of response".to_owned())
+}
+
+fn sentence(failure: &Failure) -> String {
+    format!("{}.", failure.to_string().trim_end_matches('.'))
+}
+
+/// Renders why a form was not saved. After a server error the write may still have been applied, so the wording differs.
+pub(super) fn unsaved(failure: &Failure) -> Markup {
+    let verdict = if failure.status().is_server_error() { "Saving failed: " } else { "Not saved: " };
+    html! { p.notice.bad role="alert" { strong { (verdict) } (sentence(failure)) } }
+}
+
+/// Returns a redirect to a page that confirms the operation `what`; see [`confirmation`].
+pub(super) fn done(place: &Place, what: &str) -> Submitted {
     let url = place.to_string();
     Submitted::Done(format!("{url}{}done={what}", if url.contains('?') { '&' } else { '?' }))
+}
+
+/// Returns the message that `?done=` selects.
+pub(super) fn confirmation(what: &[u8]) -> Option<&'static str> {
+    Some(match what {
+        b"saved" => "The key was saved.",
+        b"deleted" => "The key was deleted.",
+        b"restored" => "The key was rolled back.",
+        b"emptied" => "The folder was deleted.",
+        b"imported" => "The keys were imported.",
+        b"ended" => "The session has ended.",
+        b"paused" => "Maintenance has started.",
+        b"resumed" => "Maintenance has ended.",
+        b"deregistered" => "The registration was removed.",
+        b"left" => "The member was forced to leave.",
+        b"transferred" => "Leadership was transferred.",
+        b"stored" => "The changes were saved.",
+        b"removed" => "The record was deleted.",
+        _ => return None,
+    })
+}
+
+/// Renders a hidden field.
+pub(super) fn hidden(name: &str, value: impl Render) -> Markup {
+    html! { input type="hidden" name=(name) value=(value); }
+}
+
+/// Renders a hidden field with a user-supplied name. The name is percent-encoded, because browsers alter line breaks in fields.
+pub(super) fn hidden_name(field: &str, name: &str) -> Markup {
+    hidden(field, path::encode(name.as_bytes()))
+}
+
+/// Renders a labelled text area. `hint` is shown below it unless it is empty.
+pub(super) fn text_area(name: &str, label: &str, text: &str, rows: usize, hint: &str) -> Markup {
+    let described = (!hint.is_empty()).then(|| format!("{name}-hint"));
+    html! {
+        label for=(name) { (label) }
+        textarea id=(name) name=(name) rows=(rows) autocomplete="off" spellcheck="false" aria-describedby=[&described] {
+            // Browsers drop one leading newline.
+            "\n" (text)
+        }
+        @if let Some(id) = &described { p.hint id=(id) { (hint) } }
+    }
+}
+
+/// Renders a labelled one-line field. `hint` is shown below it unless it is empty.
+pub(super) fn text_field(name: &str, label: &str, text: &str, hint: &str) -> Markup {
+    let described = (!hint.is_empty()).then(|| format!("{name}-hint"));
+    html! {
+        label for=(name) { (label) }
+        input id=(name) type="text" name=(name) value=(text) autocomplete="off" autocapitalize="off" spellcheck="false"
+            aria-describedby=[&described];
+        @if let Some(id) = &described { p.hint id=(id) { (hint) } }
+    }
+}
+
+/// Renders the form in which the user types. The script does not replace the form if `is_unsaved` is set or the user has typed in it.
+pub(super) fn draft_form(place: &Place, is_unsaved: bool, fields: &Markup) -> Markup {
+    html! { form #editor method="post" action=(place) data-unsaved[is_unsaved] { (fields) } }
 }

@@ -9,7 +9,7 @@ use super::live::Cursor;
 use super::place::{Page, Place, Records};
 use super::reader::{Failure, Visitor};
 use super::render::Rendered;
-use super::send::{ICON, SCRIPT, STYLE, VERSION};
+use super::send::{EDITING_SCRIPT, EDITING_STYLE, ICON, SCRIPT, STYLE, VERSION};
 use super::sign_in;
 use super::widgets::{ROWS, clip};
 use lictor_api::params::Params;
@@ -24,12 +24,7 @@ pub(super) struct Flash {
 impl Flash {
     /// Returns the message that `?done=` selects.
     pub(super) fn of(params: &Params<'_>) -> Option<Self> {
-        let text = match params.first("done")? {
-            b"saved" => "The key was saved.",
-            b"deleted" => "The key was deleted.",
-            b"ended" => "The session has ended.",
-            _ => return None,
-        };
+        let text = super::forms::confirmation(params.first("done")?)?;
         Some(Self { text: text.to_owned(), failure: None })
     }
 }
@@ -42,8 +37,10 @@ pub(super) fn document(ui: &Ui, page: &Rendered, banner: &Markup, flash: Option<
         (title(page))
         link rel="icon" href=(ICON.url());
         link rel="stylesheet" href=(STYLE.url());
+        link rel="stylesheet" href=(EDITING_STYLE.url());
         // The script is not deferred, because it must hide content rendered without the tab's token before the first paint.
         script src=(SCRIPT.url()) {}
+        script src=(EDITING_SCRIPT.url()) defer {}
     };
     let body = html! {
         header {
@@ -145,9 +142,9 @@ fn section_of(page: &Page) -> Page {
     match page {
         Page::Services(_) => Page::Services(None),
         Page::Nodes(_) => Page::Nodes(None),
-        Page::Folder(_) | Page::Key(_) => Page::Folder(Key::new()),
+        Page::Folder(_) | Page::Key(_) | Page::KeyTool(..) => Page::Folder(Key::new()),
         Page::Locks(_) => Page::Locks(None),
-        Page::Access(..) => Page::Access(Records::Tokens, None),
+        Page::Access(..) | Page::AccessForm(..) => Page::Access(Records::Tokens, None),
         Page::Overview | Page::Activity | Page::Servers | Page::Find | Page::Unknown => page.clone(),
     }
 }

@@ -1,60 +1,157 @@
-//! The key/value pages: a folder's listing, with one of its keys or the form for a new key in the detail pane.
+//! The key/value pages: a folder's listing, one key with its editor, and the form for a new key.
 
-use lictor_core::api::kv::{Entry, Key};
+mod listing;
+mod transfer;
+
+use lictor_api::{path, text};
+use lictor_core::api::kv::{self, Entry, Key, PutMode};
+use lictor_core::id::Index;
 use maud::{Markup, html};
 
-use super::editor::{self, Draft};
+use super::editor::{self, Draft, Edit, Hold};
+use super::forms::{self, Form, Submitted, hidden};
 use super::locks;
-use super::place::{Page, Place};
-use super::reader::{Failure, Reader};
-use super::widgets::{
-    Content, Paged, Row, Search, confirmed, count, fact, link, list, moment, nothing, search_field, unread,
-};
-use lictor_api::text;
+use super::place::{KeyTool, Page, Place};
+use super::reader::{Failure, Reader, Visitor};
+use super::widgets::{Content, Search, confirmed, count, fact, link, moment};
+use crate::response::Refusal;
+pub(super) use transfer::export;
 
 /// The maximum number of folders in the breadcrumbs.
 const CRUMBS: usize = 16;
 
-/// Renders a folder's listing and the form for a new key in that folder.
-pub(super) async fn folder(reader: &Reader<'_>, prefix: &Key, draft: Option<&Draft>) -> Content {
-    let listing = listing(reader, prefix, None).await;
-    let mut content = Content::new("New key", &editor::for_new_key(reader.place, prefix, draft));
-    content.title = if prefix.is_empty() { "Keys".to_owned() } else { text(prefix) };
-    content.status = draft.map_or(content.status, Draft::status);
-    content.beside("keys", &listing, draft.is_some())
+/// Renders a folder's listing.
+pub(super) async fn folder(reader: &Reader<'_>, prefix: &Key) -> Content {
+    let (place, tool) = (reader.place, |tool| reader.place.to(Page::KeyTool(tool, prefix.clone())));
+    let body = html! {
+        div.buttons.tools {
+            a.button.primary href=(tool(KeyTool::New)) { "New key" }
+            a.button href=(tool(KeyTool::Import)) { "Import" }
+            a.button #export href=(tool(KeyTool::Export)) download=(transfer::file_name(prefix)) { "Export" }
+            @if !prefix.is_empty() { a.button href=(tool(KeyTool::Delete)) { "Delete folder…" } }
+        }
+        (listing::render(reader, prefix).await)
+    };
+    match prefix.split_last() {
+        Some((_, name)) => below(place, &folder_of(&prefix.slice(..name.len())), Content::new(&text(prefix), &body)),
+        None => Content::new("Keys", &body),
+    }
 }
 
-/// Renders a key and the listing of its folder.
+/// Renders a key with its editor. `draft` is an edit that was not saved.
 pub(super) async fn key(reader: &Reader<'_>, key: &Key, draft: Option<&Draft>) -> Content {
-    let folder = folder_of(key);
-    let (listing, entry) = tokio::join!(listing(reader, &folder, Some(key)), reader.entry(key));
     let place = reader.place;
-    let mut content = match (&entry, draft) {
+    let mut content = match (&reader.entry(key).await, draft) {
         (Err(failure), None) => Content::failed(failure),
         (Err(_), Some(draft)) => Content::new(&text(key), &editor::for_draft(place, draft)),
         (Ok(None), _) => {
             let body = html! {
                 p.lead { "This key does not exist, or your token is not allowed to read it." }
-                (editor::for_key(place, None, draft))
+                (editor::for_key(place, key, None, draft))
             };
             Content::new(&text(key), &body)
         }
         (Ok(Some(entry)), _) => {
-            let fields = html! {
-                input type="hidden" name="do" value="delete";
-                input type="hidden" name="index" value=(entry.modify_index.0);
-            };
+            let fields = html! { (hidden("do", "delete")) (hidden("index", entry.modify_index.0)) };
             let body = html! {
                 (facts(reader, entry).await)
-                (editor::for_key(place, Some(entry), draft))
-                (confirmed(place, "Delete this key", "This cannot be undone.", &fields))
+                (editor::for_key(place, key, Some(entry), draft))
+                div.actions.last { (confirmed(place, "Delete this key", "Applications that read this key will no longer find it.", &fields)) }
             };
             Content::new(&text(key), &body)
         }
     };
     content.status = draft.map_or(content.status, Draft::status);
-    content.body = html! { p.up { (link(&place.to(Page::Folder(folder)), "Back to the folder")) } (content.body) };
-    content.beside("keys", &listing, true)
+    below(place, &folder_of(key), content)
+}
+
+/// Renders the page of a tool.
+pub(super) async fn tool(reader: &Reader<'_>, tool: KeyTool, name: &Key) -> Result<Content, Failure> {
+    match tool {
+        KeyTool::New => Ok(new_key(reader.place, name, None)),
+        KeyTool::Import => Ok(transfer::import_page(reader.place, name)),
+        KeyTool::Delete => transfer::delete_page(reader, name).await,
+        // An export is a file, which `export` sends.
+        KeyTool::Export => Ok(Content::missing("page")),
+    }
+}
+
+fn new_key(place: &Place, prefix: &Key, draft: Option<&Draft>) -> Content {
+    let content = Content::new("New key", &editor::for_new_key(place, prefix, draft));
+    below(place, prefix, Content { status: draft.map_or(content.status, Draft::status), ..content })
+}
+
+/// Puts the breadcrumbs of `folder` above some content.
+fn below(place: &Place, folder: &Key, content: Content) -> Content {
+    Content { body: html! { (crumbs(place, folder)) (content.body) }, ..content }
+}
+
+/// Handles the forms on a key's page.
+pub(super) async fn submit(visitor: Visitor<'_>, name: &Key, form: &Form<'_>) -> Result<Submitted, Refusal> {
+    if form.action() == "delete" {
+        let request = kv::Request::Delete { key: name.clone(), cas: Some(Index(form.number("index")?)) };
+        let then = forms::done(&visitor.place.to(Page::Folder(folder_of(name))), "deleted");
+        return Ok(forms::change(visitor, request.into(), then, "Deleting the key").await);
+    }
+    Ok(match save(visitor, name, form).await? {
+        Some(draft) => Submitted::Shown(key(&Reader::new(visitor), name, Some(&draft)).await),
+        None => forms::done(visitor.place, "saved"),
+    })
+}
+
+/// Handles the form for a new key.
+pub(super) async fn create(visitor: Visitor<'_>, form: &Form<'_>) -> Result<Submitted, Refusal> {
+    // Normalize the name. The API redirects names such as `/a` and `a//b`, so such a key would be unreachable.
+    let path = [b"/", form.optional("key")?.as_bytes()].concat();
+    let key = Key::from(path::clean(&path).unwrap_or(path)).slice(1..);
+    Ok(match save(visitor, &key, form).await? {
+        Some(draft) => Submitted::Shown(new_key(visitor.place, &folder_of(&key), Some(&draft))),
+        None => forms::done(&visitor.place.to(Page::Key(key)), "saved"),
+    })
+}
+
+/// Saves the editor's contents. Returns them as a draft if they were not saved.
+async fn save(visitor: Visitor<'_>, key: &Key, form: &Form<'_>) -> Result<Option<Draft>, Refusal> {
+    let edit = Edit::submitted(form)?;
+    let hold = match (form.action(), edit.json_error(key)) {
+        _ if key.is_empty() => Hold::Failed(forms::invalid("the key has no name")),
+        ("review", _) => Hold::Review,
+        ("", Some(why)) => Hold::InvalidJson(why),
+        ("" | "force", _) => {
+            let (value, mode) = (edit.value().into(), PutMode::Cas(edit.index));
+            match visitor.write(kv::Request::Put { key: key.clone(), value, flags: edit.flags, mode }.into()).await {
+                Ok(true) => return Ok(None),
+                Ok(false) => Hold::Conflict,
+                Err(failure) => Hold::Failed(failure),
+            }
+        }
+        _ => return Err(forms::malformed()),
+    };
+    Ok(Some(Draft { key: key.clone(), edit, hold }))
+}
+
+/// Handles the form on a tool's page.
+pub(super) async fn submit_tool(
+    visitor: Visitor<'_>,
+    tool: KeyTool,
+    name: &Key,
+    form: &Form<'_>,
+) -> Result<Submitted, Refusal> {
+    match tool {
+        KeyTool::Import => transfer::import(visitor, name, form).await,
+        KeyTool::Delete if name.ends_with(b"/") => Ok(transfer::delete(visitor, name, form.number("seen")?).await),
+        _ => Err(forms::malformed()),
+    }
+}
+
+/// Formats a number of bytes, such as `1.5 KiB`.
+fn size(bytes: usize) -> String {
+    let tenths = |shift: u32| bytes.saturating_mul(10) >> shift;
+    match bytes {
+        ..1024 => format!("{bytes} B"),
+        1024..1_048_576 => format!("{}.{} KiB", tenths(10) / 10, tenths(10) % 10),
+        _ => format!("{}.{} MiB", tenths(20) / 10, tenths(20) % 10),
+    }
 }
 
 /// Returns `name` with a trailing slash if there are keys with that prefix and `name` itself is not a key.
@@ -74,40 +171,6 @@ pub(super) async fn search(reader: &Reader<'_>, prefix: &Key) -> Result<Vec<Key>
     let (search, start) = (Search::of(reader.place), prefix.len());
     let is_found = move |key: &Key| search.matches(&String::from_utf8_lossy(key.get(start..).unwrap_or_default()));
     reader.sift(reader.keys(prefix, "").await?, is_found).await
-}
-
-/// Renders one page of a folder's listing. With a search, lists the matching keys at any depth below the folder.
-async fn listing(reader: &Reader<'_>, prefix: &Key, opened: Option<&Key>) -> Markup {
-    let place = reader.place;
-    let is_search = !place.search.is_empty();
-    let keys = if is_search { search(reader, prefix).await } else { reader.keys(prefix, "/").await };
-    let keys = match keys {
-        Ok(keys) => keys,
-        Err(failure) => return html! { (crumbs(place, prefix)) (unread(&failure)) },
-    };
-    let row = |key: &Key| {
-        let name = if key == prefix {
-            "(key with the same name as this folder)".to_owned()
-        } else {
-            text(key.get(prefix.len()..).unwrap_or(key))
-        };
-        let is_folder = !is_search && key != prefix && key.ends_with(b"/");
-        let to = match is_folder {
-            true => place.to(Page::Folder(key.clone())),
-            false if folder_of(key) == prefix => place.beside(Page::Key(key.clone())),
-            false => place.to(Page::Key(key.clone())),
-        };
-        let icon = html! { span.icon.(if is_folder { "folder" } else { "file" }) aria-hidden="true" {} };
-        Row { icon, is_current: opened == Some(key), ..Row::new(to, &name) }
-    };
-    let paged = Paged::list(place, &keys);
-    html! {
-        (search_field(place, "Search this folder and its subfolders"))
-        (crumbs(place, prefix))
-        @if keys.is_empty() { (nothing(place, "keys")) }
-        (list(&paged.rows.iter().map(row).collect::<Vec<_>>()))
-        (paged.links)
-    }
 }
 
 /// Renders the breadcrumbs: links to a folder and its ancestors.

@@ -10,6 +10,7 @@ use lictor_core::id::SessionId;
 use maud::{Markup, html};
 use uuid::Uuid;
 
+use super::forms::hidden;
 use super::place::{Page, Place};
 use super::reader::{Failure, Reader};
 use super::widgets::{
@@ -20,7 +21,7 @@ use lictor_api::text;
 
 type Sessions<'s> = BTreeMap<SessionId, &'s Session>;
 
-/// Renders the list of sessions. The detail pane shows the `opened` session, or else all locks.
+/// Renders the `opened` session, or else all locks and sessions.
 pub(super) async fn page(reader: &Reader<'_>, opened: Option<Uuid>) -> Result<Content, Failure> {
     let (place, search) = (reader.place, Search::of(reader.place));
     let mut sessions = reader.sessions().await?;
@@ -43,33 +44,28 @@ pub(super) async fn page(reader: &Reader<'_>, opened: Option<Uuid>) -> Result<Co
     let has_key = |lock: &Entry| search.matches(&String::from_utf8_lossy(&lock.key));
     let shown = |locks: &[&Arc<Entry>]| failure.as_ref().map_or_else(|| lock_table(reader, locks, &by_id), unread);
 
-    let beside = match opened.map(SessionId) {
-        Some(id) => {
-            by_id.get(&id).map_or_else(|| Content::missing("session"), |one| session(reader, one, &shown(held_by(id))))
-        }
-        None => {
-            let is_of_named =
-                |lock: &Entry| lock.session.and_then(|id| by_id.get(&id)).is_some_and(|one| is_named(one));
-            let found: Vec<_> = locks.iter().filter(|lock| has_key(lock) || is_of_named(lock)).collect();
-            Content::new("Locks", &shown(&found))
-        }
-    };
+    if let Some(id) = opened.map(SessionId) {
+        let found = by_id.get(&id).map(|one| session(reader, one, &shown(held_by(id))));
+        return Ok(found.unwrap_or_else(|| Content::missing("session")));
+    }
+    let is_of_named = |lock: &Entry| lock.session.and_then(|id| by_id.get(&id)).is_some_and(|one| is_named(one));
+    let found_locks: Vec<_> = locks.iter().filter(|lock| has_key(lock) || is_of_named(lock)).collect();
     let found = sessions.iter().filter(|one| is_named(one) || held_by(one.id).iter().any(|lock| has_key(lock)));
     let found: Vec<_> = found.collect();
     let paged = Paged::list(place, &found);
     let rows = paged.rows.iter().map(|one| Row {
-        is_current: opened == Some(one.id.0),
         figure: if held_by(one.id).is_empty() { String::new() } else { count(held_by(one.id).len(), "lock") },
-        ..row(place.beside(Page::Locks(Some(one.id.0))), one)
+        ..row(place.to(Page::Locks(Some(one.id.0))), one)
     });
-    let list = html! {
+    let body = html! {
         (search_field(place, "Filter by session, node or key"))
+        (shown(&found_locks))
         (heading("Sessions", found.len()))
         @if found.is_empty() { (nothing(place, "sessions")) }
         (list(&rows.collect::<Vec<_>>()))
         (paged.links)
     };
-    Ok(beside.beside("sessions", &list, opened.is_some()))
+    Ok(Content::new("Locks", &body))
 }
 
 /// Returns the row of a session in a list.
@@ -101,13 +97,13 @@ fn lock_table(reader: &Reader<'_>, locks: &[&Arc<Entry>], sessions: &Sessions<'_
             tr {
                 td { (link(&place.to(Page::Key(lock.key.clone())), &text(&lock.key))) }
                 td { (holder(place, id, session)) }
-                td.num { (moment(session.and_then(|session| reader.time_of(session.create_index)))) }
+                td.num.optional { (moment(session.and_then(|session| reader.time_of(session.create_index)))) }
                 td.num { (moment(reader.time_of(lock.modify_index))) }
-                td.num { (lock.lock_index) }
+                td.num.optional { (lock.lock_index) }
             }
         }
     };
-    html! { (table("Locks", &["Key", "Holder", "Session created", "Last locked or written", "Lock index"], &rows)) (paged.links) }
+    html! { (table("Locks", &["Key", "Holder", "~Session created", "Last locked or written", "~Lock index"], &rows)) (paged.links) }
 }
 
 fn session(reader: &Reader<'_>, session: &Session, locks: &Markup) -> Content {
@@ -132,7 +128,7 @@ fn session(reader: &Reader<'_>, session: &Session, locks: &Markup) -> Content {
         }
         h2 { "Locks" }
         (locks)
-        (confirmed(place, "End this session", &consequence, &html! { input type="hidden" name="do" value="end"; }))
+        div.actions.last { (confirmed(place, "End this session", &consequence, &hidden("do", "end"))) }
     };
     Content::new(&name_of(session), &body)
 }

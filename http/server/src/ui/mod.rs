@@ -9,7 +9,7 @@
 //! | `reader` | the calls that a page makes, and waiting for their results to change |
 //! | `render` | rendering the page for a URL |
 //! | `live` | live updates by long polling |
-//! | `forms` | form submissions |
+//! | `forms`, `actions` | form submissions; actions on nodes, instances and servers |
 //! | `blocked` | `http_config.block_endpoints` for the calls of pages and forms |
 //! | `clock` | the wall-clock time at which an index was reached |
 //! | `frame`, `banner` | the layout around each page; the banner that shows whether writes work |
@@ -20,6 +20,7 @@
 //! | `send` | responses, including the style sheet and the script |
 
 mod access;
+mod actions;
 mod activity;
 mod banner;
 mod blocked;
@@ -64,7 +65,7 @@ use frame::Flash;
 use lictor_api::params::Params;
 use lictor_api::restrictions::Restrictions;
 use live::Cursor;
-use place::{Page, Place};
+use place::{KeyTool, Page, Place};
 use reader::Visitor;
 
 /// The maximum number of pages that are rendered concurrently. Each holds the replies to its calls in memory.
@@ -86,6 +87,8 @@ pub(crate) struct Ui {
     options: UiOptions,
     datacenter: String,
     has_access_control: bool,
+    /// The primary datacenter, which stores policies and roles.
+    acl_datacenter: Option<String>,
     restrictions: Restrictions,
     clock: Arc<Clock>,
     renderings: Semaphore,
@@ -134,6 +137,7 @@ impl Ui {
             datacenter: options.datacenter.clone(),
             has_access_control: options.acl_datacenter.is_some(),
             restrictions: options.restrictions.clone(),
+            acl_datacenter: options.acl_datacenter.clone(),
             clock,
             renderings: Semaphore::new(RENDERINGS),
             watchers: Semaphore::new(WATCHERS),
@@ -169,6 +173,9 @@ impl Ui {
         {
             return send::see_other(&place.to(Page::Folder(folder)).to_string());
         }
+        if !is_post && let Page::KeyTool(KeyTool::Export, prefix) = &place.page {
+            return keys::export(visitor, prefix, visit.client).await;
+        }
         if !is_post && let Some(seen) = Cursor::of(visit.headers) {
             return match live::follow(visitor, seen).await {
                 Some(update) => send::page(StatusCode::OK, update, &self.memory, visit.client).await,
@@ -179,14 +186,14 @@ impl Ui {
             false => (None, Flash::of(&params)),
             true => match forms::submit(visitor, visit.form).await {
                 Ok(Submitted::Done(url)) => return send::see_other(&url),
-                Ok(Submitted::Unsaved(draft)) => (Some(draft), None),
+                Ok(Submitted::Shown(draft)) => (Some(draft), None),
                 Ok(Submitted::Failed(flash)) => (None, Some(flash)),
                 Err(refusal) => return refusal.into_response(),
             },
         };
         // Render the page last, so that nothing is awaited while it holds memory that is not charged to the pool.
         let banner = Banner::new(visitor).render().await;
-        let page = render::render(visitor, draft.as_ref()).await;
+        let page = render::render(visitor, draft).await;
         let status = flash.as_ref().and_then(|flash| flash.failure).unwrap_or(page.content.status);
         let document = frame::document(self, &page, &banner, flash.as_ref(), Cursor::new(&banner, &page));
         send::page(status, document, &self.memory, visit.client).await

@@ -127,7 +127,7 @@ async fn node(reader: &Reader<'_>, node: &str) -> Result<Content, Failure> {
             @if !node.id.is_empty() { (fact("ID", html! { code { (name(&node.id)) } })) }
             (metadata(&node.meta))
         }
-        // ACTIONS node
+        div.actions { (super::actions::of_node(reader, node, &checks)) }
         (heading("Checks", checks.len()))
         @if checks.is_empty() {
             p.empty { "This node has no health checks, so its health is unknown." }

@@ -32,13 +32,39 @@ pub(super) enum Page {
     /// The keys with a prefix that is empty or ends with a slash.
     Folder(Key),
     Key(Key),
+    /// A tool for a folder or a key.
+    KeyTool(KeyTool, Key),
     /// Sessions and their locks.
     Locks(Option<Uuid>),
     Servers,
     Access(Records, Option<Uuid>),
+    /// The form that edits an ACL record, or creates one.
+    AccessForm(Records, Option<Uuid>),
     /// The results of the combined search over services, nodes and keys.
     Find,
     Unknown,
+}
+
+/// A page under `keys/`. The folder or key is given as `?name=`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum KeyTool {
+    New,
+    Import,
+    Export,
+    Delete,
+}
+
+impl KeyTool {
+    const ALL: [Self; 4] = [Self::New, Self::Import, Self::Export, Self::Delete];
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::New => "new",
+            Self::Import => "import",
+            Self::Export => "export",
+            Self::Delete => "delete",
+        }
+    }
 }
 
 /// A kind of ACL record.
@@ -109,13 +135,21 @@ impl Place {
                     key => Page::Key(Key::copy_from_slice(key)),
                 },
             },
+            b"keys" => {
+                let tool = KeyTool::ALL.into_iter().find(|tool| tool.name().as_bytes() == rest)?;
+                Page::KeyTool(tool, Key::copy_from_slice(odd_name.unwrap_or_default()))
+            }
             b"locks" => Page::Locks(id(rest)?),
             b"servers" => Page::Servers,
             b"acls" => {
                 let (kind, rest) = split(rest);
                 let records =
                     Records::ALL.into_iter().find(|records| kind.is_empty() || records.name().as_bytes() == kind);
-                Page::Access(records?, id(rest)?)
+                match split(rest) {
+                    (b"create", b"") => Page::AccessForm(records?, None),
+                    (record, b"edit") => Page::AccessForm(records?, id(record)?),
+                    _ => Page::Access(records?, id(rest)?),
+                }
             }
             b"find" => Page::Find,
             _ => return None,
@@ -147,7 +181,7 @@ impl Place {
     pub(super) fn to(&self, page: Page) -> Self {
         let name_bytes = match &page {
             Page::Services(Some(name)) | Page::Nodes(Some(name)) => name.len(),
-            Page::Folder(key) | Page::Key(key) => key.len(),
+            Page::Folder(key) | Page::Key(key) | Page::KeyTool(_, key) => key.len(),
             _ => 0,
         };
         Self::new(&self.datacenter, if name_bytes > NAME_BYTES { Page::Unknown } else { page })
@@ -196,6 +230,9 @@ impl Place {
             Page::Nodes(name) => named("nodes", name.as_deref()),
             Page::Folder(prefix) => of_key(prefix, ""),
             Page::Key(key) => of_key(key, "/edit"),
+            Page::KeyTool(tool, key) => (format!("keys/{}", tool.name()), (!key.is_empty()).then_some(&key[..])),
+            Page::AccessForm(records, None) => (format!("acls/{}/create", records.name()), None),
+            Page::AccessForm(records, Some(id)) => (format!("acls/{}/{id}/edit", records.name()), None),
             Page::Locks(id) => with_id("locks", id),
             Page::Overview => named("overview", None),
             Page::Activity => named("activity", None),

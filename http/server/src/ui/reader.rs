@@ -68,9 +68,14 @@ impl Visitor<'_> {
         }
     }
 
+    /// Makes a call for a form, without a timeout, and without recording it as a source of the page.
+    pub(super) async fn send(&self, request: Request) -> Result<Response, Failure> {
+        Ok((self.ui.call)(self.call(request)).await?)
+    }
+
     /// Sends a write. Returns whether it was applied.
     pub(super) async fn write(&self, request: Request) -> Result<bool, Failure> {
-        Ok((self.ui.call)(self.call(request)).await? == Response::Done(true))
+        Ok(self.send(request).await? == Response::Done(true))
     }
 }
 
@@ -96,7 +101,7 @@ impl Failure {
         !matches!(self, Self::Other(..))
     }
 
-    fn unavailable(why: &str) -> Self {
+    pub(super) fn unavailable(why: &str) -> Self {
         Self::Other(StatusCode::SERVICE_UNAVAILABLE, why.to_owned())
     }
 }
@@ -280,11 +285,19 @@ impl<'r> Reader<'r> {
         take!(reply, Response::KvEntries(read) => read.value.into_iter().next())
     }
 
+    pub(super) async fn stale_entry(&self, key: &Key) -> Result<Option<Arc<Entry>>, Failure> {
+        let request = kv::Request::Get { key: key.clone(), read: stale() };
+        take!(self.read(request.into()), Response::KvEntries(read) => read.value.into_iter().next())
+    }
+
+    pub(super) async fn entries(&self, prefix: &Key) -> Result<Entries, Failure> {
+        let request = kv::Request::List { prefix: prefix.clone(), read: stale() };
+        take!(self.read(request.into()), Response::KvEntries(read) => read.value)
+    }
+
     /// Returns all locked keys. The API cannot list only those, so this reads all keys and filters them.
     pub(super) async fn locks(&self) -> Result<Entries, Failure> {
-        let request = kv::Request::List { prefix: Key::new(), read: stale() };
-        let all = take!(self.read(request.into()), Response::KvEntries(read) => read.value)?;
-        self.sift(all, |entry| entry.session.is_some()).await
+        self.sift(self.entries(&Key::new()).await?, |entry| entry.session.is_some()).await
     }
 
     pub(super) async fn sessions(&self) -> Result<Vec<Arc<Session>>, Failure> {
@@ -363,7 +376,7 @@ impl<'r> Reader<'r> {
         take!(self.look(request.into()), Response::Autopilot(settings) => settings)
     }
 
-    async fn read(&self, request: Request) -> Result<Response, Failure> {
+    pub(super) async fn read(&self, request: Request) -> Result<Response, Failure> {
         self.call(request, READ_TIMEOUT).await
     }
 

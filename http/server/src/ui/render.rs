@@ -7,7 +7,6 @@ use lictor_core::api::acl::{Query, Records};
 use maud::Markup;
 use tokio::time::Instant;
 
-use super::editor::Draft;
 use super::place::Page;
 use super::reader::{Failure, POLL, Reader, Sources, Visitor};
 use super::widgets::Content;
@@ -31,19 +30,20 @@ pub(super) struct Rendered {
     pub(super) rest: Duration,
 }
 
-/// Renders a page. `draft` is an edit that could not be saved.
-pub(super) async fn render(visitor: Visitor<'_>, draft: Option<&Draft>) -> Rendered {
+/// Renders a page. `draft` is the response to a form, which takes the place of the page's content.
+pub(super) async fn render(visitor: Visitor<'_>, draft: Option<Content>) -> Rendered {
+    let has_draft = draft.is_some();
     let _turn = visitor.ui.renderings.acquire().await;
     let (start, reader) = (Instant::now(), Reader::new(visitor));
     let (content, token, datacenters) =
         tokio::join!(content(&reader, draft), token_name(&reader), reader.datacenters());
     let content = match (content, &token) {
         // Never discard a draft, even if the token was rejected.
-        (Ok(content), _) if draft.is_some() => content,
+        (Ok(content), _) if has_draft => content,
         (_, Err(failure @ Failure::UnknownToken)) => Content::failed(failure),
         (content, _) => content.unwrap_or_else(|failure| Content::failed(&failure)),
     };
-    let is_anonymous = visitor.ui.has_access_control && visitor.token.is_empty() && draft.is_none();
+    let is_anonymous = visitor.ui.has_access_control && visitor.token.is_empty() && !has_draft;
     let content = if is_anonymous { sign_in::for_anonymous(&reader, content).await } else { content };
     let bar = frame::bar(visitor, &token, &datacenters.unwrap_or_default());
     let sources = reader.into_sources();
@@ -52,14 +52,19 @@ pub(super) async fn render(visitor: Visitor<'_>, draft: Option<&Draft>) -> Rende
     Rendered { bar, content, sources, rest: rest.clamp(SHORTEST_REST, LONGEST_REST) }
 }
 
-async fn content(reader: &Reader<'_>, draft: Option<&Draft>) -> Result<Content, Failure> {
+async fn content(reader: &Reader<'_>, draft: Option<Content>) -> Result<Content, Failure> {
+    if let Some(draft) = draft {
+        return Ok(draft);
+    }
     let page = match &reader.place.page {
         Page::Overview => overview::page(reader).boxed(),
         Page::Activity => activity::page(reader).boxed(),
         Page::Services(name) => services::page(reader, name.as_deref()).boxed(),
         Page::Nodes(name) => nodes::page(reader, name.as_deref()).boxed(),
-        Page::Folder(prefix) => keys::folder(reader, prefix, draft).map(Ok).boxed(),
-        Page::Key(key) => keys::key(reader, key, draft).map(Ok).boxed(),
+        Page::Folder(prefix) => keys::folder(reader, prefix).map(Ok).boxed(),
+        Page::Key(key) => keys::key(reader, key, None).map(Ok).boxed(),
+        Page::KeyTool(tool, name) => keys::tool(reader, *tool, name).boxed(),
+        Page::AccessForm(records, id) => access::form_page(reader, *records, *id).boxed(),
         Page::Locks(id) => locks::page(reader, *id).boxed(),
         Page::Servers => servers::page(reader).map(Ok).boxed(),
         Page::Access(records, id) => access::page(reader, *records, *id).boxed(),

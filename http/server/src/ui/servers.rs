@@ -8,6 +8,7 @@ use lictor_core::config::BUILD_TAG;
 use lictor_core::duration;
 use maud::{Markup, html};
 
+use super::actions;
 use super::banner::{ailment, is_server, raft_address};
 use super::health::Status;
 use super::place::{Page, Place};
@@ -30,7 +31,7 @@ pub(super) async fn page(reader: &Reader<'_>) -> Content {
                 h2 { "Members" }
                 p.empty { "Only the agents of " (reader.place.datacenter) " can list the members of its gossip pool." }
             },
-            Ok(pool) => (members(reader.place, pool)),
+            Ok(pool) => (members(reader, pool)),
             Err(failure) => { h2 { "Members" } (unread(&failure)) },
         }
     };
@@ -41,7 +42,7 @@ async fn servers(reader: &Reader<'_>, pool: &[Member]) -> Markup {
     let place = reader.place;
     let has_leader = matches!(reader.leader().await, Ok(Some(_)));
     if has_leader && let (Ok(health), settings) = tokio::join!(reader.server_health(), reader.autopilot()) {
-        return html! { (health_table(place, &health)) @if let Ok(settings) = settings { (autopilot(&settings)) } };
+        return html! { (health_table(reader, &health)) @if let Ok(settings) = settings { (autopilot(&settings)) } };
     }
     let servers = match reader.raft_servers().await {
         Ok(servers) => servers,
@@ -76,7 +77,8 @@ async fn servers(reader: &Reader<'_>, pool: &[Member]) -> Markup {
     }
 }
 
-fn health_table(place: &Place, health: &Health) -> Markup {
+fn health_table(reader: &Reader<'_>, health: &Health) -> Markup {
+    let place = reader.place;
     let newest = health.servers.iter().map(|server| server.last_index.0).max().unwrap_or(0);
     let mut servers: Vec<_> = health.servers.iter().take(ROWS).collect();
     servers.sort_by_key(|server| (server.healthy, &server.node));
@@ -89,7 +91,7 @@ fn health_table(place: &Place, health: &Health) -> Markup {
                 }
                 td { @if server.leader { strong { (role(true, true)) } } @else { (role(false, server.voter)) } }
                 td { @if server.healthy { "healthy" } @else { span.ailing { (ailment(server)) } } }
-                td.num {
+                td.num.optional {
                     @match usize::try_from(newest - server.last_index.0).unwrap_or(usize::MAX) {
                         // A new leader does not know the last index of a server that has not responded to it.
                         _ if server.last_index.0 == 0 => "unknown",
@@ -98,12 +100,13 @@ fn health_table(place: &Place, health: &Health) -> Markup {
                         lag => { (number(lag)) " entries" },
                     }
                 }
-                td.num { @if server.last_term.0 > 0 { (server.last_term.0) } }
-                td.num { (server.address.to_string()) }
+                td.num.optional { @if server.last_term.0 > 0 { (server.last_term.0) } }
+                td.num.optional { (server.address.to_string()) }
+                td { (actions::of_server(reader, server)) }
             }
         }
     };
-    table("Servers", &["Server", "Role", "Health (autopilot)", "Lag", "Term", "Address"], &rows)
+    table("Servers", &["Server", "Role", "Health (autopilot)", "~Lag", "~Term", "~Address", "Action"], &rows)
 }
 
 fn server_link(place: &Place, node: Option<&str>, address: SocketAddr) -> Markup {
@@ -172,7 +175,8 @@ const fn state_of(member: &Member) -> (Status, &'static str) {
     }
 }
 
-fn members(place: &Place, mut members: Vec<Member>) -> Markup {
+fn members(reader: &Reader<'_>, mut members: Vec<Member>) -> Markup {
+    let place = reader.place;
     let search = Search::of(place);
     members.retain(|member| search.matches(&member.name) || search.matches(&member.address.to_string()));
     members.sort_by_key(|member| (member.status == MemberStatus::Left, state_of(member).0, !is_server(member)));
@@ -182,10 +186,11 @@ fn members(place: &Place, mut members: Vec<Member>) -> Markup {
             @let (status, state) = state_of(member);
             tr data-key=(name(&member.name)) {
                 td { (status.icon()) " " (link(&place.node(&member.name), &member.name)) }
-                td.num { (SocketAddr::new(member.address, member.port).to_string()) }
+                td.num.optional { (SocketAddr::new(member.address, member.port).to_string()) }
                 td { @if is_server(member) { "server" } @else { "client" } }
                 td { (state) }
-                td.num { (name(member.tags.get(BUILD_TAG).map_or("", String::as_str))) }
+                td.num.optional { (name(member.tags.get(BUILD_TAG).map_or("", String::as_str))) }
+                td { (actions::of_member(reader, member)) }
             }
         }
     };
@@ -195,7 +200,7 @@ fn members(place: &Place, mut members: Vec<Member>) -> Markup {
         @if members.is_empty() {
             (nothing(place, "members"))
         } @else {
-            (table("Members", &["Member", "Address", "Type", "State", "Version"], &rows))
+            (table("Members", &["Member", "~Address", "Type", "State", "~Version", "Action"], &rows))
         }
         (paged.links)
     }

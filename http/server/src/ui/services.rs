@@ -201,7 +201,7 @@ fn instance(reader: &Reader<'_>, onsets: &Onsets, instance: &Instance) -> Markup
                         @if !service.meta.is_empty() { dl { (metadata(&service.meta)) } }
                     }
                 }
-                // ACTIONS instance
+                div.actions.below { (super::actions::of_instance(reader, instance)) }
             }
         }
     }

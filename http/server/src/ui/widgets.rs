@@ -53,17 +53,6 @@ impl Content {
         };
         Self { status: failure.status(), ..Self::new(title, &html! { (unread(failure)) p.soft { (advice) } }) }
     }
-
-    /// Places this content in the detail pane next to a list. Narrow screens hide the list if `is_opened` is set.
-    pub(super) fn beside(self, label: &str, list: &Markup, is_opened: bool) -> Self {
-        let body = html! {
-            div.panes.opened[is_opened] {
-                section.master aria-label={ "List of " (label) } data-key=(label) { (list) }
-                div.detail { (self.body) }
-            }
-        };
-        Self { body, ..self }
-    }
 }
 
 /// Renders a notice that explains why a read failed.

@@ -119,6 +119,12 @@ impl Prefixes {
         starting_with(&self.prefixes, prefix).chain(starting_with(&self.names, prefix)).map(|(_, access)| *access)
     }
 
+    /// Returns each rule: its name or prefix, whether that is a prefix, and its access.
+    pub fn rules(&self) -> impl Iterator<Item = (&[u8], bool, Access)> {
+        let prefixes = self.prefixes.iter().map(|(prefix, access)| (&prefix[..], true, *access));
+        prefixes.chain(self.names.iter().map(|(name, access)| (&name[..], false, *access)))
+    }
+
     /// Adds the rules of another token. Where both have one for the same name or prefix, the stricter counts.
     fn merge(&mut self, other: Self) {
         for (into, rules) in [(&mut self.prefixes, other.prefixes), (&mut self.names, other.names)] {

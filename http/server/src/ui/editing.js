@@ -1,0 +1,147 @@
+// The script for the forms that change data: JSON highlighting in the key editor, buttons that select an action, import and export.
+// The agent checks every form again, so nothing here is needed for safety.
+"use strict";
+
+(() => {
+  /** The length above which a value is checked but not highlighted, so that typing stays fast. */
+  const HIGHLIGHTED_CHARS = 64_000;
+  /** The size of the largest file that is loaded into the import form. */
+  const IMPORT_BYTES = 2 << 20;
+  /** A JSON string with the colon that makes it a member name, or a number or a literal. */
+  const JSON_TOKEN = /("(?:[^"\\\n]|\\.)*"?)(\s*:)?|-?\d[\d.eE+-]*|\b(?:true|false|null)\b/g;
+
+  /** Returns the functions that lictor.js exports. */
+  function lictor() {
+    /** @typedef {{token(): string, go(url: string, options: {form: URLSearchParams}): void}} Exports */
+    return /** @type {{lictor: Exports}} */ (/** @type {unknown} */ (window)).lictor;
+  }
+
+  /** @param {string} className @param {string} textContent @param {string} tag */
+  function element(className, textContent, tag = "span") {
+    return Object.assign(document.createElement(tag), { className, textContent });
+  }
+
+  /** Shows an error above the page. @param {string} text */
+  function fail(text) {
+    document.getElementById("flash")?.replaceChildren(element("notice bad", text, "p"));
+    scrollTo(0, 0);
+  }
+
+  // JSON
+
+  /** Returns a text as nodes whose classes say what each JSON token is. @param {string} text */
+  function highlighted(text) {
+    const nodes = document.createDocumentFragment();
+    let end = 0;
+    for (const match of text.matchAll(JSON_TOKEN)) {
+      const [whole, string, colon] = match;
+      const token = string ?? whole;
+      nodes.append(text.slice(end, match.index), element(colon ? "member" : string ? "string" : "literal", token));
+      end = match.index + token.length;
+    }
+    // A `pre` does not show an empty last line, but a text area does.
+    nodes.append(`${text.slice(end)}\n`);
+    return nodes;
+  }
+
+  /** @param {string} text */
+  function verdict(text) {
+    try {
+      JSON.parse(text.replace(/^\uFEFF/, ""));
+      return "Valid JSON";
+    } catch (error) {
+      return `Not valid JSON: ${/** @type {Error} */ (error).message}`;
+    }
+  }
+
+  /** Highlights and checks the editor's value if it should be JSON. */
+  function paint() {
+    const [area, colours, syntax, name] = ["value", "colours", "syntax", "key"].map((id) => document.getElementById(id));
+    if (!(area instanceof HTMLTextAreaElement && area.parentElement && colours && syntax)) return;
+    const isNewJson = name instanceof HTMLInputElement && (/\.json$/i.test(name.value) || /^\s*\{/.test(area.value));
+    const isJson = area.value !== "" && (isNewJson || area.parentElement.hasAttribute("data-json"));
+    const isHighlighted = isJson && area.value.length <= HIGHLIGHTED_CHARS;
+    area.parentElement.classList.toggle("highlighted", isHighlighted);
+    colours.replaceChildren(isHighlighted ? highlighted(area.value) : "");
+    colours.scrollTop = area.scrollTop;
+    const text = isJson ? verdict(area.value) : "";
+    if (syntax.textContent !== text) syntax.textContent = text;
+    syntax.classList.toggle("invalid", text.startsWith("Not"));
+  }
+
+  // Import and export
+
+  /** Loads a file into the import form. Windows tools may have saved it as UTF-16. @param {File} file */
+  async function loadFile(file) {
+    if (file.size > IMPORT_BYTES) return fail("The file is larger than 2 MiB. Use lictor kv import.");
+    try {
+      const bytes = new Uint8Array(await file.arrayBuffer());
+      const encoding = bytes[0] === 0xff ? "utf-16le" : bytes[0] === 0xfe ? "utf-16be" : "utf-8";
+      const area = /** @type {HTMLTextAreaElement} */ (document.getElementById("data"));
+      area.value = new TextDecoder(encoding, { fatal: true }).decode(bytes);
+    } catch {
+      fail("The file could not be read as text. Save it as UTF-8.");
+    }
+  }
+
+  /** Downloads an export. A plain link would not send the token. @param {HTMLAnchorElement} link */
+  async function download(link) {
+    try {
+      const token = lictor().token();
+      const response = await fetch(link.href, { headers: token ? { "X-Consul-Token": token } : {}, cache: "no-store" });
+      if (!response.ok) return fail(`Exporting failed: ${(await response.text()).slice(0, 300)}.`);
+      const href = URL.createObjectURL(await response.blob());
+      Object.assign(document.createElement("a"), { href, download: link.download }).click();
+      setTimeout(() => URL.revokeObjectURL(href), 60_000);
+    } catch {
+      fail("Exporting failed: the agent is not responding.");
+    }
+  }
+
+  // Events
+
+  for (const name of ["DOMContentLoaded", "input"]) document.addEventListener(name, paint);
+  // The editor's fields change only after these events have been handled.
+  for (const name of ["lictor:updated", "reset"]) document.addEventListener(name, () => setTimeout(paint));
+
+  document.addEventListener(
+    "scroll",
+    ({ target }) => {
+      const colours = document.getElementById("colours");
+      if (colours && target instanceof HTMLTextAreaElement) colours.scrollTop = target.scrollTop;
+    },
+    true,
+  );
+
+  // This runs before lictor.js looks for a draft, which it cannot recognize by a checkbox.
+  document.addEventListener(
+    "input",
+    ({ target }) => {
+      if (!(target instanceof HTMLInputElement)) return;
+      if (target.type === "checkbox") target.closest("#editor")?.setAttribute("data-unsaved", "");
+      if (target.id === "file" && target.files?.[0]) loadFile(target.files[0]);
+    },
+    true,
+  );
+
+  document.addEventListener("click", (event) => {
+    const link = event.target instanceof Element && event.target.closest("#export");
+    if (!(link instanceof HTMLAnchorElement)) return;
+    event.preventDefault();
+    download(link);
+  });
+
+  // A button with a name selects the form's action, so its value is sent with the fields.
+  document.addEventListener(
+    "submit",
+    (event) => {
+      const { submitter, target: form } = event;
+      if (!(submitter instanceof HTMLButtonElement && submitter.name && form instanceof HTMLFormElement)) return;
+      event.preventDefault();
+      if (document.documentElement.classList.contains("loading")) return;
+      const fields = [...new FormData(form, submitter)].map(([name, value]) => [name, String(value)]);
+      lictor().go(form.action, { form: new URLSearchParams(fields) });
+    },
+    true,
+  );
+})();

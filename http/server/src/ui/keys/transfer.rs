@@ -1,0 +1,317 @@
+//! Operations on many keys: export and import in the format of `lictor kv export`, and deleting a folder.
+//!
+//! An import or a deletion is previewed first. Its form carries a digest of the keys that the user saw, and is rejected if they change.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use lictor_api::text;
+use lictor_core::api::kv::{self, Entries, Key};
+use lictor_core::api::txn::{self, KvOp, Op, Verb};
+use lictor_core::api::{ReadOptions, Response};
+use lictor_core::id::Index;
+use lictor_core::text_file;
+use maud::{Markup, PreEscaped, html};
+use serde::{Deserialize, Serialize};
+use serde_json::ser::{PrettyFormatter, Serializer};
+use warp::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
+use warp::http::{HeaderValue, StatusCode};
+
+use super::{folder_of, size};
+use crate::client::Client;
+use crate::response::{HttpResponse, Refusal};
+use crate::ui::forms::{self, Form, Submitted, conflict, hidden, invalid};
+use crate::ui::place::{Page, Place};
+use crate::ui::reader::{Failure, Reader, Visitor};
+use crate::ui::send;
+use crate::ui::widgets::{Content, ROWS, confirmed, count, link, more, name, number, table};
+
+/// The maximum total size of the keys and values in an export.
+const EXPORT_BYTES: usize = 16 << 20;
+
+/// The maximum number of keys in an import.
+const IMPORT_KEYS: usize = 10_000;
+
+/// The maximum number of keys, and of bytes unless there is only one key, in each transaction of an import.
+const BATCH_KEYS: usize = 128;
+const BATCH_BYTES: usize = 256 << 10;
+
+/// An entry of an export. The aliases accept a response of `/v1/kv`.
+#[derive(Serialize, Deserialize)]
+struct Exported {
+    #[serde(alias = "Key")]
+    key: String,
+    #[serde(alias = "Flags")]
+    flags: Option<u64>,
+    /// The value in base64.
+    #[serde(alias = "Value")]
+    value: Option<String>,
+}
+
+/// Reads all entries with a prefix from the leader.
+async fn current(visitor: Visitor<'_>, prefix: Key) -> Result<Entries, Failure> {
+    match visitor.send(kv::Request::List { prefix, read: ReadOptions::default() }.into()).await? {
+        Response::KvEntries(read) => Ok(read.value),
+        _ => Err(forms::unexpected()),
+    }
+}
+
+/// Returns the export of a folder as a file to download, or the reason for a failure as plain text.
+pub(in crate::ui) async fn export(visitor: Visitor<'_>, prefix: &Key, client: &Client) -> HttpResponse {
+    let ui = visitor.ui;
+    let _turn = ui.renderings.acquire().await;
+    let entries = current(visitor, prefix.clone()).await;
+    let json = match ui.memory.convert(move || serialize(&entries?)).await {
+        Ok(Ok(json)) => json,
+        Ok(Err(failure)) => return Refusal::new(failure.status(), failure.to_string()).into_response(),
+        Err(busy) => return busy,
+    };
+    let mut file = send::page(StatusCode::OK, PreEscaped(json), &ui.memory, client).await;
+    if file.status() == StatusCode::OK {
+        file.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        file.headers_mut().insert(CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
+    }
+    file
+}
+
+/// Returns the name of the file for the export of a folder.
+pub(super) fn file_name(prefix: &Key) -> String {
+    let words = prefix.split(|byte| !byte.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).take(8);
+    format!("{}.json", ["keys".to_owned()].into_iter().chain(words.map(text)).collect::<Vec<_>>().join("-"))
+}
+
+fn serialize(entries: &Entries) -> Result<String, Failure> {
+    if entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum::<usize>() > EXPORT_BYTES {
+        return Err(invalid(format!("the folder is larger than {}: use lictor kv export", size(EXPORT_BYTES))));
+    }
+    let mut exported = Vec::new();
+    for entry in entries {
+        let key = String::from_utf8(entry.key.to_vec()).map_err(|_| {
+            invalid(format!(
+                "the name of the key {:?} is not UTF-8, which JSON needs: rename the key",
+                text(&entry.key)
+            ))
+        })?;
+        exported.push(Exported { key, flags: Some(entry.flags), value: Some(STANDARD.encode(&entry.value)) });
+    }
+    let mut json = Vec::new();
+    let mut serializer = Serializer::with_formatter(&mut json, PrettyFormatter::with_indent(b"\t"));
+    exported.serialize(&mut serializer).expect("serializing JSON to memory cannot fail");
+    Ok(text(&json) + "\n")
+}
+
+/// Parses an export into check-and-set operations that expect new keys, sorted by key. The last entry for a key counts.
+fn parse(data: &str, prefix: &str) -> Result<Vec<KvOp>, Failure> {
+    let data = text_file::decode(data.as_bytes()).map_err(invalid)?;
+    let entries: Vec<Exported> = serde_json::from_str(&data)
+        .map_err(|error| invalid(format!("the data is not in the format of lictor kv export: {error}")))?;
+    if entries.len() > IMPORT_KEYS {
+        return Err(invalid(format!("the data has more than {} keys: use lictor kv import", number(IMPORT_KEYS))));
+    }
+    let mut ops = BTreeMap::new();
+    for Exported { key, flags, value } in entries {
+        let value: String = value.unwrap_or_default().split_ascii_whitespace().collect();
+        let value = STANDARD.decode(value);
+        let value = value.map_err(|error| invalid(format!("the value of {:?} is not base64: {error}", name(&key))))?;
+        let key = Key::from(match prefix.trim().trim_matches('/') {
+            _ if key.is_empty() => return Err(invalid("an entry has an empty key: give it a name")),
+            "" => key,
+            prefix => format!("{prefix}/{}", key.trim_start_matches('/')),
+        });
+        let (value, flags, session) = (Bytes::from(value), flags.unwrap_or(0), String::new());
+        ops.insert(key.clone(), KvOp { verb: Verb::Cas, key, value, flags, index: Index(0), session });
+    }
+    Ok(ops.into_values().collect())
+}
+
+/// The writes of an import.
+struct Plan {
+    /// The keys that are new or differ, each with the index that it has now.
+    writes: Vec<KvOp>,
+    unchanged: usize,
+    /// The deepest folder that contains all keys of the import.
+    folder: Key,
+}
+
+impl Plan {
+    async fn new(visitor: Visitor<'_>, data: &str, prefix: &str) -> Result<Self, Failure> {
+        let mut writes = parse(data, prefix)?;
+        let (Some(first), Some(last)) = (writes.first(), writes.last()) else {
+            return Err(invalid("the list of entries is empty"));
+        };
+        let common = first.key.slice(..first.key.iter().zip(last.key.iter()).take_while(|(a, b)| a == b).count());
+        let (stored, total) = (current(visitor, common.clone()).await?, writes.len());
+        writes.retain_mut(|op| {
+            let Ok(position) = stored.binary_search_by(|entry| entry.key.cmp(&op.key)) else { return true };
+            op.index = stored[position].modify_index;
+            (&stored[position].value, stored[position].flags) != (&op.value, op.flags)
+        });
+        Ok(Self { unchanged: total - writes.len(), writes, folder: folder_of(&common) })
+    }
+
+    fn digest(&self) -> u64 {
+        send::digest(&self.writes.iter().map(|op| (&op.key, &op.value, op.flags, op.index.0)).collect::<Vec<_>>())
+    }
+
+    async fn apply(&self, visitor: Visitor<'_>) -> Result<(), Failure> {
+        let mut rest = &self.writes[..];
+        while !rest.is_empty() {
+            let mut bytes = 0;
+            let fitting = rest.iter().take(BATCH_KEYS).take_while(|op| {
+                bytes += op.key.len() + op.value.len();
+                bytes <= BATCH_BYTES
+            });
+            let (batch, later) = rest.split_at(fitting.count().max(1));
+            match (write(visitor, batch).await, self.writes.len() - rest.len()) {
+                (Ok(()), _) => rest = later,
+                (Err(failure), 0) => return Err(failure),
+                (Err(failure), written) => {
+                    let why =
+                        format!("{failure}. {} had already been imported; the rest is missing", count(written, "key"));
+                    return Err(Failure::Other(failure.status(), why));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn render(&self) -> Markup {
+        let replaced = self.writes.iter().filter(|op| op.index != Index(0)).count();
+        let mut writes: Vec<_> = self.writes.iter().collect();
+        writes.sort_by_key(|op| op.index == Index(0));
+        let rows = html! {
+            @for op in writes.iter().take(ROWS) {
+                tr {
+                    td.wide { (name(&text(&op.key))) }
+                    td.num { @if op.index == Index(0) { "new" } @else { strong { "replaced" } } }
+                    td.num { (size(op.value.len())) }
+                }
+            }
+        };
+        html! {
+            h2 { "Preview" }
+            p #plan {
+                (number(self.writes.len() - replaced)) " new, " (number(replaced)) " replaced, "
+                (number(self.unchanged)) " unchanged. Nothing has been written yet."
+            }
+            @if !writes.is_empty() { (table("Keys to import", &["Key", "Change", "Size"], &rows)) (more(writes.len(), ROWS)) }
+        }
+    }
+}
+
+async fn write(visitor: Visitor<'_>, batch: &[KvOp]) -> Result<(), Failure> {
+    let request = txn::Request { ops: batch.iter().cloned().map(Op::Kv).collect(), read: ReadOptions::default() };
+    let Response::Txn(outcome) = visitor.send(request.into()).await? else { return Err(forms::unexpected()) };
+    let Some(fault) = outcome.faults.first() else { return Ok(()) };
+    let key = batch.get(fault.op).map(|op| text(&op.key)).unwrap_or_default();
+    Err(conflict(format!("{}: {}", name(&key), fault.what)))
+}
+
+/// Renders the import form with the typed `data` and `prefix`, and the preview of `plan`.
+fn import_form(
+    place: &Place,
+    folder: &Key,
+    [data, prefix]: [&str; 2],
+    plan: Option<&Plan>,
+    notice: &Markup,
+) -> Content {
+    let writes = plan.map_or(0, |plan| plan.writes.len());
+    let fields = html! {
+        @if let Some(plan) = plan { (plan.render()) (hidden("seen", plan.digest())) }
+        @if writes > 0 { div.buttons { button.primary name="do" value="import" { "Import " (count(writes, "key")) } } }
+        div.scripted { label for="file" { "File" } input #file type="file" accept=".json,application/json"; }
+        (forms::text_area("data", "Exported keys", data, 10, "The output of Export or of lictor kv export."))
+        (forms::text_field("prefix", "Prefix (optional)", prefix, "A folder to put in front of every key's name."))
+        div.buttons {
+            button.primary[writes == 0] { "Preview" }
+            a href=(place.to(Page::Folder(folder.clone()))) data-discards { "Cancel" }
+        }
+    };
+    Content::new("Import keys", &html! { (notice) (forms::draft_form(place, !data.is_empty(), &fields)) })
+}
+
+pub(super) fn import_page(place: &Place, folder: &Key) -> Content {
+    import_form(place, folder, ["", ""], None, &html! {})
+}
+
+/// Previews an import, or applies it if the user has confirmed this very preview.
+pub(super) async fn import(visitor: Visitor<'_>, folder: &Key, form: &Form<'_>) -> Result<Submitted, Refusal> {
+    let (place, data, prefix) = (visitor.place, form.text("data")?, form.optional("prefix")?);
+    let (plan, failure) = match Plan::new(visitor, &data, &prefix).await {
+        Err(failure) => (None, Some(failure)),
+        Ok(plan) if form.action() != "import" => (Some(plan), None),
+        Ok(plan) if form.number("seen")? != plan.digest() => {
+            (Some(plan), Some(conflict("the data or the stored keys changed after the preview. Check the new preview")))
+        }
+        Ok(plan) => match plan.apply(visitor).await {
+            Ok(()) => return Ok(forms::done(&place.to(Page::Folder(plan.folder)), "imported")),
+            Err(failure) => (None, Some(failure)),
+        },
+    };
+    let notice = failure.as_ref().map(forms::unsaved).unwrap_or_default();
+    let content = import_form(place, folder, [&data, &prefix], plan.as_ref(), &notice);
+    Ok(Submitted::Shown(Content { status: failure.map_or(StatusCode::OK, |failure| failure.status()), ..content }))
+}
+
+fn digest(entries: &Entries) -> u64 {
+    send::digest(&entries.iter().map(|entry| (&entry.key, entry.modify_index.0)).collect::<Vec<_>>())
+}
+
+/// Renders the keys that deleting a folder would remove, and the button that deletes them.
+pub(super) async fn delete_page(reader: &Reader<'_>, folder: &Key) -> Result<Content, Failure> {
+    let place = reader.place;
+    let entries = if folder.ends_with(b"/") { reader.entries(folder).await? } else { Vec::new() };
+    if entries.is_empty() {
+        return Ok(Content::missing("folder"));
+    }
+    let (keys, locked) = (count(entries.len(), "key"), entries.iter().filter(|entry| entry.session.is_some()).count());
+    let rows = html! {
+        @for entry in entries.iter().take(ROWS) {
+            tr { td.wide { (link(&place.to(Page::Key(entry.key.clone())), &text(&entry.key))) } td.num { (size(entry.value.len())) } }
+        }
+    };
+    let effect =
+        "This deletes every key in the folder and its subfolders. Export the folder first if you may need it again.";
+    let body = html! {
+        p.lead { "The folder " (link(&place.to(Page::Folder(folder.clone())), &text(folder))) " contains " (keys) "." }
+        @if locked > 0 { p.notice.warn { "Deleting the folder breaks " (count(locked, "lock")) "." } }
+        div.actions { (confirmed(place, &format!("Delete {keys}"), effect, &hidden("seen", digest(&entries)))) }
+        (table("Keys to delete", &["Key", "Size"], &rows))
+        (more(entries.len(), ROWS))
+    };
+    Ok(Content::new("Delete a folder", &body))
+}
+
+/// Deletes a folder, unless its keys differ from those with the digest `seen`.
+pub(super) async fn delete(visitor: Visitor<'_>, folder: &Key, seen: u64) -> Submitted {
+    let what = "Deleting the folder";
+    match current(visitor, folder.clone()).await {
+        Ok(entries) if digest(&entries) == seen => {
+            let parent = visitor.place.to(Page::Folder(folder_of(&folder.slice(..folder.len() - 1))));
+            let request = kv::Request::DeleteTree { prefix: folder.clone() };
+            forms::change(visitor, request.into(), forms::done(&parent, "emptied"), what).await
+        }
+        Ok(_) => forms::failed(what, &conflict("someone else changed the folder. Check its keys and try again")),
+        Err(failure) => forms::failed(what, &failure),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn import_accepts_saved_files_and_names_what_is_wrong() {
+        let data = "\u{feff}[{\"key\": \"b\", \"value\": \"/w\\r\\n==\"}, {\"Key\": \"/a\", \"Flags\": 3, \"Value\": null}]\r\n";
+        let ops = parse(data, "x/").unwrap();
+        let found: Vec<_> = ops.iter().map(|op| (&op.key[..], &op.value[..], op.flags)).collect();
+        assert_eq!(found, [(&b"x/a"[..], &b""[..], 3), (&b"x/b"[..], &b"\xff"[..], 0)]);
+        for (data, why) in
+            [("{}", "format"), (r#"[{"key": ""}]"#, "empty key"), (r#"[{"key": "a", "value": "?"}]"#, "base64")]
+        {
+            assert!(parse(data, "").unwrap_err().to_string().contains(why), "{data}");
+        }
+    }
+}
