@@ -1,11 +1,15 @@
 //! `lictor kv export`: prints entries as JSON.
 
-use std::io::{self, Write as _};
+use std::fmt::Display;
+use std::io::{self, BufWriter, Write};
 
+use api_client::endpoints::kv::Page;
+use api_client::types::{Entry, EntryWithTtl};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde::{Deserialize, Serialize};
-use serde_json::ser::{PrettyFormatter, Serializer};
+use hyper::StatusCode;
+use lictor_core::api::kv::MAX_PAGE_KEYS;
+use serde::Deserialize;
 
 use super::{CommandError, hint_if_empty, only_key};
 use crate::client::{self, Client};
@@ -15,7 +19,8 @@ use crate::format::JsonOnly;
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
-    long_about = "Exports all entries under a prefix as JSON, in the format that lictor kv import reads.\n\n    \
+    long_about = "Exports all entries under a prefix as JSON, in the format that lictor kv import reads. TTLs\n\
+                  are not exported. A large tree is read in pages, and a warning says if keys changed meanwhile.\n\n    \
                   $ lictor kv export config/ > config.json"
 )]
 pub(crate) struct Args {
@@ -28,7 +33,7 @@ pub(crate) struct Args {
 }
 
 /// Exported entry.
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Eq, Deserialize)]
 pub(super) struct Exported {
     pub(super) key: String,
     #[serde(default)]
@@ -40,45 +45,131 @@ pub(super) struct Exported {
 
 pub(super) fn run(args: Args) -> Result<(), CommandError> {
     let prefix = only_key(args.prefix)?;
-    let failed = |error: client::Error| CommandError(format!("Error querying Lictor agent: {error}"));
     let client = Client::new(args.client).map_err(failed)?;
-    let entries = client.call(|api| api.kv().list(&prefix)).map_err(failed)?;
-    hint_if_empty(&entries, &prefix);
-    let exported: Vec<Exported> = entries
-        .into_iter()
-        .map(|entry| Exported { key: entry.key, flags: entry.flags, value: STANDARD.encode(entry.value) })
-        .collect();
-    match print(&exported) {
+    let mut out = Output { writer: BufWriter::new(io::stdout().lock()), entries: 0 };
+    match export(&client, &prefix, &mut out) {
+        Ok(()) => Ok(()),
         // The reader has closed the pipe.
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        printed => printed.map_err(|error| CommandError::error(format!("Cannot write to standard output: {error}"))),
+        Err(client::Error::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        Err(client::Error::Output(error)) => {
+            Err(CommandError::error(format!("Cannot write to standard output: {error}")))
+        }
+        Err(error) if out.entries > 0 => {
+            Err(failed(format_args!("{error}; the export is incomplete after {} keys, so run it again", out.entries)))
+        }
+        Err(error) => Err(failed(error)),
     }
 }
 
-fn print(entries: &[Exported]) -> io::Result<()> {
-    let mut out = io::stdout().lock();
-    out.write_all(&serialize(entries))?;
-    writeln!(out)?;
-    out.flush()
+fn failed(error: impl Display) -> CommandError {
+    CommandError(format!("Error querying Lictor agent: {error}"))
 }
 
-/// Serializes entries as JSON, indented by tabs.
-fn serialize(entries: &[Exported]) -> Vec<u8> {
-    let mut text = Vec::new();
-    let mut serializer = Serializer::with_formatter(&mut text, PrettyFormatter::with_indent(b"\t"));
-    entries.serialize(&mut serializer).expect("serializing JSON to memory cannot fail");
-    text
+/// Writes the entries with `prefix` page by page, and warns of what the export does not capture.
+fn export(client: &Client, prefix: &str, out: &mut Output<impl Write>) -> Result<(), client::Error> {
+    let mut page = client.call(|api| first_page(api, prefix))?;
+    let (started, mut ended) = (page.store_index, page.store_index);
+    hint_if_empty(&page.items, prefix);
+    let mut expiring = 0;
+    loop {
+        expiring += page.items.iter().filter(|item| item.ttl.is_some()).count();
+        page.items.into_iter().try_for_each(|item| out.write(item.entry)).map_err(client::Error::Output)?;
+        let Some(next) = page.next else { break };
+        page = client.call(|api| api.kv().list_page(prefix, MAX_PAGE_KEYS).starting_after(Some(next)))?;
+        if page.store_index != started {
+            ended = page.store_index;
+        }
+    }
+    out.finish().map_err(client::Error::Output)?;
+    if expiring > 0 {
+        complain!(
+            "Warning: {expiring} of the exported keys have a TTL. An export does not contain TTLs, so an import makes these keys \
+             permanent. `lictor snapshot save` keeps TTLs."
+        );
+    }
+    // With -stale, a later page may come from a server that is behind.
+    if ended < started || ended > started && client.call(|api| has_changed(api, prefix, started))? {
+        complain!(
+            "Warning: keys with the prefix {prefix:?} changed during the export, so it may mix older and newer values. Run the \
+             export again, or use `lictor snapshot save` for a consistent copy."
+        );
+    }
+    Ok(())
+}
+
+/// Reads the first page. If the agent or its servers do not support paging, the page has all entries.
+async fn first_page(api: &api_client::Client, prefix: &str) -> api_client::Result<Page<EntryWithTtl>> {
+    // An agent that ignores the limit sends its whole listing, so the smaller listing of keys is used to find out.
+    match api.kv().keys_page(prefix, "/", 1).await {
+        Ok(_) => api.kv().list_page(prefix, MAX_PAGE_KEYS).await,
+        // A new agent responds with 503 if its servers are older.
+        Err(
+            api_client::Error::Unsupported(_)
+            | api_client::Error::Status { status: StatusCode::SERVICE_UNAVAILABLE, .. },
+        ) => {
+            let entries = api.kv().list(prefix).await?;
+            Ok(Page::only(entries.into_iter().map(EntryWithTtl::from).collect()))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns whether a key with `prefix` was written or deleted after `index`. It pages through the keys without their values.
+async fn has_changed(api: &api_client::Client, prefix: &str, index: u64) -> api_client::Result<bool> {
+    let mut next = None;
+    loop {
+        let page = api.kv().keys_page(prefix, "", MAX_PAGE_KEYS).starting_after(next).indexed().await?;
+        next = page.value.next;
+        if page.index > index || next.is_none() {
+            return Ok(page.index > index);
+        }
+    }
+}
+
+/// A JSON array, indented by tabs, that is written one entry at a time. An unfinished array is not valid JSON, so that
+/// `lictor kv import` rejects an incomplete export.
+struct Output<W> {
+    writer: W,
+    /// The number of entries written so far.
+    entries: usize,
+}
+
+impl<W: Write> Output<W> {
+    fn write(&mut self, Entry { key, flags, value, .. }: Entry) -> io::Result<()> {
+        let before = if self.entries == 0 { '[' } else { ',' };
+        self.entries += 1;
+        let (key, value) = (serde_json::Value::String(key), STANDARD.encode(value));
+        write!(
+            self.writer,
+            "{before}\n\t{{\n\t\t\"key\": {key},\n\t\t\"flags\": {flags},\n\t\t\"value\": \"{value}\"\n\t}}"
+        )
+    }
+
+    fn finish(&mut self) -> io::Result<()> {
+        self.writer.write_all(if self.entries == 0 { b"[]\n" } else { b"\n]\n" })?;
+        self.writer.flush()
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    fn exported(keys: &[&str]) -> String {
+        let mut out = Output { writer: Vec::new(), entries: 0 };
+        for key in keys {
+            out.write(serde_json::from_value(json!({"Key": key, "Flags": 7, "Value": "MQ=="})).unwrap()).unwrap();
+        }
+        out.finish().unwrap();
+        String::from_utf8(out.writer).unwrap()
+    }
 
     #[test]
     fn entries_are_laid_out_with_tabs() {
-        let entry = Exported { key: "a".into(), flags: 7, value: "MQ==".into() };
-        let expected = "[\n\t{\n\t\t\"key\": \"a\",\n\t\t\"flags\": 7,\n\t\t\"value\": \"MQ==\"\n\t}\n]";
-        assert_eq!(String::from_utf8(serialize(&[entry])).unwrap(), expected);
-        assert_eq!(serialize(&[]), b"[]");
+        let entry = |key| format!("\t{{\n\t\t\"key\": \"{key}\",\n\t\t\"flags\": 7,\n\t\t\"value\": \"MQ==\"\n\t}}");
+        assert_eq!(exported(&["a", "\"\n"]), format!("[\n{},\n{}\n]\n", entry("a"), entry("\\\"\\n")));
+        assert_eq!(exported(&[]), "[]\n");
     }
 }

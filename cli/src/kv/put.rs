@@ -3,9 +3,11 @@
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use lictor_core::api::kv::parse_ttl;
 
 use super::CommandError;
 use crate::client::{Client, Error, Options, go_file_reason};
@@ -48,6 +50,9 @@ pub(crate) struct Args {
     /// Session ID for -acquire and -release.
     #[arg(long, value_name = "id", default_value = "")]
     session: String,
+    /// Delete the key after this time, such as 30s or 24h. Without -ttl the key does not expire, even if it had a TTL.
+    #[arg(long, value_name = "duration", value_parser = parse_ttl)]
+    ttl: Option<Duration>,
     /// Key, followed by its value, @file, or - for standard input.
     #[arg(value_names = ["KEY", "DATA"])]
     key_data: Vec<OsString>,
@@ -81,6 +86,7 @@ pub(super) fn run(mut args: Args) -> Result<(), CommandError> {
         (false, false, false) if args.if_absent => put.cas(0),
         (false, false, false) => put,
     };
+    let put = if let Some(ttl) = args.ttl { put.ttl(ttl) } else { put };
     let done = client.call(|_| put.flags(args.flags)).map_err(failed)?;
     let done_or = |why: String| if done { Ok(()) } else { Err(CommandError::error(why)) };
     let what = match (args.cas, args.acquire, args.release) {

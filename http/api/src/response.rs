@@ -25,6 +25,9 @@ const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact")
 /// Header that marks a response whose status code reports the health of a service, not a failure of the agent.
 pub const HEALTH_REASON: HeaderName = HeaderName::from_static("x-consul-reason");
 
+/// Header that names the parameter which the agent has applied, for parameters that Consul and older agents silently ignore.
+pub const APPLIED: HeaderName = HeaderName::from_static("x-lictor-applied");
+
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const BINARY: HeaderValue = HeaderValue::from_static("application/octet-stream");
@@ -170,6 +173,12 @@ pub struct Reason(pub Error);
 pub(crate) fn failed_read(error: &Error) -> HttpResponse {
     let mut response = failed(error);
     set_meta(&mut response, &ReadMeta::default());
+    response
+}
+
+/// Adds the [`APPLIED`] header for `parameter` to a response.
+pub(crate) fn confirm(mut response: HttpResponse, parameter: &'static str) -> HttpResponse {
+    response.headers_mut().insert(APPLIED, HeaderValue::from_static(parameter));
     response
 }
 

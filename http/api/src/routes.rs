@@ -33,12 +33,13 @@ const fn row(
 #[rustfmt::skip]
 pub(crate) static SUBJECTS: Table = &[
     ("Keys", &[
-        row("GET", "kv/<key>", kv::read, "reads recurse keys separator raw", "`key:read`", "internals/reads.md",
+        row("GET", "kv/<key>", kv::read, "reads recurse keys separator raw limit after ttl", "`key:read`", "internals/reads.md",
             "Returns the key as a one-element list, with its `Value` in base64. With `?recurse`, returns all keys with \
-             this prefix. Returns 404 if no key matches."),
-        row("PUT", "kv/<key>", kv::put, "dc flags cas acquire release", "`key:write`", "guide/locks.md",
+             this prefix. Returns 404 if no key matches. `?limit` and `?after` select one page of a listing, and `?ttl` \
+             adds the TTL of a single key."),
+        row("PUT", "kv/<key>", kv::put, "dc flags cas acquire release ttl", "`key:write`", "guide/locks.md",
             "Stores the body as the key's value. Returns `false` if the condition of `?cas`, `?acquire` or `?release` \
-             is not met."),
+             is not met. With `?ttl`, the key is deleted after that time."),
         row("DELETE", "kv/<key>", kv::delete, "dc recurse cas", "`key:write`", "internals/reads.md#writes",
             "Deletes the key. With `?recurse`, deletes all keys with the prefix `<key>`."),
         row("PUT", "txn", txn::apply, "dc stale consistent", "depends on each operation", "internals/reads.md#writes",

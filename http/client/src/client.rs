@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use http::header::{AUTHORIZATION, CONTENT_LENGTH};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode, utf8_percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -171,15 +171,20 @@ pub struct Request {
     pub(crate) client: Client,
     method: Method,
     path: String,
-    params: Vec<(String, String)>,
+    params: Vec<(String, Bytes)>,
     body: Bytes,
     timeout: Option<Duration>,
 }
 
 impl Request {
     /// Adds a query parameter.
-    pub fn param(mut self, name: &str, value: impl fmt::Display) -> Self {
-        self.params.push((name.to_owned(), value.to_string()));
+    pub fn param(self, name: &str, value: impl fmt::Display) -> Self {
+        self.param_bytes(name, value.to_string().into())
+    }
+
+    /// Adds a query parameter whose value need not be UTF-8.
+    pub(crate) fn param_bytes(mut self, name: &str, value: Bytes) -> Self {
+        self.params.push((name.to_owned(), value));
         self
     }
 
@@ -279,10 +284,12 @@ impl Request {
     /// Returns the percent-encoded path and query.
     fn target(&self) -> String {
         let mut target = format!("/v1/{}", lictor_api::path::encode(self.path.as_bytes()));
-        let params = self.params.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        for (position, (name, value)) in params.chain(self.client.datacenter().map(|name| ("dc", name))).enumerate() {
+        let params = self.params.iter().map(|(name, value)| (name.as_str(), &value[..]));
+        for (position, (name, value)) in
+            params.chain(self.client.datacenter().map(|name| ("dc", name.as_bytes()))).enumerate()
+        {
             target.push(if position == 0 { '?' } else { '&' });
-            target.extend(utf8_percent_encode(name, QUERY).chain(["="]).chain(utf8_percent_encode(value, QUERY)));
+            target.extend(utf8_percent_encode(name, QUERY).chain(["="]).chain(percent_encode(value, QUERY)));
         }
         target
     }
@@ -327,6 +334,18 @@ impl Response {
 
     pub(crate) fn header<T: std::str::FromStr>(&self, name: &str) -> Option<T> {
         self.headers.get(name)?.to_str().ok()?.parse().ok()
+    }
+
+    /// Fails with [`Error::Unsupported`] unless the agent confirms that it has applied `parameter`. A response with an error status
+    /// other than 404 passes, so that the caller reports the agent's message.
+    pub(crate) fn confirmed(self, parameter: &str) -> Result<Self> {
+        let is_answer = matches!(self.status, StatusCode::OK | StatusCode::NOT_FOUND);
+        if is_answer && self.headers.get(lictor_api::response::APPLIED).is_none_or(|applied| applied != parameter) {
+            return Err(Error::Unsupported(format!(
+                "the agent does not support ?{parameter}, because it is Consul or an older release of Lictor: upgrade the agent"
+            )));
+        }
+        Ok(self)
     }
 
     /// Returns the body if the status is 200, and otherwise [`Error::Status`].

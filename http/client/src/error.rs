@@ -34,6 +34,14 @@ pub enum Error {
     /// The request cannot be expressed in HTTP, and was not sent.
     #[error("{0}")]
     Invalid(String),
+    /// The agent ignored a parameter that it does not know. Nothing was written.
+    #[error("{0}")]
+    Unsupported(String),
+    /// The agent applied a write to this key but ignored its TTL, so the key does not expire.
+    #[error(
+        "the agent stored the key {0:?} without its TTL, so the key will not expire: delete the key, and upgrade the agent"
+    )]
+    TtlIgnored(String),
 }
 
 impl Error {
@@ -46,8 +54,8 @@ impl Error {
             Self::Transport(error) => error.failure() == Failure::Interrupted,
             // A server reports a lost leadership or a failed forward as 500, although the entry may be in the log.
             Self::Status { status, .. } => !status.is_client_error() && !status.is_redirection(),
-            Self::Timeout(_) | Self::Decode(_) => true,
-            Self::Invalid(_) => false,
+            Self::Timeout(_) | Self::Decode(_) | Self::TtlIgnored(_) => true,
+            Self::Invalid(_) | Self::Unsupported(_) => false,
         }
     }
 
@@ -58,7 +66,7 @@ impl Error {
             Self::Transport(error) => error.failure() != Failure::Rejected,
             Self::Status { status, .. } => status.is_server_error() || *status == StatusCode::TOO_MANY_REQUESTS,
             Self::Timeout(_) => true,
-            Self::Decode(_) | Self::Invalid(_) => false,
+            Self::Decode(_) | Self::Invalid(_) | Self::Unsupported(_) | Self::TtlIgnored(_) => false,
         }
     }
 

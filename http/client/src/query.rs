@@ -166,6 +166,10 @@ impl<T> Query<T> {
         Self { request: self.request.param(name, value), ..self }
     }
 
+    pub(crate) fn param_bytes(self, name: &str, value: bytes::Bytes) -> Self {
+        Self { request: self.request.param_bytes(name, value), ..self }
+    }
+
     pub(crate) fn changes(self, changes: Changes) -> Self {
         Self { changes, ..self }
     }

@@ -199,6 +199,17 @@ fn keys(request: &kv::Request) -> Line {
                 PutMode::Release(session) => line.params("release", [session]),
             }
         }
+        kv::Request::PutWithTtl(put) => {
+            let (key, value, mode) = (put.key.clone(), put.value.clone(), put.mode.clone());
+            let plain = kv::Request::Put { key, value, flags: put.flags, mode };
+            keys(&plain).params("ttl", [lictor_core::duration::format(put.ttl)])
+        }
+        kv::Request::GetWithTtl { key, .. } => get("kv/", key).flag("ttl", true),
+        kv::Request::Page { page, .. } => get("kv/", &page.prefix)
+            .flag(if page.separator.is_some() { "keys" } else { "recurse" }, true)
+            .params("separator", page.separator.as_deref().map(String::from_utf8_lossy))
+            .params("after", page.after.as_deref().map(String::from_utf8_lossy))
+            .params("limit", [page.limit]),
         kv::Request::Delete { key, cas } => delete("kv/", key).params("cas", cas),
         kv::Request::DeleteTree { prefix } => delete("kv/", prefix).flag("recurse", true),
     }

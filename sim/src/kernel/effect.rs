@@ -24,6 +24,7 @@ impl Effect {
         };
         match request {
             Request::Kv(kv::Request::Put { key, value, .. }) => vec![Self::Put(key.clone(), value.clone())],
+            Request::Kv(kv::Request::PutWithTtl(put)) => vec![Self::Put(put.key.clone(), put.value.clone())],
             Request::Kv(kv::Request::Delete { key, .. }) => vec![Self::Delete(key.clone())],
             Request::Kv(kv::Request::DeleteTree { prefix }) => vec![Self::DeleteTree(prefix.clone())],
             Request::Txn(txn) => txn.ops.iter().filter_map(txn::Op::on_key).filter_map(of_op).collect(),

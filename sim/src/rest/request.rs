@@ -160,6 +160,17 @@ fn kv(rng: &mut Rng, request: &kv::Request) -> Draft {
                 PutMode::Release(session) => draft.params("release", [session]),
             }
         }
+        kv::Request::PutWithTtl(put) => {
+            let (key, value, mode) = (put.key.clone(), put.value.clone(), put.mode.clone());
+            let plain = kv::Request::Put { key, value, flags: put.flags, mode };
+            kv(rng, &plain).params("ttl", [lictor_core::duration::format(put.ttl)])
+        }
+        kv::Request::GetWithTtl { key, .. } => Draft::new("GET", "kv/", key).flag("ttl", true),
+        kv::Request::Page { page, .. } => Draft::new("GET", "kv/", &page.prefix)
+            .flag(if page.separator.is_some() { "keys" } else { "recurse" }, true)
+            .params("separator", page.separator.as_deref().map(String::from_utf8_lossy))
+            .params("after", page.after.as_deref().map(String::from_utf8_lossy))
+            .params("limit", [page.limit]),
         kv::Request::Delete { key, cas } => Draft::new("DELETE", "kv/", key).params("cas", cas.map(|index| index.0)),
         kv::Request::DeleteTree { prefix } => Draft::new("DELETE", "kv/", prefix).flag("recurse", true),
     }

@@ -67,7 +67,8 @@ macro_rules! kind_of {
             Request::Keyring(Keyring::Install(_) | Keyring::Use(_) | Keyring::Remove(_)) => Kind::KeyChange,
             Request::Kv(request) => match request {
                 Kv::Get { read, .. } | Kv::List { read, .. } | Kv::Keys { read, .. } => Kind::Read(Source::Table, read),
-                Kv::Put { .. } | Kv::Delete { .. } | Kv::DeleteTree { .. } => Kind::Write,
+                Kv::GetWithTtl { read, .. } | Kv::Page { read, .. } => Kind::Read(Source::Table, read),
+                Kv::Put { .. } | Kv::PutWithTtl(_) | Kv::Delete { .. } | Kv::DeleteTree { .. } => Kind::Write,
             },
             Request::Txn(txn::Request { ops, read }) if txn::is_read_only(ops) => Kind::Read(Source::Table, read),
             Request::Txn(_) => Kind::Write,

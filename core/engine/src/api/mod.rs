@@ -372,6 +372,8 @@ pub enum Response {
     AclChanges(Read<Box<acl::Page>>),
     /// [`operator::Request::Activity`].
     Activity(Box<activity::Activity>),
+    /// [`kv::Request::Page`] and `GetWithTtl`.
+    KvPage(Read<Box<kv::Page>>),
     /// [`cached::Request`].
     Cached(cached::Answer),
     /// [`refined::Request`]: the leader's response, because that of another server was too stale.
@@ -409,6 +411,7 @@ impl Response {
         match self {
             Self::KvEntries(Read { meta, .. })
             | Self::KvKeys(Read { meta, .. })
+            | Self::KvPage(Read { meta, .. })
             | Self::Nodes(Read { meta, .. })
             | Self::ServiceNames(Read { meta, .. })
             | Self::Instances(Read { meta, .. })
@@ -502,6 +505,7 @@ impl Response {
         Some(match self {
             Self::KvEntries(read) => read.value.len(),
             Self::KvKeys(read) => read.value.len(),
+            Self::KvPage(read) => read.value.len(),
             Self::Nodes(read) => read.value.len(),
             Self::ServiceNames(read) => read.value.len(),
             Self::Instances(read) => read.value.len(),

@@ -163,6 +163,7 @@ impl View {
             Request::Kv(kv::Request::List { prefix, .. } | kv::Request::Keys { prefix, .. }) => {
                 self.store.has_rows(prefix, LONG)
             }
+            Request::Kv(kv::Request::Page { page, .. }) => self.store.has_rows(&page.prefix, LONG),
             Request::Operator(operator::Request::Usage { .. }) => true,
             // An expression may run several regular expressions over each row.
             Request::Refined(refined) => {

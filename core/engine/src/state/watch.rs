@@ -28,11 +28,14 @@ impl Interest {
     #[must_use]
     pub fn of<'a>(query: impl Into<StoreQuery<'a>>) -> Option<Self> {
         match query.into() {
-            StoreQuery::Kv(Request::Get { key, .. }) => Some(Self::Key(key.clone())),
+            StoreQuery::Kv(Request::Get { key, .. } | Request::GetWithTtl { key, .. }) => Some(Self::Key(key.clone())),
+            StoreQuery::Kv(Request::Page { page, .. }) => Some(Self::Prefix(page.prefix.clone())),
             StoreQuery::Kv(Request::List { prefix, .. } | Request::Keys { prefix, .. }) => {
                 Some(Self::Prefix(prefix.clone()))
             }
-            StoreQuery::Kv(Request::Put { .. } | Request::Delete { .. } | Request::DeleteTree { .. }) => None,
+            StoreQuery::Kv(
+                Request::Put { .. } | Request::PutWithTtl(_) | Request::Delete { .. } | Request::DeleteTree { .. },
+            ) => None,
             query => Topic::of(query).map(Self::Topic),
         }
     }

@@ -3,15 +3,24 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use lictor_core::api::kv::{Entries, Entry, Key, PutMode, Request};
-use lictor_core::api::{Read, Reply, Response};
+use http::HeaderValue;
+use lictor_core::api::kv::{
+    Entries, Entry, ExpiringPut, Key, Lifetime, MAX_PAGE_KEYS, Page, PageRequest, PutMode, Request, parse_ttl,
+};
+use lictor_core::api::{Read, ReadOptions, Reply, Response};
+use lictor_core::duration;
 use lictor_core::id::Index;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use serde::{Serialize, Serializer};
 
+use super::acl::json::time;
 use crate::form::{Form, Parsing, Shape, text};
 use crate::response::{self, HttpResponse, Refusal, Target};
-use crate::types::EntryJson;
 use crate::types::borrowed::{Base64, Text};
+use crate::types::{EntryJson, NEXT_AFTER, STORE_INDEX};
+
+/// The bytes that are escaped in a continuation marker, so that a client can put it into a query string unchanged.
+const MARKER: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.');
 
 /// Parses a request for one entry, for all entries with a prefix, or for their keys. Here and below, the request is validated in Consul's
 /// order, which determines the error if the request has several problems.
@@ -19,6 +28,12 @@ pub(crate) fn read(form: Form<'_>) -> Parsing {
     let read = form.params.read_options()?;
     form.check_method()?;
     let key = || Key::copy_from_slice(form.name);
+    if form.params.has("limit") || form.params.has("after") {
+        return read_page(form, read);
+    }
+    if form.params.has("ttl") {
+        return read_with_ttl(form, read);
+    }
     if form.params.has("keys") {
         let separator = form.params.first("separator").map(Bytes::copy_from_slice).unwrap_or_default();
         let shape = if form.name.is_empty() { Shape::Own(root_keys) } else { Shape::Json };
@@ -32,12 +47,41 @@ pub(crate) fn read(form: Form<'_>) -> Parsing {
     form.call(Request::Get { key: key(), read }, shape)
 }
 
+/// Parses a request for one page of a listing.
+fn read_page(form: Form<'_>, read: ReadOptions) -> Parsing {
+    let (params, prefix) = (form.params, Key::copy_from_slice(form.name));
+    // `PageRequest::check` reports a malformed limit together with the valid range.
+    let limit = params.first("limit").map_or(MAX_PAGE_KEYS, |limit| text(limit).parse().unwrap_or(0));
+    let mut page = if params.has("keys") {
+        PageRequest::keys(prefix, params.first("separator").map(Bytes::copy_from_slice).unwrap_or_default(), limit)
+    } else if params.has("recurse") {
+        PageRequest::entries(prefix, limit)
+    } else {
+        return Err(Refusal::bad_request("?limit and ?after apply only to listings: add ?recurse or ?keys").into());
+    };
+    page.check().map_err(|error| Refusal::of(&error))?;
+    page.after = params.first("after").filter(|after| !after.is_empty()).map(Key::copy_from_slice);
+    let shape = if form.name.is_empty() && params.has("keys") { Shape::Own(root_keys) } else { Shape::Json };
+    form.call(Request::Page { page: Box::new(page), read }, shape)
+}
+
+/// Parses a request for one entry with its TTL.
+fn read_with_ttl(form: Form<'_>, read: ReadOptions) -> Parsing {
+    if ["keys", "recurse", "raw"].iter().any(|name| form.params.has(name)) {
+        let text = "?ttl cannot be combined with ?keys, ?recurse or ?raw: to list TTLs, use ?recurse with ?limit";
+        return Err(Refusal::bad_request(text).into());
+    }
+    require_key(form)?;
+    form.call(Request::GetWithTtl { key: Key::copy_from_slice(form.name), read }, Shape::Own(confirm_ttl))
+}
+
 pub(crate) fn put(form: Form<'_>) -> Parsing {
     let params = form.params;
     params.read_options()?;
     require_key(form)?;
     params.exclusive(&["cas", "acquire", "release"])?;
     let (flags, cas) = (params.number("flags")?.unwrap_or(0), params.number("cas")?);
+    let ttl = params.first("ttl").map(|ttl| parse_ttl(&text(ttl))).transpose().map_err(|error| Refusal::of(&error))?;
     let value = form.body()?;
     let mode = if let Some(index) = cas {
         PutMode::Cas(Index(index))
@@ -48,7 +92,9 @@ pub(crate) fn put(form: Form<'_>) -> Parsing {
     } else {
         PutMode::Set
     };
-    form.call(Request::Put { key: Key::copy_from_slice(form.name), value, flags, mode }, Shape::Json)
+    let key = Key::copy_from_slice(form.name);
+    let Some(ttl) = ttl else { return form.call(Request::Put { key, value, flags, mode }, Shape::Json) };
+    form.call(Request::PutWithTtl(Box::new(ExpiringPut::new(key, value, flags, mode, ttl))), Shape::Own(confirm_ttl))
 }
 
 pub(crate) fn delete(form: Form<'_>) -> Parsing {
@@ -82,8 +128,70 @@ pub(crate) fn entries(read: &Read<Entries>, target: Target<'_>) -> HttpResponse 
 
 /// Returns an empty list if the root has no keys. Any other prefix without keys yields status 404.
 fn root_keys(reply: &Reply, target: Target<'_>) -> Option<HttpResponse> {
-    let Ok(Response::KvKeys(read)) = reply else { return None };
-    read.value.is_empty().then(|| response::read(&read.meta, &[(); 0], target))
+    let empty = |meta| response::read(meta, &[(); 0], target);
+    match reply {
+        Ok(Response::KvKeys(read)) if read.value.is_empty() => Some(empty(&read.meta)),
+        Ok(Response::KvPage(read)) if read.value.is_empty() => Some(with_page_headers(empty(&read.meta), &read.value)),
+        _ => None,
+    }
+}
+
+/// Returns the response to a read or write with `?ttl`, which confirms the parameter.
+fn confirm_ttl(reply: &Reply, target: Target<'_>) -> Option<HttpResponse> {
+    let response = match reply {
+        Ok(Response::Done(done)) => response::json(done, target),
+        Ok(Response::KvPage(read)) => page_body(read, target),
+        _ => return None,
+    };
+    Some(response::confirm(response, "ttl"))
+}
+
+/// Returns the response to a paged listing.
+pub(crate) fn page(read: &Read<Box<Page>>, target: Target<'_>) -> HttpResponse {
+    with_page_headers(page_body(read, target), &read.value)
+}
+
+fn page_body(Read { meta, value: page }: &Read<Box<Page>>, target: Target<'_>) -> HttpResponse {
+    if page.is_empty() {
+        return response::nothing(meta);
+    }
+    if page.entries().is_empty() {
+        return response::read(meta, &page.names().map(|key| key_text(key)).collect::<Vec<_>>(), target);
+    }
+    let entries = page.entries().iter().map(|(entry, lifetime)| EntryWithTtlJson::new(entry, *lifetime));
+    response::read(meta, &entries.collect::<Vec<_>>(), target)
+}
+
+/// Adds the headers of a page to its response.
+pub(crate) fn with_page_headers(mut response: HttpResponse, page: &Page) -> HttpResponse {
+    let headers = response.headers_mut();
+    headers.insert(STORE_INDEX, HeaderValue::from(page.store_index.0));
+    if let Some(next) = &page.next {
+        let marker = HeaderValue::try_from(percent_encode(next, MARKER).to_string());
+        headers.insert(NEXT_AFTER, marker.expect("percent-encoded text is a valid header value"));
+    }
+    response::confirm(response, "limit")
+}
+
+/// An entry with its TTL, as JSON. [`EntryWithTtl`](crate::types::EntryWithTtl) reads it.
+#[derive(Serialize)]
+struct EntryWithTtlJson<'e> {
+    #[serde(flatten)]
+    entry: EntryJson<'e>,
+    #[serde(rename = "TTL", skip_serializing_if = "Option::is_none")]
+    ttl: Option<String>,
+    #[serde(rename = "ExpiresAfter", skip_serializing_if = "Option::is_none")]
+    expires_after: Option<String>,
+}
+
+impl<'e> EntryWithTtlJson<'e> {
+    fn new(entry: &'e Entry, lifetime: Option<Lifetime>) -> Self {
+        Self {
+            entry: EntryJson::new(entry),
+            ttl: lifetime.map(|lifetime| duration::format(lifetime.ttl)),
+            expires_after: lifetime.and_then(|lifetime| lifetime.expires_after).map(time),
+        }
+    }
 }
 
 /// Returns the response to a read of keys.
@@ -119,7 +227,7 @@ impl<'e> EntryJson<'e> {
 }
 
 /// Converts a key to text, because JSON has no byte strings. As in Go, each byte that is not valid UTF-8 becomes U+FFFD.
-fn key_text(key: &[u8]) -> Cow<'_, str> {
+pub(crate) fn key_text(key: &[u8]) -> Cow<'_, str> {
     if let Ok(text) = std::str::from_utf8(key) {
         return Cow::Borrowed(text);
     }

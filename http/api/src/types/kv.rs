@@ -4,12 +4,19 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::HeaderName;
 use lictor_core::api::session::Behavior;
 use lictor_core::id::SessionId;
 
 use super::borrowed::{Base64, Text};
 use super::catalog::{Check, CheckJson, Node, NodeJson, Service, ServiceJson};
 use super::object::Omit;
+
+/// Header of a page that is not the last one: the percent-encoded value of `?after` for the next page.
+pub const NEXT_AFTER: HeaderName = HeaderName::from_static("x-lictor-next-after");
+
+/// Header of a page: the index of the state from which the page was read.
+pub const STORE_INDEX: HeaderName = HeaderName::from_static("x-lictor-store-index");
 
 object! {
     /// An entry of the key-value store.
@@ -42,6 +49,28 @@ impl Entry {
     #[must_use]
     pub fn is_held_by(&self, session: &str) -> bool {
         self.session.as_deref() == Some(session)
+    }
+}
+
+/// An entry with its TTL, as paged listings and reads with `?ttl` return it.
+#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+#[non_exhaustive]
+pub struct EntryWithTtl {
+    /// The entry.
+    #[serde(flatten)]
+    pub entry: Entry,
+    /// The TTL that the key's last write gave, such as `1m30s`. `None` if the key does not expire.
+    #[serde(rename = "TTL", default, skip_serializing_if = "Option::is_none")]
+    pub ttl: Option<String>,
+    /// The earliest time at which the key expires, in RFC 3339 format, by the wall clock of the leader that accepted the write.
+    #[serde(rename = "ExpiresAfter", default, skip_serializing_if = "Option::is_none")]
+    pub expires_after: Option<String>,
+}
+
+/// Converts an entry that has no TTL.
+impl From<Entry> for EntryWithTtl {
+    fn from(entry: Entry) -> Self {
+        Self { entry, ttl: None, expires_after: None }
     }
 }
 

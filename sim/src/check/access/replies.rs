@@ -49,6 +49,10 @@ impl Shown {
         match response {
             Response::KvEntries(read) => read.value.iter().for_each(|entry| self.entry(entry)),
             Response::KvKeys(read) => read.value.iter().for_each(|key| self.listed_key(key, context)),
+            Response::KvPage(read) => {
+                read.value.entries().iter().for_each(|(entry, _)| self.entry(entry));
+                read.value.keys().iter().chain(&read.value.next).for_each(|key| self.listed_key(key, context));
+            }
             Response::Nodes(read) => read.value.iter().for_each(|node| self.node(node)),
             Response::ServiceNames(read) => read.value.keys().for_each(|name| self.read("service", name)),
             Response::Instances(read) => read.value.iter().for_each(|instance| {
@@ -157,9 +161,12 @@ impl Shown {
     /// Adds a name from a listing of keys. A folder may be shown if any key in it may.
     fn listed_key(&mut self, key: &[u8], context: Context<'_>) {
         let name = String::from_utf8_lossy(key);
-        let is_folder = matches!(context.request, Request::Kv(kv::Request::Keys { separator, .. })
-            if !separator.is_empty() && key.ends_with(separator));
-        if !is_folder {
+        let separator = match context.request {
+            Request::Kv(kv::Request::Keys { separator, .. }) => Some(separator),
+            Request::Kv(kv::Request::Page { page, .. }) => page.separator.as_ref(),
+            _ => None,
+        };
+        if !separator.is_some_and(|separator| !separator.is_empty() && key.ends_with(separator)) {
             return self.read("key", &name);
         }
         let need = Need::read(format!("the reply revealed the key prefix {name:?}"), "key", &name);

@@ -2,6 +2,7 @@
 //! versions of all keys.
 
 mod draft;
+mod expiry;
 
 use std::collections::BTreeMap;
 
@@ -86,6 +87,7 @@ pub(crate) enum SessionEvent {
 #[derive(Debug, Default)]
 pub(crate) struct Model {
     keys: BTreeMap<Bytes, Vec<Version>>,
+    expiries: expiry::Expiries,
     /// Writes that took place, with their indexes. Each value is proposed once, so it is written once.
     written: BTreeMap<usize, Index>,
     /// Versions of the autopilot settings.
@@ -166,6 +168,7 @@ impl Model {
                     return self.enter(changed);
                 }
             }
+            Command::Expiry(command) => return self.apply_expiry(*command),
             Command::Txn(ops) => {
                 if let Some((changed, nodes)) = Draft::of(self).all(&ops) {
                     self.enter(changed)?;
@@ -220,6 +223,7 @@ impl Model {
     /// Applies what a command has changed.
     fn enter(&mut self, changed: Changed) -> CheckOutcome {
         for (key, (row, is_locked)) in changed {
+            self.expiries.deadlines.remove(&key);
             if is_locked {
                 self.lift_delay(&key);
             }

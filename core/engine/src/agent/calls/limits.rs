@@ -51,7 +51,14 @@ fn check_registration(request: &Request) -> Result<(), Error> {
 fn check_key(limits: &Limits, request: &kv::Request) -> Result<(), Error> {
     let (key, value) = match request {
         kv::Request::Put { key, value, .. } => (key, value.len()),
-        kv::Request::Get { key, .. } | kv::Request::Delete { key, .. } => (key, 0),
+        kv::Request::PutWithTtl(put) => kv::check_ttl(put.ttl).map(|()| (&put.key, put.value.len()))?,
+        kv::Request::Page { page, .. } => {
+            page.check()?;
+            (page.after.as_ref().filter(|after| after.len() > page.prefix.len()).unwrap_or(&page.prefix), 0)
+        }
+        kv::Request::Get { key, .. } | kv::Request::GetWithTtl { key, .. } | kv::Request::Delete { key, .. } => {
+            (key, 0)
+        }
         kv::Request::List { prefix, .. } | kv::Request::Keys { prefix, .. } | kv::Request::DeleteTree { prefix } => {
             (prefix, 0)
         }

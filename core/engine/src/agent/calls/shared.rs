@@ -47,6 +47,7 @@ impl SharedResult {
     pub(in crate::agent) fn note_change(&mut self, change: &StoreChange) {
         let prefix = match &self.0 {
             Some((Request::Kv(kv::Request::List { prefix, .. } | kv::Request::Keys { prefix, .. }), _)) => Some(prefix),
+            Some((Request::Kv(kv::Request::Page { page, .. }), _)) => Some(&page.prefix),
             Some(_) => None,
             None => return,
         };

@@ -8,6 +8,7 @@ mod bootstrap_tokens;
 mod commit_monitor;
 mod coordinates;
 mod first_settings;
+mod key_expiry;
 pub(super) mod lock_delays;
 mod reap;
 mod reconcile;
@@ -24,6 +25,7 @@ use bootstrap_tokens::BootstrapTokens;
 use commit_monitor::CommitMonitor;
 use coordinates::Coordinates;
 use first_settings::FirstSettings;
+use key_expiry::KeyExpiry;
 use lock_delays::LockDelays;
 use reap::Reaper;
 use reconcile::{Correction, Reconcile, ReconcileContext};
@@ -49,7 +51,7 @@ use crate::peers::server_info::ServerInfo;
 use crate::protocol::Protocol;
 use crate::raft::{Change, ChangeError, Position};
 use crate::rules::acl::Authority;
-use crate::state::store::{Command, SessionTopic, Store, StoreChange, Topic};
+use crate::state::store::{Command, SessionTopic, Store, StoreChange, Topic, expiry};
 use crate::time::Instant;
 
 /// The known leader, and the leader's tasks if it is this server.
@@ -58,6 +60,7 @@ pub(super) struct Leadership {
     known: KnownLeader,
     tasks: Option<LeaderTasks>,
     pub(super) lock_delays: LockDelays,
+    key_expiry: KeyExpiry,
 }
 
 /// The leader and term on which open calls rely.
@@ -80,8 +83,8 @@ pub(super) enum Proposal {
 impl Leadership {
     pub(super) fn poll_timeout(&self, raft: &RaftView<'_>) -> Option<Instant> {
         let tasks = self.tasks.as_ref().and_then(|tasks| tasks.poll_timeout(raft));
-        let delays = self.lock_delays.poll_timeout().filter(|_| raft.is_leader());
-        Instant::earlier(tasks, delays)
+        let timers = Instant::earlier(self.lock_delays.poll_timeout(), self.key_expiry.poll_timeout());
+        Instant::earlier(tasks, timers.filter(|_| raft.is_leader()))
     }
 
     /// Returns the leader and the term if they have changed since the last batch.
@@ -94,11 +97,13 @@ impl Leadership {
     /// Starts the leader's tasks. `needed_by_log` is the version of the protocol that the unapplied entries need.
     pub(super) fn become_leader(&mut self, cx: &Context, needed_by_log: Protocol) {
         self.tasks = Some(LeaderTasks::new(&cx.config, needed_by_log, cx.now));
+        self.key_expiry.stop();
     }
 
     /// Drops the leader's tasks.
     pub(super) fn become_follower(&mut self) {
         self.tasks = None;
+        self.key_expiry.stop();
     }
 
     /// Updates lock delays and tasks from the store. `protocol_of` returns the newest version of the protocol that a
@@ -113,6 +118,8 @@ impl Leadership {
         is_disk_full: bool,
     ) -> Vec<Command> {
         self.lock_delays.observe(cx.now, store);
+        let leads = self.tasks.is_some() && raft.is_caught_up;
+        self.key_expiry.observe(cx.now, store, leads, cx.config.raft.clock_drift_percent);
         let Some(tasks) = &mut self.tasks else { return Vec::new() };
         tasks.observe(cx, raft, store, protocol_of, is_disk_full);
         let tokens = std::iter::from_fn(|| tasks.bootstrap_tokens.poll_command(cx.now));
@@ -166,7 +173,8 @@ impl Leadership {
     /// again.
     pub(super) fn poll_command(&mut self, now: Instant, is_leader: bool, store: &Store) -> Option<Command> {
         let ended_delays = if is_leader { self.lock_delays.poll_command(now, store) } else { None };
-        ended_delays.or_else(|| self.tasks.as_mut()?.poll_command(now))
+        let expired_keys = || if is_leader { self.key_expiry.poll_command(now) } else { None };
+        ended_delays.or_else(expired_keys).or_else(|| self.tasks.as_mut()?.poll_command(now))
     }
 
     /// Reports servers whose build is too old, and returns the change of raft's members that autopilot wants.
@@ -258,6 +266,15 @@ impl Leadership {
             reconcile::mark_as_member(registration, caller, gossip, store);
         }
         Ok(())
+    }
+
+    /// Sets the start of the TTL if `command` writes an expiring key.
+    pub(super) fn stamp_ttl(&mut self, now: Instant, command: &mut Command) {
+        if let Command::Expiry(command) = command
+            && let expiry::Command::Put { stamp, .. } = &mut **command
+        {
+            *stamp = self.key_expiry.stamp(now);
+        }
     }
 
     /// Inspects a command before it is applied, to notice a late registration by an agent that has left.

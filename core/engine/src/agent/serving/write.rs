@@ -128,6 +128,7 @@ impl Agent {
             Ok(Validated::Answer(response)) => return self.calls.reply(ticket, Ok(response)),
             Err(error) => return self.calls.reply(ticket, Err(error)),
         };
+        self.leadership.stamp_ttl(self.cx.now, &mut command);
         let caller = match open.caller {
             Caller::Internal(_) => Some(self.cx.config.id),
             Caller::Peer { peer, remote: false, .. } => Some(peer),

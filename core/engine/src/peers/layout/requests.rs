@@ -19,6 +19,8 @@ use crate::api::{
 structs! {
     Call { datacenter, token, request }
     ReadOptions { consistency, index, wait }
+    kv::ExpiringPut { key, value, flags, mode, ttl }
+    kv::PageRequest { prefix, separator, after, limit }
     Filter { near, node_meta }
     Criteria { expression, tags, node, selects_nothing }
     Registration { node, service, checks }
@@ -69,7 +71,8 @@ enums! {
         2 Keys { prefix, separator, read },
         3 Put { key, value, flags, mode },
         4 Delete { key, cas },
-        5 DeleteTree { prefix },
+        5 DeleteTree { prefix };
+        V10: 11 PutWithTtl(put), 12 GetWithTtl { key, read }, 13 Page { page, read }
     }
     PutMode { 0 Set, 1 Cas(index), 2 Acquire(session), 3 Release(session) }
     status::Request { 0 Leader, 1 Peers }

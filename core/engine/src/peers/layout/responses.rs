@@ -10,6 +10,7 @@ use crate::api::event::EventList;
 use crate::api::exec::{self, Inbox};
 use crate::api::health;
 use crate::api::keyring::Ring;
+use crate::api::kv;
 use crate::api::operator::{Health, Problem, RaftConfiguration, RaftServer, ServerHealth, Usage};
 use crate::api::prepared::ExecutedQuery;
 use crate::api::snapshot::{self, Image};
@@ -42,6 +43,8 @@ impl Layout for Image {
 
 structs! {
     ReadMeta { index, known_leader, last_contact }
+    kv::Page { items, next, store_index }
+    kv::Lifetime { ttl, expires_after }
     AgentInfo { config, member, coordinate, stats }
     Settings {
         bootstrap, bootstrap_expect, server, dev_mode, datacenter, node_name, node_id, node_meta, data_dir, dns_recursors,
@@ -121,8 +124,9 @@ enums! {
         40 SnapshotPiece(read),
         41 Snapshot(read);
         V9: 42 AclRecords(read), 43 Usage(read), 44 LocalHealth(services);
-        V10: 45 AclChanges(read), 52 Activity(activity)
+        V10: 45 AclChanges(read), 52 Activity(activity), 60 KvPage(read)
     } => local(Cached, Refetched)
+    kv::PageItems { 0 Entries(entries), 1 Keys(keys) }
     MemberStatus { 0 None, 1 Alive, 2 Leaving, 3 Left, 4 Failed }
     OpResult { 0 Kv { entry, with_value }, 1 Catalog(record) }
     CommitFailure { 0 NoSpace(servers), 1 Stalled(servers) }

@@ -41,6 +41,12 @@ pub(crate) fn filter(
                 false => authority.may_read_key(key),
             });
         }
+        // A listing is filtered while its page is built.
+        Response::KvPage(Read { value: page, .. }) => {
+            if let kv::PageItems::Entries(entries) = &mut page.items {
+                entries.retain(|(entry, _)| authority.may_read_key(&entry.key));
+            }
+        }
         Response::ServiceNames(Read { value: names, .. }) => {
             if let Request::Catalog(catalog::Request::Services { node_meta, .. }) = request
                 && !node_meta.is_empty()
@@ -216,6 +222,10 @@ pub(crate) fn fingerprint(
             entries.iter().for_each(|entry| (&entry.key, entry.modify_index).hash(&mut hasher));
         }
         Ok(Response::KvKeys(Read { value: keys, .. })) => keys.hash(&mut hasher),
+        Ok(Response::KvPage(Read { value: page, .. })) => {
+            page.entries().iter().for_each(|(entry, _)| (&entry.key, entry.modify_index).hash(&mut hasher));
+            (page.keys(), &page.next).hash(&mut hasher);
+        }
         Ok(Response::Nodes(Read { value: nodes, .. })) => nodes.iter().for_each(|node| hash_node(node, &mut hasher)),
         Ok(Response::Checks(Read { value: checks, .. })) => {
             checks.iter().for_each(|check| hash_check(check, &mut hasher));
@@ -244,7 +254,9 @@ pub(crate) fn visible_change(authority: &Authority, request: &Request, changed: 
 /// The index of a single key stays its modify index, which clients use for check-and-set.
 pub(crate) fn rules_index(store: &Store, secret: &str, request: &Request) -> Index {
     match request {
-        Request::Kv(kv::Request::Get { .. }) | Request::Txn(_) | Request::Acl(_) => Index(0),
+        Request::Kv(kv::Request::Get { .. } | kv::Request::GetWithTtl { .. }) | Request::Txn(_) | Request::Acl(_) => {
+            Index(0)
+        }
         _ => store.rules_changed(secret),
     }
 }
@@ -252,7 +264,7 @@ pub(crate) fn rules_index(store: &Store, secret: &str, request: &Request) -> Ind
 /// Returns whether the caller may read the key, service or node that a request names. True if it names none.
 pub(crate) fn may_read_target(authority: &Authority, request: &Request) -> bool {
     match request {
-        Request::Kv(kv::Request::Get { key, .. }) => authority.may_read_key(key),
+        Request::Kv(kv::Request::Get { key, .. } | kv::Request::GetWithTtl { key, .. }) => authority.may_read_key(key),
         Request::Catalog(catalog::Request::Service { name, .. })
         | Request::Health(health::Request::Service { name, .. } | health::Request::Checks { service: name, .. }) => {
             authority.may_read_service(name)

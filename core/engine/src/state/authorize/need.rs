@@ -273,7 +273,9 @@ fn of_agent(request: &agent::Request) -> Need<'_> {
 
 fn of_kv(request: &kv::Request) -> Need<'_> {
     match request {
-        kv::Request::Get { key, .. } => Need::ReadKey(key),
+        kv::Request::Get { key, .. } | kv::Request::GetWithTtl { key, .. } => Need::ReadKey(key),
+        kv::Request::Page { page, .. } => Need::ListKeys(&page.prefix),
+        kv::Request::PutWithTtl(put) => Need::WriteKey(&put.key),
         kv::Request::List { prefix, .. } | kv::Request::Keys { prefix, .. } => Need::ListKeys(prefix),
         // Acquiring and releasing a lock writes the key.
         kv::Request::Put { key, .. } | kv::Request::Delete { key, .. } => Need::WriteKey(key),

@@ -119,6 +119,17 @@ impl Backlog {
         self.deleted.range(..=up_to).next_back().map(|(index, _)| *index)
     }
 
+    /// Returns the index of the last deletion that may have unsettled rows with `prefix`, or 0.
+    pub(super) fn latest_under(&self, prefix: &[u8]) -> Index {
+        let trees = self.trees.iter().filter(|(tree, _)| tree.starts_with(prefix) || prefix.starts_with(tree));
+        let trees = trees.flat_map(|(_, trees)| trees).map(|tree| tree.index);
+        let has_key = |end: &&End| {
+            let mut keys = end.keys.range::<_, [u8]>((Bound::Included(prefix), Bound::Unbounded));
+            end.session.behavior == Behavior::Delete && keys.next().is_some_and(|key| key.starts_with(prefix))
+        };
+        trees.chain(self.ends.values().flatten().filter(has_key).map(|end| end.index)).max().unwrap_or_default()
+    }
+
     /// Returns the lock delays of unsettled rows that began after this index.
     pub(super) fn delays_since(&self, index: Index) -> impl Iterator<Item = Delay> {
         self.delays.range(Delay::first_after(index)..).map(|(delay, _)| *delay)

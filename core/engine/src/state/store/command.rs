@@ -10,7 +10,7 @@ use lictor_base::codec::Invalid;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{acl, kv, layout, prepared, txn, v1};
+use super::{acl, expiry, kv, layout, prepared, txn, v1};
 use crate::api::acl::Change;
 use crate::api::catalog::{Deregistration, Registration};
 use crate::api::coordinate::NodeCoordinate;
@@ -78,6 +78,8 @@ pub enum Command {
     },
     /// Registers services or checks, and their node unless it exists.
     RegisterKeepingNode(Box<Registration>),
+    /// Writes a key with a TTL, or deletes expired keys.
+    Expiry(Box<expiry::Command>),
 }
 
 impl Command {
@@ -123,6 +125,7 @@ impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Kv(command) => write!(f, "kv {command}"),
+            Self::Expiry(command) => write!(f, "{command}"),
             Self::ReapTombstones { up_to } => write!(f, "reap-tombstones up_to={up_to}"),
             Self::RegisterV1(_) => f.write_str("register"),
             Self::Register(what) | Self::RegisterKeepingNode(what) => {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,6 +10,7 @@ use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
 
 use super::backlog::{Backlog, PendingChange};
+use super::expiry::Expiries;
 use super::lock::{Delay, Locks};
 use super::rows::{Fields, Row, Rows};
 use super::session::Sessions;
@@ -112,6 +114,7 @@ pub(super) struct Table {
     backlog: Backlog,
     tombstones: Tombstones,
     locks: Locks,
+    pub(super) expiries: Expiries,
     /// The index of the last change of any key.
     changed: Index,
     sweeping: Sweeping,
@@ -128,6 +131,7 @@ impl PartialEq for Table {
         one.rows == other.rows
             && one.tombstones == other.tombstones
             && one.locks == other.locks
+            && one.expiries == other.expiries
             && one.changed == other.changed
     }
 }
@@ -158,10 +162,17 @@ impl Table {
         match command {
             Command::Put { key, value, flags, mode } => {
                 self.put(index, &key, &value, flags, mode, sessions)?;
+                self.expiries.clear(&key);
                 changes.push(StoreChange::Key(key));
             }
-            Command::Delete { key, cas } => self.delete(index, &key, cas, changes)?,
-            Command::DeleteTree { prefix } => self.delete_tree(index, &prefix, changes),
+            Command::Delete { key, cas } => {
+                self.delete(index, &key, cas, changes)?;
+                self.expiries.clear(&key);
+            }
+            Command::DeleteTree { prefix } => {
+                self.delete_tree(index, &prefix, changes);
+                self.expiries.clear_tree(&prefix);
+            }
         }
         if changes.len() > before {
             self.changed = index;
@@ -250,6 +261,16 @@ impl Table {
     /// Returns the entries after this key; without one, all entries. Finds the first in O(log n).
     pub(super) fn entries_after(&self, key: Option<&Key>) -> impl Iterator<Item = Row<'_>> {
         self.rows.after(key.map(|key| &**key)).filter_map(|row| self.seen(row).ok())
+    }
+
+    /// Returns the entries from a bound on. Finds the first in O(log n).
+    pub(super) fn entries_from<'a>(&'a self, from: Bound<&[u8]>) -> impl Iterator<Item = Row<'a>> + use<'a> {
+        self.rows.between(from, Bound::Unbounded).filter_map(|row| self.seen(row).ok())
+    }
+
+    /// Returns the last index at which a key with `prefix` may have been deleted, or `known` if that is higher.
+    pub(super) fn latest_deletion(&self, prefix: &[u8], known: Index) -> Index {
+        self.tombstones.latest_under(prefix, known.max(self.backlog.latest_under(prefix)))
     }
 
     /// Returns an empty table with the totals of an image, whose rows follow.
@@ -585,7 +606,7 @@ fn lock_after(
 }
 
 /// Returns the first position of `needle` in `text`. An empty one is found nowhere.
-fn position(text: &[u8], needle: &[u8]) -> Option<usize> {
+pub(super) fn position(text: &[u8], needle: &[u8]) -> Option<usize> {
     match needle {
         [] => None,
         [byte] => text.iter().position(|b| b == byte),

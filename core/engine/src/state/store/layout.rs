@@ -3,7 +3,7 @@
 //! A command stays in logs for long, and nothing around it tells its version. So one that needs more than the base stands behind [`LATER`],
 //! which is the number of no variant, and its version.
 
-use super::{Command, acl, kv, prepared, txn, v1};
+use super::{Command, acl, expiry, kv, prepared, txn, v1};
 use crate::peers::layout::{self, Invalid, Layout as _, Writer, Written, enums, structs};
 use crate::protocol::Protocol;
 
@@ -60,6 +60,7 @@ pub(crate) fn version_of(bytes: &[u8]) -> Protocol {
 structs! {
     acl::Stamp { id, secret, time, reset_index }
     acl::VerifiedLogin { token, rules, method_created }
+    expiry::Stamp { clock, restored_at }
     v1::Registration { node, service, checks }
     v1::Check {
         node, id, name, status, notes, output, service_id, service_name, create_index, modify_index
@@ -83,13 +84,15 @@ enums! {
         12 Acl(command),
         13 Register(registration);
         V8: 15 Upgrade { to };
-        V9: 16 RegisterKeepingNode(registration)
+        V9: 16 RegisterKeepingNode(registration);
+        V10: 22 Expiry(command)
     }
     kv::Command {
         0 Put { key, value, flags, mode },
         1 Delete { key, cas },
         2 DeleteTree { prefix },
     }
+    expiry::Command { 0 Put { put, lifetime, stamp }, 1 Advance { stamp, limit } }
     kv::Mode { 0 Set, 1 Cas(index), 2 Lock { session, judged_at }, 3 Unlock(session) }
     txn::Op {
         0 Write(command),

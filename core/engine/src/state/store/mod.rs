@@ -41,10 +41,12 @@ mod backlog;
 pub mod catalog;
 pub mod command;
 mod contents;
+pub mod expiry;
 pub mod image;
 pub mod kv;
 mod layout;
 mod lock;
+mod paging;
 pub mod prepared;
 mod query;
 mod restore;
@@ -177,6 +179,7 @@ impl Store {
         match command.upgraded() {
             Command::RegisterV1(_) => unreachable!("the command was converted to its current version above"),
             Command::Kv(command) => self.kv.apply(index, command, &self.sessions),
+            Command::Expiry(command) => self.apply_expiry(index, *command),
             Command::SetAutopilot { mut settings, cas } => {
                 let shown = self.shown_autopilot();
                 let done = cas.is_none_or(|cas| cas == self.autopilot.modify_index || cas == shown.modify_index);
@@ -376,6 +379,8 @@ impl Store {
             StoreQuery::Kv(api::kv::Request::List { prefix, .. } | api::kv::Request::Keys { prefix, .. }) => {
                 self.has_rows(prefix, rows)
             }
+            // A page may have to skip any number of unreadable keys.
+            StoreQuery::Kv(api::kv::Request::Page { page, .. }) => self.has_rows(&page.prefix, rows),
             StoreQuery::Session(api::session::Request::List { .. }) => self.sessions.iter().nth(rows).is_some(),
             StoreQuery::Acl(request) => self.tokens.lists(request, rows),
             // It goes through the services of all nodes.
@@ -407,7 +412,11 @@ impl Store {
             Request::Get { key, .. } => self.kv.get(key),
             Request::List { prefix, .. } => self.kv.list(prefix),
             Request::Keys { prefix, separator, .. } => self.kv.keys(prefix, separator),
-            Request::Put { .. } | Request::Delete { .. } | Request::DeleteTree { .. } => return None,
+            Request::GetWithTtl { key, .. } => return Some(self.read_with_ttl(key)),
+            Request::Page { page, .. } => return Some(self.read_page(page, |_| true)),
+            Request::Put { .. } | Request::PutWithTtl(_) | Request::Delete { .. } | Request::DeleteTree { .. } => {
+                return None;
+            }
         };
         let changed = changed.max(self.restored_at);
         let index = if response.rows() == Some(0) { self.kv.changed() } else { changed };

@@ -1,7 +1,7 @@
 //! The evaluation of a read of the store's tables. A published view and the agent both call [`evaluate`].
 
 use crate::api::refined::Refinement;
-use crate::api::{ReadMeta, Reply, Request};
+use crate::api::{ReadMeta, Reply, Request, kv};
 use crate::id::Index;
 use crate::rules::acl::Authority;
 use crate::state::authorize;
@@ -69,6 +69,12 @@ pub(crate) fn evaluate(
     }
 
     let Some(mut result) = fetch(query) else { return Evaluation::Deferred };
+    if let Request::Kv(kv::Request::Page { page, .. }) = request
+        && !authority.may_manage()
+    {
+        // Filtering a finished page would shorten it, and its continuation marker could name an unreadable key.
+        result = store.read_page(page, |key| authority.may_read_key(key));
+    }
     result.index = result.index.max(rules_index);
     let is_new = || authorize::visible_change(authority, request, result.changed).max(rules_index) > read.index;
     // A change that a token or a filter hides must not wake the caller, so its part of the result is compared with the one it saw.

@@ -28,7 +28,7 @@ use crate::id::{Index, SessionId};
 use crate::rules::acl::Authority;
 use crate::state::store::catalog::complete;
 use crate::state::store::kv::{Command as Kv, Mode};
-use crate::state::store::{Command, Store};
+use crate::state::store::{Command, Store, expiry};
 use crate::time::{Duration, Instant};
 
 /// A valid write.
@@ -116,10 +116,20 @@ impl WriteValidator<'_> {
                 Some(mode) => Kv::Put { key: key.clone(), value: value.clone(), flags: *flags, mode },
                 None => return Ok(Validated::Answer(Response::Done(false))),
             },
+            kv::Request::PutWithTtl(put) => return self.put_with_ttl(put),
             kv::Request::Delete { key, cas } => Kv::Delete { key: key.clone(), cas: *cas },
             kv::Request::DeleteTree { prefix } => Kv::DeleteTree { prefix: prefix.clone() },
             _ => unreachable!("{request:?} is not a write request"),
         })))
+    }
+
+    /// Validates a put with a TTL. The caller adds the leader's reading of the expiry clock.
+    fn put_with_ttl(&self, request: &kv::ExpiringPut) -> Result<Validated, Error> {
+        let kv::ExpiringPut { key, value, flags, mode, ttl } = request;
+        let Some(mode) = self.put_mode(key, mode)? else { return Ok(Validated::Answer(Response::Done(false))) };
+        let put = Kv::Put { key: key.clone(), value: value.clone(), flags: *flags, mode };
+        let lifetime = kv::Lifetime { ttl: *ttl, expires_after: self.time_of_day.map(|now| now.saturating_add(*ttl)) };
+        Ok(Validated::Propose(Command::Expiry(Box::new(expiry::Command::Put { put, lifetime, stamp: None }))))
     }
 
     /// Returns the condition of a put; `None` if it cannot hold.

@@ -8,13 +8,14 @@ use super::Damaged;
 use super::codec::BadRow;
 use super::frame::{HEADER_BYTES, Header};
 use super::row::{Kind, Row};
-use crate::api::kv::Key;
+use crate::api::kv::{Key, Lifetime};
 use crate::api::operator::Autopilot;
 use crate::api::session::Session;
 use crate::id::Index;
 use crate::protocol::Protocol;
 use crate::state::store::acl::Tokens;
 use crate::state::store::catalog::{Catalog, Name};
+use crate::state::store::expiry::{Clock, Expiry};
 use crate::state::store::prepared::Queries;
 use crate::state::store::restore::Staging;
 use crate::state::store::{Delay, Store, kv};
@@ -221,6 +222,8 @@ impl Decoder {
             Kind::RecordTombstone => self.store.protocol >= Protocol::V10 && (Kind::Acl..=next).contains(&last),
             Kind::Replica | Kind::Auth => self.store.protocol >= Protocol::V10 && (Kind::Acl..next).contains(&last),
             Kind::AuthMethod | Kind::BindingRule => (Kind::Auth..=next).contains(&last),
+            Kind::ExpiryClock => self.store.protocol >= Protocol::V10 && (Kind::Kv..next).contains(&last),
+            Kind::Expiry => (Kind::ExpiryClock..=next).contains(&last),
             Kind::End => false,
         };
         if !in_order {
@@ -325,6 +328,14 @@ impl Decoder {
             Row::Auth { changed } => tokens.load_auth_totals(changed)?,
             Row::AuthMethod { method } => tokens.auth.load_method(method.into_owned())?,
             Row::BindingRule { rule } => tokens.auth.load_rule(rule.into_owned())?,
+            Row::ExpiryClock { changed, .. } if changed == Index(0) || changed > visible => {
+                return Err("the expiry clock has an invalid index");
+            }
+            Row::ExpiryClock { time, changed } => self.store.kv.expiries.clock = Clock { time, changed },
+            Row::Expiry { deadline, ttl, expires_after, key } => {
+                self.ascend(key)?;
+                self.store.kv.expiries.insert(key, Expiry { deadline, lifetime: Lifetime { ttl, expires_after } });
+            }
             Row::End { .. } => unreachable!("the end row is handled separately"),
         }
         Ok(())

@@ -14,6 +14,7 @@ use crate::protocol::Protocol;
 use crate::state::store::Store;
 use crate::state::store::acl::RECORD_TOMBSTONE;
 use crate::state::store::catalog::{CatalogTopic, Name};
+use crate::state::store::expiry::{Clock, Expiry};
 use crate::state::store::kv::Sweeping;
 
 /// So many rows are settled before each piece.
@@ -64,6 +65,8 @@ enum Next {
     AuthTotals,
     AuthMethods(Option<String>),
     BindingRules(Option<Uuid>),
+    ExpiryClock,
+    Expiries(Option<Key>),
     End,
     Nothing,
 }
@@ -162,6 +165,7 @@ impl Encoder {
                 | Next::Checks(_)
                 | Next::Coordinates(_)
                 | Next::ModifyIndexes(_) => catalog_rows(&self.store, &self.next, &mut piece),
+                Next::ExpiryClock | Next::Expiries(_) => expiry_rows(&self.store, &self.next, &mut piece),
                 _ => other_rows(&self.store, &self.next, &mut piece),
             };
         }
@@ -316,7 +320,7 @@ fn other_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
 fn acl_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
     let tokens = &store.tokens;
     match next {
-        Next::AclTotals if store.protocol < Protocol::V9 || tokens.changed() == Index(0) => Next::End,
+        Next::AclTotals if store.protocol < Protocol::V9 || tokens.changed() == Index(0) => Next::ExpiryClock,
         Next::AclTotals => {
             let totals = Row::Acl { reset_index: tokens.reset_index, policies_changed: tokens.policies_changed };
             piece.fill_one(totals, Next::AclTotals, Next::Policies(None))
@@ -343,7 +347,7 @@ fn acl_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
             }
             None => Next::AuthTotals,
         },
-        Next::AuthTotals if tokens.auth.changed == Index(0) => Next::End,
+        Next::AuthTotals if tokens.auth.changed == Index(0) => Next::ExpiryClock,
         Next::AuthTotals => {
             piece.fill_one(Row::Auth { changed: tokens.auth.changed }, Next::AuthTotals, Next::AuthMethods(None))
         }
@@ -355,9 +359,24 @@ fn acl_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
         Next::BindingRules(after) => {
             let rows = tokens.auth.rules_after(after.as_ref());
             let rows = rows.map(|rule| (rule.id, Row::BindingRule { rule: Cow::Borrowed(&**rule) }));
-            piece.fill(rows, after, Next::BindingRules, Next::End)
+            piece.fill(rows, after, Next::BindingRules, Next::ExpiryClock)
         }
         other => unreachable!("{other:?} is not a row kind that this function encodes"),
+    }
+}
+
+/// Adds the expiry clock and the TTLs of keys to a piece while they fit, and returns the next row.
+fn expiry_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
+    let Clock { time, changed } = store.kv.expiries.clock;
+    match next {
+        Next::Expiries(after) => {
+            let rows = store.kv.expiries.after(after.as_ref()).map(|(key, &Expiry { deadline, lifetime })| {
+                (key, Row::Expiry { deadline, ttl: lifetime.ttl, expires_after: lifetime.expires_after, key })
+            });
+            piece.fill(rows, after, Next::Expiries, Next::End)
+        }
+        _ if changed == Index(0) => Next::End,
+        _ => piece.fill_one(Row::ExpiryClock { time, changed }, Next::ExpiryClock, Next::Expiries(None)),
     }
 }
 

@@ -63,6 +63,8 @@
 //! | 30 | `Auth` | from protocol 10 on: index at which any auth method or binding rule last changed |
 //! | 31 | `AuthMethod` | name, type, display name, description, lifetime and locality of tokens, configuration, create and modify index |
 //! | 32 | `BindingRule` | ID, description, auth method, selector, bind type, bind name, template variable, create and modify index |
+//! | 38 | `ExpiryClock` | from protocol 10 on, if a key ever had a TTL: time of the expiry clock, index of its last reading |
+//! | 39 | `Expiry` | deadline on the expiry clock, TTL, wall-clock time for display, key |
 //! | 255 | `End` | number of pieces and rows before, checksum of the checksums of those pieces |
 //!
 //! New kinds get the next numbers. New fields and kinds belong to a version of the [protocol](crate::protocol), and an image has them only if that

@@ -17,6 +17,7 @@ use crate::state::store::Delay;
 use crate::state::store::acl::Replica;
 use crate::state::store::catalog::CatalogTopic;
 use crate::state::store::rows::Fields;
+use crate::time::Duration;
 
 /// Defines all rows: the number of each kind, and its fields in the order of their encoding.
 macro_rules! rows {
@@ -93,6 +94,8 @@ rows! {
     30 Auth { changed: Index }
     31 AuthMethod { method: Cow<'a, AuthMethod> }
     32 BindingRule { rule: Cow<'a, BindingRule> }
+    38 ExpiryClock { time: Duration, changed: Index }
+    39 Expiry { deadline: Duration, ttl: Duration, expires_after: Option<Duration>, key: &'a [u8] }
     255 End { pieces: u32, rows: u64, checksums: u32 }
 }
 

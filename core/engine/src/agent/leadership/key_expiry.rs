@@ -1,0 +1,165 @@
+//! Runs the expiry clock, and deletes keys whose TTL has ended.
+//!
+//! A key never expires early because the expiry clock never advances by more than the real time between two of its readings in
+//! the log:
+//!
+//! - Every server remembers when it applied the latest reading. The reading was taken before that moment, so a new leader can continue
+//!   from there. An election loses no time.
+//! - Elapsed time is measured on the monotonic clock and reduced by the permitted clock drift.
+//! - A server that restarts does not know for how long it was down, and counts that time as zero. The leader writes a reading at
+//!   regular intervals, so that a restart of all servers loses little more than the downtime.
+
+use crate::id::Index;
+use crate::state::store::expiry::{self, Stamp};
+use crate::state::store::{Command, Store};
+use crate::time::{Duration, Instant};
+
+/// The maximum number of keys that one log entry deletes.
+const BATCH: u32 = 1000;
+
+/// The minimum time between two batches, which leaves the log to clients' writes.
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// The time after which a command that was not applied is proposed again.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// The maximum time between two readings in the log while any key has a TTL.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A server's view of the expiry clock.
+#[derive(Debug, Default)]
+pub(super) struct KeyExpiry {
+    /// A reading of the expiry clock, and a local time at which the clock had reached it.
+    anchor: (Duration, Instant),
+    /// [`Store::restored_at`] when the store was last observed.
+    restored_at: Index,
+    /// The index of the last reading that the store had then.
+    changed: Index,
+    /// The permitted clock drift in percent.
+    drift: u32,
+    /// Whether this server leads and has applied the readings of all earlier leaders.
+    is_running: bool,
+    /// The reading of the last proposed command and the time of the proposal.
+    proposed: Option<(Duration, Instant)>,
+    due: Option<Instant>,
+}
+
+impl KeyExpiry {
+    /// Stops the clock after a change of leadership.
+    pub(super) const fn stop(&mut self) {
+        self.is_running = false;
+        self.proposed = None;
+        self.due = None;
+    }
+
+    /// Observes the store after a batch. `leads` is true if this server leads and has applied all entries of earlier terms.
+    pub(super) fn observe(&mut self, now: Instant, store: &Store, leads: bool, drift: u32) {
+        let clock = store.expiry_clock();
+        // A running leader sees only its own readings. Restarting from those would lose the time that each took to commit.
+        if store.restored_at() != self.restored_at || clock.changed != self.changed && !self.is_running {
+            self.anchor = (clock.time, now);
+            self.proposed = None;
+        }
+        (self.restored_at, self.changed) = (store.restored_at(), clock.changed);
+        (self.is_running, self.drift) = (leads, drift);
+        self.due = store.next_key_deadline().filter(|_| leads).map(|deadline| {
+            let due = self.time_of(deadline.min(clock.time.saturating_add(CHECKPOINT_INTERVAL)));
+            match self.proposed {
+                Some((reading, at)) => due.max(at + if clock.time < reading { RETRY } else { PAUSE }),
+                None => due,
+            }
+        });
+    }
+
+    /// Returns the start of the TTL of a key that is written now, or `None` if the clock is not running yet.
+    pub(super) fn stamp(&mut self, now: Instant) -> Option<Stamp> {
+        if !self.is_running {
+            // The TTL starts at the store's clock, so the time before the write must not be added later.
+            self.anchor.1 = now;
+            return None;
+        }
+        let elapsed = now.since(self.anchor.1) * 100 / (100 + self.drift);
+        Some(Stamp { clock: self.anchor.0.saturating_add(elapsed), restored_at: self.restored_at })
+    }
+
+    /// Returns a local time at which the clock has reached `reading`.
+    fn time_of(&self, reading: Duration) -> Instant {
+        let wait = reading.saturating_sub(self.anchor.0).saturating_mul(100 + self.drift) / 100;
+        // Both divisions round down.
+        self.anchor.1 + wait + Duration::from_micros(1)
+    }
+
+    /// Returns when the next command is due.
+    pub(super) const fn poll_timeout(&self) -> Option<Instant> {
+        self.due
+    }
+
+    /// Returns a command that advances the clock, if a key or a checkpoint is due.
+    pub(super) fn poll_command(&mut self, now: Instant) -> Option<Command> {
+        self.due.filter(|due| *due <= now)?;
+        let stamp = self.stamp(now)?;
+        self.proposed = Some((stamp.clock, now));
+        self.due = Some(now + RETRY);
+        Some(Command::Expiry(Box::new(expiry::Command::Advance { stamp, limit: BATCH })))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::api::kv::Lifetime;
+    use crate::state::store::kv;
+
+    const DRIFT: u32 = 5;
+
+    fn at(millis: u64) -> Instant {
+        Instant::from_millis(millis)
+    }
+
+    fn put(store: &mut Store, key: String, seconds: u64, stamp: Option<Stamp>) {
+        let put = kv::Command::Put { key: key.into(), value: Bytes::new(), flags: 0, mode: kv::Mode::Set };
+        let lifetime = Lifetime { ttl: Duration::from_secs(seconds), expires_after: None };
+        store.apply(store.index().next(), Command::Expiry(Box::new(expiry::Command::Put { put, lifetime, stamp })));
+    }
+
+    /// Leads from `now` on until no key is left. Returns the time in milliseconds, and the number of commands.
+    fn lead(task: &mut KeyExpiry, store: &mut Store, mut now: Instant) -> (u128, usize) {
+        let mut commands = 0;
+        task.observe(now, store, true, DRIFT);
+        while let Some(due) = task.poll_timeout() {
+            now = now.max(due);
+            store.apply(store.index().next(), task.poll_command(now).unwrap());
+            task.observe(now, store, true, DRIFT);
+            commands += 1;
+        }
+        assert_eq!(store.kv_len(), 0);
+        (now.since(Instant::ZERO).as_millis(), commands)
+    }
+
+    #[test]
+    fn a_new_leader_continues_from_the_reading_that_it_applied_as_a_follower() {
+        let (mut task, mut store) = (KeyExpiry::default(), Store::default());
+        put(&mut store, "a".into(), 100, Some(Stamp { clock: Duration::from_secs(900), restored_at: Index(0) }));
+        task.observe(at(1000), &store, false, DRIFT);
+        assert_eq!(task.poll_timeout(), None);
+        assert_eq!(lead(&mut task, &mut store, at(100_000)).0, 106_000);
+    }
+
+    #[test]
+    fn a_write_before_the_clock_runs_gets_its_full_ttl() {
+        let (mut task, mut store) = (KeyExpiry::default(), Store::default());
+        let stamp = task.stamp(at(50_000));
+        task.observe(at(50_000), &store, true, DRIFT);
+        put(&mut store, "a".into(), 20, stamp);
+        assert_eq!(lead(&mut task, &mut store, at(50_000)).0, 71_000);
+    }
+
+    #[test]
+    fn keys_that_expire_together_are_deleted_in_paced_batches() {
+        let (mut task, mut store) = (KeyExpiry::default(), Store::default());
+        (0..=2 * BATCH).for_each(|number| put(&mut store, number.to_string(), 1, None));
+        assert_eq!(lead(&mut task, &mut store, at(0)), (1070, 3));
+    }
+}

@@ -1,0 +1,145 @@
+//! Paged listings of keys, and reads of one key with its TTL.
+//!
+//! A page is built from the keys that the caller may read. A page is therefore never cut short by unreadable keys, and its
+//! continuation marker is always a name that the page contains.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use super::kv::position;
+use super::rows::Row;
+use super::table::end_of;
+use super::{QueryResult, Store};
+use crate::api::kv::{Key, MAX_PAGE_BYTES, Page, PageItems, PageRequest};
+use crate::api::{Read, Response};
+use crate::id::Index;
+
+impl Store {
+    /// Returns a page of the keys for which `is_readable` holds. The cost is proportional to the page and to the unreadable keys
+    /// that it skips. A folder costs one search, however many keys it has.
+    pub(crate) fn read_page(&self, request: &PageRequest, is_readable: impl Fn(&[u8]) -> bool) -> QueryResult {
+        let (mut entries, mut keys) = (Vec::new(), Vec::new());
+        let (mut bytes, mut latest) = (0, Index(0));
+        let (mut last, mut next) = (None, None);
+        for (count, (name, row)) in self.listing(request, is_readable).enumerate() {
+            // The first key after the page counts too, because its creation gives the page a continuation marker.
+            latest = latest.max(row.modify_index);
+            bytes += name.len() + if request.separator.is_some() { 0 } else { row.value.len() };
+            if count > 0 && (count >= request.limit as usize || bytes > MAX_PAGE_BYTES) {
+                next = last.map(Key::copy_from_slice);
+                break;
+            }
+            last = Some(name);
+            match request.separator {
+                Some(_) => keys.push(Key::copy_from_slice(name)),
+                None => entries.push((Arc::new(row.entry()), self.kv.expiries.lifetime(name))),
+            }
+        }
+        let items = if request.separator.is_some() { PageItems::Keys(keys) } else { PageItems::Entries(entries) };
+        self.page_result(self.kv.latest_deletion(&request.prefix, latest), items, next)
+    }
+
+    /// Returns one key with its TTL, as a page of at most one entry.
+    pub(super) fn read_with_ttl(&self, key: &[u8]) -> QueryResult {
+        let entry = self.kv.entry(key).map(|row| (Arc::new(row.entry()), self.kv.expiries.lifetime(key)));
+        let changed = entry.as_ref().map_or_else(|| self.kv.get(key).0, |(entry, _)| entry.modify_index);
+        self.page_result(changed, PageItems::Entries(entry.into_iter().collect()), None)
+    }
+
+    fn page_result(&self, changed: Index, items: PageItems, next: Option<Key>) -> QueryResult {
+        let page = Page { items, next, store_index: self.visible_index() };
+        let changed = changed.max(self.restored_at);
+        let index = if page.is_empty() { self.kv.changed().max(changed) } else { changed };
+        QueryResult { index: index.max(Index(1)), changed, reply: Ok(Response::KvPage(Read::new(Box::new(page)))) }
+    }
+
+    /// Returns the names after the request's marker in byte order, each with its first readable row.
+    fn listing<'a>(
+        &'a self,
+        request: &'a PageRequest,
+        is_readable: impl Fn(&[u8]) -> bool,
+    ) -> impl Iterator<Item = (&'a [u8], Row<'a>)> {
+        let prefix = &request.prefix[..];
+        let separator = request.separator.as_deref().unwrap_or_default();
+        let after = request.after.as_deref().filter(|after| *after >= prefix);
+        let mut rows = Some(self.kv.entries_from(after.map_or(Bound::Included(prefix), Bound::Excluded)));
+        std::iter::from_fn(move || {
+            loop {
+                let row = rows.as_mut()?.next().filter(|row| row.key.starts_with(prefix))?;
+                let key = row.key;
+                if !is_readable(key) {
+                    continue;
+                }
+                let Some(at) = position(&key[prefix.len()..], separator) else { return Some((key, row)) };
+                let folder = &key[..prefix.len() + at + separator.len()];
+                rows = match end_of(folder) {
+                    Bound::Excluded(end) => Some(self.kv.entries_from(Bound::Included(end.as_slice()))),
+                    _ => None,
+                };
+                if after.is_none_or(|after| folder > after) {
+                    return Some((folder, row));
+                }
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use proptest::collection::{btree_set, vec};
+    use proptest::prelude::*;
+    use proptest::sample::select;
+
+    use super::*;
+    use crate::state::store::kv::{Command, Mode};
+
+    fn store_of(keys: impl IntoIterator<Item = Vec<u8>>, value: &Bytes) -> Store {
+        let mut store = Store::default();
+        for key in keys {
+            let put = Command::Put { key: key.into(), value: value.clone(), flags: 0, mode: Mode::Set };
+            store.apply(store.index().next(), put.into());
+        }
+        store
+    }
+
+    /// Follows the markers to the end, and returns the names on each page.
+    fn pages(store: &Store, mut request: PageRequest, is_readable: impl Fn(&[u8]) -> bool) -> Vec<Vec<Key>> {
+        let mut pages = Vec::new();
+        loop {
+            let Ok(Response::KvPage(read)) = store.read_page(&request, &is_readable).reply else { panic!("no page") };
+            pages.push(read.value.names().cloned().collect::<Vec<_>>());
+            let Some(next) = read.value.next.clone() else { return pages };
+            assert_eq!(read.value.names().last(), Some(&next));
+            request = request.after(next);
+        }
+    }
+
+    fn text(length: std::ops::Range<usize>) -> impl Strategy<Value = Vec<u8>> {
+        vec(select(&[b'a', b'b', b'/', 255][..]), length)
+    }
+
+    proptest! {
+        #[test]
+        fn pages_add_up_to_the_listing_of_the_readable_keys(
+            keys in btree_set(text(1..5), 0..30), prefix in text(0..2), separator in text(0..3), limit in 1..4u32,
+        ) {
+            let is_readable = |key: &[u8]| !key.ends_with(b"b");
+            let readable = store_of(keys.iter().filter(|key| is_readable(key)).cloned(), &Bytes::new());
+            let Response::KvKeys(expected) = readable.kv.keys(&prefix, &separator).1 else { panic!("no keys") };
+            let request = PageRequest::keys(prefix.into(), separator.into(), limit);
+            let pages = pages(&store_of(keys, &Bytes::new()), request, is_readable);
+            prop_assert_eq!(pages.len(), expected.value.len().div_ceil(limit as usize).max(1));
+            prop_assert_eq!(pages.concat(), expected.value);
+        }
+    }
+
+    #[test]
+    fn a_page_is_bounded_in_bytes_but_never_empty() {
+        for (size, lengths) in [(MAX_PAGE_BYTES / 3, &[2, 1][..]), (MAX_PAGE_BYTES + 1, &[1, 1, 1])] {
+            let store = store_of([b"a".to_vec(), b"b".to_vec(), b"c".to_vec()], &vec![0; size].into());
+            let pages = pages(&store, PageRequest::entries(Key::new(), 100), |_| true);
+            assert_eq!(pages.iter().map(Vec::len).collect::<Vec<_>>(), lengths);
+        }
+    }
+}
