@@ -85,6 +85,7 @@ pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
         "acl-admin" => counts.extend(["acl records", "agent tokens"].map(|group| (group, stats.group(group)))),
         "login" => counts.push(("login", stats.group("login"))),
         "operations" => counts.push(("load", stats.group("load"))),
+        "expiry" => counts.push(("expiry", stats.group("expiry"))),
         "checks" => counts.push(("checks", stats.group("checks"))),
         "text" => counts.push(("text", stats.group("text"))),
         "wan" => {

@@ -5,6 +5,7 @@ mod export;
 mod get;
 mod import;
 pub(crate) mod put;
+mod ttl;
 
 use std::process::ExitCode;
 
@@ -26,6 +27,7 @@ pub(crate) struct Args {
 enum Commands {
     Get(get::Args),
     Put(put::Args),
+    Ttl(ttl::Args),
     Delete(delete::Args),
     Export(export::Args),
     Import(import::Args),
@@ -35,6 +37,7 @@ pub(crate) fn run(args: Args) -> ExitCode {
     let done = match args.command {
         Commands::Get(args) => get::run(args),
         Commands::Put(args) => put::run(args),
+        Commands::Ttl(args) => ttl::run(args),
         Commands::Delete(args) => delete::run(args),
         Commands::Export(args) => export::run(args),
         Commands::Import(args) => import::run(args),

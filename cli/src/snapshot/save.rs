@@ -139,6 +139,11 @@ impl PartialFile {
         drop(self);
         let converted = Self::create_beside(name)?;
         let directory = Path::new(name).parent().filter(|directory| !directory.as_os_str().is_empty());
+        if let expiring @ 1.. = snapshot.store.expiring_keys().count() {
+            complain!(
+                "Warning: Consul's format has no TTLs, so {expiring} expiring keys are permanent in this snapshot."
+            );
+        }
         let (contents, term) = (snapshot.store.contents(), snapshot.meta.position.term);
         archive::consul::write_for(&contents, term, datacenter, directory.unwrap_or(Path::new(".")), &converted.file)
             .map_err(|error| failed(error.to_string()))?;

@@ -190,6 +190,8 @@ fn step(id: OpId, op: &Op, key: &Bytes) -> Option<Step> {
         Request::Put { .. } => Act::Put { expected: None },
         Request::Delete { cas, .. } => Act::Delete { expected: *cas },
         Request::DeleteTree { .. } => Act::Delete { expected: None },
+        // `check::expiry` judges these.
+        Request::PutWithTtl(_) | Request::GetWithTtl { .. } | Request::Page { .. } => return None,
         Request::Get { .. } | Request::List { .. } | Request::Keys { .. } => {
             if read_options(&op.request)?.consistency == Consistency::Stale {
                 return None;

@@ -12,6 +12,7 @@ pub(crate) mod dns;
 pub(crate) mod elections;
 pub(crate) mod events;
 pub(crate) mod exec;
+pub(crate) mod expiry;
 pub(crate) mod fast_paths;
 pub(crate) mod filters;
 pub(crate) mod gossip;

@@ -84,9 +84,11 @@ impl Cluster {
                 && (config.server || read.consistency != Consistency::Stale)
         });
         let is_restore = matches!(call.request, Request::Snapshot(snapshot::Request::Restore { .. }));
-        let is_kv = matches!(&call.request, Request::Kv(request) if !matches!(request, kv::Request::Keys { .. }));
+        let is_kv = matches!(&call.request, Request::Kv(request) if !matches!(request,
+            kv::Request::Keys { .. } | kv::Request::Page { .. } | kv::Request::GetWithTtl { .. } | kv::Request::PutWithTtl(_)));
         let is_remote_write = is_remote && is_kv && call.request.read_options().is_none();
-        self.has_other_writers |= is_remote_write || matches!(call.request, Request::Txn(_));
+        self.has_other_writers |=
+            is_remote_write || matches!(call.request, Request::Txn(_) | Request::Kv(kv::Request::PutWithTtl(_)));
         if is_restore {
             self.stop_modelling(host, is_remote);
         }

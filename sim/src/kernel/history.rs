@@ -75,6 +75,9 @@ pub(crate) fn blocks(request: &Request) -> Option<Duration> {
 pub(crate) fn concerns(request: &Request, key: &[u8]) -> bool {
     match request {
         Request::Get { key: own, .. } | Request::Put { key: own, .. } | Request::Delete { key: own, .. } => own == key,
+        Request::PutWithTtl(put) => put.key == key,
+        Request::GetWithTtl { key: own, .. } => own == key,
+        Request::Page { page, .. } => key.starts_with(&page.prefix),
         Request::List { prefix, .. } | Request::Keys { prefix, .. } | Request::DeleteTree { prefix } => {
             key.starts_with(prefix)
         }
@@ -85,7 +88,8 @@ pub(crate) fn concerns(request: &Request, key: &[u8]) -> bool {
 pub(crate) fn read_options(request: &Request) -> Option<&lictor_core::api::ReadOptions> {
     match request {
         Request::Get { read, .. } | Request::List { read, .. } | Request::Keys { read, .. } => Some(read),
-        Request::Put { .. } | Request::Delete { .. } | Request::DeleteTree { .. } => None,
+        Request::GetWithTtl { read, .. } | Request::Page { read, .. } => Some(read),
+        Request::Put { .. } | Request::PutWithTtl(_) | Request::Delete { .. } | Request::DeleteTree { .. } => None,
     }
 }
 

@@ -66,6 +66,7 @@ pub(super) fn check(request: &Request, is_raw: bool, reply: &Reply, found: &Http
     let (expected, body) = match response {
         Response::KvEntries(read) if read.value.is_empty() => (404, Body::Bytes(Bytes::new())),
         Response::KvKeys(read) if read.value.is_empty() => (404, Body::Bytes(Bytes::new())),
+        Response::KvPage(read) if read.value.is_empty() => (404, Body::Bytes(Bytes::new())),
         Response::KvEntries(read) if is_raw => (200, Body::Bytes(read.value[0].value.clone())),
         Response::Txn(outcome) if !outcome.faults.is_empty() => (409, Body::Json(transaction(outcome))),
         Response::Done(_) if matches!(request, Request::Prepared(_)) => (200, Body::Bytes(Bytes::new())),
@@ -130,6 +131,15 @@ fn json_of(response: &Response) -> Result<Value, String> {
         Response::Done(done) => json!(done),
         Response::KvEntries(read) => read.value.iter().map(|it| entry(it)).collect(),
         Response::KvKeys(read) => read.value.iter().map(|key| String::from_utf8_lossy(key)).collect(),
+        Response::KvPage(read) => {
+            let keys = read.value.keys().iter().map(|key| json!(String::from_utf8_lossy(key)));
+            let entries = read.value.entries().iter().map(|(it, lifetime)| {
+                let mut fields = entry(it);
+                fields["TTL"] = json!(lifetime.map(|lifetime| lictor_core::duration::format(lifetime.ttl)));
+                fields
+            });
+            keys.chain(entries).collect()
+        }
         Response::Nodes(read) => read.value.iter().map(|it| node(it)).collect(),
         Response::Instances(read) => read.value.iter().map(instance).collect(),
         Response::Checks(read) => read.value.iter().map(|it| health_check(it)).collect(),

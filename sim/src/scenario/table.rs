@@ -5,7 +5,7 @@ use super::{ClientAgents, Scenario};
 const QUICK: &[u32] = &[1, 1, 1, 2, 3, 5];
 
 /// All scenarios.
-pub const SCENARIOS: [Scenario; 26] = [
+pub const SCENARIOS: [Scenario; 27] = [
     Scenario {
         name: "kv",
         about: "key-value clients on a fixed set of servers, with host, network and disk faults",
@@ -394,6 +394,21 @@ pub const SCENARIOS: [Scenario; 26] = [
         small_in: Some(4),
         piece_bytes: 8 << 10,
         workloads: &["text"],
+    },
+    Scenario {
+        name: "expiry",
+        about: "clients that write keys with and without a TTL, and read them in pages",
+        servers: &[1, 2, 3, 3, 3, 5],
+        datacenters: &[1],
+        client_agents: ClientAgents::Few,
+        multipliers: QUICK,
+        clients: (0, 1),
+        deletes_trees: false,
+        fault_ms: (10_000, 40_000),
+        long_ms: None,
+        small_in: Some(2),
+        piece_bytes: 2_000,
+        workloads: &["expiry"],
     },
     Scenario {
         name: "bench",

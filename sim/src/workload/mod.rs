@@ -13,6 +13,7 @@ mod cache_limits;
 mod checks;
 pub mod copies;
 pub mod exec;
+mod expiry;
 pub mod filters;
 mod imports;
 pub mod keyring;
@@ -69,7 +70,7 @@ pub struct Kind {
 }
 
 /// All kinds of workloads that can be drawn and read. Clients of the key-value store are part of every plan.
-pub const KINDS: [&Kind; 30] = [
+pub const KINDS: [&Kind; 31] = [
     &operator::KIND,
     &registrations::KIND,
     &locks::KIND,
@@ -100,6 +101,7 @@ pub const KINDS: [&Kind; 30] = [
     &checks::KIND,
     &text::KIND,
     &login::KIND,
+    &expiry::KIND,
 ];
 
 /// Builds the workloads of a plan.

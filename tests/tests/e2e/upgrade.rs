@@ -24,13 +24,13 @@ use super::acl::{ROOT, ask, configured, wait_for_tokens};
 
 /// A released commit, and the protocol that it speaks.
 #[derive(Clone, Copy)]
-struct Release {
+pub(super) struct Release {
     commit: &'static str,
     protocol: &'static str,
 }
 
 const FIRST: Release = Release { commit: "89cece7", protocol: "7" };
-const SECOND: Release = Release { commit: "78c5138", protocol: "9" };
+pub(super) const SECOND: Release = Release { commit: "78c5138", protocol: "9" };
 
 /// The protocol that is in force once all servers have been upgraded.
 const PROTOCOL: &str = "10";
@@ -59,7 +59,7 @@ const WRITE_ERRORS: [&str; 1] =
 const WAITING_ERRORS: [&str; 1] = ["500 No cluster leader"];
 
 /// Unpacks the released binary into a folder; `Err` says why it cannot be had.
-fn unpack(release: Release, folder: &Path) -> Result<PathBuf, String> {
+pub(super) fn unpack(release: Release, folder: &Path) -> Result<PathBuf, String> {
     let relative = format!("../shared/released/{}/lictor.xz", release.commit);
     let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(&relative);
     if !cfg!(all(target_os = "linux", target_arch = "x86_64")) {

@@ -78,3 +78,12 @@ async fn an_acl_record_keeps_unknown_fields() {
     client.acl().update(Kind::Role, "r", &role).await.unwrap();
     assert_eq!(script.log("PUT"), [r#"0 PUT /v1/acl/role/r {"ID":"r","Future":1}"#]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_agent_that_ignores_ttl_and_limit_is_detected_before_a_write() {
+    let (script, client) = Script::start([("ttl", status(404, 1, "")), ("limit", ok(1, "[]"))]);
+    let error = client.kv().put("a", "1").ttl(Duration::from_secs(5)).await.unwrap_err();
+    assert!(matches!(error, Error::Unsupported(_)) && !error.may_have_been_applied(), "{error}");
+    assert!(matches!(client.kv().list_page("", 5).await, Err(Error::Unsupported(_))));
+    assert_eq!(script.log("PUT"), [""; 0]);
+}

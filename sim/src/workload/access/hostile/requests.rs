@@ -369,6 +369,8 @@ mod tests {
             variants(|name| json!({ "Acl": { "Change": name } })).iter().map(|it| format!("Acl::Change::{it}")),
         );
         assert!(missing.contains("Kv::DeleteTree") && missing.contains("Acl::Change::Bootstrap"), "{missing:?}");
+        // The scenario `expiry` sends these, and reads with a narrow token.
+        missing.retain(|kind| !["Kv::PutWithTtl", "Kv::GetWithTtl", "Kv::Page"].contains(&kind.as_str()));
         let config = Config::new(PeerId::default(), "n1", "10.0.0.1:8300".parse().unwrap());
         let mut targets = Targets {
             rng: &mut Rng::seeded(1),

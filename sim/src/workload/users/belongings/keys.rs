@@ -25,6 +25,9 @@ impl Belongings {
                 let is_done = self.put(number, (key, value, *flags), mode)?;
                 Response::Done(is_done)
             }
+            Request::PutWithTtl(_) | Request::GetWithTtl { .. } | Request::Page { .. } => {
+                unreachable!("users do not send {request:?}")
+            }
             Request::Delete { key, cas } => Response::Done(self.delete(key, *cas)),
             Request::DeleteTree { prefix } => {
                 self.keys.retain(|key, _| !key.starts_with(prefix));
