@@ -19,7 +19,7 @@ use crate::services::causes::{Fault, summary};
 use crate::state::store::catalog::{CatalogTopic, Name};
 use crate::state::store::kv::{Command as KvCommand, Mode};
 use crate::state::store::txn::Op;
-use crate::state::store::{Command, SessionTopic, Store, StoreChange, StoreQuery, Topic};
+use crate::state::store::{Command, SessionTopic, Store, StoreChange, StoreQuery, Topic, expiry};
 use crate::time::Duration;
 
 /// The number of events that are kept for each [`Subject`].
@@ -95,6 +95,10 @@ impl Journal {
         };
         match command {
             Command::Kv(command) => locked(command).map_or_else(Vec::new, |holder| vec![holder]),
+            Command::Expiry(command) => match &**command {
+                expiry::Command::Put { put, .. } => locked(put).into_iter().collect(),
+                expiry::Command::Advance { .. } => Vec::new(),
+            },
             Command::Txn(ops) => {
                 ops.iter().filter_map(|op| if let Op::Write(write) = op { locked(write) } else { None }).collect()
             }

@@ -118,6 +118,9 @@ pub(super) fn of_request(request: &Request) -> Vec<Object> {
             | kv::Request::Keys { prefix, .. }
             | kv::Request::DeleteTree { prefix, .. },
         ) => vec![Object::new("prefix", prefix)],
+        Request::Kv(kv::Request::PutWithTtl(put)) => vec![Object::new("key", &put.key).with_verb(&put.mode)],
+        Request::Kv(kv::Request::GetWithTtl { key, .. }) => vec![Object::new("key", key)],
+        Request::Kv(kv::Request::Page { page, .. }) => vec![Object::new("prefix", &page.prefix)],
         Request::Txn(txn) => txn.ops.iter().map(of_operation).collect(),
         Request::Session(session::Request::Create(session)) => {
             named([("node", session.node.as_deref().unwrap_or_default())])
