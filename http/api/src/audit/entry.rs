@@ -4,6 +4,7 @@ use std::fmt::{self, Write as _};
 use std::time::SystemTime;
 
 use http::{Method, StatusCode};
+use lictor_core::api::txn::OpError;
 use lictor_core::api::{Call, Error, Reply, Request, Response, acl, agent, catalog, coordinate, exec, session};
 use lictor_core::config::Acl;
 use lictor_core::exec::coordinator::Options;
@@ -232,8 +233,10 @@ impl Entry {
             Ok(response) => response,
             Err(error) => return self.note_error(error),
         };
+        let is_denial = |fault: &OpError| fault.what == Error::PermissionDenied.to_string();
         self.conclude(match response {
             Response::Done(false) => Outcome::NotApplied,
+            Response::Txn(outcome) if outcome.faults.iter().any(is_denial) => Outcome::Denied,
             Response::Txn(outcome) if !outcome.faults.is_empty() => Outcome::NotApplied,
             Response::Keyrings(rings) if rings.iter().any(|ring| ring.error().is_some()) => Outcome::Unknown,
             _ => Outcome::Success,
