@@ -160,7 +160,7 @@ fn full_disk_refuses_writes_on_request_and_loses_no_record() {
     let Some(disk) = SmallDisk::mount() else { return };
     let agent = Agent::start(&["-dev", &audit(disk.path(), "refuse_writes_on_failure = true", "")]);
     agent.wait_for_leader();
-    agent.put("/v1/agent/check/register", br#"{"Name": "alive", "TTL": "1h"}"#);
+    assert_eq!(agent.ask("PUT", "/v1/agent/check/register", br#"{"Name": "alive", "TTL": "1h"}"#).status, 200);
     until("the file has a block", || (!text(disk.path()).is_empty()).then_some(()));
     disk.fill();
     let mut sent = 0;
