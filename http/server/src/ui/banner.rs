@@ -185,7 +185,8 @@ fn server_name(server: &ServerHealth) -> String {
 pub(super) fn ailment(server: &ServerHealth) -> Markup {
     let what = server.problem.map_or_else(|| "not healthy".to_owned(), |problem| problem.to_string());
     let since = SystemTime::now().checked_sub(server.stable_for).unwrap_or(SystemTime::UNIX_EPOCH);
-    html! { (what) " since " (time(since)) }
+    // A new leader starts to count when it is elected, so the problem may be older.
+    html! { (what) " since " (time(since)) " or earlier" }
 }
 
 #[cfg(test)]

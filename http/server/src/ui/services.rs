@@ -44,8 +44,13 @@ async fn list(reader: &Reader<'_>) -> Result<Content, Failure> {
             found.push((affected.map_or(Status::Passing, |it| Status::of_severity(it.severity)), (name, tags)));
         }
     }
-    if lists::order(place).0 == "tags" {
-        found.sort_by_key(|(_, (_, tags))| (tags.is_empty(), *tags));
+    match lists::order(place).0 {
+        "tags" => found.sort_by_key(|(_, (_, tags))| (tags.is_empty(), *tags)),
+        // Within a state, the services with the fewest available instances come first.
+        "state" => found.sort_by_cached_key(|(_, (name, _))| {
+            survey.report.services.get(*name).and_then(|it| it.availability).map_or(usize::MAX, |counts| counts.0)
+        }),
+        _ => {}
     }
     let controls = lists::select(place, "Filter by name or tag", &mut found);
     let paged = Paged::list(place, &found);
