@@ -229,7 +229,8 @@ pub(super) fn link(to: &Place, text: &str) -> Markup {
 /// Renders a name so that a line can break after each of its parts instead of within a word.
 pub(super) fn breakable(text: &str) -> Markup {
     let text = name(text);
-    html! { @if text.len() <= UNBROKEN_BYTES { (text) } @else { @for part in text.split_inclusive(['/', '.', '_']) { (part) wbr; } } }
+    let separator = if text.contains('/') { '/' } else { '.' };
+    html! { @if text.len() <= UNBROKEN_BYTES { (text) } @else { @for part in text.split_inclusive([separator, '_']) { (part) wbr; } } }
 }
 
 /// Renders a button that asks for confirmation before it submits a form.
