@@ -170,13 +170,15 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("authorize", &["acl", "api", "config", "exec", "prepared", "store"]),
     ("view", &["acl", "api", "authorize", "config", "prepared", "registrations", "pool_view", "snapshot", "store"]),
     ("notice", &["error", "exec", "file", "registrations", "wire"]),
-    ("io", &["api", "check_run", "exec", "file", "notice", "rpc", "store", "view", "wire"]),
+    ("backup", &["api", "view"]),
+    ("io", &["api", "backup", "check_run", "exec", "file", "notice", "rpc", "store", "view", "wire"]),
     (
         "agent",
         &[
             "acl",
             "api",
             "authorize",
+            "backup",
             "config",
             "discovery",
             "error",

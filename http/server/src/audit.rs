@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 use lictor_api::Head;
-use lictor_api::audit::{self, Accessors, Entry, LOOKUP_TIMEOUT, REFUSED};
+use lictor_api::audit::{self, Accessors, Entry, REFUSED};
 use lictor_core::api::{Call, Error, Reply};
 use lictor_core::time::Instant;
 use lictor_core::view::View;
@@ -136,7 +136,8 @@ impl Pending {
             return;
         }
         while let Some(lookup) = self.update(|entry| entry.poll_lookup(&lock(accessors), sink.now())).flatten() {
-            let reply = timeout(LOOKUP_TIMEOUT, call(lookup)).await.ok();
+            let limit = self.update(|entry| entry.lookup_timeout()).unwrap_or_default();
+            let reply = timeout(limit, call(lookup)).await.ok();
             self.update(|entry| entry.handle_lookup(&mut lock(accessors), sink.now(), reply.as_ref()));
         }
     }

@@ -1,18 +1,22 @@
 //! Finds the accessor of a token.
 //!
 //! The lookup precedes the request, because the request may delete its own token. It is a linearizable read, so a token that was
-//! just created is found at any agent. While no server answers, the last known accessor is used.
+//! just created is found at any agent. While no server answers, the last known accessor is used. If there is
+//! none, any server may answer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lictor_core::api::{Call, ReadOptions, Reply, Response, acl};
+use lictor_core::api::{Call, Consistency, ReadOptions, Reply, Response, acl};
 use lictor_core::time::Instant;
 use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 
-/// The time after which a driver gives up on a lookup.
-pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time after which a driver gives up on a call.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The same for the last resort. A secondary datacenter answers from its replica only after it has waited for the primary one.
+const LAST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The time for which an answer is reused. It is short, because a secret can be given to a new token.
 const FRESH: Duration = Duration::from_secs(1);
@@ -77,6 +81,8 @@ enum Stage {
     Remote,
     /// The agent's own datacenter is asked next.
     Own,
+    /// Any server is asked next, because the leader has not answered.
+    AnyServer,
     Done,
 }
 
@@ -102,11 +108,16 @@ impl Lookup {
         self.stage == Stage::Done
     }
 
-    /// Searches again, past the cache, unless the token was found.
+    /// Searches again, past the cache, unless an accessor is known.
     pub(super) fn retry(&mut self) {
-        if !matches!(self.found, Found::Token(_)) {
+        if self.found.accessor().is_none() {
             self.stage = self.first_question();
         }
+    }
+
+    /// Returns the timeout of the next call. A request that needs no server is not held up for long.
+    pub(super) fn timeout(&self, is_local: bool) -> Duration {
+        if self.stage == Stage::AnyServer && !is_local { LAST_TIMEOUT } else { TIMEOUT }
     }
 
     fn first_question(&self) -> Stage {
@@ -125,9 +136,11 @@ impl Lookup {
                 cached => (Found::Unconfirmed(cached.and_then(|(found, _)| found.accessor())), self.first_question()),
             };
         }
+        let consistency = if self.stage == Stage::AnyServer { Consistency::Stale } else { Consistency::Default };
+        let read = ReadOptions { consistency, ..ReadOptions::default() };
         (!self.is_done()).then(|| Call {
             datacenter: self.datacenter.clone().filter(|_| self.stage == Stage::Remote),
-            ..Call::new(acl::Request::Resolve { id: self.secret.clone(), known: None, read: ReadOptions::default() })
+            ..Call::new(acl::Request::Resolve { id: self.secret.clone(), known: None, read })
         })
     }
 
@@ -139,6 +152,10 @@ impl Lookup {
         };
         if self.stage == Stage::Remote && answer.flatten().is_none() {
             self.stage = Stage::Own;
+            return;
+        }
+        if self.stage == Stage::Own && answer.is_none() && self.found.accessor().is_none() {
+            self.stage = Stage::AnyServer;
             return;
         }
         self.stage = Stage::Done;

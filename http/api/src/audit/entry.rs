@@ -1,7 +1,7 @@
 //! The record of one request, from its arrival to its line in the log.
 
 use std::fmt::{self, Write as _};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use http::{Method, StatusCode};
 use lictor_core::api::txn::OpError;
@@ -310,7 +310,14 @@ impl Entry {
         self.caller.iter_mut().chain(&mut self.tokens).find_map(|lookup| lookup.poll(accessors, now))
     }
 
-    /// Handles the reply to a lookup, or `None` if none has come within [`LOOKUP_TIMEOUT`](super::LOOKUP_TIMEOUT).
+    /// Returns the time after which the driver gives up on the call that [`poll_lookup`](Self::poll_lookup) has returned.
+    #[must_use]
+    pub fn lookup_timeout(&self) -> Duration {
+        let open = self.caller.iter().chain(&self.tokens).find(|lookup| !lookup.is_done());
+        open.map_or(Duration::ZERO, |lookup| lookup.timeout(self.is_local))
+    }
+
+    /// Handles the reply to a lookup, or `None` after a timeout.
     pub fn handle_lookup(&mut self, accessors: &mut Accessors, now: Instant, reply: Option<&Reply>) {
         if let Some(lookup) = self.caller.iter_mut().chain(&mut self.tokens).find(|lookup| !lookup.is_done()) {
             lookup.handle_reply(accessors, now, reply);

@@ -13,6 +13,6 @@ mod entry;
 mod names;
 mod objects;
 
-pub use accessors::{Accessors, LOOKUP_TIMEOUT};
+pub use accessors::Accessors;
 pub use backlog::{Backlog, Health, REFUSED};
 pub use entry::{Entry, is_write};

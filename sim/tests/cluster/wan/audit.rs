@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
-use lictor_api::audit::{Accessors, Backlog, Entry, LOOKUP_TIMEOUT};
+use lictor_api::audit::{Accessors, Backlog, Entry};
 use lictor_api::{Api, Options, Peer, Translation};
 use lictor_core::api::acl::{Token, TokenSpec};
 use lictor_core::api::{Call, Reply};
@@ -46,7 +46,7 @@ impl Audited {
 
     fn find_accessors(&mut self, host: u64, entry: &mut Entry) {
         while let Some(call) = entry.poll_lookup(self.accessors.entry(host).or_default(), self.cluster.now()) {
-            let reply = self.ask(host, call, LOOKUP_TIMEOUT);
+            let reply = self.ask(host, call, entry.lookup_timeout());
             entry.handle_lookup(self.accessors.entry(host).or_default(), self.cluster.now(), reply.as_ref());
         }
     }
@@ -150,15 +150,15 @@ fn audit_record_follows_a_secret_to_its_new_token() {
     let secret = "5ec2e75e-0000-4000-8000-000000000000";
     let mut accessors = Vec::new();
     for _ in 0..2 {
-        let token =
-            audited.cluster.create_token(TokenSpec { secret: secret.to_owned(), ..with_policy("global-management") });
-        // The token deletes itself, so its accessor cannot be found afterwards.
-        assert!(audited.send(4, secret, &format!("PUT acl/destroy/{secret}"), "").is_some());
+        let token = audited.cluster.create_token(TokenSpec { secret: secret.to_owned(), ..with_policy("app") });
+        assert!(audited.send(4, secret, "PUT kv/k", &token.accessor().to_string()).is_some());
+        // The token cannot be found once this request has run.
+        assert!(audited.send(4, ROOT, &format!("PUT acl/destroy/{secret}"), "").is_some());
         accessors.push(json!(token.accessor()));
         audited.cluster.run(SECOND * 2);
     }
-    for (record, accessor) in audited.records(&["5ec2e75e"]).iter().zip(&accessors) {
-        assert_eq!([&record["accessor"], &record["objects"][0]["name"]], [accessor; 2], "{record}");
+    for (pair, accessor) in audited.records(&["5ec2e75e"]).chunks(2).zip(&accessors) {
+        assert_eq!([&pair[0]["accessor"], &pair[1]["objects"][0]["name"]], [accessor; 2], "{pair:?}");
     }
 }
 
@@ -170,8 +170,8 @@ fn audit_records_have_no_secrets_of_any_kind() {
     let requests = [
         (format!("PUT kv/_rexec/{session}/job?acquire={session}"), r#"{"Command": "echo classified"}"#),
         (format!("PUT session/renew/{session}"), ""),
+        (format!("PUT kv/k?acquire={session}"), "classified value"),
         (format!("PUT session/destroy/{session}"), ""),
-        (format!("PUT kv/k?acquire={session}"), "classified"),
         ("PUT event/fire/deploy".to_owned(), "classified"),
         ("PUT acl/create".to_owned(), r#"{"ID": "classified"}"#),
         ("PUT acl/create".to_owned(), r#"{"Rules": "classified"}"#),
