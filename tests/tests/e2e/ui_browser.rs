@@ -191,6 +191,8 @@ fn token_stays_in_the_tab_and_decides_what_is_shown() {
     tab.click("#cancel");
 
     sign_in(reader["SecretID"].as_str().unwrap());
+    tab.wait_for_text("h1", "Overview");
+    visit(&tab, "nav >> text=Services", "Services");
     tab.wait_for_text("tbody tr:only-child", "web");
     tab.go(&url(&agent, "/ui/dc1/kv/public/motd/edit"));
     tab.wait_for_text("#token", "on call");

@@ -13,7 +13,7 @@ pub(super) async fn for_anonymous(reader: &Reader<'_>, content: Content) -> Cont
     if content.status == StatusCode::FORBIDDEN && reader.visitor.ui.restrictions.is_empty()
         || sees_nothing(reader).await
     {
-        return page();
+        return page(content.status);
     }
     let body = html! {
         p.notice.plain #anonymous {
@@ -34,7 +34,7 @@ async fn sees_nothing(reader: &Reader<'_>) -> bool {
         && reader.keys(&root, "/").await.map_or_else(|failure| failure.is_refusal(), |keys| keys.is_empty())
 }
 
-fn page() -> Content {
+fn page(status: StatusCode) -> Content {
     let body = html! {
         div.gate {
             h1 tabindex="-1" { "Sign in" }
@@ -43,7 +43,7 @@ fn page() -> Content {
             noscript { p { "Signing in requires JavaScript." } }
         }
     };
-    Content { title: "Sign in".to_owned(), status: StatusCode::FORBIDDEN, body }
+    Content { title: "Sign in".to_owned(), status, body }
 }
 
 /// Renders the dialog in which a visitor changes the token or signs out.
