@@ -330,6 +330,14 @@ pub enum Error {
     /// A login or logout is not permitted. The text begins with Consul's words (403).
     #[error("{0}")]
     LoginDenied(String),
+    /// An operation on key history failed.
+    #[error("{text}")]
+    History {
+        /// The class of the error, which determines the HTTP status.
+        problem: crate::api::history::Problem,
+        /// The message.
+        text: String,
+    },
 }
 
 /// The reason why a leader cannot commit entries.

@@ -9,6 +9,7 @@
 //!   that a restore removes. Followers report full disks, and errors and server health name the cause.
 //!   A forwarded read takes its filter along. Transactions have the verb `get-or-empty`, and errors name rate limits.
 //!   Datacenters store auth methods, binding rules and their own local tokens. Servers report their recent activity.
+//!   Prefixes can have key history, for which commands carry their time and author.
 //!
 //! A message is encoded in the oldest version that can represent its content, as determined by its layout (`peers/layout/`). A
 //! log command may only use features of the version that is *in force*: see [`Store::protocol`](crate::store::Store::protocol).

@@ -59,6 +59,7 @@ pub(crate) fn respond(reply: &Reply, shape: Shape, target: Target<'_>, options: 
         Response::KvEntries(read) => kv::entries(read, target),
         Response::KvKeys(read) => kv::keys(read, target),
         Response::KvPage(read) => kv::page(read, target),
+        Response::History(read) => crate::endpoints::history::respond(read, target),
         Response::Leader(leader) => response::json(&status::leader(*leader), target),
         Response::Peers(peers) => response::json(peers, target),
         Response::AgentInfo(agent) => response::json(&info::agent_info(agent, options), target),

@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use http::header::{ALLOW, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS};
 use http::{Method, StatusCode};
+use lictor_core::api::history::Problem;
 use lictor_core::api::{Error, ReadMeta};
 use lictor_core::error::Busy;
 use lictor_core::hcl::TooDeep;
@@ -123,6 +124,10 @@ fn status_of(error: &Error) -> StatusCode {
         | Error::NoSuchQuery
         | Error::NoTokenToClone
         | Error::NotCollected => StatusCode::NOT_FOUND,
+        Error::History { problem: Problem::NotEnabled, .. } => StatusCode::CONFLICT,
+        Error::History { problem: Problem::NotCovered, .. } => StatusCode::GONE,
+        Error::History { problem: Problem::TooLarge, .. } => StatusCode::PAYLOAD_TOO_LARGE,
+        Error::History { .. } => StatusCode::BAD_REQUEST,
         Error::AclDisabled => StatusCode::UNAUTHORIZED,
         Error::PermissionDenied
         | Error::Lacks { .. }

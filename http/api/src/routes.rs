@@ -5,8 +5,8 @@ use http::Method;
 use crate::endpoints::acl::{login, records};
 use crate::endpoints::agent::{self, check, service};
 use crate::endpoints::{
-    acl, catalog, coordinate, event, exec, health, keyring, kv, mesh, operator, query, server_tasks, session, status,
-    txn,
+    acl, catalog, coordinate, event, exec, health, history, keyring, kv, mesh, operator, query, server_tasks, session,
+    status, txn,
 };
 use crate::form::{Form, Parsing, Route, Table};
 
@@ -33,14 +33,14 @@ const fn row(
 #[rustfmt::skip]
 pub(crate) static SUBJECTS: Table = &[
     ("Keys", &[
-        row("GET", "kv/<key>", kv::read, "reads recurse keys separator raw limit after ttl", "`key:read`", "internals/reads.md",
+        row("GET", "kv/<key>", kv::read, "reads recurse keys separator raw at limit after ttl", "`key:read`", "internals/reads.md",
             "Returns the key as a one-element list, with its `Value` in base64. With `?recurse`, returns all keys with \
              this prefix. Returns 404 if no key matches. `?limit` and `?after` select one page of a listing, and `?ttl` \
              adds the TTL of a single key."),
         row("PUT", "kv/<key>", kv::put, "dc flags cas acquire release ttl", "`key:write`", "guide/locks.md",
             "Stores the body as the key's value. Returns `false` if the condition of `?cas`, `?acquire` or `?release` \
              is not met. With `?ttl`, the key is deleted after that time."),
-        row("DELETE", "kv/<key>", kv::delete, "dc recurse cas", "`key:write`", "internals/reads.md#writes",
+        row("DELETE", "kv/<key>", kv::delete, "dc recurse cas purge", "`key:write`", "internals/reads.md#writes",
             "Deletes the key. With `?recurse`, deletes all keys with the prefix `<key>`."),
         row("PUT", "txn", txn::apply, "dc stale consistent", "depends on each operation", "internals/reads.md#writes",
             "Applies up to 128 operations atomically. If one fails, none is applied and the status is 409. Body: \
@@ -164,6 +164,25 @@ pub(crate) static SUBJECTS: Table = &[
              `?enable=false` removes that check."),
         row("GET", "agent/monitor", server_tasks::monitor, "loglevel logjson", "`agent:read`†", "guide/monitoring.md",
             "Streams the agent's log as text until the client closes the connection."),
+    ]),
+    ("Key history", &[
+        row("GET", "history/prefixes", history::prefixes, "dc stale consistent", "`key:read` or `operator:read`", "guide/history.md",
+            "Lists the prefixes with history, with their bounds and their current size."),
+        row("PUT", "history/prefix/<prefix>", history::enable, "dc", "`operator:write` and `key:write`", "guide/history.md",
+            "Enables history for a prefix, or replaces its bounds. The body is optional, and its defaults are \
+             `{\"MaxVersions\": 20, \"MaxAge\": \"720h\", \"MaxBytes\": 67108864}`."),
+        row("DELETE", "history/prefix/<prefix>", history::disable, "dc", "`operator:write` and `key:write`", "guide/history.md",
+            "Disables history for a prefix and discards its versions. Returns `false` if the prefix had no history."),
+        row("GET", "history/kv/<key>", history::versions, "dc stale consistent recurse limit cursor", "`key:read`. `AccessorID` needs `acl:read`.", "guide/history.md",
+            "Lists the versions of a key, newest first. With `?recurse`, lists the versions of all changed keys with \
+             the prefix `<key>`."),
+        row("DELETE", "history/kv/<key>", history::purge, "dc recurse cas delete", "`key:write`", "guide/history.md",
+            "Discards the earlier versions of a key or prefix. With `?delete`, the same write also deletes the keys."),
+        row("GET", "history/diff/<key>", history::diff, "dc stale consistent recurse from to limit cursor", "`key:read`", "guide/history.md",
+            "Lists the keys whose existence, value or flags differ between the indexes `?from` and `?to`."),
+        row("PUT", "history/rollback/<key>", history::rollback, "dc recurse to cas", "`key:write` for each key that changes", "guide/history.md",
+            "Returns a key or prefix to its state at the index `?to`, in one atomic write. If a key has changed after \
+             the index `?cas`, nothing is written and `Applied` is `false`."),
     ]),
     ("Events", &[
         row("PUT", "event/fire/<name>", event::fire, "dc node service tag", "`event:write`", "guide/exec.md#user-events",

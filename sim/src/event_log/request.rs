@@ -156,6 +156,7 @@ fn line(request: &Request) -> Line {
                 .time("max_stale", refined.max_stale());
         }
         Request::Kv(request) => keys(request),
+        Request::History(request) => put("history/", request.name()).json(&json!(request)),
         Request::Txn(txn) => put("txn", "").json(&txn.ops.iter().map(operation).collect()),
         Request::Session(request) => sessions(request),
         Request::Catalog(request) => catalog(request),

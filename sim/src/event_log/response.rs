@@ -19,6 +19,7 @@ pub(crate) fn response(response: &Response) -> String {
         }
         Response::KvKeys(it) => read(it, |keys| keys.iter().map(|key| String::from_utf8_lossy(key)).collect()),
         Response::KvPage(it) => read(it, |page| page.names().map(|key| String::from_utf8_lossy(key)).collect()),
+        Response::History(read) => format!("{:?} index={}", read.value, read.meta.index),
         Response::Txn(outcome) => transaction(outcome),
         Response::SessionCreated(id) => compact(&json!({ "ID": id })),
         Response::QueryCreated(id) => compact(&json!({ "ID": id })),

@@ -95,6 +95,7 @@ impl Journal {
         };
         match command {
             Command::Kv(command) => locked(command).map_or_else(Vec::new, |holder| vec![holder]),
+            Command::Stamped(stamped) => Self::holders(store, &stamped.command),
             Command::Expiry(command) => match &**command {
                 expiry::Command::Put { put, .. } => locked(put).into_iter().collect(),
                 expiry::Command::Advance { .. } => Vec::new(),

@@ -37,7 +37,8 @@ impl Agent {
     /// Proposes a command for which no call waits. Returns `None` if the log has no room, or this server does not
     /// lead.
     pub(super) fn propose_command(&mut self, command: &Command) -> Option<Position> {
-        let (bytes, _) = command.encode();
+        let stamped = self.leadership.is_stamping().then(|| self.stamp(command.clone(), None));
+        let (bytes, _) = stamped.as_ref().unwrap_or(command).encode();
         self.claim_room(Entry::size_of(&bytes)).ok()?;
         self.raft.propose(bytes)
     }

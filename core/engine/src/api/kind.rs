@@ -62,6 +62,7 @@ macro_rules! kind_of {
                 Kind::Local
             }
             Request::Refined(refined) => refined.request.$inner(),
+            Request::History(request) => request.$inner(),
             Request::Event(Event::Fire(_)) => Kind::Fire,
             Request::Status(_) | Request::Keyring(Keyring::List) => Kind::AnyServer,
             Request::Keyring(Keyring::Install(_) | Keyring::Use(_) | Keyring::Remove(_)) => Kind::KeyChange,

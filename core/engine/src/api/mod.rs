@@ -14,6 +14,7 @@ pub mod event;
 pub mod exec;
 pub mod filter;
 pub mod health;
+pub mod history;
 pub mod keyring;
 mod kind;
 pub mod kv;
@@ -96,6 +97,8 @@ pub enum Request {
     Cached(Box<cached::Request>),
     /// A read with a filter or a bound on staleness.
     Refined(Box<refined::Request>),
+    /// An operation on the earlier versions of keys.
+    History(Box<history::Request>),
 }
 
 /// Implements the conversion of each subject's requests into [`Request`].
@@ -378,6 +381,8 @@ pub enum Response {
     Cached(cached::Answer),
     /// [`refined::Request`]: the leader's response, because that of another server was too stale.
     Refetched(Box<Response>),
+    /// [`history::Request`]: any read, or a rollback.
+    History(Box<Read<history::Answer>>),
     /// [`snapshot::Request::Save`] from a client of this very agent. The variant cannot be sent, and stands last: a
     /// skipped variant would shift the numbers of those behind it.
     #[serde(skip)]
@@ -424,6 +429,7 @@ impl Response {
             | Self::AclRecords(Read { meta, .. })
             | Self::AclChanges(Read { meta, .. })
             | Self::Tokens(Read { meta, .. }) => Some(meta),
+            Self::History(read) => Some(&mut read.meta),
             _ => None,
         }
     }
@@ -496,6 +502,7 @@ impl Response {
             Self::KvEntries(read) if read.value.len() < LONG => {
                 read.value.iter().map(|entry| entry.value.len()).sum::<usize>() >= LONG_BYTES
             }
+            Self::History(read) => read.value.is_long(),
             _ => self.rows().is_some_and(|rows| rows >= LONG),
         }
     }

@@ -165,6 +165,7 @@ impl View {
             }
             Request::Kv(kv::Request::Page { page, .. }) => self.store.has_rows(&page.prefix, LONG),
             Request::Operator(operator::Request::Usage { .. }) => true,
+            Request::History(request) => request.reads_prefix(),
             // An expression may run several regular expressions over each row.
             Request::Refined(refined) => {
                 refined.criteria().is_some_and(|criteria| !criteria.expression.is_empty())

@@ -3,7 +3,9 @@
 use std::fmt::Write as _;
 
 use lictor_core::api::acl::{self, AuthChange, Change, Records};
-use lictor_core::api::{Request, Response, agent, catalog, coordinate, event, kv, operator, prepared, session, txn};
+use lictor_core::api::{
+    Request, Response, agent, catalog, coordinate, event, history, kv, operator, prepared, session, txn,
+};
 use lictor_core::exec::coordinator::Options;
 use lictor_core::exec::layout::CommandSpec;
 use lictor_core::log_text::{redact, truncate};
@@ -121,6 +123,10 @@ pub(super) fn of_request(request: &Request) -> Vec<Object> {
         Request::Kv(kv::Request::PutWithTtl(put)) => vec![Object::new("key", &put.key).with_verb(&put.mode)],
         Request::Kv(kv::Request::GetWithTtl { key, .. }) => vec![Object::new("key", key)],
         Request::Kv(kv::Request::Page { page, .. }) => vec![Object::new("prefix", &page.prefix)],
+        Request::History(request) => match request.scope() {
+            Some(history::Scope::Key(key)) => vec![Object::new("key", key)],
+            _ => vec![Object::new("prefix", request.name())],
+        },
         Request::Txn(txn) => txn.ops.iter().map(of_operation).collect(),
         Request::Session(session::Request::Create(session)) => {
             named([("node", session.node.as_deref().unwrap_or_default())])

@@ -28,6 +28,9 @@ pub(crate) fn read(form: Form<'_>) -> Parsing {
     let read = form.params.read_options()?;
     form.check_method()?;
     let key = || Key::copy_from_slice(form.name);
+    if form.params.has("at") {
+        return super::history::read_at(form);
+    }
     if form.params.has("limit") || form.params.has("after") {
         return read_page(form, read);
     }
@@ -99,6 +102,9 @@ pub(crate) fn put(form: Form<'_>) -> Parsing {
 
 pub(crate) fn delete(form: Form<'_>) -> Parsing {
     form.params.read_options()?;
+    if form.params.has("purge") {
+        return super::history::delete_and_purge(form);
+    }
     form.params.exclusive(&["recurse", "cas"])?;
     let key = || Key::copy_from_slice(form.name);
     if form.params.has("recurse") {
@@ -108,7 +114,7 @@ pub(crate) fn delete(form: Form<'_>) -> Parsing {
     form.call(Request::Delete { cas: form.params.number("cas")?.map(Index), key: key() }, Shape::Json)
 }
 
-fn require_key(form: Form<'_>) -> Result<(), Refusal> {
+pub(super) fn require_key(form: Form<'_>) -> Result<(), Refusal> {
     if form.name.is_empty() { Err(Refusal::bad_request("Missing key name")) } else { Ok(()) }
 }
 
@@ -164,13 +170,17 @@ fn page_body(Read { meta, value: page }: &Read<Box<Page>>, target: Target<'_>) -
 
 /// Adds the headers of a page to its response.
 pub(crate) fn with_page_headers(mut response: HttpResponse, page: &Page) -> HttpResponse {
-    let headers = response.headers_mut();
-    headers.insert(STORE_INDEX, HeaderValue::from(page.store_index.0));
+    response.headers_mut().insert(STORE_INDEX, HeaderValue::from(page.store_index.0));
     if let Some(next) = &page.next {
-        let marker = HeaderValue::try_from(percent_encode(next, MARKER).to_string());
-        headers.insert(NEXT_AFTER, marker.expect("percent-encoded text is a valid header value"));
+        set_next_after(&mut response, next);
     }
     response::confirm(response, "limit")
+}
+
+/// Sets the header with the value of `?after` for the next page.
+pub(super) fn set_next_after(response: &mut HttpResponse, key: &[u8]) {
+    let marker = HeaderValue::try_from(percent_encode(key, MARKER).to_string());
+    response.headers_mut().insert(NEXT_AFTER, marker.expect("percent-encoded text is a valid header value"));
 }
 
 /// An entry with its TTL, as JSON. [`EntryWithTtl`](crate::types::EntryWithTtl) reads it.

@@ -8,6 +8,7 @@ pub(crate) mod coordinate;
 pub(crate) mod event;
 pub mod exec;
 pub(crate) mod health;
+pub(crate) mod history;
 pub(crate) mod keyring;
 pub(crate) mod kv;
 pub(crate) mod mesh;

@@ -18,6 +18,7 @@ pub(crate) mod borrowed;
 mod catalog;
 mod coordinate;
 mod exec;
+mod history;
 mod kv;
 mod operator;
 
@@ -26,5 +27,6 @@ pub use agent::*;
 pub use catalog::*;
 pub use coordinate::*;
 pub use exec::*;
+pub use history::*;
 pub use kv::*;
 pub use operator::*;

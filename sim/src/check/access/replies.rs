@@ -4,6 +4,7 @@
 use lictor_core::api::acl::{self, Permission, Records};
 use lictor_core::api::activity::Subject;
 use lictor_core::api::catalog::{Check, Node, Service};
+use lictor_core::api::history::Answer;
 use lictor_core::api::kv::Entry;
 use lictor_core::api::prepared::Query;
 use lictor_core::api::session::Session;
@@ -115,6 +116,7 @@ impl Shown {
                     }
                 }
             }
+            Response::History(read) => self.history(&read.value),
             Response::Keyrings(_) => self.read("keyring", ""),
             Response::Cached(answer) => self.add(&answer.response, context),
             Response::Refetched(response) => self.add(response, context),
@@ -156,6 +158,22 @@ impl Shown {
 
     fn entry(&mut self, entry: &Entry) {
         self.row("key", &String::from_utf8_lossy(&entry.key), entry.modify_index);
+    }
+
+    /// Adds the keys and accessors in a result of key history. A rollback is judged by its log entry.
+    fn history(&mut self, answer: &Answer) {
+        let mut key = |key: &[u8]| self.read("key", &String::from_utf8_lossy(key));
+        match answer {
+            Answer::Entries { entries, .. } => entries.iter().for_each(|entry| key(&entry.key)),
+            Answer::Diff { differences, .. } => differences.iter().for_each(|difference| key(&difference.key)),
+            Answer::Versions { versions, .. } => {
+                versions.iter().for_each(|version| key(&version.key));
+                if versions.iter().any(|version| version.accessor.is_some()) {
+                    self.read("acl", "");
+                }
+            }
+            _ => {}
+        }
     }
 
     /// Adds a name from a listing of keys. A folder may be shown if any key in it may.
@@ -311,6 +329,7 @@ fn action(request: &Request, response: &Response, agent: &str) -> Option<Need> {
         | Request::Catalog(_)
         | Request::Health(_)
         | Request::Session(_)
+        | Request::History(_)
         | Request::Txn(_)
         | Request::Cached(_)
         | Request::Refined(_)

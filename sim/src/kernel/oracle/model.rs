@@ -157,7 +157,9 @@ impl Model {
             entry.index,
             self.in_force
         );
-        match command.upgraded() {
+        match command.unstamped().upgraded() {
+            Command::Stamped(_) => unreachable!("`unstamped` removes the stamp"),
+            Command::History(_) => {}
             Command::RegisterV1(_) => unreachable!("`upgraded` converts RegisterV1 to the current command"),
             Command::Upgrade { to } if to > self.in_force => (self.in_force, self.in_force_since) = (to, self.applied),
             Command::Upgrade { .. } => {}

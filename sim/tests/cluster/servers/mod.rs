@@ -11,6 +11,7 @@ mod exec;
 mod filters;
 mod full_disks;
 mod guarded;
+mod history;
 mod limits;
 mod linearizability;
 mod operator;

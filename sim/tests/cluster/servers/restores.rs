@@ -10,7 +10,7 @@ use uuid::Uuid;
 use super::guarded::{CLIENT, ROOT, guarded};
 use crate::support::{DONE, SECOND, put};
 
-fn save(cluster: &mut Cluster) -> Vec<Step> {
+pub(super) fn save(cluster: &mut Cluster) -> Vec<Step> {
     let Ok(Response::Snapshot(image)) = cluster.ask_as(1, ROOT, Request::Save { read: ReadOptions::default() }) else {
         panic!("no snapshot")
     };
@@ -27,7 +27,7 @@ fn generation(cluster: &mut Cluster) -> Index {
     read.meta.index
 }
 
-fn restore(cluster: &mut Cluster, id: Uuid, steps: &[Step]) -> Reply {
+pub(super) fn restore(cluster: &mut Cluster, id: Uuid, steps: &[Step]) -> Reply {
     steps
         .iter()
         .try_fold(Response::Done(true), |_, step| cluster.ask_as(1, ROOT, Request::Restore { id, step: step.clone() }))

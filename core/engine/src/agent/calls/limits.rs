@@ -36,6 +36,7 @@ pub(crate) fn check(limits: &Limits, request: &Request) -> Result<(), Error> {
         Request::Prepared(query) => check_registration(request).and_then(|()| check_query(query)),
         Request::Acl(token) => check_token(token),
         Request::Txn(txn) => limits.check_txn(txn),
+        Request::History(request) => request.validate(limits.key_bytes),
         Request::Kv(request) => check_key(limits, request),
         _ => Ok(()),
     }

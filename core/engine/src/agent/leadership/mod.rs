@@ -8,6 +8,7 @@ mod bootstrap_tokens;
 mod commit_monitor;
 mod coordinates;
 mod first_settings;
+mod history;
 mod key_expiry;
 pub(super) mod lock_delays;
 mod reap;
@@ -25,6 +26,7 @@ use bootstrap_tokens::BootstrapTokens;
 use commit_monitor::CommitMonitor;
 use coordinates::Coordinates;
 use first_settings::FirstSettings;
+use history::HistoryTask;
 use key_expiry::KeyExpiry;
 use lock_delays::LockDelays;
 use reap::Reaper;
@@ -279,7 +281,7 @@ impl Leadership {
 
     /// Inspects a command before it is applied, to notice a late registration by an agent that has left.
     pub(super) fn note_command(&mut self, cx: &Context, gossip: &Gossip, command: &Command) {
-        let (Command::Register(registration), Some(tasks)) = (command, &mut self.tasks) else { return };
+        let (Command::Register(registration), Some(tasks)) = (command.as_unstamped(), &mut self.tasks) else { return };
         if gossip.member(&registration.node.name).is_some_and(|member| member.status() == Status::Left) {
             tasks.reconcile.note_stale_registration(cx.now);
         }
@@ -363,6 +365,7 @@ struct LeaderTasks {
     upgrade: Upgrade,
     token_copies: TokenCopies,
     token_expiry: TokenExpiry,
+    history: HistoryTask,
     /// Whether the store has all entries of earlier terms, this server's node, the built-in tokens and the newest
     /// possible protocol.
     is_ready: bool,
@@ -384,6 +387,7 @@ impl LeaderTasks {
             upgrade: Upgrade::new(config, needed_by_log, now),
             token_copies: TokenCopies::new(config),
             token_expiry: TokenExpiry::default(),
+            history: HistoryTask::default(),
             is_ready: false,
         }
     }
@@ -412,6 +416,7 @@ impl LeaderTasks {
             self.token_copies.observe(now, &cx.config, store);
         }
         self.token_expiry.observe(now, &cx.config, store);
+        self.history.observe(now, &cx.config, store);
         self.reaper.observe(now, store);
         self.restoration.observe(now, store);
         // With a full disk these entries cannot be written, and reads are served without them.
@@ -435,6 +440,7 @@ impl LeaderTasks {
             self.upgrade.poll_timeout(),
             self.token_copies.poll_timeout(),
             self.token_expiry.poll_timeout(),
+            self.history.poll_timeout(),
         ];
         due.into_iter().flatten().min().into_iter().chain([self.reconcile.poll_timeout()]).min()
     }
@@ -451,5 +457,6 @@ impl LeaderTasks {
             .or_else(|| self.upgrade.poll_command(now))
             .or_else(|| self.token_copies.poll_command(now))
             .or_else(|| self.token_expiry.poll_command(now))
+            .or_else(|| self.history.poll_command(now))
     }
 }

@@ -9,6 +9,7 @@
 //! | `local.rs` | the step for a request about this agent |
 //! | `read.rs` | the step for a read: answer or block |
 //! | `write.rs` | the step for a write: validate and propose |
+//! | `write_history.rs` | the step for a write to key history, and the stamps of other writes |
 //! | `forward.rs` | the step for a call that runs on another agent |
 //! | `revocation.rs` | changes of a token while its calls wait |
 //! | `authorization.rs` | the permissions of a caller |
@@ -27,3 +28,4 @@ mod retry;
 mod revocation;
 mod wake;
 mod write;
+mod write_history;

@@ -43,6 +43,10 @@ impl Agent {
                 self.read_reset_file(ticket);
             }
             Request::Acl(acl::Request::Auth(_)) => self.serve_auth(ticket),
+            Request::History(request) => self.write_history(ticket, (**request).clone(), authority),
+            Request::Snapshot(_) if self.store.is_restoring_history() => {
+                self.enabling_history(|agent| agent.propose(ticket, authority));
+            }
             request if authority.may_manage() || !authorize::depends_on_rows(request) => {
                 self.propose(ticket, authority);
             }
@@ -142,6 +146,9 @@ impl Agent {
             && !authorize::keeps_tokens(&self.cx.config)
         {
             change.store_locally();
+        }
+        if self.leadership.is_stamping() {
+            command = self.stamp(command, Some(authority));
         }
         self.append(ticket, &command);
     }

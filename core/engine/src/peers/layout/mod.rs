@@ -21,10 +21,12 @@
 //! | requests | `requests.rs` |
 //! | responses and errors | `responses.rs` |
 //! | what both speak of: nodes, services, sessions, tokens | `records.rs` |
+//! | requests and results of key history | `history.rs` |
 //!
 //! The rows of the log's commands are in `store/layout.rs`.
 
 mod basic;
+mod history;
 mod messages;
 mod records;
 mod requests;
@@ -134,6 +136,11 @@ impl<'a> Reader<'a> {
         let (taken, rest) = self.rest.split_first_chunk::<N>().ok_or(Invalid)?;
         self.rest = rest;
         Ok(*taken)
+    }
+
+    /// Returns the number of the next variant without consuming it.
+    pub(crate) fn peek_variant(&self) -> Result<u32, Invalid> {
+        u32::read(&mut Self { rest: self.rest, version: self.version })
     }
 
     /// Reads a field that exists since a version.

@@ -124,7 +124,7 @@ enums! {
         40 SnapshotPiece(read),
         41 Snapshot(read);
         V9: 42 AclRecords(read), 43 Usage(read), 44 LocalHealth(services);
-        V10: 45 AclChanges(read), 52 Activity(activity), 60 KvPage(read)
+        V10: 45 AclChanges(read), 46 History(read), 52 Activity(activity), 60 KvPage(read)
     } => local(Cached, Refetched)
     kv::PageItems { 0 Entries(entries), 1 Keys(keys) }
     MemberStatus { 0 None, 1 Alive, 2 Leaving, 3 Left, 4 Failed }
@@ -227,6 +227,6 @@ enums! {
         73 ProtectedService;
         V8: 74 NotYet { behind };
         V9: 75 Invalid(why), 76 NoSuchAclRecord, 77 Bootstrapped { reset_index }, 78 Lacks { token, rule };
-        V10: 79 CannotCommit { cause, is_in_log }, 80 LoginDenied(why)
+        V10: 79 CannotCommit { cause, is_in_log }, 80 LoginDenied(why), 81 History { problem, text }
     }
 }

@@ -18,6 +18,8 @@ pub struct Authority {
 pub(crate) struct Holder {
     /// Its name in logs, which is no secret.
     pub(crate) label: String,
+    /// Its accessor, which is no secret either.
+    pub(crate) accessor: uuid::Uuid,
     /// The time of day from which on it allows nothing.
     pub(crate) expires: Option<Duration>,
 }

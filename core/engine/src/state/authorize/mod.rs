@@ -11,6 +11,7 @@
 mod catalog;
 mod exec;
 mod filter;
+mod history;
 mod need;
 #[cfg(test)]
 mod need_tests;
@@ -23,6 +24,7 @@ pub(crate) use filter::{
     filter, filter_local, fingerprint, may_read_instance, may_read_target, redact_outcome, rules_index, show_query,
     visible_change,
 };
+pub(crate) use history::{check_rollback, read_history};
 pub(crate) use need::{Need, rule};
 pub(crate) use txn::{denied_ops, merge};
 

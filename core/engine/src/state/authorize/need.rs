@@ -44,6 +44,8 @@ pub(crate) enum Need<'a> {
     WriteKeysBelow(&'a [u8]),
     /// Permission to list the keys with this prefix.
     ListKeys(&'a [u8]),
+    /// Permission to change the cluster's configuration, and to write every key with this prefix.
+    ConfigureHistory(&'a [u8]),
     /// Permission to write all keys of this job of remote execution.
     WriteJob(&'a exec::Request),
     /// Permission to change the catalog in this way.
@@ -98,6 +100,7 @@ impl<'a> Need<'a> {
     pub(crate) fn of(request: &'a Request) -> Self {
         match request {
             Request::Kv(request) => of_kv(request),
+            Request::History(request) => super::history::need_of(request),
             Request::Operator(request) => of_operator(request),
             Request::Catalog(request) => of_catalog(request),
             Request::Prepared(request) => of_prepared(request),
@@ -172,6 +175,10 @@ impl<'a> Need<'a> {
             Self::WriteKeysBelow(prefix) => require(authority.may_write_keys_below(prefix), || {
                 rule("key_prefix", prefix, "write") + " for every key under the prefix"
             }),
+            Self::ConfigureHistory(prefix) => {
+                Need::WriteOperator.check(authority, store, here)?;
+                Need::WriteKeysBelow(prefix).check(authority, store, here)
+            }
             Self::WriteJob(request) => {
                 let root = JobPath::new(request.prefix(), request.session()).root();
                 require(authority.may_write_keys_below(root.as_bytes()), || {

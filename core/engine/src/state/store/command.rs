@@ -10,7 +10,7 @@ use lictor_base::codec::Invalid;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{acl, expiry, kv, layout, prepared, txn, v1};
+use super::{acl, expiry, history, kv, layout, prepared, txn, v1};
 use crate::api::acl::Change;
 use crate::api::catalog::{Deregistration, Registration};
 use crate::api::coordinate::NodeCoordinate;
@@ -80,6 +80,10 @@ pub enum Command {
     RegisterKeepingNode(Box<Registration>),
     /// Writes a key with a TTL, or deletes expired keys.
     Expiry(Box<expiry::Command>),
+    /// Carries out a command, and records its time and author in key history.
+    Stamped(Box<history::Stamped>),
+    /// Changes key history, or rolls keys back.
+    History(Box<history::Command>),
 }
 
 impl Command {
@@ -188,6 +192,8 @@ impl fmt::Display for Command {
             }
             Self::Restore { id, step: Step::Finish { pieces } } => write!(f, "restore {id} finish pieces={pieces}"),
             Self::Restore { id, step: Step::Abort } => write!(f, "restore {id} abort"),
+            Self::Stamped(stamped) => write!(f, "{}", stamped.command),
+            Self::History(command) => write!(f, "{command}"),
             Self::Upgrade { to } => write!(f, "upgrade to={to}"),
         }
     }

@@ -85,7 +85,7 @@ enums! {
         13 Register(registration);
         V8: 15 Upgrade { to };
         V9: 16 RegisterKeepingNode(registration);
-        V10: 22 Expiry(command)
+        V10: 17 Stamped(stamped), 18 History(command), 22 Expiry(command)
     }
     kv::Command {
         0 Put { key, value, flags, mode },

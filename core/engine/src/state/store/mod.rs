@@ -42,6 +42,7 @@ pub mod catalog;
 pub mod command;
 mod contents;
 pub mod expiry;
+pub mod history;
 pub mod image;
 pub mod kv;
 mod layout;
@@ -100,6 +101,7 @@ pub struct Store {
     /// The restoration in progress.
     staging: Option<Staging>,
     kv: kv::Table,
+    history: history::History,
     catalog: Catalog,
     sessions: Sessions,
     queries: Queries,
@@ -176,7 +178,13 @@ impl Store {
     pub fn apply(&mut self, index: Index, command: Command) -> Applied {
         self.note_applied(index);
         let index = self.visible_index();
+        if self.history.is_on() { self.execute_with_history(index, command) } else { self.execute(index, command) }
+    }
+
+    /// Applies a command at a visible index, without recording its effect in key history.
+    fn execute(&mut self, index: Index, command: Command) -> Applied {
         match command.upgraded() {
+            command @ (Command::Stamped(_) | Command::History(_)) => self.execute_with_history(index, command),
             Command::RegisterV1(_) => unreachable!("the command was converted to its current version above"),
             Command::Kv(command) => self.kv.apply(index, command, &self.sessions),
             Command::Expiry(command) => self.apply_expiry(index, *command),

@@ -140,6 +140,11 @@ impl Store {
         self.staging.as_ref().map(|staging| (staging.id, staging.pieces(), staging.last_step))
     }
 
+    /// Returns whether the image of the restoration in progress has key history.
+    pub(crate) fn is_restoring_history(&self) -> bool {
+        self.staging.as_ref().is_some_and(|staging| staging.candidate.0.has_history())
+    }
+
     pub(super) fn apply_restore(&mut self, id: Uuid, step: Step) -> Applied {
         let mut changes = Vec::new();
         let done = match step {
@@ -203,7 +208,7 @@ impl Store {
     /// Replaces everything with the content of `image`, except the position in the log. The page of [`crate::store`]
     /// explains what happens to the indexes.
     fn become_image(&mut self, id: Uuid, image: Self) {
-        let above = image.visible_index().next();
+        let image_index = image.visible_index();
         let Self {
             applied: _,
             shift: _,
@@ -211,6 +216,7 @@ impl Store {
             restored: _,
             staging: _,
             kv,
+            history,
             catalog,
             sessions,
             queries,
@@ -219,12 +225,13 @@ impl Store {
             // All servers know what is in force here.
             protocol: _,
         } = image;
-        self.shift = self.shift.max(above.0.saturating_sub(self.applied.0));
+        self.shift = self.shift.max(image_index.next().0.saturating_sub(self.applied.0));
         let at = self.visible_index();
         let former = std::mem::replace(&mut self.kv, kv.restored(at));
         if self.protocol >= Protocol::V10 {
             self.kv.inherit_delays(at, &former, self.sessions.iter().map(|session| &**session));
         }
+        self.history = history.restored(image_index, at, &self.history);
         self.catalog = catalog.restored(at);
         self.sessions = sessions.restored(at);
         self.queries = queries.restored(at);

@@ -52,7 +52,8 @@ pub(crate) fn evaluate(
     fetch: impl FnOnce(StoreQuery<'_>) -> Option<QueryResult>,
 ) -> Evaluation {
     let (Some(query), Some(read)) = (StoreQuery::of(request), request.read_options()) else {
-        return Evaluation::Deferred;
+        let Request::History(request) = request else { return Evaluation::Deferred };
+        return Evaluation::Answer(authorize::read_history(authority, store, request, meta));
     };
     let if_unchanged = if read.index == Index(0) { IfUnchanged::Answer } else { if_unchanged };
     let is_filtered = request.selects_rows() || refinement.is_some_and(Refinement::has_filter);

@@ -67,7 +67,7 @@ impl TokenRow {
             let identities = details.into_iter().flat_map(|details| details.grants.identity_rules());
             identities.chain([own]).filter(|rules| !rules.text.is_empty()).collect()
         });
-        let holder = Arc::new(Holder { label: token.label(), expires: token.expires() });
+        let holder = Arc::new(Holder { label: token.label(), accessor: token.accessor(), expires: token.expires() });
         Self { rules: written.into_iter().map(Parsed::of).collect(), token, holder }
     }
 

@@ -11,6 +11,7 @@ use crate::api::acl::{
 };
 use crate::api::catalog::{Check, HealthCheckDefinition, Meta, Node, Service, ServiceAddress, ServiceDetails, Weights};
 use crate::api::coordinate::NodeCoordinate;
+use crate::api::history::Settings;
 use crate::api::operator::Autopilot;
 use crate::api::prepared::{self, Failover, Query, Template};
 use crate::api::session::{Behavior, CheckLists, Session, Ttl};
@@ -20,6 +21,7 @@ use crate::protocol::Protocol;
 use crate::state::store::Delay;
 use crate::state::store::acl::Replica;
 use crate::state::store::catalog::CatalogTopic;
+use crate::state::store::history::{Event, Gap, Stamp};
 use crate::state::store::rows::Fields;
 use crate::time::Duration;
 
@@ -196,6 +198,10 @@ structs! {
     }
     Replica { cursor, index, is_complete }
     Cursor { deleted, policies, roles, tokens, scan }
+    Settings { max_versions, max_age, max_bytes }
+    Event { index, stamp }
+    Stamp { time, accessor }
+    Gap { after, before }
 }
 
 /// Implements [`Field`] for types that are encoded as another: given the conversions to and from that type.
@@ -370,7 +376,7 @@ macro_rules! optional {
     )+};
 }
 
-optional!(Vec<String>, Vec<RuleSet>, Meta, String, CheckLists, Duration, Box<TokenDetails>, RecordKey);
+optional!(Vec<String>, Vec<RuleSet>, Meta, String, CheckLists, Duration, Box<TokenDetails>, RecordKey, Fields<'a>);
 
 impl<'a> Field<'a> for RecordKey {
     fn encode(&self, out: &mut impl Output) {

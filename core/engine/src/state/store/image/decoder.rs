@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::Damaged;
 use super::codec::BadRow;
 use super::frame::{HEADER_BYTES, Header};
+use super::history;
 use super::row::{Kind, Row};
 use crate::api::kv::{Key, Lifetime};
 use crate::api::operator::Autopilot;
@@ -16,6 +17,7 @@ use crate::protocol::Protocol;
 use crate::state::store::acl::Tokens;
 use crate::state::store::catalog::{Catalog, Name};
 use crate::state::store::expiry::{Clock, Expiry};
+use crate::state::store::history::Tracked;
 use crate::state::store::prepared::Queries;
 use crate::state::store::restore::Staging;
 use crate::state::store::{Delay, Store, kv};
@@ -107,6 +109,11 @@ impl Decoder {
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.complete && self.failed.is_none()
+    }
+
+    /// Returns whether the rows that were read include key history.
+    pub(in crate::state::store) fn has_history(&self) -> bool {
+        self.store.has_history()
     }
 
     /// Returns the number of pieces that were read.
@@ -222,6 +229,8 @@ impl Decoder {
             Kind::RecordTombstone => self.store.protocol >= Protocol::V10 && (Kind::Acl..=next).contains(&last),
             Kind::Replica | Kind::Auth => self.store.protocol >= Protocol::V10 && (Kind::Acl..next).contains(&last),
             Kind::AuthMethod | Kind::BindingRule => (Kind::Auth..=next).contains(&last),
+            Kind::HistoryPrefix => self.store.protocol >= Protocol::V10 && (Kind::Kv..=next).contains(&last),
+            Kind::HistoryBase | Kind::HistoryChange => (Kind::HistoryPrefix..=next).contains(&last),
             Kind::ExpiryClock => self.store.protocol >= Protocol::V10 && (Kind::Kv..next).contains(&last),
             Kind::Expiry => (Kind::ExpiryClock..=next).contains(&last),
             Kind::End => false,
@@ -328,6 +337,9 @@ impl Decoder {
             Row::Auth { changed } => tokens.load_auth_totals(changed)?,
             Row::AuthMethod { method } => tokens.auth.load_method(method.into_owned())?,
             Row::BindingRule { rule } => tokens.auth.load_rule(rule.into_owned())?,
+            row @ (Row::HistoryPrefix { .. } | Row::HistoryBase { .. } | Row::HistoryChange { .. }) => {
+                history::load(&mut self.store, row)?;
+            }
             Row::ExpiryClock { changed, .. } if changed == Index(0) || changed > visible => {
                 return Err("the expiry clock has an invalid index");
             }
@@ -395,6 +407,9 @@ impl Decoder {
         }
         if self.store.staging.as_ref().is_some_and(|staging| staging.pieces() == 0) {
             return Err("an unfinished restore has no staged chunks");
+        }
+        if !self.store.history.prefixes().iter().all(Tracked::is_complete) {
+            return Err("the history of a key has no changes");
         }
         self.complete = true;
         Ok(())

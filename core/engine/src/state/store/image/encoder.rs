@@ -7,6 +7,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::frame::{HEADER_BYTES, Header, MAX_PAYLOAD_BYTES};
+use super::history;
 use super::row::Row;
 use crate::api::kv::Key;
 use crate::id::{Index, SessionId};
@@ -65,6 +66,9 @@ enum Next {
     AuthTotals,
     AuthMethods(Option<String>),
     BindingRules(Option<Uuid>),
+    HistoryPrefixes(Option<Key>),
+    HistoryBases(Option<Key>),
+    HistoryChanges(Option<(Key, Index)>),
     ExpiryClock,
     Expiries(Option<Key>),
     End,
@@ -165,6 +169,9 @@ impl Encoder {
                 | Next::Checks(_)
                 | Next::Coordinates(_)
                 | Next::ModifyIndexes(_) => catalog_rows(&self.store, &self.next, &mut piece),
+                Next::HistoryPrefixes(_) | Next::HistoryBases(_) | Next::HistoryChanges(_) => {
+                    history_rows(&self.store, &self.next, &mut piece)
+                }
                 Next::ExpiryClock | Next::Expiries(_) => expiry_rows(&self.store, &self.next, &mut piece),
                 _ => other_rows(&self.store, &self.next, &mut piece),
             };
@@ -320,7 +327,7 @@ fn other_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
 fn acl_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
     let tokens = &store.tokens;
     match next {
-        Next::AclTotals if store.protocol < Protocol::V9 || tokens.changed() == Index(0) => Next::ExpiryClock,
+        Next::AclTotals if store.protocol < Protocol::V9 || tokens.changed() == Index(0) => Next::HistoryPrefixes(None),
         Next::AclTotals => {
             let totals = Row::Acl { reset_index: tokens.reset_index, policies_changed: tokens.policies_changed };
             piece.fill_one(totals, Next::AclTotals, Next::Policies(None))
@@ -347,7 +354,7 @@ fn acl_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
             }
             None => Next::AuthTotals,
         },
-        Next::AuthTotals if tokens.auth.changed == Index(0) => Next::ExpiryClock,
+        Next::AuthTotals if tokens.auth.changed == Index(0) => Next::HistoryPrefixes(None),
         Next::AuthTotals => {
             piece.fill_one(Row::Auth { changed: tokens.auth.changed }, Next::AuthTotals, Next::AuthMethods(None))
         }
@@ -359,9 +366,28 @@ fn acl_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
         Next::BindingRules(after) => {
             let rows = tokens.auth.rules_after(after.as_ref());
             let rows = rows.map(|rule| (rule.id, Row::BindingRule { rule: Cow::Borrowed(&**rule) }));
-            piece.fill(rows, after, Next::BindingRules, Next::ExpiryClock)
+            piece.fill(rows, after, Next::BindingRules, Next::HistoryPrefixes(None))
         }
         other => unreachable!("{other:?} is not a row kind that this function encodes"),
+    }
+}
+
+/// Adds key history to a piece while it fits, and returns the next row.
+fn history_rows(store: &Store, next: &Next, piece: &mut Piece) -> Next {
+    match next {
+        Next::HistoryPrefixes(after) => {
+            let rows = history::prefix_rows(store, after.as_ref());
+            piece.fill(rows, after, Next::HistoryPrefixes, Next::HistoryBases(None))
+        }
+        Next::HistoryBases(after) => {
+            let rows = history::base_rows(store, after.as_ref());
+            piece.fill(rows, after, Next::HistoryBases, Next::HistoryChanges(None))
+        }
+        Next::HistoryChanges(after) => {
+            let rows = history::change_rows(store, after.as_ref());
+            piece.fill(rows, after, Next::HistoryChanges, Next::ExpiryClock)
+        }
+        other => unreachable!("{other:?} is not a row of key history"),
     }
 }
 

@@ -63,6 +63,9 @@
 //! | 30 | `Auth` | from protocol 10 on: index at which any auth method or binding rule last changed |
 //! | 31 | `AuthMethod` | name, type, display name, description, lifetime and locality of tokens, configuration, create and modify index |
 //! | 32 | `BindingRule` | ID, description, auth method, selector, bind type, bind name, template variable, create and modify index |
+//! | 33 | `HistoryPrefix` | from protocol 10 on: prefix with key history, its bounds, its oldest index, the gaps that restores have left |
+//! | 34 | `HistoryBase` | key; index, time and accessor of its last discarded change or purge; whether that was a purge |
+//! | 35 | `HistoryChange` | key; index, time and accessor of a change; the entry that the change replaced |
 //! | 38 | `ExpiryClock` | from protocol 10 on, if a key ever had a TTL: time of the expiry clock, index of its last reading |
 //! | 39 | `Expiry` | deadline on the expiry clock, TTL, wall-clock time for display, key |
 //! | 255 | `End` | number of pieces and rows before, checksum of the checksums of those pieces |
@@ -80,6 +83,7 @@ mod codec;
 mod decoder;
 mod encoder;
 mod frame;
+mod history;
 mod row;
 
 pub use decoder::Decoder;

@@ -8,6 +8,7 @@ use super::codec::{Appended, BadRow, Field, Input, Output, Size};
 use crate::api::acl::{AuthMethod, BindingRule, Policy, Role, Token};
 use crate::api::catalog::{Check, HealthCheckDefinition, Node, Service, ServiceDetails};
 use crate::api::coordinate::NodeCoordinate;
+use crate::api::history::Settings;
 use crate::api::operator::Autopilot;
 use crate::api::prepared::Query;
 use crate::api::session::Session;
@@ -16,6 +17,7 @@ use crate::protocol::Protocol;
 use crate::state::store::Delay;
 use crate::state::store::acl::Replica;
 use crate::state::store::catalog::CatalogTopic;
+use crate::state::store::history::{Event, Gap};
 use crate::state::store::rows::Fields;
 use crate::time::Duration;
 
@@ -94,6 +96,9 @@ rows! {
     30 Auth { changed: Index }
     31 AuthMethod { method: Cow<'a, AuthMethod> }
     32 BindingRule { rule: Cow<'a, BindingRule> }
+    33 HistoryPrefix { prefix: &'a [u8], settings: Settings, since: Index, gaps: Vec<Gap> }
+    34 HistoryBase { key: &'a [u8], event: Event, is_purged: bool }
+    35 HistoryChange { key: &'a [u8], event: Event, previous: Option<Fields<'a>> }
     38 ExpiryClock { time: Duration, changed: Index }
     39 Expiry { deadline: Duration, ttl: Duration, expires_after: Option<Duration>, key: &'a [u8] }
     255 End { pieces: u32, rows: u64, checksums: u32 }

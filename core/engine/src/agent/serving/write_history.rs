@@ -1,0 +1,61 @@
+//! Writes to key history, and the stamps of other writes.
+
+use crate::agent::Agent;
+use crate::api::history::{Request, Scope};
+use crate::id::Ticket;
+use crate::rules::acl::Authority;
+use crate::state::authorize;
+use crate::state::store::{Command, history};
+
+impl Agent {
+    /// Proposes the command for an authorized write to history, or answers the call.
+    pub(super) fn write_history(&mut self, ticket: Ticket, request: Request, authority: &Authority) {
+        let command = match request {
+            Request::Enable { prefix, settings } => {
+                let command: Command = history::Command::Enable { prefix, settings }.into();
+                return self.enabling_history(|agent| agent.append(ticket, &command));
+            }
+            Request::Disable { prefix } => history::Command::Disable { prefix },
+            Request::Purge { scope, delete, cas } => history::Command::Purge { scope, delete, cas },
+            Request::Rollback { scope, to, cas } if authority.may_manage() || matches!(scope, Scope::Key(_)) => {
+                history::Command::Rollback { scope, to, cas, judged_at: None }
+            }
+            Request::Rollback { scope, to, cas } => {
+                let verdict = match self.store.plan_rollback(&scope, to, cas, None) {
+                    Ok(Some(steps)) if !steps.is_empty() => authorize::check_rollback(authority, &scope, &steps),
+                    // Any token may request a rollback without an effect, so it must not reach the log.
+                    plan => {
+                        let reply = plan.map(|steps| self.store.rollback_response(steps.as_deref()));
+                        return self.calls.reply(ticket, reply);
+                    }
+                };
+                if let Err(error) = verdict {
+                    return self.calls.reply(ticket, Err(error));
+                }
+                history::Command::Rollback { scope, to, cas, judged_at: Some(self.store.visible_index()) }
+            }
+            read => unreachable!("{read:?} is not a write request"),
+        };
+        let mut command = command.into();
+        if self.leadership.is_stamping() {
+            command = self.stamp(command, Some(authority));
+        }
+        self.append(ticket, &command);
+    }
+
+    /// Runs `propose`, which appends an entry that turns history on unless it refuses the call. Later entries then get stamps.
+    pub(super) fn enabling_history(&mut self, propose: impl FnOnce(&mut Self)) {
+        let last = self.raft.log().last().index;
+        propose(self);
+        let appended = self.raft.log().last().index;
+        if appended > last {
+            self.leadership.note_history_enabled(appended);
+        }
+    }
+
+    /// Adds the time and the caller's accessor to a command, if the command may change keys.
+    pub(in crate::agent) fn stamp(&self, command: Command, caller: Option<&Authority>) -> Command {
+        let accessor = caller.and_then(Authority::holder).map(|holder| holder.accessor);
+        command.stamped(self.cx.config.time_of_day(self.cx.now), accessor)
+    }
+}

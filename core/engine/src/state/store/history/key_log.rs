@@ -1,0 +1,152 @@
+//! The retained changes of one key.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::command::Stamp;
+use crate::api::history::Version;
+use crate::api::kv::{Entry, Key};
+use crate::id::Index;
+use crate::state::store::kv::Table;
+
+/// The size that a change or a log counts besides its key and value. Servers must agree on it, so only a new protocol version can
+/// change it.
+const OVERHEAD_BYTES: usize = 256;
+
+/// The visible index, time and author of a log entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::state::store) struct Event {
+    pub(in crate::state::store) index: Index,
+    pub(in crate::state::store) stamp: Stamp,
+}
+
+/// A write or deletion of a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::state::store) struct Change {
+    pub(in crate::state::store) event: Event,
+    /// The entry that the change replaced; `None` if the change created the key.
+    pub(in crate::state::store) previous: Option<Arc<Entry>>,
+}
+
+/// The changes of one key, oldest first. No change of the key is missing between the first one and the present.
+///
+/// A log with `n` changes describes the versions `0..=n`. Version `i` is the state before change `i`, and version `n` is the
+/// current state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::state::store) struct KeyLog {
+    pub(in crate::state::store) key: Key,
+    /// The last change that was discarded, or the last purge. The log says nothing about earlier indexes.
+    pub(in crate::state::store) base: Option<Event>,
+    /// Whether `base` is a purge.
+    pub(in crate::state::store) is_purged: bool,
+    changes: VecDeque<Change>,
+    /// The size of `changes`.
+    bytes: u64,
+}
+
+impl KeyLog {
+    pub(super) const fn new(key: Key) -> Self {
+        Self { key, base: None, is_purged: false, changes: VecDeque::new(), bytes: 0 }
+    }
+
+    /// Returns the number of changes.
+    pub(super) fn len(&self) -> usize {
+        self.changes.len()
+    }
+
+    /// Returns the size that counts towards the byte limit of the prefix.
+    pub(super) fn size(&self) -> u64 {
+        if self.oldest().is_some() { (OVERHEAD_BYTES + self.key.len()) as u64 + self.bytes } else { 0 }
+    }
+
+    fn size_of(&self, change: &Change) -> u64 {
+        (OVERHEAD_BYTES + self.key.len() + change.previous.as_ref().map_or(0, |entry| entry.value.len())) as u64
+    }
+
+    /// Returns the event that is discarded next: the first change, or else a purge. A log without such an event is not kept.
+    pub(super) fn oldest(&self) -> Option<&Event> {
+        self.changes.front().map(|change| &change.event).or(self.base.as_ref().filter(|_| self.is_purged))
+    }
+
+    /// Returns the index of the last change or purge.
+    pub(super) fn newest(&self) -> Index {
+        self.changes.back().map_or(self.floor(), |change| change.event.index)
+    }
+
+    /// Returns the index before which changes of this key were discarded; 0 if none were.
+    pub(super) fn floor(&self) -> Index {
+        self.base.map_or(Index(0), |base| base.index)
+    }
+
+    /// Returns the changes after an index.
+    pub(in crate::state::store) fn changes_after(&self, index: Index) -> impl Iterator<Item = &Change> {
+        self.changes.range(self.number_at(index)..)
+    }
+
+    pub(super) fn push(&mut self, change: Change) {
+        self.bytes += self.size_of(&change);
+        if self.changes.is_empty() {
+            // Most keys change rarely.
+            self.changes.reserve_exact(1);
+        }
+        self.changes.push_back(change);
+    }
+
+    /// Discards the [oldest](Self::oldest) event.
+    pub(super) fn discard_oldest(&mut self) {
+        self.is_purged = false;
+        if let Some(change) = self.changes.pop_front() {
+            self.bytes -= self.size_of(&change);
+            self.base = Some(change.event);
+        }
+    }
+
+    /// Discards the oldest changes until at most `versions` versions are left.
+    pub(super) fn trim(&mut self, versions: u32) {
+        while self.changes.len() >= versions as usize {
+            self.discard_oldest();
+        }
+    }
+
+    /// Discards all changes.
+    pub(super) fn purge(&mut self, event: Event) {
+        *self = Self { base: Some(event), is_purged: true, ..Self::new(self.key.clone()) };
+    }
+
+    /// Returns the number of the version that was current at an index.
+    fn number_at(&self, index: Index) -> usize {
+        self.changes.partition_point(|change| change.event.index <= index)
+    }
+
+    /// Returns the entry at an index. The caller must have checked that history covers the index.
+    pub(super) fn entry_at(&self, table: &Table, index: Index) -> Option<Arc<Entry>> {
+        self.entry_of(table, self.number_at(index))
+    }
+
+    fn entry_of(&self, table: &Table, number: usize) -> Option<Arc<Entry>> {
+        match self.changes.get(number) {
+            Some(change) => change.previous.clone(),
+            None => table.entry(&self.key).map(|row| Arc::new(row.entry())),
+        }
+    }
+
+    /// Returns the change that produced a version, if it is known.
+    fn event_of(&self, number: usize) -> Option<Event> {
+        match number.checked_sub(1) {
+            Some(position) => Some(self.changes[position].event),
+            None => self.base.filter(|_| !self.is_purged),
+        }
+    }
+
+    /// Returns the index of a version. Version 0 has none if the key did not exist and no deletion is known.
+    pub(super) fn index_of(&self, table: &Table, number: usize) -> Option<Index> {
+        let known = self.event_of(number).map(|event| event.index);
+        known.or_else(|| self.entry_of(table, number).map(|entry| entry.modify_index))
+    }
+
+    /// Returns a version, whose [index](Self::index_of) is `index`.
+    pub(super) fn version(&self, table: &Table, number: usize, index: Index) -> Version {
+        let Stamp { time, accessor } = self.event_of(number).map(|event| event.stamp).unwrap_or_default();
+        Version { key: self.key.clone(), index, time, accessor, entry: self.entry_of(table, number) }
+    }
+}

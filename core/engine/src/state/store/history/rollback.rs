@@ -1,0 +1,91 @@
+//! Rollback: one atomic write that returns keys to their state at an earlier index.
+
+use super::key_log::Event;
+use crate::api::history::{Answer, Difference, MAX_ROLLBACK_BYTES, MAX_ROLLBACK_KEYS, Problem, Scope, size_of_item};
+use crate::api::{Error, ReadMeta, Response};
+use crate::id::Index;
+use crate::state::store::kv::{Command, Mode};
+use crate::state::store::{Applied, Store};
+
+impl Store {
+    /// Returns the changes that a rollback makes, in the order of their keys. Returns `None` if a condition does not hold.
+    ///
+    /// # Errors
+    /// Fails if history does not cover the index, or if the rollback exceeds a limit.
+    pub(crate) fn plan_rollback(
+        &self,
+        scope: &Scope,
+        to: Index,
+        cas: Option<Index>,
+        judged_at: Option<Index>,
+    ) -> Result<Option<Vec<Difference>>, Error> {
+        let selection = self.history_of(scope, &|_| true)?;
+        selection.check_covered(to)?;
+        let last_change = selection.logs(None).map(|log| log.newest()).max().unwrap_or_default();
+        let is_unchanged_since = |index: Index| last_change.max(self.restored_at) <= index;
+        let holds = |cas: Index| match scope {
+            Scope::Prefix(prefix) if cas == Index(0) => self.kv.entries_under(prefix).next().is_none(),
+            Scope::Prefix(_) => is_unchanged_since(cas),
+            Scope::Key(key) => {
+                // A restored entry keeps a modify index below that of the restore.
+                let modified = self.kv.entry(key).map_or(Index(0), |entry| entry.modify_index);
+                cas == modified || cas > modified && is_unchanged_since(cas)
+            }
+        };
+        if !cas.is_none_or(holds) || !judged_at.is_none_or(is_unchanged_since) {
+            return Ok(None);
+        }
+        let (mut steps, mut bytes) = (Vec::new(), 0);
+        for step in selection.differences(self.visible_index(), to, None) {
+            bytes += size_of_item(&step.key, [&step.after]);
+            if steps.len() == MAX_ROLLBACK_KEYS || bytes > MAX_ROLLBACK_BYTES {
+                return Err(Problem::TooLarge.error(format!(
+                    "the rollback of the {scope} exceeds the limit of {MAX_ROLLBACK_KEYS} keys or {MAX_ROLLBACK_BYTES} \
+                     bytes, and nothing was changed: roll back longer prefixes one by one"
+                )));
+            }
+            steps.push(step);
+        }
+        Ok(Some(steps))
+    }
+
+    /// Returns the response to a rollback with this plan at the current index.
+    pub(crate) fn rollback_response(&self, plan: Option<&[Difference]>) -> Response {
+        let keys = |exists: bool| {
+            let steps = plan.unwrap_or_default().iter().filter(|step| step.after.is_some() == exists);
+            steps.map(|step| step.key.clone()).collect()
+        };
+        let answer = Answer::Rollback { is_applied: plan.is_some(), written: keys(true), deleted: keys(false) };
+        answer.into_response(ReadMeta { index: self.visible_index(), ..ReadMeta::default() })
+    }
+
+    /// Applies a rollback. Its writes are recorded like any others, so a rollback can be rolled back.
+    pub(super) fn roll_back(
+        &mut self,
+        event: Event,
+        scope: &Scope,
+        to: Index,
+        cas: Option<Index>,
+        judged_at: Option<Index>,
+    ) -> Applied {
+        let plan = match self.plan_rollback(scope, to, cas, judged_at) {
+            Ok(plan) => plan,
+            Err(error) => return Applied { response: Err(error), touched: Vec::new() },
+        };
+        let response = Ok(self.rollback_response(plan.as_deref()));
+        self.recording(event, |store| {
+            let mut touched = Vec::new();
+            for Difference { key, after, .. } in plan.unwrap_or_default() {
+                let command = match after {
+                    Some(entry) => {
+                        Command::Put { key, value: entry.value.clone(), flags: entry.flags, mode: Mode::Set }
+                    }
+                    None => Command::Delete { key, cas: None },
+                };
+                let written = store.kv.write(event.index, command, &store.sessions, &mut touched);
+                written.expect("a write without a condition cannot be refused");
+            }
+            Applied { response, touched }
+        })
+    }
+}

@@ -1,0 +1,340 @@
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use proptest::collection::vec;
+use proptest::prelude::*;
+use proptest::sample::select;
+use uuid::Uuid;
+
+use super::record::MAX_RECORDED_KEYS;
+use super::*;
+use crate::api::catalog::{Node, Registration};
+use crate::api::history::{Answer, MAX_ROLLBACK_KEYS, Page, Version};
+use crate::api::kv::Entry;
+use crate::api::session::{Behavior, Session};
+use crate::api::snapshot::Step;
+use crate::id::SessionId;
+use crate::protocol::Protocol;
+use crate::state::store::image::{Decoder, Encoder};
+use crate::state::store::kv::{Mode, Sweeping};
+use crate::state::store::{Command as AnyCommand, txn};
+
+const WRITER: Uuid = Uuid::from_u128(7);
+const SESSION: SessionId = SessionId(Uuid::from_u128(9));
+
+/// Returns a store with one node and without history.
+fn plain() -> Store {
+    let mut store = Store::default();
+    apply(&mut store, AnyCommand::Upgrade { to: Protocol::V10 }).unwrap();
+    let node = Node { name: "n".to_owned(), address: "x".to_owned(), ..Node::default() };
+    apply(&mut store, AnyCommand::Register(Box::new(Registration { node, ..Registration::default() }))).unwrap();
+    store
+}
+
+/// Returns a store with history for `a/`.
+fn enabled(settings: Settings) -> Store {
+    let mut store = plain();
+    enable(&mut store, "a/", settings).unwrap();
+    store
+}
+
+fn enable(store: &mut Store, prefix: &'static str, settings: Settings) -> Result<Response, Error> {
+    apply(store, Command::Enable { prefix: prefix.into(), settings })
+}
+
+/// Applies a command as it comes out of the log. Its time of day in seconds is its log index.
+fn apply(store: &mut Store, command: impl Into<AnyCommand>) -> Result<Response, Error> {
+    let index = store.index().next();
+    let (bytes, needed) = command.into().stamped(Some(Duration::from_secs(index.0)), Some(WRITER)).encode();
+    store.apply(index, AnyCommand::decode(&bytes, needed).unwrap()).response
+}
+
+fn set(key: impl Into<Key>, value: impl Into<Bytes>, mode: Mode) -> kv::Command {
+    kv::Command::Put { key: key.into(), value: value.into(), flags: 0, mode }
+}
+
+/// Writes a key, and returns the visible index of the write.
+fn put(store: &mut Store, key: &'static str, value: &'static str) -> Index {
+    apply(store, set(key, value, Mode::Set)).unwrap();
+    store.visible_index()
+}
+
+fn key(name: &'static str) -> Scope {
+    Scope::Key(name.into())
+}
+
+fn prefix(name: &'static str) -> Scope {
+    Scope::Prefix(name.into())
+}
+
+fn problem(error: Error) -> Problem {
+    match error {
+        Error::History { problem, .. } => problem,
+        other => panic!("{other:?} is not about history"),
+    }
+}
+
+/// Reads the entries at an index, in pages of two.
+fn entries_at(store: &Store, scope: &Scope, index: Index) -> Result<Vec<Entry>, Problem> {
+    let selection = store.history_of(scope, &|_| true).map_err(problem)?;
+    let (mut all, mut page) = (Vec::new(), Page::new(None, 2));
+    loop {
+        let Answer::Entries { entries, next } = selection.entries_at(index, &page).map_err(problem)? else { panic!() };
+        all.extend(entries.iter().map(|entry| Entry::clone(entry)));
+        page.after = next;
+        if page.after.is_none() {
+            return Ok(all);
+        }
+    }
+}
+
+/// Returns the values at an index, separated by spaces.
+fn values_at(store: &Store, scope: &Scope, index: Index) -> Result<String, Problem> {
+    let entries = entries_at(store, scope, index)?;
+    Ok(entries.iter().map(|entry| entry.value.escape_ascii().to_string()).collect::<Vec<_>>().join(" "))
+}
+
+/// Lists all versions, in pages of two.
+fn versions(store: &Store, scope: &Scope) -> Vec<Version> {
+    let selection = store.history_of(scope, &|_| true).unwrap();
+    let (mut all, mut page) = (Vec::new(), Page::new(None, 2));
+    loop {
+        let Answer::Versions { versions, next, .. } = selection.versions(&page) else { panic!() };
+        all.extend(versions);
+        page.after = next;
+        if page.after.is_none() {
+            return all;
+        }
+    }
+}
+
+/// Returns whether the condition of the rollback held.
+fn roll_back(store: &mut Store, scope: Scope, to: Index, cas: Option<Index>) -> Result<bool, Problem> {
+    let response = apply(store, Command::Rollback { scope, to, cas, judged_at: None }).map_err(problem)?;
+    let Response::History(read) = response else { panic!("{response:?}") };
+    Ok(matches!(read.value, Answer::Rollback { is_applied: true, .. }))
+}
+
+fn reloaded(store: &Store) -> Store {
+    let mut decoder = Decoder::new();
+    Encoder::new(Bytes::new(), store.clone(), 200).try_for_each(|piece| decoder.feed(&piece)).unwrap();
+    decoder.finish().unwrap().1
+}
+
+fn restore(store: &mut Store, image: &Store) {
+    let id = Uuid::from_u128(store.index().0.into());
+    let bytes = Encoder::new(Bytes::new(), image.clone(), 200).collect::<Vec<_>>().concat().into();
+    for step in [Step::Piece { number: 0, bytes }, Step::Finish { pieces: 1 }] {
+        apply(store, AnyCommand::Restore { id, step }).unwrap();
+    }
+}
+
+#[test]
+fn versions_have_their_index_time_and_writer() {
+    let mut store = plain();
+    let before = put(&mut store, "a/k", "old");
+    enable(&mut store, "a/", Settings::default()).unwrap();
+    let written = put(&mut store, "a/k", "new");
+    apply(&mut store, set("a/k", "refused", Mode::Cas(before))).unwrap();
+    apply(&mut store, kv::Command::Delete { key: "a/k".into(), cas: None }).unwrap();
+    let deleted = store.visible_index();
+    let stamped = |index: Index, exists| (index, Some(Duration::from_secs(index.0)), Some(WRITER), exists);
+    let listed: Vec<_> =
+        versions(&store, &key("a/k")).iter().map(|it| (it.index, it.time, it.accessor, it.entry.is_some())).collect();
+    assert_eq!(listed, [stamped(deleted, false), stamped(written, true), (before, None, None, true)]);
+    assert_eq!(values_at(&store, &key("a/k"), before).unwrap(), "old");
+    assert_eq!(values_at(&store, &prefix("a/"), before), Err(Problem::NotCovered));
+    assert_eq!(values_at(&store, &prefix("a"), written), Err(Problem::NotEnabled));
+    assert_eq!(values_at(&store, &key("a/k"), deleted.next()), Err(Problem::Invalid));
+}
+
+#[test]
+fn prefixes_do_not_overlap() {
+    let mut store = enabled(Settings::default());
+    for overlapping in ["", "a", "a/b"] {
+        assert_eq!(enable(&mut store, overlapping, Settings::default()).map_err(problem), Err(Problem::Invalid));
+    }
+    assert_eq!(apply(&mut store, Command::Disable { prefix: "a".into() }), Ok(Response::Done(false)));
+    assert_eq!(apply(&mut store, Command::Disable { prefix: "a/".into() }), Ok(Response::Done(true)));
+    assert!(!store.has_history());
+}
+
+#[test]
+fn each_bound_discards_the_oldest_versions() {
+    let mut store = enabled(Settings::default());
+    let indexes = ["1", "2", "3", "4", "5"].map(|value| put(&mut store, "a/k", value));
+    let oldest = |store: &Store| {
+        let first = indexes.iter().position(|index| values_at(store, &prefix("a/"), *index).is_ok()).unwrap();
+        assert_eq!(versions(store, &key("a/k")).len(), indexes.len() - first);
+        values_at(store, &key("a/k"), indexes[first]).unwrap()
+    };
+    assert_eq!(oldest(&store), "1");
+    enable(&mut store, "a/", Settings { max_versions: 4, ..Settings::default() }).unwrap();
+    assert_eq!(oldest(&store), "2");
+    enable(&mut store, "a/", Settings { max_bytes: 1024, ..Settings::default() }).unwrap();
+    assert_eq!(oldest(&store), "3");
+    let time = store.next_history_expiry().unwrap();
+    assert_eq!(time, Duration::from_secs(indexes[3].0) + Settings::default().max_age);
+    apply(&mut store, Command::Prune { time: time - Duration::from_nanos(1) }).unwrap();
+    assert_eq!(oldest(&store), "3");
+    apply(&mut store, Command::Prune { time }).unwrap();
+    assert_eq!(oldest(&store), "4");
+    apply(&mut store, Command::Prune { time: time * 2 }).unwrap();
+    assert_eq!(store.history_prefixes().map(|it| (it.keys, it.bytes)).collect::<Vec<_>>(), [(0, 0)]);
+}
+
+#[test]
+fn a_purge_removes_values_and_fails_earlier_reads() {
+    let mut store = enabled(Settings::default());
+    put(&mut store, "a/other", "kept");
+    let leaked = put(&mut store, "a/k", "password");
+    let purge = |cas| Command::Purge { scope: key("a/k"), delete: true, cas: Some(cas) };
+    assert_eq!(apply(&mut store, purge(Index(1))), Ok(Response::Done(false)));
+    assert_eq!(apply(&mut store, purge(leaked)), Ok(Response::Done(true)));
+    assert_eq!(versions(&store, &key("a/k")), []);
+    assert_eq!(values_at(&store, &key("a/k"), leaked), Err(Problem::NotCovered));
+    assert_eq!(values_at(&store, &prefix("a/"), leaked), Err(Problem::NotCovered));
+    assert_eq!(values_at(&store, &key("a/other"), leaked).unwrap(), "kept");
+    let image = Encoder::new(Bytes::new(), store, 200).collect::<Vec<_>>().concat();
+    assert!(!image.windows(8).any(|bytes| bytes == b"password"));
+}
+
+#[test]
+fn a_rollback_is_one_compare_and_set() {
+    let mut store = enabled(Settings::default());
+    put(&mut store, "a/1", "same");
+    put(&mut store, "a/2", "deleted");
+    let good = put(&mut store, "a/3", "replaced");
+    apply(&mut store, kv::Command::Delete { key: "a/2".into(), cas: None }).unwrap();
+    let seen = put(&mut store, "a/3", "bad");
+    let last = put(&mut store, "a/4", "added");
+    assert_eq!(roll_back(&mut store, prefix("a/"), good, Some(seen)), Ok(false));
+    assert_eq!(store.plan_rollback(&prefix("a/"), good, None, Some(seen)), Ok(None));
+    assert_eq!(store.kv_changed(), last);
+    assert_eq!(roll_back(&mut store, prefix("a/"), good, Some(last)), Ok(true));
+    assert_eq!(values_at(&store, &prefix("a/"), store.visible_index()).unwrap(), "same deleted replaced");
+    assert_eq!(versions(&store, &key("a/1")).len(), 1, "an equal key is not written");
+    assert_eq!(roll_back(&mut store, prefix("a/"), last, None), Ok(true));
+    assert_eq!(values_at(&store, &prefix("a/"), store.visible_index()).unwrap(), "same bad added");
+}
+
+#[test]
+fn changes_beyond_the_limits_are_refused_or_restart_the_history() {
+    for (count, expected) in [(MAX_ROLLBACK_KEYS + 1, Problem::TooLarge), (MAX_RECORDED_KEYS + 1, Problem::NotCovered)]
+    {
+        let mut store = plain();
+        for number in 0..count {
+            store.apply(store.index().next(), set(format!("a/{number:06}"), "", Mode::Set).into());
+        }
+        enable(&mut store, "a/", Settings::default()).unwrap();
+        let full = store.visible_index();
+        store.sweep(Sweeping { large_change: 100, rows: 0 });
+        apply(&mut store, kv::Command::DeleteTree { prefix: "a/".into() }).unwrap();
+        assert_eq!(roll_back(&mut store, prefix("a/"), full, None), Err(expected));
+        assert_eq!(store.kv_len(), 0);
+    }
+}
+
+#[test]
+fn a_restore_keeps_the_history_of_the_image_and_leaves_a_gap() {
+    let mut store = enabled(Settings::default());
+    let (first, saved) = (put(&mut store, "a/k", "1"), put(&mut store, "a/k", "2"));
+    let image = store.clone();
+    let undone = put(&mut store, "a/k", "3");
+    // The index of the second store is shifted, because it is behind the image.
+    for mut store in [store, plain()] {
+        restore(&mut store, &image);
+        let restored = store.visible_index();
+        let last = put(&mut store, "a/k", "4");
+        for (index, value) in [(first, "1"), (saved, "2"), (restored, "2"), (last, "4")] {
+            assert_eq!(values_at(&reloaded(&store), &key("a/k"), index).unwrap(), value);
+        }
+        if undone < restored {
+            assert_eq!(values_at(&store, &key("a/k"), undone), Err(Problem::NotCovered));
+        }
+        assert_eq!(roll_back(&mut store, key("a/k"), first, Some(last)), Ok(true));
+    }
+}
+
+#[test]
+fn an_image_without_history_restarts_the_enabled_prefixes() {
+    let mut image = plain();
+    put(&mut image, "a/k", "archived");
+    let mut store = enabled(Settings::default());
+    put(&mut store, "a/other", "1");
+    let undone = put(&mut store, "a/k", "undone");
+    restore(&mut store, &image);
+    let restored = store.visible_index();
+    put(&mut store, "a/k", "new");
+    assert_eq!(values_at(&store, &key("a/k"), undone), Err(Problem::NotCovered));
+    assert_eq!(values_at(&store, &prefix("a/"), restored).unwrap(), "archived");
+}
+
+#[test]
+fn a_stamp_inside_a_stamp_is_not_decoded() {
+    let command = AnyCommand::from(set("a", "1", Mode::Set)).stamped(None, None);
+    let (bytes, needed) = AnyCommand::Stamped(Box::new(Stamped { stamp: Stamp::default(), command })).encode();
+    assert!(AnyCommand::decode(&bytes, needed).is_err());
+}
+
+const KEYS: [&str; 5] = ["a/1", "a/2", "a/d/1", "a/d/2", "b"];
+
+fn any_write() -> impl Strategy<Value = kv::Command> {
+    let lock = Mode::Lock { session: SESSION, judged_at: Index(u64::MAX) };
+    let modes = select(vec![Mode::Set, Mode::Cas(Index(0)), lock, lock, Mode::Unlock(SESSION)]);
+    prop_oneof![
+        6 => (select(&KEYS[..]), select(&["x", "y"][..]), modes).prop_map(|(key, value, mode)| set(key, value, mode)),
+        1 => select(&KEYS[..]).prop_map(|key| kv::Command::Delete { key: key.into(), cas: None }),
+        1 => select(&["", "a/", "a/d"][..]).prop_map(|prefix| kv::Command::DeleteTree { prefix: prefix.into() }),
+    ]
+}
+
+fn any_command() -> impl Strategy<Value = AnyCommand> {
+    let scope = || select(vec![key("a/1"), prefix("a/d/"), prefix("a/")]);
+    let session = |behavior| AnyCommand::CreateSession(Box::new(Session { id: SESSION, behavior, ..Session::plain() }));
+    prop_oneof![
+        12 => any_write().prop_map(AnyCommand::Kv),
+        4 => vec(any_write().prop_map(txn::Op::Write), 1..4).prop_map(AnyCommand::Txn),
+        4 => select(vec![Behavior::Release, Behavior::Delete]).prop_map(session),
+        2 => Just(AnyCommand::DestroySession { id: SESSION, expired: true }),
+        2 => (scope(), 1..40u64)
+            .prop_map(|(scope, to)| Command::Rollback { scope, to: Index(to), cas: None, judged_at: None }.into()),
+        1 => (scope(), any::<bool>()).prop_map(|(scope, delete)| Command::Purge { scope, delete, cas: None }.into()),
+        1 => (0..40u64).prop_map(|time| Command::Prune { time: Duration::from_secs(time) }.into()),
+    ]
+}
+
+proptest! {
+    #[test]
+    fn reads_are_true_or_fail_and_servers_agree(
+        commands in vec(any_command(), 1..40),
+        max_versions in select(&[2, 4, 1000][..]),
+        max_bytes in select(&[2048, 1 << 20][..]),
+    ) {
+        let mut store = enabled(Settings { max_versions, max_age: Duration::from_secs(10), max_bytes });
+        let mut stepwise = store.clone();
+        let mut states = BTreeMap::from([(store.visible_index(), Vec::new())]);
+        let mut is_complete = (max_versions, max_bytes) == (1000, 1 << 20);
+        for command in commands {
+            if matches!(command, AnyCommand::CreateSession(_)) && store.session_exists(SESSION) {
+                continue;
+            }
+            is_complete &= !matches!(&command, AnyCommand::History(it) if !matches!(**it, Command::Rollback { .. }));
+            stepwise.sweep(Sweeping { large_change: 1, rows: 1 });
+            prop_assert_eq!(apply(&mut stepwise, command.clone()), apply(&mut store, command));
+            states.insert(store.visible_index(), store.contents().entries);
+        }
+        prop_assert!(store == stepwise && store == reloaded(&stepwise));
+        for scope in [key("a/1"), key("a/d/2"), prefix("a/d/"), prefix("a/")] {
+            for (index, state) in &states {
+                let expected: Vec<_> = state.iter().filter(|entry| scope.contains(&entry.key)).cloned().collect();
+                let found = entries_at(&stepwise, &scope, *index);
+                prop_assert!(found == Ok(expected) || !is_complete && found == Err(Problem::NotCovered), "{scope} at {index}");
+            }
+            for version in versions(&store, &scope) {
+                let found = entries_at(&store, &Scope::Key(version.key), version.index).unwrap();
+                prop_assert_eq!(found.first(), version.entry.as_deref());
+            }
+        }
+    }
+}
