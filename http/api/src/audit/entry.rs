@@ -5,7 +5,9 @@ use std::time::{Duration, SystemTime};
 
 use http::{Method, StatusCode};
 use lictor_core::api::txn::OpError;
-use lictor_core::api::{Call, Error, Reply, Request, Response, acl, agent, catalog, coordinate, exec, session};
+use lictor_core::api::{
+    Call, Error, Reply, Request, Response, acl, agent, catalog, coordinate, exec, history, session,
+};
 use lictor_core::config::Acl;
 use lictor_core::exec::coordinator::Options;
 use lictor_core::exec::layout::CommandSpec;
@@ -238,6 +240,9 @@ impl Entry {
             Response::Done(false) => Outcome::NotApplied,
             Response::Txn(outcome) if outcome.faults.iter().any(is_denial) => Outcome::Denied,
             Response::Txn(outcome) if !outcome.faults.is_empty() => Outcome::NotApplied,
+            Response::History(read) if matches!(read.value, history::Answer::Rollback { is_applied: false, .. }) => {
+                Outcome::NotApplied
+            }
             Response::Keyrings(rings) if rings.iter().any(|ring| ring.error().is_some()) => Outcome::Unknown,
             _ => Outcome::Success,
         });
