@@ -1,5 +1,6 @@
 //! `lictor kv delete`: removes entries of the key-value store.
 
+use super::selection::Selection;
 use super::{CommandError, folder, normalized, only_argument};
 use crate::client::{Client, Error, Options};
 use crate::{flags, hint};
@@ -16,6 +17,9 @@ pub(crate) struct Args {
     /// Modify index for -cas.
     #[arg(long, value_name = "number", default_value_t = 0, value_parser = flags::number::<u64>)]
     modify_index: u64,
+    /// Also discard the history of the removed keys. Logs and backups may still hold the values.
+    #[arg(long)]
+    purge: bool,
     /// Remove all keys with the prefix.
     #[arg(long)]
     recurse: bool,
@@ -49,6 +53,10 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     let subject = if args.recurse { "prefix" } else { "key" };
     let failed = |error: Error| CommandError::error(format!("Did not delete {subject} {key}: {error}"));
     let client = Client::new(args.client).map_err(failed)?;
+    if args.purge {
+        let keys = Selection { name: key.clone(), is_prefix: args.recurse };
+        return delete_and_purge(&client, &keys, args.cas.then_some(args.modify_index));
+    }
     let before = if hint::is_shown() { keys_before(&client, &key).map_err(failed)? } else { None };
     let done = match (args.recurse, args.cas) {
         (true, _) => client.call(|api| api.kv().delete_tree(&key)),
@@ -65,6 +73,21 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     }
     if let Some(why) = before.and_then(|keys| why_nothing(&key, args.recurse, &keys)) {
         hint::hint(format_args!("Nothing was deleted: {why}"));
+    }
+    Ok(())
+}
+
+fn delete_and_purge(client: &Client, keys: &Selection, cas: Option<u64>) -> Result<(), CommandError> {
+    let had_none = keys.lacks_versions(client);
+    let failed = |why: &dyn std::fmt::Display| CommandError::error(format!("Did not delete or purge {keys}: {why}"));
+    if !client.call(|api| keys.history(api).delete_and_purge(cas)).map_err(|error| failed(&error))? {
+        return Err(failed(&"CAS failed"));
+    }
+    say!("Success! Deleted {keys} and purged its history");
+    if had_none {
+        keys.hint_no_versions();
+    } else {
+        hint::hint("The servers' logs and snapshots, and your backups, may still hold the values. Replace any secret.");
     }
     Ok(())
 }

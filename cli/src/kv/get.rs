@@ -1,16 +1,17 @@
 //! `lictor kv get`: prints values, entries or keys.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal as _, Write};
 
 use api_client::types::Entry;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
+use super::selection::Selection;
 use super::{CommandError, folder, hint_if_empty, only_key};
 use crate::client::{self, Client};
 use crate::format::{Format, print_json};
-use crate::hint;
-use crate::line::one_line;
+use crate::line::{one_line, printable};
+use crate::{flags, hint};
 
 /// Prints a key's value, or all entries or keys with a prefix
 #[derive(Debug, clap::Args)]
@@ -20,6 +21,9 @@ pub(crate) struct Args {
     client: client::Options,
     #[command(flatten)]
     format: Format,
+    /// Read the keys as they were at this index. History must be enabled for them.
+    #[arg(long, value_name = "index", value_parser = flags::number::<u64>)]
+    at: Option<u64>,
     /// Print values in base64, as the agent sends them.
     #[arg(long)]
     base64: bool,
@@ -47,7 +51,18 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     let form = Form { base64: args.base64, detailed: args.detailed, recurse: args.recurse };
     let client = Client::new(args.client).map_err(failed)?;
     let unread = |error: client::Error| failed(error.without_text());
-    let printed = if args.keys {
+    let printed = if let Some(index) = args.at {
+        let keys = Selection { name: key, is_prefix: args.keys || args.recurse };
+        let entries = entries_at(&client, &keys, index)?;
+        if args.keys {
+            let names = folded(&entries, &keys.name, &args.separator);
+            print_as(&args.format, &names, || print_keys(&names))
+        } else if args.recurse {
+            print_as(&args.format, &entries, || print_entries(&entries, form))
+        } else {
+            print_as(&args.format, &entries[0], || print_entries(&entries, form))
+        }
+    } else if args.keys {
         let keys = client.call(|api| api.kv().keys(&key, &args.separator)).map_err(unread)?;
         hint_if_empty(&keys, &key);
         print_as(&args.format, &keys, || print_keys(&keys))
@@ -65,6 +80,29 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
         io::ErrorKind::BrokenPipe => Ok(()),
         _ => Err(CommandError::error(format!("Cannot write to standard output: {error}"))),
     })
+}
+
+/// Reads the entries at an index. Fails if a single key did not exist then.
+fn entries_at(client: &Client, keys: &Selection, index: u64) -> Result<Vec<Entry>, CommandError> {
+    let entries = client.call(|api| keys.history(api).at(index)).map_err(keys.failure("Cannot read"))?;
+    if entries.is_empty() {
+        if !keys.is_prefix {
+            return Err(CommandError::error(format!("The {keys} did not exist at index {index}")));
+        }
+        hint::hint(format_args!("No key that you may read had the {keys} at index {index}."));
+    }
+    Ok(entries)
+}
+
+/// Returns the keys of sorted entries, each cut after the first `separator` that follows `prefix`.
+fn folded(entries: &[Entry], prefix: &str, separator: &str) -> Vec<String> {
+    let cut = |entry: &Entry| match entry.key.strip_prefix(prefix).and_then(|rest| rest.split_once(separator)) {
+        Some((name, _)) if !separator.is_empty() => format!("{prefix}{name}{separator}"),
+        _ => entry.key.clone(),
+    };
+    let mut keys: Vec<String> = entries.iter().map(cut).collect();
+    keys.dedup();
+    keys
 }
 
 /// Prints `value` as JSON, or else calls `pretty`, whose output need not be text.
@@ -105,7 +143,10 @@ struct Form {
 
 fn print_entries(entries: &[Entry], form: Form) -> io::Result<()> {
     let mut out = io::stdout().lock();
+    let escapes = out.is_terminal() && !form.base64;
     for (n, entry) in entries.iter().enumerate() {
+        let escaped = escapes.then(|| for_terminal(entry));
+        let entry = escaped.as_ref().unwrap_or(entry);
         if form.detailed {
             if n > 0 {
                 writeln!(out)?;
@@ -120,6 +161,14 @@ fn print_entries(entries: &[Entry], form: Form) -> io::Result<()> {
         }
     }
     out.flush()
+}
+
+/// Returns the entry with the control characters and the invalid UTF-8 of its value escaped.
+fn for_terminal(entry: &Entry) -> Entry {
+    let escape = |chunk: std::str::Utf8Chunk<'_>| format!("{}{}", printable(chunk.valid()), chunk.invalid().escape_ascii());
+    let mut escaped = entry.clone();
+    escaped.value = entry.value.utf8_chunks().map(escape).collect::<Vec<_>>().concat().into();
+    escaped
 }
 
 /// Writes all fields of an entry, one per line.
@@ -168,6 +217,12 @@ mod tests {
     fn values_are_decoded_unless_base64_is_wanted() {
         let entry = from_value(json!({ "Value": "YQ==" })).unwrap();
         assert_eq!((value(&entry, false), value(&entry, true)), (b"a".to_vec(), b"YQ==".to_vec()));
+    }
+
+    #[test]
+    fn values_do_not_control_a_terminal() {
+        let entry = from_value(json!({ "Value": STANDARD.encode(b"a\n\x1b[2J\x9b") })).unwrap();
+        assert_eq!(for_terminal(&entry).value, "a\n\\x1b[2J\\x9b");
     }
 
     #[test]

@@ -1,10 +1,14 @@
 //! `lictor kv`: the key-value store on the command line.
 
 mod delete;
+mod diff;
 mod export;
 mod get;
+mod history;
 mod import;
 pub(crate) mod put;
+mod rollback;
+mod selection;
 mod ttl;
 
 use std::process::ExitCode;
@@ -31,6 +35,9 @@ enum Commands {
     Delete(delete::Args),
     Export(export::Args),
     Import(import::Args),
+    History(history::Args),
+    Diff(diff::Args),
+    Rollback(rollback::Args),
 }
 
 pub(crate) fn run(args: Args) -> ExitCode {
@@ -41,6 +48,9 @@ pub(crate) fn run(args: Args) -> ExitCode {
         Commands::Delete(args) => delete::run(args),
         Commands::Export(args) => export::run(args),
         Commands::Import(args) => import::run(args),
+        Commands::History(args) => history::run(args),
+        Commands::Diff(args) => diff::run(args),
+        Commands::Rollback(args) => rollback::run(args),
     };
     error::status(done)
 }

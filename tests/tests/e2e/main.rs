@@ -32,6 +32,7 @@ mod fixture_cluster;
 mod formats;
 mod guard;
 mod help;
+mod history;
 mod keyring;
 mod kv;
 mod limits;

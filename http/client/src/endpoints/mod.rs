@@ -22,6 +22,7 @@ pub mod agent;
 pub mod catalog;
 pub mod event;
 pub mod health;
+pub mod history;
 pub mod kv;
 pub mod operator;
 pub mod session;

@@ -1,0 +1,104 @@
+//! The key or prefix that a history command names.
+
+use std::fmt;
+
+use api_client::endpoints::history;
+
+use super::{CommandError, normalized, only_argument, only_key};
+use crate::client::{Client, Error};
+use crate::hint;
+use crate::line::one_line;
+
+/// One key, or all keys with a prefix.
+#[derive(Debug)]
+pub(super) struct Selection {
+    pub(super) name: String,
+    pub(super) is_prefix: bool,
+}
+
+impl Selection {
+    /// Reads the argument of a command that changes nothing. Without an argument, a prefix selects all keys.
+    pub(super) fn to_read(args: Vec<String>, is_prefix: bool) -> Result<Self, CommandError> {
+        let name = only_key(args)?;
+        if name.is_empty() && !is_prefix {
+            return Err(CommandError::error("Missing KEY argument"));
+        }
+        Ok(Self { name, is_prefix })
+    }
+
+    /// Reads the argument of a command that changes data. Rejects the prefixes that an empty shell variable produces, because
+    /// they select more keys than intended.
+    pub(super) fn to_change(args: Vec<String>, is_prefix: bool) -> Result<Self, CommandError> {
+        if is_prefix && args.iter().all(String::is_empty) {
+            return Err(CommandError::error("Missing PREFIX argument. To select all keys, use /"));
+        }
+        let given = only_argument(args.clone())?;
+        if is_prefix && normalized(&given) != given {
+            return Err(CommandError::error(format!(
+                "The prefix {given:?} contains an empty, \".\" or \"..\" path segment. To select the prefix {:?}, \
+                 write it without that segment",
+                normalized(&given)
+            )));
+        }
+        Self::to_read(args, is_prefix)
+    }
+
+    /// Returns the history endpoints for these keys.
+    pub(super) fn history<'a>(&'a self, api: &'a api_client::Client) -> history::Selection<'a> {
+        if self.is_prefix { api.history().tree(&self.name) } else { api.history().key(&self.name) }
+    }
+
+    /// Returns a function that words the failure of a request. `what` precedes the name, as in "Did not roll back".
+    pub(super) fn failure<'a>(&'a self, what: &'a str) -> impl Fn(Error) -> CommandError + 'a {
+        move |error| {
+            let next_step = match &error {
+                Error::Status { status, .. } if status.as_u16() == 409 => {
+                    "\nTo enable history, run \"lictor kv history -enable PREFIX\". Only later changes are recorded."
+                }
+                Error::Status { status, .. } if status.as_u16() == 410 => {
+                    "\nTo list the retained versions, run \"lictor kv history\" for the same keys."
+                }
+                _ => "",
+            };
+            CommandError::error(format!("{what} {self}: {error}{next_step}"))
+        }
+    }
+
+    /// Returns whether the keys have no versions. Sends no request and returns false if hints are not shown.
+    pub(super) fn lacks_versions(&self, client: &Client) -> bool {
+        hint::is_shown()
+            && client.call(|api| self.history(api).versions(Some(1))).is_ok_and(|history| history.versions.is_empty())
+    }
+
+    /// Tells a person that the selection matched no version.
+    pub(super) fn hint_no_versions(&self) {
+        if self.is_prefix {
+            hint::hint(format_args!("No key that you may read under {self} has a retained change."));
+        } else {
+            hint::hint(format_args!("The {self} has no versions. To select the keys with this prefix, use -recurse."));
+        }
+    }
+}
+
+/// Formats the selection for messages, such as `prefix "app/"`.
+impl fmt::Display for Selection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = if self.is_prefix { "prefix" } else { "key" };
+        write!(f, "{kind} \"{}\"", one_line(&self.name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_variable_does_not_widen_a_change() {
+        let prefix = |args: &[&str]| Selection::to_change(args.iter().map(ToString::to_string).collect(), true);
+        assert_eq!(prefix(&["/"]).unwrap().name, "");
+        assert_eq!(prefix(&["/app/"]).unwrap().name, "app/");
+        for args in [&[][..], &[""], &["app//"], &["app/../"]] {
+            assert!(prefix(args).is_err(), "{args:?}");
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! Key history: earlier versions of keys, reads at an index, rollback and purge.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Method, StatusCode};
+use lictor_api::types::{Entry, HistoryPrefix, KeyDiff, KeyHistory, NEXT_AFTER, RollbackOutcome};
+use lictor_core::api::history::MAX_PAGE_ITEMS;
+use lictor_core::duration;
+use percent_encoding::percent_decode;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+
+use crate::client::{Client, Request, Response};
+use crate::error::{Error, Result};
+use crate::query::{Query, list_or_missing};
+use crate::transport::BoxFuture;
+
+group! {
+    /// The endpoints below `/v1/history`, and reads of keys at an earlier index.
+    ///
+    /// Every method fails with [`Error::Unsupported`] and changes nothing if the agent has no key history, as is the case
+    /// with Consul and earlier releases. The status 409 means that history is not enabled for the keys, and 410 means that
+    /// the retained history does not cover an index.
+    ///
+    /// ```no_run
+    /// # async fn example(client: lictor_client::Client) -> lictor_client::Result<()> {
+    /// client.history().enable("app/").max_versions(50).await?;
+    /// let good = client.kv().list("app/").indexed().await?.index;
+    /// client.kv().put("app/port", "0").await?;
+    ///
+    /// let app = client.history().tree("app/");
+    /// let changes = app.diff(good, None).await?;
+    /// let outcome = app.rollback(good, Some(changes.to)).await?;
+    /// assert!(outcome.applied, "another client has changed a key since the diff");
+    /// # Ok(())
+    /// # }
+    /// ```
+    History, history
+}
+
+impl<'a> History<'a> {
+    /// Lists the prefixes with history and their bounds.
+    pub fn prefixes(self) -> Query<Vec<HistoryPrefix>> {
+        self.0.query_with("history/prefixes", json)
+    }
+
+    /// Enables history for a prefix, or replaces all of its bounds. An empty prefix stands for every key.
+    pub fn enable(self, prefix: &str) -> Enable {
+        Enable { request: self.0.put(format!("history/prefix/{prefix}")), bounds: Map::new() }
+    }
+
+    /// Disables history for a prefix and discards its versions. Returns false if history was not enabled for exactly this prefix.
+    pub async fn disable(self, prefix: &str) -> Result<bool> {
+        json(self.0.request(Method::DELETE, format!("history/prefix/{prefix}")).send().await?)
+    }
+
+    /// Selects one key.
+    pub const fn key(self, key: &'a str) -> Selection<'a> {
+        Selection { client: self.0, name: key, is_prefix: false }
+    }
+
+    /// Selects all keys that start with `prefix`.
+    pub const fn tree(self, prefix: &'a str) -> Selection<'a> {
+        Selection { client: self.0, name: prefix, is_prefix: true }
+    }
+}
+
+/// The history of one key, or of all keys with a prefix. Reads fetch as many pages as the result has.
+#[derive(Clone, Copy, Debug)]
+#[must_use = "a selection sends no request by itself"]
+pub struct Selection<'a> {
+    client: &'a Client,
+    name: &'a str,
+    is_prefix: bool,
+}
+
+impl Selection<'_> {
+    /// Lists the versions, newest first. With a `limit`, [`KeyHistory::next`] is set if there are more versions.
+    pub async fn versions(self, limit: Option<usize>) -> Result<KeyHistory> {
+        let limit = limit.unwrap_or(usize::MAX);
+        if limit == 0 {
+            return Err(Error::Invalid("the limit of versions must be at least 1".to_owned()));
+        }
+        let page = |left: usize| self.query("history/kv", json::<KeyHistory>).param("limit", left.min(MAX_PAGE_ITEMS));
+        let mut all = page(limit).await?;
+        while let Some(cursor) = all.next.as_ref().filter(|_| all.versions.len() < limit) {
+            let more = page(limit - all.versions.len()).param("cursor", cursor).await?;
+            all.versions.extend(more.versions);
+            (all.since, all.next) = (more.since, more.next);
+        }
+        Ok(all)
+    }
+
+    /// Reads the entries as they were at `index`, sorted by key. For one key, the result has at most one entry.
+    pub async fn at(self, index: u64) -> Result<Vec<Entry>> {
+        let mut query = self.query("kv", |response| response.confirmed("at")).param("at", index);
+        if self.is_prefix {
+            query = query.param("limit", MAX_PAGE_ITEMS);
+        }
+        let (mut entries, mut page) = (Vec::new(), query.clone());
+        loop {
+            let response = page.await?;
+            let next = response.headers.get(NEXT_AFTER).map(|marker| percent_decode(marker.as_bytes()).collect::<Bytes>());
+            entries.extend(list_or_missing::<Entry>(response)?);
+            let Some(after) = next else { return Ok(entries) };
+            page = query.clone().param_bytes("after", after);
+        }
+    }
+
+    /// Lists the keys whose existence, value or flags differ between two indexes. Without `to`, it compares with the current state.
+    pub async fn diff(self, from: u64, to: Option<u64>) -> Result<KeyDiff> {
+        let query = self.query("history/diff", json::<KeyDiff>).param("from", from);
+        let mut all = to.into_iter().fold(query.clone(), |query, to| query.param("to", to)).await?;
+        while let Some(cursor) = &all.next {
+            let more = query.clone().param("to", all.to).param("cursor", cursor).await?;
+            all.differences.extend(more.differences);
+            all.next = more.next;
+        }
+        Ok(all)
+    }
+
+    /// Restores the values and flags that the keys had at the index `to`, and deletes the keys that did not exist then, in one
+    /// atomic write. With `cas`, the rollback is applied only if no selected key has changed after that index.
+    pub async fn rollback(self, to: u64, cas: Option<u64>) -> Result<RollbackOutcome> {
+        json(self.write(Method::PUT, "history/rollback", cas).param("to", to).send().await?)
+    }
+
+    /// Discards the earlier versions and keeps the current values.
+    pub async fn purge(self) -> Result<()> {
+        json::<bool>(self.write(Method::DELETE, "history/kv", None).send().await?).map(drop)
+    }
+
+    /// Deletes the keys and discards their versions in one atomic write. Returns false if `cas` is not the modify index of the key.
+    pub async fn delete_and_purge(self, cas: Option<u64>) -> Result<bool> {
+        // An agent without history would carry out `DELETE /v1/kv/KEY?purge` as a plain deletion, but it rejects this route.
+        json(self.write(Method::DELETE, "history/kv", cas).param("delete", "").send().await?)
+    }
+
+    fn query<T>(self, route: &str, decode: fn(Response) -> Result<T>) -> Query<T> {
+        let query = self.client.query_with(format!("{route}/{}", self.name), decode);
+        if self.is_prefix { query.param("recurse", "") } else { query }
+    }
+
+    fn write(self, method: Method, route: &str, cas: Option<u64>) -> Request {
+        let request = self.client.request(method, format!("{route}/{}", self.name));
+        let request = cas.into_iter().fold(request, |request, cas| request.param("cas", cas));
+        if self.is_prefix { request.param("recurse", "") } else { request }
+    }
+}
+
+/// A request to enable history that has not been sent. A bound that is not set gets its default.
+#[derive(Clone, Debug)]
+#[must_use = "a write does nothing until it is awaited"]
+pub struct Enable {
+    request: Request,
+    bounds: Map<String, Value>,
+}
+
+impl Enable {
+    /// Sets the number of versions for each key, including the current version. The default is 20.
+    pub fn max_versions(self, versions: u32) -> Self {
+        self.with("MaxVersions", versions.into())
+    }
+
+    /// Sets how long a version is kept after it was replaced. The default is 30 days.
+    pub fn max_age(self, age: Duration) -> Self {
+        self.with("MaxAge", duration::format(age).into())
+    }
+
+    /// Sets the size of all earlier versions under the prefix. The default is 64 MiB.
+    pub fn max_bytes(self, bytes: u64) -> Self {
+        self.with("MaxBytes", bytes.into())
+    }
+
+    fn with(mut self, name: &str, value: Value) -> Self {
+        self.bounds.insert(name.to_owned(), value);
+        self
+    }
+}
+
+impl IntoFuture for Enable {
+    type Output = Result<()>;
+    type IntoFuture = BoxFuture<'static, Result<()>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move { json::<bool>(self.request.json(&self.bounds).send().await?).map(drop) })
+    }
+}
+
+/// Decodes the response of a history route. Only an agent without these routes responds with 404.
+fn json<T: DeserializeOwned>(response: Response) -> Result<T> {
+    if response.status == StatusCode::NOT_FOUND {
+        let why = "the agent does not support key history: use an agent of a Lictor release that does";
+        return Err(Error::Unsupported(why.to_owned()));
+    }
+    response.json()
+}
