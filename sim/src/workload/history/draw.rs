@@ -1,0 +1,119 @@
+//! Draws the requests of the `history` workload.
+
+use bytes::Bytes;
+use lictor_core::api::history::{self, Cursor, Page, Scope, Settings};
+use lictor_core::api::kv::{self, PutMode};
+use lictor_core::api::txn::{self, KvOp, Verb};
+use lictor_core::api::{Consistency, ReadOptions, Request};
+use lictor_core::id::Index;
+use lictor_core::rng::Rng;
+use lictor_core::time::Duration;
+
+use crate::check::history::{HIDDEN_KEY, NARROW_MARK, PREFIX};
+use crate::kernel::rng::RngExt as _;
+
+const KEYS: [&str; 5] = ["hist/a", "hist/b/", "hist/b/x", "hist/c", HIDDEN_KEY];
+
+const PREFIXES: [&str; 3] = [PREFIX, "hist/b/", "hist/a"];
+
+/// The source of one request.
+pub(super) struct Draw<'a> {
+    pub(super) rng: &'a mut Rng,
+    /// The newest index that clients can see.
+    pub(super) current: Index,
+    /// Whether the request has the narrow token.
+    pub(super) is_narrow: bool,
+}
+
+impl Draw<'_> {
+    /// Returns a request that enables history with small bounds.
+    pub(super) fn enable(&mut self) -> Request {
+        let mut settings = Settings::default();
+        settings.max_versions = *self.rng.pick(&[2, 3, 5, 20]);
+        settings.max_age = Duration::from_secs(*self.rng.pick(&[1, 3, 3_600, 3_600]));
+        settings.max_bytes = *self.rng.pick(&[1_024, 3_000, 6_000, 20_000]);
+        history::Request::Enable { prefix: PREFIX.into(), settings }.into()
+    }
+
+    pub(super) fn request(&mut self) -> Request {
+        let request = match self.rng.below(200) {
+            0..50 => {
+                let (key, value, flags) = (self.key(), self.value(), self.rng.below(2));
+                let mode = if self.rng.one_in(6) { PutMode::Cas(self.index()) } else { PutMode::Set };
+                return kv::Request::Put { key, value, flags, mode }.into();
+            }
+            50..60 => return kv::Request::Delete { key: self.key(), cas: None }.into(),
+            60..63 => return kv::Request::DeleteTree { prefix: self.prefix() }.into(),
+            63..75 => {
+                let ops = (0..self.rng.between(2, 4)).map(|_| self.operation().into()).collect();
+                return txn::Request { ops, read: ReadOptions::default() }.into();
+            }
+            75..78 => return self.enable(),
+            78 => history::Request::Disable { prefix: PREFIX.into() },
+            79..85 => {
+                let scope = self.scope();
+                let cas = (matches!(scope, Scope::Key(_)) && self.rng.one_in(4)).then(|| self.index());
+                history::Request::Purge { scope, delete: self.rng.one_in(2), cas }
+            }
+            85..110 => {
+                let cas = match self.rng.below(8) {
+                    0 => Some(Index(0)),
+                    1..3 => None,
+                    3..6 => Some(self.current),
+                    _ => Some(self.index()),
+                };
+                history::Request::Rollback { scope: self.scope(), to: self.index(), cas }
+            }
+            110..120 if !self.is_narrow => history::Request::Prefixes { read: self.read() },
+            110..150 => history::Request::Versions { scope: self.scope(), page: self.page(), read: self.read() },
+            150..180 => {
+                history::Request::At { scope: self.scope(), index: self.index(), page: self.page(), read: self.read() }
+            }
+            _ => {
+                let (from, to) = (self.index(), self.rng.one_in(2).then(|| self.index()));
+                history::Request::Diff { scope: self.scope(), from, to, page: self.page(), read: self.read() }
+            }
+        };
+        request.into()
+    }
+
+    /// Returns a key that the token may write.
+    fn key(&mut self) -> Bytes {
+        Bytes::from(*self.rng.pick(&KEYS[..KEYS.len() - usize::from(self.is_narrow)]))
+    }
+
+    fn prefix(&mut self) -> Bytes {
+        Bytes::from(*self.rng.pick(&PREFIXES))
+    }
+
+    fn scope(&mut self) -> Scope {
+        if self.rng.one_in(2) { Scope::Key(self.key()) } else { Scope::Prefix(self.prefix()) }
+    }
+
+    /// Returns one of a few values, so that some writes leave a value as it is.
+    fn value(&mut self) -> Bytes {
+        let mark = if self.is_narrow { NARROW_MARK } else { b'm' };
+        vec![mark; *self.rng.pick(&[1, 2, 3, 40, 300])].into()
+    }
+
+    /// Returns a recent index, or sometimes an old or a future one.
+    fn index(&mut self) -> Index {
+        let range = *self.rng.pick(&[4, 8, 8, 30, 300]);
+        Index((self.current.0 + 1).saturating_sub(self.rng.below(range)))
+    }
+
+    fn operation(&mut self) -> KvOp {
+        let verb = self.rng.pick(&[Verb::Set, Verb::Set, Verb::Set, Verb::Delete, Verb::Get]).clone();
+        KvOp { verb, key: self.key(), value: self.value(), flags: 0, index: Index(0), session: String::new() }
+    }
+
+    fn page(&mut self) -> Page {
+        let after = self.rng.one_in(4).then(|| Cursor::new(self.index(), self.key()));
+        Page::new(after, *self.rng.pick(&[0, 0, 1, 2, 5]))
+    }
+
+    fn read(&mut self) -> ReadOptions {
+        let consistency = *self.rng.pick(&[Consistency::Default, Consistency::Consistent, Consistency::Stale]);
+        ReadOptions { consistency, ..ReadOptions::default() }
+    }
+}
