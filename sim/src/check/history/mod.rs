@@ -1,4 +1,4 @@
-//! Key history equals a [model](model) that is fed by the committed log.
+//! Key history equals a [`model`] that is fed by the committed log.
 //!
 //! The model takes only the current entries from the versions of the store in [`StoreHistory`]. It derives from them the versions,
 //! the bounds, the state at each index, and the effect of each rollback and purge. [`replies`] compares the replies to clients.
@@ -53,11 +53,13 @@ pub(crate) struct KeyHistory {
     states: Vec<State>,
     /// The log index at which the archive of each restore was saved.
     restores: BTreeMap<Uuid, Index>,
+    /// The secret of every token that has existed, by accessor.
+    secrets: BTreeMap<Uuid, String>,
 }
 
 impl Default for KeyHistory {
     fn default() -> Self {
-        Self { states: vec![State::default()], restores: BTreeMap::new() }
+        Self { states: vec![State::default()], restores: BTreeMap::new(), secrets: BTreeMap::new() }
     }
 }
 
@@ -79,11 +81,33 @@ impl KeyHistory {
         stores.reverse();
         for (number, (_, bytes)) in world.record.commands().iter().enumerate().skip(self.states.len() - 1) {
             let command = Command::decode(bytes, Protocol::NEWEST).expect("the record has decoded this command");
-            let author = author_of(&command, &stores[number], config.acl.master_token.as_deref());
+            let author = self.author_of(&command, &stores[number], config.acl.master_token.as_deref());
             let state = self.next_state(&command.unstamped(), author, &stores[number], &stores[number + 1])?;
             self.states.push(state);
         }
         Ok(())
+    }
+
+    /// Returns the author of a command. The accessor of a put follows from its value, and does not rely on the leader's stamp.
+    fn author_of(&mut self, command: &Command, store: &Store, management_token: Option<&str>) -> Author {
+        let (command, (time, accessor)) = match command {
+            Command::Stamped(stamped) => (&stamped.command, (stamped.stamp.time, stamped.stamp.accessor)),
+            command => (command, (None, None)),
+        };
+        for token in store.tokens() {
+            self.secrets.entry(token.accessor()).or_insert_with(|| token.id.clone());
+        }
+        let secret = match command {
+            Command::Kv(store::kv::Command::Put { value, .. }) if value.first() == Some(&NARROW_MARK) => Some(NARROW_TOKEN),
+            Command::Kv(store::kv::Command::Put { .. }) => management_token,
+            _ => None,
+        };
+        // A restore may have replaced the token by one with the same secret while the put was in the log.
+        if accessor.and_then(|accessor| self.secrets.get(&accessor)).map(String::as_str) == secret {
+            return (time, accessor);
+        }
+        let token = store.tokens().find(|token| Some(token.id.as_str()) == secret);
+        (time, token.map(|token| token.accessor()).or(accessor))
     }
 
     fn next_state(&self, command: &Command, author: Author, before: &Store, after: &Store) -> Result<State, String> {
@@ -157,18 +181,6 @@ fn apply(
         model.purge(index, author, scope);
     }
     Ok(rolled_back)
-}
-
-/// Returns the author of a command. The accessor of a put follows from its value, and does not rely on the leader's stamp.
-fn author_of(command: &Command, store: &Store, management_token: Option<&str>) -> Author {
-    let Command::Stamped(stamped) = command else { return (None, None) };
-    let secret = match &stamped.command {
-        Command::Kv(store::kv::Command::Put { value, .. }) if value.first() == Some(&NARROW_MARK) => Some(NARROW_TOKEN),
-        Command::Kv(store::kv::Command::Put { .. }) => management_token,
-        _ => None,
-    };
-    let token = store.tokens().find(|token| Some(token.id.as_str()) == secret);
-    (stamped.stamp.time, token.map(|token| token.accessor()).or(stamped.stamp.accessor))
 }
 
 fn rows_of(store: &Store) -> Rows {
