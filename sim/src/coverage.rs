@@ -81,6 +81,7 @@ pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
         "api" => counts.extend(["users", "filters"].map(|group| (group, stats.group(group)))),
         "acl" => counts.extend(["tokens", "filters"].map(|group| (group, stats.group(group)))),
         "archives" => counts.push(("archives", stats.group("archives"))),
+        "history" => counts.push(("history", stats.group("history"))),
         "imports" => counts.push(("imports", stats.group("imports"))),
         "acl-admin" => counts.extend(["acl records", "agent tokens"].map(|group| (group, stats.group(group)))),
         "login" => counts.push(("login", stats.group("login"))),

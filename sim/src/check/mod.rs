@@ -17,6 +17,7 @@ pub(crate) mod fast_paths;
 pub(crate) mod filters;
 pub(crate) mod gossip;
 pub(crate) mod health_checks;
+pub(crate) mod history;
 pub(crate) mod invariants;
 pub(crate) mod keyring;
 pub(crate) mod keys;

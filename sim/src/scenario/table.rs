@@ -5,7 +5,7 @@ use super::{ClientAgents, Scenario};
 const QUICK: &[u32] = &[1, 1, 1, 2, 3, 5];
 
 /// All scenarios.
-pub const SCENARIOS: [Scenario; 27] = [
+pub const SCENARIOS: [Scenario; 28] = [
     Scenario {
         name: "kv",
         about: "key-value clients on a fixed set of servers, with host, network and disk faults",
@@ -378,6 +378,21 @@ pub const SCENARIOS: [Scenario; 27] = [
         small_in: Some(3),
         piece_bytes: 8 << 10,
         workloads: &["checks"],
+    },
+    Scenario {
+        name: "history",
+        about: "clients that read earlier versions of keys, roll back and purge, with small bounds and restored archives",
+        servers: &[1, 2, 3, 3, 3, 5],
+        datacenters: &[1],
+        client_agents: ClientAgents::Few,
+        multipliers: QUICK,
+        clients: (0, 0),
+        deletes_trees: false,
+        fault_ms: (10_000, 25_000),
+        long_ms: None,
+        small_in: Some(2),
+        piece_bytes: 8 << 10,
+        workloads: &["history"],
     },
     Scenario {
         name: "text",

@@ -15,6 +15,7 @@ pub mod copies;
 pub mod exec;
 mod expiry;
 pub mod filters;
+mod history;
 mod imports;
 pub mod keyring;
 pub mod keys;
@@ -70,7 +71,7 @@ pub struct Kind {
 }
 
 /// All kinds of workloads that can be drawn and read. Clients of the key-value store are part of every plan.
-pub const KINDS: [&Kind; 31] = [
+pub const KINDS: [&Kind; 32] = [
     &operator::KIND,
     &registrations::KIND,
     &locks::KIND,
@@ -101,6 +102,7 @@ pub const KINDS: [&Kind; 31] = [
     &checks::KIND,
     &text::KIND,
     &login::KIND,
+    &history::KIND,
     &expiry::KIND,
 ];
 

@@ -167,6 +167,7 @@ impl AccessControl {
             })?;
             let mut store = self.states[self.states.len() - 1].store.clone();
             store.apply(index, command.clone());
+            let command = command.unstamped();
             let is_restored = matches!(command, Command::Restore { step: Step::Finish { .. }, .. });
             if world.is_primary() && (is_restored || matches!(command, Command::Acl(_))) {
                 world.record.shared.lock::<Ledger>().record_tokens(world.now(), index, &store.contents());

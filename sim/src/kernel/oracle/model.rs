@@ -17,6 +17,7 @@ use lictor_core::id::{Index, SessionId, Term};
 use lictor_core::protocol::Protocol;
 use lictor_core::raft::{self, Payload};
 use lictor_core::store::Command;
+use lictor_core::store::history::Command as History;
 use lictor_core::time::Duration;
 
 use super::CheckOutcome;
@@ -159,7 +160,10 @@ impl Model {
         );
         match command.unstamped().upgraded() {
             Command::Stamped(_) => unreachable!("`unstamped` removes the stamp"),
-            Command::History(_) => {}
+            // `check/history` has the model of these effects.
+            Command::History(command) => {
+                self.is_replaced |= matches!(*command, History::Rollback { .. } | History::Purge { delete: true, .. });
+            }
             Command::RegisterV1(_) => unreachable!("`upgraded` converts RegisterV1 to the current command"),
             Command::Upgrade { to } if to > self.in_force => (self.in_force, self.in_force_since) = (to, self.applied),
             Command::Upgrade { .. } => {}
@@ -426,7 +430,7 @@ impl Model {
         self.applied
     }
 
-    /// Returns whether stores no longer are what the log alone says, as an archive was restored.
+    /// Returns whether stores no longer are what the log alone says, after a restore, a rollback or a purge.
     pub(crate) fn is_replaced(&self) -> bool {
         self.is_replaced
     }
