@@ -165,7 +165,8 @@ fn print_entries(entries: &[Entry], form: Form) -> io::Result<()> {
 
 /// Returns the entry with the control characters and the invalid UTF-8 of its value escaped.
 fn for_terminal(entry: &Entry) -> Entry {
-    let escape = |chunk: std::str::Utf8Chunk<'_>| format!("{}{}", printable(chunk.valid()), chunk.invalid().escape_ascii());
+    let escape =
+        |chunk: std::str::Utf8Chunk<'_>| format!("{}{}", printable(chunk.valid()), chunk.invalid().escape_ascii());
     let mut escaped = entry.clone();
     escaped.value = entry.value.utf8_chunks().map(escape).collect::<Vec<_>>().concat().into();
     escaped

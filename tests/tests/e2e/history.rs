@@ -194,8 +194,10 @@ fn against_consul<T>(act: impl FnOnce(&str) -> T) -> (T, String) {
         let lines = BufReader::new(&stream).lines().map(Result::unwrap);
         let mut head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
         let is_known = head[0].contains(" /v1/kv/");
-        let (status, body) = if is_known { ("200 OK", r#"[{"Key":"a","Value":"YQ=="}]"#) } else { ("404 Not Found", "") };
-        write!(stream, "HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
+        let (status, body) =
+            if is_known { ("200 OK", r#"[{"Key":"a","Value":"YQ=="}]"#) } else { ("404 Not Found", "") };
+        write!(stream, "HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}", body.len())
+            .unwrap();
         head.swap_remove(0)
     });
     (act(&address), server.join().unwrap())

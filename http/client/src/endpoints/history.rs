@@ -101,7 +101,8 @@ impl Selection<'_> {
         let (mut entries, mut page) = (Vec::new(), query.clone());
         loop {
             let response = page.await?;
-            let next = response.headers.get(NEXT_AFTER).map(|marker| percent_decode(marker.as_bytes()).collect::<Bytes>());
+            let next =
+                response.headers.get(NEXT_AFTER).map(|marker| percent_decode(marker.as_bytes()).collect::<Bytes>());
             entries.extend(list_or_missing::<Entry>(response)?);
             let Some(after) = next else { return Ok(entries) };
             page = query.clone().param_bytes("after", after);

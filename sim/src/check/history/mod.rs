@@ -98,7 +98,9 @@ impl KeyHistory {
             self.secrets.entry(token.accessor()).or_insert_with(|| token.id.clone());
         }
         let secret = match command {
-            Command::Kv(store::kv::Command::Put { value, .. }) if value.first() == Some(&NARROW_MARK) => Some(NARROW_TOKEN),
+            Command::Kv(store::kv::Command::Put { value, .. }) if value.first() == Some(&NARROW_MARK) => {
+                Some(NARROW_TOKEN)
+            }
             Command::Kv(store::kv::Command::Put { .. }) => management_token,
             _ => None,
         };
@@ -186,7 +188,9 @@ fn apply(
 fn rows_of(store: &Store) -> Rows {
     let list = kv::Request::List { prefix: PREFIX.into(), read: ReadOptions::default() };
     match store.read(&list).map(|result| result.reply) {
-        Some(Ok(Response::KvEntries(read))) => read.value.iter().map(|entry| (entry.key.clone(), Arc::clone(entry))).collect(),
+        Some(Ok(Response::KvEntries(read))) => {
+            read.value.iter().map(|entry| (entry.key.clone(), Arc::clone(entry))).collect()
+        }
         _ => Rows::new(),
     }
 }

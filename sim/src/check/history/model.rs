@@ -234,10 +234,12 @@ impl Selection<'_> {
         let starts = self.retained.starts.values().filter(|start| self.contains(&start.key));
         let is_complete = starts.map(|start| start.index).fold(self.retained.since, Index::max) <= index;
         let is_listed = matches!(self.scope, Scope::Key(_))
-            && self.versions().last().is_some_and(|(Reverse(oldest), ..)| {
-                index == *oldest || index >= self.model.restored_at.max(*oldest)
-            });
-        let mut rows = self.model.rows_at(index).filter(|_| is_complete || is_listed).ok_or(Problem::NotCovered)?.clone();
+            && self
+                .versions()
+                .last()
+                .is_some_and(|(Reverse(oldest), ..)| index == *oldest || index >= self.model.restored_at.max(*oldest));
+        let mut rows =
+            self.model.rows_at(index).filter(|_| is_complete || is_listed).ok_or(Problem::NotCovered)?.clone();
         rows.retain(|key, _| self.contains(key));
         Ok(rows)
     }

@@ -38,16 +38,21 @@ impl Shown {
             _ => return None,
         };
         Some(match answer {
-            Answer::Prefixes(all) => Self::Prefixes(all.iter().map(|it| (it.settings, it.since, (it.keys, it.bytes))).collect()),
+            Answer::Prefixes(all) => {
+                Self::Prefixes(all.iter().map(|it| (it.settings, it.since, (it.keys, it.bytes))).collect())
+            }
             Answer::Versions { versions, next, .. } => {
-                let versions = versions.into_iter().map(|it| (Reverse(it.index), it.key, (it.time, it.accessor), it.entry));
+                let versions =
+                    versions.into_iter().map(|it| (Reverse(it.index), it.key, (it.time, it.accessor), it.entry));
                 Self::Versions((versions.collect(), next.is_some()))
             }
             Answer::Entries { entries, next } => Self::Entries((entries, next.is_some())),
             Answer::Diff { differences, next, .. } => {
                 Self::Diff((differences.into_iter().map(|it| (it.key, it.before, it.after)).collect(), next.is_some()))
             }
-            Answer::Rollback { is_applied, written, deleted } => Self::Rollback(is_applied.then_some((written, deleted))),
+            Answer::Rollback { is_applied, written, deleted } => {
+                Self::Rollback(is_applied.then_some((written, deleted)))
+            }
             _ => return None,
         })
     }
