@@ -152,3 +152,12 @@ fn folder_tools_are_limited_by_the_token() {
     assert!(refused.text().contains("Not saved") && refused.text().contains("public/motd&quot;"), "{}", refused.text());
     assert_eq!(get("keys/export"), exported);
 }
+
+#[test]
+fn saving_keeps_the_ttl_of_a_key() {
+    let agent = Agent::dev();
+    until("TTLs are available", || (agent.ask("PUT", "/v1/kv/a?ttl=1h", b"x").status == 200).then_some(()));
+    let form = format!("index={}&flags=0&crlf=0&value=y", agent.get("/v1/kv/a").index());
+    assert_eq!(post(&agent, "kv/a/edit", "Accept: text/html", &form).status, 303);
+    assert!(agent.get("/ui/dc1/kv/a/edit").text().contains("expires 1h"));
+}

@@ -73,12 +73,14 @@ fn endpoint(request: &Request) -> Option<(&'static str, &[u8])> {
     let (route, name): (_, &str) = match request {
         Request::Kv(
             kv::Request::Get { key, .. }
+            | kv::Request::GetWithTtl { key, .. }
             | kv::Request::Put { key, .. }
             | kv::Request::Delete { key, .. }
             | kv::Request::DeleteTree { prefix: key }
             | kv::Request::List { prefix: key, .. }
             | kv::Request::Keys { prefix: key, .. },
         ) => return Some(("kv/", &key[..])),
+        Request::Kv(kv::Request::PutWithTtl(put)) => return Some(("kv/", &put.key[..])),
         // The UI's clock reads only the index.
         Request::Txn(txn) if txn.ops.is_empty() => ("", ""),
         // `Reader::activity` removes the events of blocked endpoints.

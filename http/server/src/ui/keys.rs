@@ -5,6 +5,8 @@ mod transfer;
 
 use lictor_api::{path, text};
 use lictor_core::api::kv::{self, Entry, Key, PutMode};
+use lictor_core::api::{Consistency, Error, ReadOptions, Response};
+use lictor_core::duration;
 use lictor_core::id::Index;
 use maud::{Markup, html};
 
@@ -117,17 +119,39 @@ async fn save(visitor: Visitor<'_>, key: &Key, form: &Form<'_>) -> Result<Option
         _ if key.is_empty() => Hold::Failed(forms::invalid("the key has no name")),
         ("review", _) => Hold::Review,
         ("", Some(why)) => Hold::InvalidJson(why),
-        ("" | "force", _) => {
-            let (value, mode) = (edit.value().into(), PutMode::Cas(edit.index));
-            match visitor.write(kv::Request::Put { key: key.clone(), value, flags: edit.flags, mode }.into()).await {
-                Ok(true) => return Ok(None),
-                Ok(false) => Hold::Conflict,
-                Err(failure) => Hold::Failed(failure),
-            }
-        }
+        ("" | "force", _) => match put(visitor, key, &edit).await {
+            Ok(true) => return Ok(None),
+            Ok(false) => Hold::Conflict,
+            Err(failure) => Hold::Failed(failure),
+        },
         _ => return Err(forms::malformed()),
     };
     Ok(Some(Draft { key: key.clone(), edit, hold }))
+}
+
+/// Writes an edit with check-and-set, and returns whether it was applied. A key that has a TTL keeps it, which a plain put would not.
+async fn put(visitor: Visitor<'_>, key: &Key, edit: &Edit) -> Result<bool, Failure> {
+    let lifetime = if edit.index == Index(0) { None } else { lifetime(visitor, key, Consistency::Default).await? };
+    let (key, value, flags, mode) = (key.clone(), edit.value().into(), edit.flags, PutMode::Cas(edit.index));
+    let request = match lifetime {
+        Some(lifetime) => {
+            kv::Request::PutWithTtl(Box::new(kv::ExpiringPut::new(key, value, flags, mode, lifetime.ttl)))
+        }
+        None => kv::Request::Put { key, value, flags, mode },
+    };
+    visitor.write(request.into()).await
+}
+
+/// Reads the TTL of a key. Keys have none while the cluster has servers of an earlier release.
+async fn lifetime(visitor: Visitor<'_>, key: &Key, consistency: Consistency) -> Result<Option<kv::Lifetime>, Failure> {
+    let request =
+        kv::Request::GetWithTtl { key: key.clone(), read: ReadOptions { consistency, ..ReadOptions::default() } };
+    match (visitor.ui.call)(visitor.call(request.into())).await {
+        Ok(Response::KvPage(read)) => Ok(read.value.entries().first().and_then(|(_, lifetime)| *lifetime)),
+        Ok(_) => Err(forms::unexpected()),
+        Err(Error::NotYet { .. }) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Handles the form on a tool's page.
@@ -196,11 +220,13 @@ async fn facts(reader: &Reader<'_>, entry: &Entry) -> Markup {
         }
         None => None,
     };
+    let lifetime = lifetime(reader.visitor, &entry.key, Consistency::Stale).await.unwrap_or_default();
     html! {
         p.lead {
             (count(entry.value.len(), "byte")) " · changed at index " (entry.modify_index.0)
             @if let Some(time) = reader.time_of(entry.modify_index) { ", " (moment(Some(time))) }
             @if entry.flags != 0 { " · flags " (entry.flags) }
+            @if let Some(lifetime) = lifetime { " · expires " (duration::format(lifetime.ttl)) " after each save" }
         }
         @if let Some(holder) = holder {
             dl { (fact("Locked by", holder)) (fact("Lock index", entry.lock_index)) }

@@ -57,7 +57,7 @@ impl Visitor<'_> {
 
     /// Returns a call to the page's datacenter. The call always has a token, because `None` would grant the privileges of the agent's
     /// owner.
-    fn call(&self, request: Request) -> Call {
+    pub(super) fn call(&self, request: Request) -> Call {
         // The list of datacenters is read locally, so that the user can navigate away from an unreachable datacenter.
         let is_remote =
             !self.is_local() && !matches!(request, Request::Agent(_) | Request::Catalog(catalog::Request::Datacenters));
