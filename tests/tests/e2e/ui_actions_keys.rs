@@ -161,3 +161,25 @@ fn saving_keeps_the_ttl_of_a_key() {
     assert_eq!(post(&agent, "kv/a/edit", "Accept: text/html", &form).status, 303);
     assert!(agent.get("/ui/dc1/kv/a/edit").text().contains("expires 1h"));
 }
+
+#[test]
+fn history_shows_versions_and_rolls_back_only_what_was_seen() {
+    let Some(browser) = Browser::start() else { return };
+    let agent = Agent::start_in(browser.namespace(), &["-dev"]);
+    agent.wait_for_leader();
+    until("history is enabled", || (agent.ask("PUT", "/v1/history/prefix/app/", b"").status == 200).then_some(()));
+    agent.put("/v1/kv/app/motd?flags=3", HOSTILE.as_bytes());
+    let first = agent.get("/v1/kv/app/motd").index();
+    agent.put("/v1/kv/app/motd", b"a mistake");
+    let (page, outdated) = ("keys/history?name=app/motd", format!("to={first}&index={first}"));
+    assert_eq!(post(&agent, page, "Accept: text/html", &outdated).status, 409);
+    assert_eq!(post(&agent, page, "Origin: http://other.example", &outdated).status, 403);
+
+    let tab = browser.open(&url(&agent, "kv/app/motd/edit"));
+    tab.click(".tabs >> text=History");
+    tab.wait_for_text(".diff del", "a mistake");
+    assert_no_markup_ran(&tab);
+    confirm(&tab, "Roll back", "The key was rolled back.");
+    assert_eq!(value(&tab), HOSTILE);
+    assert_eq!(agent.get("/v1/kv/app/motd").json()[0]["Flags"], 3);
+}

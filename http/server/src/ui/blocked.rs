@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use lictor_api::restrictions::{BLOCKED, Restrictions};
 use lictor_core::api::acl::{Change, Query};
-use lictor_core::api::{Call, Error, Request, acl, agent, catalog, health, kv, operator, prepared, session, status};
+use lictor_core::api::{
+    Call, Error, Request, acl, agent, catalog, health, history, kv, operator, prepared, session, status,
+};
 use uuid::Uuid;
 
 use crate::backend::Backend;
@@ -35,6 +37,15 @@ fn allows(restrictions: &Restrictions, request: &Request) -> bool {
         // An import must not write keys that `/v1/kv` would refuse.
         Request::Txn(txn) if !txn.ops.is_empty() => {
             is_open("txn", b"") && txn.ops.iter().all(|op| op.on_key().is_some_and(|op| is_open("kv/", &op.key)))
+        }
+        // History must not reveal or change keys that `/v1/kv` would refuse.
+        Request::History(request) => {
+            let route = if matches!(**request, history::Request::Rollback { .. }) {
+                "history/rollback/"
+            } else {
+                "history/kv/"
+            };
+            is_open(route, request.name()) && is_open("kv/", request.name())
         }
         Request::Acl(request) => acl_path(request).is_some_and(|path| is_open("acl/", path.as_bytes())),
         _ => endpoint(request).is_some_and(|(route, name)| is_open(route, name)),

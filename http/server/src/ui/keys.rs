@@ -1,5 +1,6 @@
 //! The key/value pages: a folder's listing, one key with its editor, and the form for a new key.
 
+mod history;
 mod listing;
 mod transfer;
 
@@ -43,12 +44,14 @@ pub(super) async fn folder(reader: &Reader<'_>, prefix: &Key) -> Content {
 /// Renders a key with its editor. `draft` is an edit that was not saved.
 pub(super) async fn key(reader: &Reader<'_>, key: &Key, draft: Option<&Draft>) -> Content {
     let place = reader.place;
-    let mut content = match (&reader.entry(key).await, draft) {
+    let (entry, tabs) = tokio::join!(reader.entry(key), history::tabs_if_enabled(reader, key));
+    let mut content = match (&entry, draft) {
         (Err(failure), None) => Content::failed(failure),
         (Err(_), Some(draft)) => Content::new(&text(key), &editor::for_draft(place, draft)),
         (Ok(None), _) => {
             let body = html! {
                 p.lead { "This key does not exist, or your token is not allowed to read it." }
+                (tabs)
                 (editor::for_key(place, key, None, draft))
             };
             Content::new(&text(key), &body)
@@ -57,6 +60,7 @@ pub(super) async fn key(reader: &Reader<'_>, key: &Key, draft: Option<&Draft>) -
             let fields = html! { (hidden("do", "delete")) (hidden("index", entry.modify_index.0)) };
             let body = html! {
                 (facts(reader, entry).await)
+                (tabs)
                 (editor::for_key(place, key, Some(entry), draft))
                 div.actions.last { (confirmed(place, "Delete this key", "Applications that read this key will no longer find it.", &fields)) }
             };
@@ -72,6 +76,7 @@ pub(super) async fn tool(reader: &Reader<'_>, tool: KeyTool, name: &Key) -> Resu
     match tool {
         KeyTool::New => Ok(new_key(reader.place, name, None)),
         KeyTool::Import => Ok(transfer::import_page(reader.place, name)),
+        KeyTool::History => Ok(below(reader.place, &folder_of(name), history::page(reader, name).await?)),
         KeyTool::Delete => transfer::delete_page(reader, name).await,
         // An export is a file, which `export` sends.
         KeyTool::Export => Ok(Content::missing("page")),
@@ -162,6 +167,7 @@ pub(super) async fn submit_tool(
     form: &Form<'_>,
 ) -> Result<Submitted, Refusal> {
     match tool {
+        KeyTool::History => history::roll_back(visitor, name, form).await,
         KeyTool::Import => transfer::import(visitor, name, form).await,
         KeyTool::Delete if name.ends_with(b"/") => Ok(transfer::delete(visitor, name, form.number("seen")?).await),
         _ => Err(forms::malformed()),

@@ -49,17 +49,19 @@ pub(super) enum Page {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KeyTool {
     New,
+    History,
     Import,
     Export,
     Delete,
 }
 
 impl KeyTool {
-    const ALL: [Self; 4] = [Self::New, Self::Import, Self::Export, Self::Delete];
+    const ALL: [Self; 5] = [Self::New, Self::History, Self::Import, Self::Export, Self::Delete];
 
     const fn name(self) -> &'static str {
         match self {
             Self::New => "new",
+            Self::History => "history",
             Self::Import => "import",
             Self::Export => "export",
             Self::Delete => "delete",

@@ -1,0 +1,138 @@
+//! The earlier versions of a key, and rollback to one of them.
+
+use std::sync::Arc;
+
+use lictor_api::text;
+use lictor_core::api::history::{self, Answer, Scope, Version};
+use lictor_core::api::kv::{Entry, Key};
+use lictor_core::api::{Consistency, ReadOptions, Response};
+use lictor_core::id::Index;
+use maud::{Markup, html};
+use warp::http::StatusCode;
+
+use super::size;
+use crate::response::Refusal;
+use crate::ui::editor::diff;
+use crate::ui::forms::{self, Form, Submitted, hidden};
+use crate::ui::place::{KeyTool, Page, Place, Records};
+use crate::ui::reader::{Failure, Reader, Visitor};
+use crate::ui::widgets::{Content, confirmed, epoch_time, link, table};
+
+/// The maximum number of versions that are listed.
+const VERSIONS: usize = 100;
+
+/// Reads a key's newest versions, and whether there are more. Returns `None` if history is not enabled for the key.
+async fn versions(reader: &Reader<'_>, key: &Key, limit: usize) -> Result<Option<(Vec<Version>, bool)>, Failure> {
+    let read = ReadOptions { consistency: Consistency::Stale, ..ReadOptions::default() };
+    let request =
+        history::Request::Versions { scope: Scope::Key(key.clone()), page: history::Page::new(None, limit), read };
+    // Reads of history never block, so they are not recorded as sources of the page. The key itself is.
+    match Reader::new(reader.visitor).read(request.into()).await {
+        Ok(Response::History(read)) => match read.value {
+            Answer::Versions { versions, next, .. } => Ok(Some((versions, next.is_some()))),
+            _ => Err(forms::unexpected()),
+        },
+        Ok(_) => Err(forms::unexpected()),
+        Err(failure) if failure.status() == StatusCode::CONFLICT => Ok(None),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Renders the tabs that switch between a key's value and its history, or nothing if the key has no history.
+pub(super) async fn tabs_if_enabled(reader: &Reader<'_>, key: &Key) -> Markup {
+    let has_history = matches!(versions(reader, key, 1).await, Ok(Some((versions, _))) if !versions.is_empty());
+    html! { @if has_history { (tabs(reader.place, key)) } }
+}
+
+fn tabs(place: &Place, key: &Key) -> Markup {
+    html! {
+        nav.tabs aria-label="Views of the key" {
+            @for (label, page) in [("Value", Page::Key(key.clone())), ("History", Page::KeyTool(KeyTool::History, key.clone()))] {
+                a aria-current=[(page == place.page).then_some("true")] href=(place.to(page)) { (label) }
+            }
+        }
+    }
+}
+
+/// Renders the versions of a key. `?state=` selects, by its index, the version that is compared with the current value.
+pub(super) async fn page(reader: &Reader<'_>, key: &Key) -> Result<Content, Failure> {
+    let (place, current) = (reader.place, reader.entry(key).await?);
+    let Some((versions, has_more)) = versions(reader, key, VERSIONS).await.map_err(|failure| reader.note(failure))?
+    else {
+        let body = html! { p.empty { "History is not enabled for this key. Enable it with " code { "lictor kv history -enable PREFIX" } "." } };
+        return Ok(Content::new(&text(key), &body));
+    };
+    // A server that lags behind the leader may lack the newest version.
+    if versions.first().and_then(|newest| newest.entry.as_ref()) != current.as_ref() {
+        reader.poll();
+    }
+    let earlier = versions.get(1..).unwrap_or_default();
+    let chosen = if place.state.is_empty() {
+        earlier.first()
+    } else {
+        earlier.iter().find(|one| one.index.0.to_string() == place.state)
+    };
+    let rows = html! {
+        @for (position, version) in versions.iter().enumerate() {
+            @let is_chosen = chosen.is_some_and(|chosen| chosen.index == version.index);
+            tr.chosen[is_chosen] data-key=(version.index.0) {
+                td.num {
+                    @if position == 0 { (version.index.0) " " span.tag { "current" } } @else {
+                        a href=(Place { state: version.index.0.to_string(), ..place.clone() }) aria-current=[is_chosen.then_some("true")] {
+                            (version.index.0)
+                        }
+                    }
+                }
+                td.num { (version.time.map_or_else(|| html! { "–" }, epoch_time)) }
+                td.num { (version.entry.as_ref().map_or_else(|| "deleted".to_owned(), |entry| size(entry.value.len()))) }
+                td.num.optional {
+                    @if let Some(id) = version.accessor { (link(&place.to(Page::Access(Records::Tokens, Some(id))), &id.to_string())) } @else { "–" }
+                }
+            }
+        }
+    };
+    let body = html! {
+        (tabs(place, key))
+        @match chosen {
+            Some(version) => (comparison(place, version, &versions[0])),
+            None if place.state.is_empty() => { p.soft { "There is no earlier version." } },
+            None => { p.notice.warn { "That version is the current one, or is no longer kept." } },
+        }
+        h2 { "Versions" }
+        (table("Versions", &["Index", "Written", "Size", "~Writer's token"], &rows))
+        @if has_more { p.hint { "Use lictor kv history to see older versions." } }
+    };
+    Ok(Content::new(&text(key), &body))
+}
+
+/// Renders what a rollback from the `newest` version to `version` would change, and its button.
+fn comparison(place: &Place, version: &Version, newest: &Version) -> Markup {
+    let value = |entry: &Option<Arc<Entry>>| entry.as_ref().map(|entry| entry.value.clone()).unwrap_or_default();
+    let (label, effect) = (
+        format!("Version {}", version.index.0),
+        match version.entry {
+            Some(_) => "This writes that version's value and flags as a new version.",
+            None => "The key did not exist in that version, so this deletes the key.",
+        },
+    );
+    let fields = html! { (hidden("to", version.index.0)) (hidden("index", newest.index.0)) };
+    html! {
+        h2 { (label) " compared with the current value" }
+        (diff::render(&value(&newest.entry), &value(&version.entry), ["Current value", &label]))
+        div.actions.rollback { (confirmed(place, "Roll back to this version", effect, &fields)) }
+    }
+}
+
+/// Rolls a key back, unless it has changed since the user saw it.
+pub(super) async fn roll_back(visitor: Visitor<'_>, key: &Key, form: &Form<'_>) -> Result<Submitted, Refusal> {
+    let (to, cas) = (Index(form.number("to")?), Some(Index(form.number("index")?)));
+    let request = history::Request::Rollback { scope: Scope::Key(key.clone()), to, cas };
+    let failure = match visitor.send(request.into()).await {
+        Ok(Response::History(read)) if matches!(read.value, Answer::Rollback { is_applied: true, .. }) => {
+            return Ok(forms::done(&visitor.place.to(Page::Key(key.clone())), "restored"));
+        }
+        Ok(_) => forms::conflict("someone else changed the key in the meantime"),
+        Err(failure) => failure,
+    };
+    Ok(forms::failed("Rolling back", &failure))
+}
