@@ -196,6 +196,8 @@ pub(crate) enum Shape {
     AllTags,
     /// JSON body with the headers of a read, which are present even if the read fails.
     Read,
+    /// Server-sent events instead of JSON lines.
+    EventStream,
     /// Status without a body.
     Empty,
     /// Response built by an endpoint-specific function. If the function returns `None`, the response is the same as for `Json`.

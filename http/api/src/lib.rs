@@ -22,6 +22,7 @@
 //! | [`audit`] | the records of the audit log |
 //! | `translate` | **start here**: the steps from a request to a [`Question`] |
 //! | [`routes`], `reference` | the table of all routes, and its page in the manual |
+//! | `change_stream` | the sequence of calls behind `/v1/changes` |
 //! | `question`, `respond` | the conversion of the agent's reply into a response |
 //! | `endpoints` | the parsers and the JSON of each group of endpoints |
 //! | `read_params`, `cache_headers` | filters, `?max_stale` and `?cached` |
@@ -34,6 +35,7 @@
 pub mod audit;
 pub mod body_writer;
 mod cache_headers;
+mod change_stream;
 mod cross_origin;
 pub mod definition;
 mod endpoints;
@@ -55,6 +57,7 @@ mod translate;
 pub mod types;
 mod unsupported_fields;
 
+pub use change_stream::ChangeStream;
 pub use endpoints::acl::records::translate_rules;
 pub use endpoints::exec;
 pub use form::{ApiCall, Parsed, Route, ServerTask, Unparsed, text};

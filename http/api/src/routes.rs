@@ -5,8 +5,8 @@ use http::Method;
 use crate::endpoints::acl::{login, records};
 use crate::endpoints::agent::{self, check, service};
 use crate::endpoints::{
-    acl, catalog, coordinate, event, exec, health, history, keyring, kv, mesh, operator, query, server_tasks, session,
-    status, txn,
+    acl, catalog, changes, coordinate, event, exec, health, history, keyring, kv, mesh, operator, query, server_tasks,
+    session, status, txn,
 };
 use crate::form::{Form, Parsing, Route, Table};
 
@@ -164,6 +164,11 @@ pub(crate) static SUBJECTS: Table = &[
              `?enable=false` removes that check."),
         row("GET", "agent/monitor", server_tasks::monitor, "loglevel logjson", "`agent:read`†", "guide/monitoring.md",
             "Streams the agent's log as text until the client closes the connection."),
+    ]),
+    ("Change streams", &[
+        row("GET, POST", "changes", changes::open, "dc stale consistent key prefix service cursor index heartbeat format", "`key:read`, `service:read` and `node:read`†", "internals/changes.md",
+            "Streams the state of the selected keys, prefixes and services, and then their changes. `POST` takes further \
+             selectors in the body: `{\"Keys\": [\"a\"], \"Prefixes\": [\"app/\"], \"Services\": [\"web\"]}`."),
     ]),
     ("Key history", &[
         row("GET", "history/prefixes", history::prefixes, "dc stale consistent", "`key:read` or `operator:read`", "guide/history.md",

@@ -13,7 +13,7 @@ use lictor_core::api::agent::CheckDefinition;
 use lictor_core::api::{self, Call};
 
 use crate::cross_origin::{self, Sender};
-use crate::endpoints::mesh;
+use crate::endpoints::{changes, mesh};
 use crate::form::{ApiCall, Form, Parsed, Route, Unparsed};
 use crate::options::Options;
 use crate::params::Params;
@@ -270,6 +270,9 @@ impl Api {
         // Keys show no datacenter and have no filter. They are the most frequent requests, so they skip both.
         let mut shown = String::new();
         if reports_consistency || !matches!(request, api::Request::Kv(_)) {
+            if let api::Request::Changes(stream) = &request {
+                changes::check_blocked(&self.options.restrictions, &stream.selection)?;
+            }
             shown.clone_from(datacenter.as_ref().unwrap_or(&self.options.datacenter));
             request = read_params::wrap(request, params, &head.headers, (!route.name.is_empty()).then_some(name))?;
         }
@@ -303,7 +306,8 @@ fn token(headers: &HeaderMap) -> Option<String> {
 /// Returns whether a request may change something. As in Consul 0.7, some endpoints that write accept any method, so a `GET` counts
 /// as a read only if its route lists that method.
 pub(crate) fn is_write(method: &Method, path: &[u8]) -> bool {
-    !matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS)
+    // A change stream uses `POST` only to carry its selectors.
+    !matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS) && path != b"/v1/changes"
         || matches!(routes::find(method, path), Found::Route(route, _) if !route.has(&Method::GET))
 }
 

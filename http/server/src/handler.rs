@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt as _};
 use hyper::body::Incoming;
 use hyper::service::{Service, service_fn};
-use lictor_api::{Api, Head, Parsed, Peer, Question, Route, Unparsed};
+use lictor_api::{Api, ChangeStream, Head, Parsed, Peer, Question, Route, Unparsed};
 use lictor_core::api::Error;
 use tracing::warn;
 use warp::Filter;
@@ -23,7 +23,7 @@ use crate::audit::{self, Auditor};
 use crate::backend::Backend;
 use crate::client::Client;
 use crate::coalesce::Lists;
-use crate::endpoints::Endpoints;
+use crate::endpoints::{Endpoints, changes};
 use crate::exchange::{Context, Exchange};
 use crate::hooks::Hooks;
 use crate::memory::{Memory, Share};
@@ -224,6 +224,9 @@ impl Handler {
                     return Box::pin(serving).await;
                 }
                 Err(Unparsed::NeedsBody) if routed.route.path() == "kv/" => self.value_limits,
+                Err(Unparsed::NeedsBody) if routed.route.path() == "changes" => {
+                    request_body::Limits { bytes: ChangeStream::BODY_BYTES, ..self.context.limits }
+                }
                 Err(Unparsed::NeedsBody) => self.context.limits,
                 Err(Unparsed::NeedsTransaction) => self.txn_limits,
                 Err(Unparsed::Refused(refusal)) => return Err(refusal.into_response()),
@@ -239,6 +242,11 @@ impl Handler {
         if self.auditor.is_some() {
             audit::note(|entry| entry.note_call(&question.call));
             Box::pin(audit::admit()).await?;
+        }
+        if let Some(serving) =
+            ChangeStream::new(&question).map(|it| Box::pin(changes::serve(it, &self.context, client)))
+        {
+            return serving.await;
         }
         if question.has_expression() {
             Box::pin(self.validate(question.clone())).await?;

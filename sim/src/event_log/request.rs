@@ -155,6 +155,9 @@ fn line(request: &Request) -> Line {
                 .params("filter", [criteria.expression])
                 .time("max_stale", refined.max_stale());
         }
+        Request::Changes(changes) => {
+            get("changes", "").params("cursor", changes.position.as_ref().map(ToString::to_string))
+        }
         Request::Kv(request) => keys(request),
         Request::History(request) => put("history/", request.name()).json(&json!(request)),
         Request::Txn(txn) => put("txn", "").json(&txn.ops.iter().map(operation).collect()),

@@ -19,6 +19,11 @@ pub(crate) fn response(response: &Response) -> String {
         }
         Response::KvKeys(it) => read(it, |keys| keys.iter().map(|key| String::from_utf8_lossy(key)).collect()),
         Response::KvPage(it) => read(it, |page| page.names().map(|key| String::from_utf8_lossy(key)).collect()),
+        Response::Changes(read) => {
+            let events =
+                read.value.events.iter().map(|it| format!("{:?} of {} rows at {}", it.kind, it.rows(), it.index));
+            format!("[{}] index={}", events.collect::<Vec<_>>().join(", "), read.meta.index)
+        }
         Response::History(read) => format!("{:?} index={}", read.value, read.meta.index),
         Response::Txn(outcome) => transaction(outcome),
         Response::SessionCreated(id) => compact(&json!({ "ID": id })),

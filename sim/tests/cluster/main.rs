@@ -2,6 +2,7 @@
 //! binary would link the engine and the simulator again.
 
 mod api;
+mod changes;
 mod exec;
 mod hostile_peers;
 mod pool;

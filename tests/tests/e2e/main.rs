@@ -11,6 +11,7 @@ mod ages;
 mod audit;
 mod auto_encrypt;
 mod backup;
+mod changes;
 mod checks;
 mod client_library;
 mod clients;

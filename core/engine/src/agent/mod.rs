@@ -95,6 +95,8 @@ pub struct Agent {
     store: Store,
     calls: Calls,
     shared_result: SharedResult,
+    /// The recent changes of the store; `None` unless change streams read from this server.
+    change_journal: Option<Box<crate::state::changes::Journal>>,
     lookahead: Lookahead,
     cache: ReadCache,
     membership: Membership,
@@ -182,6 +184,7 @@ impl Agent {
             store,
             calls: Calls::new(run_id),
             shared_result: SharedResult::default(),
+            change_journal: None,
             lookahead: Lookahead::default(),
             cache: ReadCache::default(),
             membership,

@@ -44,7 +44,7 @@ pub(crate) enum Source {
 
 /// Classifies a request, by shared or by mutable reference. `$inner` is the method that classifies a wrapped request.
 macro_rules! kind_of {
-    ($request:expr, $inner:ident) => {{
+    ($request:expr, $inner:ident $(, $mutable:tt)?) => {{
         use super::acl::{Permission, Request as Acl};
         use super::catalog::Request as Catalog;
         use super::coordinate::Request as Coordinate;
@@ -62,6 +62,7 @@ macro_rules! kind_of {
                 Kind::Local
             }
             Request::Refined(refined) => refined.request.$inner(),
+            Request::Changes(changes) => Kind::Read(Source::Table, & $($mutable)? changes.read),
             Request::History(request) => request.$inner(),
             Request::Event(Event::Fire(_)) => Kind::Fire,
             Request::Status(_) | Request::Keyring(Keyring::List) => Kind::AnyServer,
@@ -144,7 +145,7 @@ impl Request {
     }
 
     fn kind_mut(&mut self) -> Kind<&mut ReadOptions> {
-        kind_of!(self, kind_mut)
+        kind_of!(self, kind_mut, mut)
     }
 
     /// Returns the read options; `None` unless the request reads replicated data.

@@ -9,6 +9,7 @@ pub mod activity;
 pub mod agent;
 pub mod cached;
 pub mod catalog;
+pub mod changes;
 pub mod coordinate;
 pub mod event;
 pub mod exec;
@@ -97,6 +98,8 @@ pub enum Request {
     Cached(Box<cached::Request>),
     /// A read with a filter or a bound on staleness.
     Refined(Box<refined::Request>),
+    /// A read of a change stream.
+    Changes(Box<changes::Request>),
     /// An operation on the earlier versions of keys.
     History(Box<history::Request>),
 }
@@ -381,6 +384,8 @@ pub enum Response {
     Cached(cached::Answer),
     /// [`refined::Request`]: the leader's response, because that of another server was too stale.
     Refetched(Box<Response>),
+    /// [`changes::Request`].
+    Changes(Read<Box<changes::Batch>>),
     /// [`history::Request`]: any read, or a rollback.
     History(Box<Read<history::Answer>>),
     /// [`snapshot::Request::Save`] from a client of this very agent. The variant cannot be sent, and stands last: a
@@ -428,6 +433,7 @@ impl Response {
             | Self::Queries(Read { meta, .. })
             | Self::AclRecords(Read { meta, .. })
             | Self::AclChanges(Read { meta, .. })
+            | Self::Changes(Read { meta, .. })
             | Self::Tokens(Read { meta, .. }) => Some(meta),
             Self::History(read) => Some(&mut read.meta),
             _ => None,
@@ -466,6 +472,10 @@ impl Response {
                 service.port = if outer.port == 0 { service.port } else { outer.port };
             }
         };
+        let translate_instance = |instance: &mut health::Instance| {
+            translate(&mut instance.node);
+            translate_service(&mut instance.service);
+        };
         match self {
             Self::Nodes(read) => read.value.iter_mut().for_each(translate),
             Self::Instances(read) => read.value.iter_mut().for_each(|instance| {
@@ -480,10 +490,11 @@ impl Response {
             }
             Self::HealthOf(Read { value: instances, .. })
             | Self::Executed(Read { value: prepared::ExecutedQuery { instances, .. }, .. }) => {
-                for instance in instances {
-                    translate(&mut instance.node);
-                    translate_service(&mut instance.service);
-                }
+                instances.iter_mut().for_each(translate_instance);
+            }
+            Self::Changes(read) => {
+                let services = read.value.events.iter_mut().flat_map(|event| &mut event.services);
+                services.flat_map(|service| &mut service.instances).for_each(translate_instance);
             }
             _ => {}
         }
@@ -502,6 +513,7 @@ impl Response {
             Self::KvEntries(read) if read.value.len() < LONG => {
                 read.value.iter().map(|entry| entry.value.len()).sum::<usize>() >= LONG_BYTES
             }
+            Self::Changes(read) => read.value.is_long(),
             Self::History(read) => read.value.is_long(),
             _ => self.rows().is_some_and(|rows| rows >= LONG),
         }

@@ -1,6 +1,7 @@
 //! The replicated state, and all that reads it.
 
 pub(crate) mod authorize;
+pub(crate) mod changes;
 pub mod prepared;
 pub mod snapshot;
 pub mod store;

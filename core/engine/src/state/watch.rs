@@ -6,8 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::api::changes::{KeyRange, Selection};
 use crate::api::kv::{Key, Request};
 use crate::id::Ticket;
+use crate::state::store::catalog::{CatalogTopic, Name};
 use crate::state::store::{StoreChange, StoreQuery, Topic};
 
 /// The target of a watch.
@@ -41,10 +43,48 @@ impl Interest {
     }
 }
 
+/// The maximum number of keys and prefixes, and of services, that one stream registers.
+const STREAM_INTERESTS: usize = 16;
+
+/// The watch of a change stream. It covers the stream's selection with a bounded number of interests, so that blocking takes the same
+/// time and memory for any number of selectors. A stream that wakes needlessly finds nothing in the journal, and blocks again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct StreamWatch {
+    /// Distinct keys, prefixes and topics.
+    interests: Vec<Interest>,
+    /// Whether a change of any service wakes the stream.
+    has_any_service: bool,
+}
+
+impl StreamWatch {
+    /// Returns a watch that every change of the selection wakes.
+    pub(crate) fn of(selection: &Selection) -> Self {
+        let cover = |group: &[KeyRange]| match group {
+            [KeyRange { start, is_prefix: false }] => Interest::Key(start.clone()),
+            _ => {
+                let (first, last) = (&group[0].start, &group[group.len() - 1].start);
+                Interest::Prefix(first.slice(..first.iter().zip(last).take_while(|(one, other)| one == other).count()))
+            }
+        };
+        let keys = selection.ranges.chunks(selection.ranges.len().div_ceil(STREAM_INTERESTS).max(1)).map(cover);
+        let has_any_service = selection.services.len() > STREAM_INTERESTS;
+        let services = if has_any_service { &[] } else { &selection.services[..] };
+        let services =
+            services.iter().map(|name| Interest::Topic(Topic::Catalog(CatalogTopic::Health(Name::of(name)))));
+        let mut interests = Vec::new();
+        for interest in keys.chain(services) {
+            if !interests.contains(&interest) {
+                interests.push(interest);
+            }
+        }
+        Self { interests, has_any_service }
+    }
+}
+
 /// The watches of all blocked calls. Invariants:
 ///
-/// - each call in `interests` is in exactly one set of `keys`, `prefixes` or `topics`, or in `local`, and no other
-///   call is;
+/// - each call in `interests` is in exactly one set of `keys`, `prefixes` or `topics`, or in `local`;
+/// - each call in `streams` is in the sets of its interests, and no other call is in any set;
 /// - no set is empty, except `local`;
 /// - `lengths` counts the keys of `prefixes` by their length.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -55,13 +95,31 @@ pub struct Watches {
     lengths: BTreeMap<usize, usize>,
     topics: BTreeMap<Topic, BTreeSet<Ticket>>,
     local: BTreeSet<Ticket>,
+    streams: BTreeMap<Ticket, StreamWatch>,
+    /// The streams that a change of any service wakes.
+    any_service: BTreeSet<Ticket>,
 }
 
 impl Watches {
     /// Makes `call` wait for `interest` instead of anything that it waited for before.
     pub fn add(&mut self, call: Ticket, interest: Interest) {
         self.remove(call);
-        match &interest {
+        self.link(call, &interest);
+        self.interests.insert(call, interest);
+    }
+
+    /// Makes the read of a change stream wait for its selection instead of anything that it waited for before.
+    pub(crate) fn add_stream(&mut self, call: Ticket, watch: StreamWatch) {
+        self.remove(call);
+        watch.interests.iter().for_each(|interest| self.link(call, interest));
+        if watch.has_any_service {
+            self.any_service.insert(call);
+        }
+        self.streams.insert(call, watch);
+    }
+
+    fn link(&mut self, call: Ticket, interest: &Interest) {
+        match interest {
             Interest::Key(key) => {
                 self.keys.entry(key.clone()).or_default().insert(call);
             }
@@ -79,23 +137,30 @@ impl Watches {
                 self.local.insert(call);
             }
         }
-        self.interests.insert(call, interest);
     }
 
     /// Removes the watch of `call`, if any: it was answered, or its client has disconnected.
     pub fn remove(&mut self, call: Ticket) {
-        match self.interests.remove(&call) {
-            None => {}
-            Some(Interest::Local) => {
+        if let Some(interest) = self.interests.remove(&call) {
+            self.unlink(call, interest);
+        } else if let Some(watch) = self.streams.remove(&call) {
+            self.any_service.remove(&call);
+            watch.interests.into_iter().for_each(|interest| self.unlink(call, interest));
+        }
+    }
+
+    fn unlink(&mut self, call: Ticket, interest: Interest) {
+        match interest {
+            Interest::Local => {
                 self.local.remove(&call);
             }
-            Some(Interest::Key(key)) => {
+            Interest::Key(key) => {
                 leave(&mut self.keys, &key, call);
             }
-            Some(Interest::Topic(topic)) => {
+            Interest::Topic(topic) => {
                 leave(&mut self.topics, &topic, call);
             }
-            Some(Interest::Prefix(prefix)) => {
+            Interest::Prefix(prefix) => {
                 let last = leave(&mut self.prefixes, &prefix, call);
                 if last {
                     let count = self.lengths.get_mut(&prefix.len()).expect("each watched prefix is counted");
@@ -112,9 +177,14 @@ impl Watches {
     pub fn touched(&self, touch: &StoreChange, into: &mut BTreeSet<Ticket>) {
         let key = match touch {
             StoreChange::Key(key) => key,
-            StoreChange::Topic(topic) => return into.extend(self.topics.get(topic).into_iter().flatten()),
+            StoreChange::Topic(topic) => {
+                if let Topic::Catalog(CatalogTopic::Health(_)) = topic {
+                    into.extend(&self.any_service);
+                }
+                return into.extend(self.topics.get(topic).into_iter().flatten());
+            }
             StoreChange::Tree(prefix) => return self.touched_under(prefix, into),
-            StoreChange::Everything => return into.extend(self.interests.keys()),
+            StoreChange::Everything => return into.extend(self.interests.keys().chain(self.streams.keys())),
         };
         into.extend(self.keys.get(key).into_iter().flatten());
         for &length in self.lengths.range(..=key.len()).map(|(length, _)| length) {
@@ -143,16 +213,21 @@ impl Watches {
         self.local.iter().copied()
     }
 
+    /// Returns the waiting reads of change streams.
+    pub(crate) fn streams(&self) -> impl Iterator<Item = Ticket> {
+        self.streams.keys().copied()
+    }
+
     /// Returns the number of waiting calls.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.interests.len()
+        self.interests.len() + self.streams.len()
     }
 
     /// Returns whether no call waits.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.interests.is_empty()
+        self.interests.is_empty() && self.streams.is_empty()
     }
 }
 
@@ -176,7 +251,6 @@ mod tests {
     use crate::api::{ReadOptions, catalog, health};
     use crate::id::SessionId;
     use crate::state::store::SessionTopic;
-    use crate::state::store::catalog::{CatalogTopic, Name};
 
     #[derive(Clone, Debug)]
     enum Step {
@@ -258,6 +332,21 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn every_selected_change_wakes_a_stream(keys in vec(key(), 0..60), prefixes in vec(key(), 0..3), services in 1..20) {
+            let keys: Vec<_> = keys.into_iter().filter(|key| !key.is_empty()).collect();
+            let services: Vec<_> = (0..services).map(|number| format!("Web{number}")).collect();
+            let mut watches = Watches::default();
+            watches.add_stream(Ticket(1), StreamWatch::of(&Selection::new(keys.clone(), prefixes.clone(), &services).unwrap()));
+            let below = prefixes.iter().map(|prefix| Key::from([prefix, &b"x"[..]].concat()));
+            let topics = services.iter().map(|name| Topic::Catalog(CatalogTopic::Health(Name::of(name))));
+            for change in keys.into_iter().chain(below).map(StoreChange::Key).chain(topics.map(StoreChange::Topic)) {
+                prop_assert_eq!(woken(&watches, &change), BTreeSet::from([Ticket(1)]), "{:?}", change);
+            }
+            watches.remove(Ticket(1));
+            prop_assert_eq!(watches, Watches::default());
+        }
+
         #[test]
         fn change_wakes_same_calls_as_linear_scan(steps in vec(step(), 1..80)) {
             let mut watches = Watches::default();

@@ -4,6 +4,7 @@ pub(crate) mod acl;
 pub(crate) mod agent;
 pub(crate) mod catalog;
 pub(crate) mod catalog_json;
+pub(crate) mod changes;
 pub(crate) mod coordinate;
 pub(crate) mod event;
 pub mod exec;

@@ -1,5 +1,6 @@
 //! The endpoints that need a stream, a file or the host process. [`lictor_api`] translates every other request into a single call.
 
+pub(crate) mod changes;
 mod host;
 mod jobs;
 mod metrics;

@@ -116,6 +116,14 @@ impl Shown {
                     }
                 }
             }
+            Response::Changes(read) => read.value.events.iter().for_each(|event| {
+                event.entries.iter().for_each(|entry| self.entry(entry));
+                event.deleted.iter().for_each(|key| self.read("key", &String::from_utf8_lossy(key)));
+                for service in &event.services {
+                    self.read("service", &service.name);
+                    service.instances.iter().for_each(|instance| self.instance(instance));
+                }
+            }),
             Response::History(read) => self.history(&read.value),
             Response::Keyrings(_) => self.read("keyring", ""),
             Response::Cached(answer) => self.add(&answer.response, context),
@@ -333,6 +341,7 @@ fn action(request: &Request, response: &Response, agent: &str) -> Option<Need> {
         | Request::Txn(_)
         | Request::Cached(_)
         | Request::Refined(_)
+        | Request::Changes(_)
         | Request::Prepared(_) => None,
     }
 }

@@ -54,7 +54,7 @@ use crate::rng::Rng;
 use crate::rules::acl::Authority;
 use crate::state::authorize;
 use crate::state::store::StoreChange;
-use crate::state::watch::{Interest, Watches};
+use crate::state::watch::{Interest, StreamWatch, Watches};
 use crate::time::{Deadlines, Instant};
 
 /// The term by which a forwarded call says that its server need not lead.
@@ -326,6 +326,16 @@ impl Calls {
             }
             self.enter(ticket, Stage::Blocked, Some(until));
         }
+    }
+
+    /// Adds the watch of a blocked read of a change stream.
+    pub(super) fn watch_stream(&mut self, ticket: Ticket, watch: StreamWatch) {
+        self.watches.add_stream(ticket, watch);
+    }
+
+    /// Wakes the blocked reads of all change streams.
+    pub(super) fn wake_streams(&mut self) {
+        self.woken.extend(self.watches.streams());
     }
 
     /// Checks whether another call may block.

@@ -8,6 +8,7 @@
 //! | `cached.rs` | the step for a cached read |
 //! | `local.rs` | the step for a request about this agent |
 //! | `read.rs` | the step for a read: answer or block |
+//! | `changes.rs` | the step for a read of a change stream |
 //! | `write.rs` | the step for a write: validate and propose |
 //! | `write_history.rs` | the step for a write to key history, and the stamps of other writes |
 //! | `forward.rs` | the step for a call that runs on another agent |
@@ -19,6 +20,7 @@
 mod advance;
 mod authorization;
 mod cached;
+mod changes;
 mod forward;
 mod local;
 mod local_tokens;

@@ -21,6 +21,7 @@ impl Agent {
     pub(super) fn serve_read(&mut self, ticket: Ticket, authority: &Authority) {
         let Some(OpenCall { call, caller, .. }) = self.calls.get(ticket) else { return };
         let served = match (&call.request, call.request.kind()) {
+            (Request::Changes(_), _) => return self.serve_changes(ticket, authority),
             (_, Kind::Read(Source::Table, _)) => return self.answer_or_block(ticket, authority),
             (_, Kind::Read(Source::PreparedQuery, _)) => return self.execute(ticket),
             (Request::Operator(crate::api::operator::Request::Activity { events, with_failing, .. }), _) => {
@@ -151,7 +152,7 @@ impl Agent {
     }
 
     /// Returns the metadata of a read, without its index.
-    fn read_meta(&self) -> ReadMeta {
+    pub(super) fn read_meta(&self) -> ReadMeta {
         let last_contact = self.raft.contact_age(self.cx.now);
         let known_leader = self.serves_as_leader() || !self.raft.is_leader() && self.raft.leader().is_some();
         ReadMeta { known_leader, last_contact, ..ReadMeta::default() }

@@ -22,6 +22,9 @@ impl Agent {
     pub(in crate::agent) fn handle_change(&mut self, change: &StoreChange) {
         self.shared_result.note_change(change);
         self.calls.wake(change);
+        if self.change_journal.is_some() {
+            self.record_change(change);
+        }
         self.leadership.observe_change(self.cx.now, &self.store, change);
     }
 
@@ -43,7 +46,7 @@ impl Agent {
     /// Returns whether a blocked call's result may be newer than what it asked for.
     fn may_have_changed(&self, ticket: Ticket) -> bool {
         let Some(open) = self.calls.get(ticket) else { return false };
-        if open.is_outdated {
+        if open.is_outdated || matches!(open.call.request, Request::Changes(_)) {
             return open.stage == Stage::Blocked;
         }
         let Some(read) = open.call.request.read_options() else {

@@ -26,6 +26,7 @@
 //! The rows of the log's commands are in `store/layout.rs`.
 
 mod basic;
+mod changes;
 mod history;
 mod messages;
 mod records;

@@ -62,7 +62,7 @@ enums! {
         12 Acl(request),
         13 Exec(request),
         14 Keyring(request);
-        V10: 15 Refined(request), 16 History(request)
+        V10: 15 Refined(request), 16 History(request), 17 Changes(request)
     } => local(Cached)
     Consistency { 0 Default, 1 Consistent, 2 Stale }
     kv::Request {

@@ -124,7 +124,7 @@ enums! {
         40 SnapshotPiece(read),
         41 Snapshot(read);
         V9: 42 AclRecords(read), 43 Usage(read), 44 LocalHealth(services);
-        V10: 45 AclChanges(read), 46 History(read), 52 Activity(activity), 60 KvPage(read)
+        V10: 45 AclChanges(read), 46 History(read), 47 Changes(read), 52 Activity(activity), 60 KvPage(read)
     } => local(Cached, Refetched)
     kv::PageItems { 0 Entries(entries), 1 Keys(keys) }
     MemberStatus { 0 None, 1 Alive, 2 Leaving, 3 Left, 4 Failed }

@@ -1,5 +1,6 @@
 //! What a caller may do: the rules of a token, combined with the default policy.
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use super::commands::{NAMED_EVENT_PREFIX, command_of_job_key, command_of_key};
@@ -98,6 +99,22 @@ impl Authority {
     #[must_use]
     pub const fn may_manage(&self) -> bool {
         matches!(self.kind, Kind::Everything)
+    }
+
+    /// Returns a hash of the rules that decide which keys, services and nodes the caller may read. The order of the policies does not
+    /// count.
+    pub(crate) fn read_digest(&self) -> u64 {
+        let Kind::Limited { policies, default, enforced } = &self.kind else { return 0 };
+        let digest = |policy: &Arc<Policy>| {
+            let (rules, mut hasher) =
+                ([&policy.keys, &policy.services, &policy.nodes, &policy.commands], DefaultHasher::new());
+            rules.hash(&mut hasher);
+            if rules.iter().all(|rules| rules.is_empty()) { 0 } else { hasher.finish() }
+        };
+        let mut hasher = DefaultHasher::new();
+        let rules = policies.iter().map(digest).fold(0, u64::wrapping_add);
+        (rules, default, enforced.version_8, self.acl_access() == Access::Write).hash(&mut hasher);
+        hasher.finish()
     }
 
     /// Returns whether the caller may read a key.

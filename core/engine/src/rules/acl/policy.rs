@@ -9,7 +9,7 @@ use super::parse::Syntax;
 use crate::rules::hcl;
 
 /// The access that a rule grants.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Access {
     /// No access.
     Deny,
@@ -47,7 +47,7 @@ impl fmt::Display for Access {
 }
 
 /// Rules by prefix, and rules for single names. To a name applies its own rule, or else the one with the longest prefix.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Prefixes {
     prefixes: BTreeMap<Vec<u8>, Access>,
     names: BTreeMap<Vec<u8>, Access>,

@@ -111,6 +111,8 @@ impl<'a> Need<'a> {
             Request::Cached(_) => Self::Token,
             // The agent unwraps the inner request before it authorizes the call.
             Request::Refined(_) => Self::Token,
+            // The events leave out what the token may not read. `serving/changes.rs` checks the permission to list prefixes.
+            Request::Changes(_) => Self::Token,
             Request::Status(status::Request::Leader | status::Request::Peers) => Self::Nothing,
             Request::Agent(request) => of_agent(request),
             Request::Keyring(keyring::Request::List) => Self::ReadKeyring,

@@ -195,6 +195,20 @@ impl Table {
         self.rows.under(prefix).filter_map(|row| self.seen(row).ok())
     }
 
+    /// Returns the keys between two bounds that have a row, each with its entry or the index of its pending deletion.
+    pub(super) fn rows_between<'a>(
+        &'a self,
+        from: std::ops::Bound<&[u8]>,
+        to: std::ops::Bound<&[u8]>,
+    ) -> impl Iterator<Item = (&'a [u8], Result<Row<'a>, Index>)> + use<'a> {
+        self.rows.between(from, to).map(|row| (row.key, self.seen(row)))
+    }
+
+    /// Returns the tombstones of the deletions that are settled.
+    pub(super) const fn tombstones(&self) -> &Tombstones {
+        &self.tombstones
+    }
+
     /// Returns a row as everybody sees it, or when it was deleted.
     fn seen<'a>(&self, row: Row<'a>) -> Result<Row<'a>, Index> {
         match self.backlog.pending(&row) {

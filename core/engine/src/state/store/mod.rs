@@ -39,6 +39,7 @@ pub mod acl;
 mod answer;
 mod backlog;
 pub mod catalog;
+pub(crate) mod changes;
 pub mod command;
 mod contents;
 pub mod expiry;

@@ -8,6 +8,8 @@
 //! row as late as that. Reaping many takes a while, so it is done in two steps: from the first on they count as gone
 //! ([`Tombstones::expire`]), and [`Tombstones::sweep`] removes them.
 
+use std::ops::Bound;
+
 use imbl::{OrdMap, OrdSet};
 
 use super::table::{after, under};
@@ -41,6 +43,15 @@ impl Tombstones {
     /// Returns the tombstones after this key, by key; without one, all of them. Finds the first in O(log n).
     pub(super) fn after(&self, key: Option<&Key>) -> impl Iterator<Item = (&Key, &Index)> {
         after(&self.by_key, key).filter(|(_, index)| **index > self.floor)
+    }
+
+    /// Returns the tombstones between two bounds, by key. Reaped tombstones are included until they are swept.
+    pub(super) fn between<'a>(
+        &'a self,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+    ) -> impl Iterator<Item = (&'a Key, &'a Index)> + use<'a> {
+        self.by_key.range::<_, [u8]>((from, to))
     }
 
     /// Returns the tombstones that are newer than `index`, the oldest first. Finds the first in O(log n).

@@ -1,0 +1,111 @@
+//! The reads of change streams: answer, queue or block. [`crate::state::changes`] computes the events.
+
+use std::sync::Arc;
+
+use super::authorization::caller_token;
+use crate::agent::Agent;
+use crate::agent::calls::Stage;
+use crate::api::changes::{self, Batch, Selection};
+use crate::api::{Consistency, Error, Read, ReadMeta, ReadOptions, Request, Response, kv};
+use crate::id::{Index, Ticket};
+use crate::protocol::Protocol;
+use crate::rules::acl::Authority;
+use crate::state::authorize;
+use crate::state::changes::{BATCH_BYTES, Journal, Source, read, scope};
+use crate::state::store::StoreChange;
+use crate::state::watch::StreamWatch;
+use crate::time::Instant;
+
+/// The size of a batch of three keys, with which simulations split even a small state into parts.
+const SMALL_BATCH_BYTES: usize = 700;
+
+impl Agent {
+    /// Answers an authorized read of a change stream, blocks it, or queues it if it must search the store.
+    pub(super) fn serve_changes(&mut self, ticket: Ticket, authority: &Authority) {
+        let (now, index) = (self.cx.now, self.store.visible_index());
+        let until = self.block_until(ticket).unwrap_or(now);
+        let has_turn = self.calls.get(ticket).is_some_and(|open| matches!(open.stage, Stage::Queued(_)));
+        let Some(request) = self.changes_request(ticket) else { return };
+        if request.read.consistency == Consistency::Stale
+            && request.position.as_ref().is_some_and(|at| at.index > index)
+        {
+            // The client has seen more than this server. Only the leader knows whether the position exists at all.
+            request.read.consistency = Consistency::Default;
+            return self.restart(ticket);
+        }
+        let selection = Arc::clone(&request.selection);
+        if let Err(error) = self.check_stream(&selection, authority) {
+            return self.calls.reply(ticket, Err(error));
+        }
+
+        // A queued read is counted already.
+        let room = if has_turn { Ok(()) } else { self.calls.check_blocked(self.cx.config.limits.blocked_queries) };
+        match (self.read_changes(ticket, authority, until, has_turn), room) {
+            (Some(batch), _) if !batch.events.is_empty() || until <= now => {
+                let meta = ReadMeta { index: batch.position.index, ..self.read_meta() };
+                self.calls.reply(ticket, Ok(Response::Changes(Read { meta, value: Box::new(batch) })));
+            }
+            (_, Err(busy)) => self.calls.reply(ticket, Err(busy)),
+            (Some(batch), Ok(())) => {
+                if let Some(request) = self.changes_request(ticket) {
+                    request.position = Some(batch.position);
+                }
+                self.calls.block(ticket, None, until, None);
+                self.calls.watch_stream(ticket, StreamWatch::of(&selection));
+                self.watch_permissions(ticket, authority);
+            }
+            (None, Ok(())) => self.calls.queue(ticket),
+        }
+    }
+
+    fn changes_request(&mut self, ticket: Ticket) -> Option<&mut changes::Request> {
+        match &mut self.calls.get_mut(ticket)?.call.request {
+            Request::Changes(request) => Some(request),
+            _ => None,
+        }
+    }
+
+    /// Fails if not all servers support streams yet, or if the caller may not list one of the prefixes.
+    fn check_stream(&self, selection: &Selection, authority: &Authority) -> Result<(), Error> {
+        if self.store.protocol() < Protocol::V10 {
+            return Err(self.not_yet(Protocol::V10));
+        }
+        let denied = selection.ranges.iter().find(|range| range.is_prefix && !authority.may_list_keys(&range.start));
+        denied.map_or(Ok(()), |range| {
+            let list = kv::Request::List { prefix: range.start.clone(), read: ReadOptions::default() };
+            authorize::check(&self.cx.config, &self.store, &list.into(), authority.clone()).map(drop)
+        })
+    }
+
+    /// Evaluates a read that ends at `until` at the latest. Returns `None` if the read must wait for its turn.
+    fn read_changes(&mut self, ticket: Ticket, authority: &Authority, until: Instant, has_turn: bool) -> Option<Batch> {
+        let batch_bytes = if self.cx.chooses_rarely(&mut self.rng, 2) { SMALL_BATCH_BYTES } else { BATCH_BYTES };
+        let (config, store, call) = (&self.cx.config, &self.store, &self.calls.get(ticket)?.call);
+        let Request::Changes(request) = &call.request else { return None };
+        let selection = &*request.selection;
+        let journal = self.change_journal.get_or_insert_with(|| Box::new(Journal::new(store)));
+        journal.keep_for(store, selection, until);
+
+        let secret = caller_token(config, call);
+        let rules_changed = if !config.acl.is_on() {
+            Index(0)
+        } else if authorize::keeps_tokens(config) {
+            store.rules_changed(secret)
+        } else {
+            // The indexes of another datacenter's rules cannot be compared with a position in this one.
+            Index(u64::MAX)
+        };
+        let scope = scope(&config.datacenter, selection, authority);
+        let source = Source { store, journal, selection, authority, scope, rules_changed, batch_bytes };
+        read(&source, request.position.as_ref(), has_turn)
+    }
+
+    /// Adds a change to the journal, or drops the journal if no stream has used it for a while.
+    pub(super) fn record_change(&mut self, change: &StoreChange) {
+        let now = self.cx.now;
+        self.change_journal.take_if(|journal| journal.has_expired(now));
+        if self.change_journal.as_mut().is_some_and(|journal| journal.record(&self.store, change)) {
+            self.calls.wake_streams();
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! Change streams: the state of selected keys and services, followed by their changes.
+//!
+//! A stream is a sequence of reads. Each [`Request`] names a [`Position`], and its [`Batch`] has the changes after that position.
+//! The position is the whole state of a stream, so any server can answer the next read.
+
+mod selection;
+
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+pub(crate) use selection::KeyRange;
+pub use selection::{InvalidSelection, Selection};
+
+use super::kv::{Entries, Key};
+use super::{Consistency, ReadOptions, health};
+use crate::id::Index;
+use crate::time::Duration;
+
+/// A read of the changes after a position.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Request {
+    /// The watched keys and services.
+    pub selection: Arc<Selection>,
+    /// The state that the client holds; `None` for a new stream.
+    pub position: Option<Position>,
+    /// Consistency and blocking. The index only says whether the read may block.
+    pub read: ReadOptions,
+}
+
+impl Request {
+    /// Returns the first read of a stream, which never blocks.
+    #[must_use]
+    pub fn new(selection: Selection, position: Option<Position>, consistency: Consistency) -> Self {
+        Self { selection: Arc::new(selection), position, read: ReadOptions { consistency, ..ReadOptions::default() } }
+    }
+
+    /// Turns this into the read that follows `batch`. Without a change, that read returns an empty batch after `heartbeat`.
+    pub fn continue_after(&mut self, batch: &Batch, heartbeat: Duration) {
+        self.read.index = if batch.position.partial.is_some() { Index(0) } else { batch.position.index };
+        self.read.wait = Some(heartbeat);
+        self.position = Some(batch.position.clone());
+    }
+}
+
+impl From<Request> for super::Request {
+    fn from(request: Request) -> Self {
+        Self::Changes(Box::new(request))
+    }
+}
+
+/// The state that the client of a stream holds. Its text form is the stream's cursor.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Position {
+    pub(crate) index: Index,
+    /// `None` if the client gave only an index.
+    pub(crate) scope: Option<Scope>,
+    /// The progress of an incomplete unit. It is not part of the cursor.
+    pub(crate) partial: Option<Partial>,
+}
+
+impl Position {
+    /// Returns the position of a client that knows only its last index. Other selectors or another token go unnoticed.
+    #[must_use]
+    pub const fn of_index(index: Index) -> Self {
+        Self { index, scope: None, partial: None }
+    }
+
+    /// Returns the position of the same stream at another index.
+    #[must_use]
+    pub const fn at(&self, index: Index) -> Self {
+        Self { index, scope: self.scope, partial: None }
+    }
+
+    /// Returns the visible index of the state.
+    #[must_use]
+    pub const fn index(&self) -> Index {
+        self.index
+    }
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.scope {
+            Some(Scope { selectors, permissions }) => write!(f, "{}-{selectors:016x}-{permissions:016x}", self.index.0),
+            None => self.index.0.fmt(f),
+        }
+    }
+}
+
+/// The error for a text that is not a cursor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the cursor is malformed: pass the `Cursor` of the last event unchanged, or omit it to start over")]
+#[non_exhaustive]
+pub struct InvalidCursor;
+
+impl FromStr for Position {
+    type Err = InvalidCursor;
+
+    fn from_str(text: &str) -> Result<Self, InvalidCursor> {
+        let digest = |hex: &str| u64::from_str_radix(hex, 16).ok().filter(|_| hex.len() == 16).ok_or(InvalidCursor);
+        let (index, scope) = match text.splitn(3, '-').collect::<Vec<_>>()[..] {
+            [index] => (index, None),
+            [index, selectors, permissions] => {
+                (index, Some(Scope { selectors: digest(selectors)?, permissions: digest(permissions)? }))
+            }
+            _ => return Err(InvalidCursor),
+        };
+        Ok(Self { index: Index(index.parse().map_err(|_| InvalidCursor)?), scope, partial: None })
+    }
+}
+
+/// Digests of everything besides the index that determines which data a client holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Scope {
+    /// The digest of the selection and the datacenter.
+    pub(crate) selectors: u64,
+    /// The digest of the token's read rules.
+    pub(crate) permissions: u64,
+}
+
+/// The progress of a unit that spans several batches. The client holds everything up to `last` as of [`Position::index`], and the
+/// rest as of `base`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Partial {
+    /// The index before the unit; 0 if the unit is a full state.
+    pub(crate) base: Index,
+    pub(crate) last: Mark,
+}
+
+/// A place in the order in which a unit is sent: keys in byte order, and then services by name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Mark {
+    Key(Key),
+    Service(String),
+}
+
+/// The result of a read.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Batch {
+    /// The events in index order; empty if nothing that the caller may read has changed.
+    pub events: Vec<Event>,
+    /// The position after these events.
+    pub position: Position,
+}
+
+impl Batch {
+    /// Returns whether encoding the events takes long enough to delay other clients of the same thread.
+    pub(crate) fn is_long(&self) -> bool {
+        let rows: usize = self.events.iter().map(Event::rows).sum();
+        let bytes: usize = self.events.iter().flat_map(|event| &event.entries).map(|entry| entry.value.len()).sum();
+        rows >= super::LONG / 8 || bytes >= super::LONG_BYTES / 4
+    }
+}
+
+/// A unit, which takes a client from one state of the store to a later one, or a part of a large unit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Event {
+    /// The relation to the state that the client holds.
+    pub kind: EventKind,
+    /// The visible index of the state after the unit.
+    pub index: Index,
+    /// Whether the unit continues in the next event.
+    pub has_more: bool,
+    /// The keys that were written.
+    pub entries: Entries,
+    /// The keys that were deleted.
+    pub deleted: Vec<Key>,
+    /// The services that changed.
+    pub services: Vec<ServiceChange>,
+}
+
+impl Event {
+    /// Returns an event without changes.
+    pub(crate) const fn new(kind: EventKind, index: Index) -> Self {
+        Self { kind, index, has_more: false, entries: Vec::new(), deleted: Vec::new(), services: Vec::new() }
+    }
+
+    /// Returns the number of keys, services and instances in the event.
+    #[must_use]
+    pub fn rows(&self) -> usize {
+        let instances = self.services.iter().map(|service| 1 + service.instances.len() + service.removed.len());
+        self.entries.len() + self.deleted.len() + instances.sum::<usize>()
+    }
+}
+
+/// The kind of an event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum EventKind {
+    /// The full state at the start of a new stream.
+    State,
+    /// A full state that replaces the client's.
+    Reset(ResetReason),
+    /// The changes of one log entry.
+    Change,
+    /// The net changes of any number of log entries.
+    Merged,
+    /// The continuation of the previous event.
+    Part,
+}
+
+/// The reason why a stream cannot continue from its position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum ResetReason {
+    /// Tombstones of keys that were deleted after the position have been reaped.
+    Expired,
+    /// A snapshot was restored after the position.
+    Restored,
+    /// The token's read rules have changed.
+    Permissions,
+    /// The position belongs to another selection or datacenter.
+    Selectors,
+    /// The leader has not reached the position, which therefore comes from another cluster.
+    UnknownIndex,
+    /// Too much changed between two parts of a unit.
+    Lagging,
+}
+
+impl ResetReason {
+    /// Returns the name of the reason in the HTTP API.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Expired => "expired",
+            Self::Restored => "restored",
+            Self::Permissions => "permissions",
+            Self::Selectors => "selectors",
+            Self::UnknownIndex => "unknown-index",
+            Self::Lagging => "lagging",
+        }
+    }
+}
+
+/// The changes of one service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ServiceChange {
+    /// The name, in lowercase.
+    pub name: String,
+    /// Whether `instances` lists all instances.
+    pub is_complete: bool,
+    /// The instances that were added or changed.
+    pub instances: Vec<health::Instance>,
+    /// The node name and the ID of each instance that was removed.
+    pub removed: Vec<(String, String)>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cursors_round_trip() {
+        let scoped =
+            Position { scope: Some(Scope { selectors: 1, permissions: u64::MAX }), ..Position::of_index(Index(7)) };
+        for position in [scoped, Position::of_index(Index(u64::MAX))] {
+            assert_eq!(position.to_string().parse(), Ok(position));
+        }
+        for text in ["", "x", "-1", "7-1", "7-1-2", "7-0000000000000001-000000000000000g"] {
+            assert_eq!(text.parse::<Position>(), Err(InvalidCursor), "{text}");
+        }
+    }
+}

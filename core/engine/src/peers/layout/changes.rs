@@ -1,0 +1,24 @@
+//! The reads of change streams and their results.
+
+use super::{enums, structs};
+use crate::api::changes::{
+    Batch, Event, EventKind, KeyRange, Mark, Partial, Position, Request, ResetReason, Scope, Selection, ServiceChange,
+};
+
+structs! {
+    Request { selection, position, read }
+    Selection { ranges, services, digest }
+    KeyRange { start, is_prefix }
+    Position { index, scope, partial }
+    Scope { selectors, permissions }
+    Partial { base, last }
+    Batch { events, position }
+    Event { kind, index, has_more, entries, deleted, services }
+    ServiceChange { name, is_complete, instances, removed }
+}
+
+enums! {
+    Mark { 0 Key(key), 1 Service(name) }
+    EventKind { 0 State, 1 Reset(reason), 2 Change, 3 Merged, 4 Part }
+    ResetReason { 0 Expired, 1 Restored, 2 Permissions, 3 Selectors, 4 UnknownIndex, 5 Lagging }
+}

@@ -1,0 +1,77 @@
+//! The evaluation of a change stream's read. `docs/internals/changes.md` explains the design.
+//!
+//! | file | subject |
+//! |---|---|
+//! | `mod.rs` | the choice between the journal, the store and a reset |
+//! | `replay.rs` | one event per log entry, from the journal |
+//! | `page.rs` | full states and merged changes, from the store |
+//! | `source.rs` | the data that one caller may read, and the size of a batch |
+//! | `journal.rs` | the record of recent changes |
+
+mod journal;
+mod page;
+mod replay;
+mod source;
+#[cfg(test)]
+mod tests;
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+pub(crate) use journal::Journal;
+use replay::Replay;
+pub(crate) use source::{BATCH_BYTES, Source};
+
+use crate::api::changes::{Batch, EventKind, Position, ResetReason, Scope, Selection};
+use crate::id::Index;
+use crate::rules::acl::Authority;
+
+/// Returns the scope of a stream in a datacenter.
+pub(crate) fn scope(datacenter: &str, selection: &Selection, authority: &Authority) -> Scope {
+    let mut hasher = DefaultHasher::new();
+    (datacenter, selection.digest).hash(&mut hasher);
+    Scope { selectors: hasher.finish(), permissions: authority.read_digest() }
+}
+
+/// Returns the events after a position, or the first part of the full state if there is no position.
+///
+/// Returns `None` if the read must search the store and `may_search` is false. The caller must only pass a position that is ahead of
+/// the store if this server leads.
+pub(crate) fn read(source: &Source<'_>, position: Option<&Position>, may_search: bool) -> Option<Batch> {
+    let full_state = |kind| may_search.then(|| page::first(source, kind, Index(0)));
+    let reset = |reason| full_state(EventKind::Reset(reason));
+    let Some(position) = position else { return full_state(EventKind::State) };
+    if let Some(reason) = discontinuity(source, position) {
+        return reset(reason);
+    }
+    if let Some(partial) = &position.partial {
+        let oldest = if partial.base == Index(0) { position.index } else { partial.base };
+        if !source.knows_deletions_after(oldest) {
+            return reset(ResetReason::Expired);
+        }
+        return may_search
+            .then(|| page::next(source, position.index, partial))?
+            .or_else(|| reset(ResetReason::Lagging));
+    }
+    match replay::replay(source, position.index) {
+        Replay::Batch(batch) => Some(batch),
+        Replay::UnchangedUntil(base) if !source.knows_deletions_after(base) => reset(ResetReason::Expired),
+        Replay::UnchangedUntil(base) => may_search.then(|| page::first(source, EventKind::Merged, base)),
+    }
+}
+
+/// Returns the reason why the client's state cannot be brought up to date by changes, apart from reaped tombstones.
+fn discontinuity(source: &Source<'_>, position: &Position) -> Option<ResetReason> {
+    let has_other_rules = match position.scope {
+        Some(scope) => scope.permissions != source.scope.permissions,
+        None => source.rules_changed > position.index,
+    };
+    if position.scope.is_some_and(|scope| scope.selectors != source.scope.selectors) {
+        Some(ResetReason::Selectors)
+    } else if position.index > source.store.visible_index() || position.index == Index(0) {
+        Some(ResetReason::UnknownIndex)
+    } else if position.index < source.store.restored_at() {
+        Some(ResetReason::Restored)
+    } else {
+        has_other_rules.then_some(ResetReason::Permissions)
+    }
+}

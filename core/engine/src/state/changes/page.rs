@@ -1,0 +1,136 @@
+//! Reads full states and merged changes from the store, one batch at a time.
+//!
+//! No server holds a snapshot between two parts of a unit. Instead, each part first updates what the earlier parts sent, and then
+//! continues. After the last part, the client therefore holds the state at that part's index.
+
+use std::collections::BTreeSet;
+
+use super::journal::Change;
+use super::source::{BATCH_BYTES, Source, add_key, add_service};
+use crate::api::changes::{Batch, Event, EventKind, Mark, Partial, Position, ServiceChange};
+use crate::api::kv::Key;
+use crate::id::Index;
+use crate::state::store::changes::KeyChange;
+
+/// The maximum size of the updates to earlier parts.
+const CATCH_UP_BYTES: usize = 8 * BATCH_BYTES;
+
+/// Returns the first part of the changes after the index `base`, or of the full state if `base` is 0.
+pub(super) fn first(source: &Source<'_>, kind: EventKind, base: Index) -> Batch {
+    let index = source.store.visible_index();
+    let mut event = Event::new(kind, index);
+    let last = fill(source, &mut event, base, None);
+    if kind == EventKind::Merged && event.rows() == 0 {
+        return Batch { events: Vec::new(), position: source.position(index) };
+    }
+    if kind == EventKind::Merged && last.is_none() && base.next() == index {
+        event.kind = EventKind::Change;
+    }
+    finish(source, event, base, last)
+}
+
+/// Returns the part that follows one at the index `sent`; `None` if the updates to the earlier parts are too large.
+pub(super) fn next(source: &Source<'_>, sent: Index, Partial { base, last }: &Partial) -> Option<Batch> {
+    let mut event = Event::new(EventKind::Part, source.store.visible_index());
+    let was_sent = |key: &Key| if let Mark::Key(last) = last { key <= last } else { true };
+    let keys: Box<dyn Iterator<Item = KeyChange> + '_> = match journaled_keys(source, sent) {
+        Some(keys) => Box::new(keys.into_iter().map(|key| source.store.key_change(key))),
+        None => Box::new(changed_keys(source, sent, None)),
+    };
+    let mut size = 0;
+    for change in keys.take_while(|change| was_sent(change.key())) {
+        size += add_key(&mut event, change);
+        if size > CATCH_UP_BYTES {
+            return None;
+        }
+    }
+    if let Mark::Service(last) = last {
+        for change in changed_services(source, sent, split_services(source, last).0) {
+            size += add_service(&mut event, change);
+        }
+    }
+    (size <= CATCH_UP_BYTES).then(|| {
+        let last = fill(source, &mut event, *base, Some(last));
+        finish(source, event, *base, last)
+    })
+}
+
+/// Adds the changes after the index `base` that follow a mark. Returns the mark of the last one if the batch is full.
+fn fill(source: &Source<'_>, event: &mut Event, base: Index, after: Option<&Mark>) -> Option<Mark> {
+    let all = &source.selection.services[..];
+    let (keys, services) = match after {
+        None => (Some(changed_keys(source, base, None)), all),
+        Some(Mark::Key(key)) => (Some(changed_keys(source, base, Some(key))), all),
+        Some(Mark::Service(name)) => (None, split_services(source, name).1),
+    };
+    let mut size = 0;
+    for change in keys.into_iter().flatten() {
+        let key = change.key().clone();
+        size += add_key(event, change);
+        if size >= source.batch_bytes {
+            return Some(Mark::Key(key));
+        }
+    }
+    for change in changed_services(source, base, services) {
+        let name = change.name.clone();
+        size += add_service(event, change);
+        if size >= source.batch_bytes {
+            return Some(Mark::Service(name));
+        }
+    }
+    None
+}
+
+fn finish(source: &Source<'_>, mut event: Event, base: Index, last: Option<Mark>) -> Batch {
+    event.has_more = last.is_some();
+    let position = Position { partial: last.map(|last| Partial { base, last }), ..source.position(event.index) };
+    Batch { events: vec![event], position }
+}
+
+/// Returns the selected services up to and including `name`, and the others.
+fn split_services<'s>(source: &Source<'s>, name: &str) -> (&'s [String], &'s [String]) {
+    let all = &source.selection.services;
+    all.split_at(all.partition_point(|own| own.as_str() <= name))
+}
+
+/// Returns the shown keys that changed after the index `since` and follow the key `after`, in byte order.
+fn changed_keys<'s>(source: &'s Source<'s>, since: Index, after: Option<&'s Key>) -> impl Iterator<Item = KeyChange> {
+    let after = after.map(|key| &key[..]);
+    let has_changes = source.store.kv_changed() > since;
+    let ranges = if has_changes { source.selection.ranges_from(after.unwrap_or_default()) } else { &[] };
+    let changes = ranges.iter().flat_map(move |range| source.store.key_changes(range, after, since));
+    changes.filter(|change| source.authority.may_read_key(change.key()))
+}
+
+/// Returns the shown keys that changed after an index, without searching the store; `None` if the journal does not have them all.
+fn journaled_keys<'s>(source: &Source<'s>, since: Index) -> Option<BTreeSet<&'s Key>> {
+    let mut keys = BTreeSet::new();
+    for record in source.journal.after(since)? {
+        match &record.change {
+            Change::Key(change) if source.shows_key(change.key()) => {
+                keys.insert(change.key());
+            }
+            Change::Tree(prefix) if source.selection.overlaps(prefix) => return None,
+            Change::Key(_) | Change::Tree(_) | Change::Service(..) => {}
+        }
+    }
+    Some(keys)
+}
+
+/// Returns all instances of those readable services that changed after the index `since`. If `since` is 0, returns the services that
+/// have instances.
+fn changed_services<'s>(
+    source: &'s Source<'s>,
+    since: Index,
+    names: &'s [String],
+) -> impl Iterator<Item = ServiceChange> {
+    let (catalog, is_full) = (source.store.catalog_version(), since == Index(0));
+    names.iter().filter_map(move |name| {
+        if !source.authority.may_read_service(name) || !is_full && source.store.service_changed(name) <= since {
+            return None;
+        }
+        let instances = source.instances(&catalog, name);
+        let is_shown = !is_full || !instances.is_empty();
+        is_shown.then(|| ServiceChange { name: name.clone(), is_complete: true, instances, removed: Vec::new() })
+    })
+}

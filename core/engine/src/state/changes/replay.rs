@@ -1,0 +1,83 @@
+//! Turns the journal into events, one for each log entry that changed something selected and readable.
+
+use std::collections::BTreeMap;
+
+use super::journal::{CatalogStep, Change};
+use super::source::{Source, add_key, add_service};
+use crate::api::catalog::Node;
+use crate::api::changes::{Batch, Event, EventKind, ServiceChange};
+use crate::api::health::Instance;
+use crate::id::Index;
+
+/// The outcome of [`replay`].
+pub(super) enum Replay {
+    Batch(Batch),
+    /// Nothing changed up to this index, and the journal lacks the changes that follow.
+    UnchangedUntil(Index),
+}
+
+/// Returns the events after the index `since`, as far as the journal has them and they fit into a batch.
+pub(super) fn replay(source: &Source<'_>, since: Index) -> Replay {
+    let Some(records) = source.journal.after(since) else { return Replay::UnchangedUntil(since) };
+    let mut records = records.peekable();
+    let (mut events, mut size) = (Vec::new(), 0);
+    let batch = |events, index| Replay::Batch(Batch { events, position: source.position(index) });
+    while let Some(index) = records.peek().map(|record| record.index) {
+        let mut event = Event::new(EventKind::Change, index);
+        while let Some(record) = records.next_if(|record| record.index == index) {
+            let Some(added) = add(source, &mut event, &record.change) else {
+                let before = Index(index.0 - 1);
+                return if events.is_empty() { Replay::UnchangedUntil(before) } else { batch(events, before) };
+            };
+            size += added;
+        }
+        if event.rows() > 0 {
+            events.push(event);
+        }
+        if size >= source.batch_bytes {
+            return batch(events, index);
+        }
+    }
+    batch(events, source.store.visible_index())
+}
+
+/// Adds a change to its event if the stream shows it, and returns the added size. Returns `None` if the journal lacks the details.
+fn add(source: &Source<'_>, event: &mut Event, change: &Change) -> Option<usize> {
+    match change {
+        Change::Key(change) if source.shows_key(change.key()) => Some(add_key(event, change.clone())),
+        Change::Tree(prefix) if source.selection.overlaps(prefix) => None,
+        Change::Service(name, step)
+            if source.selection.has_service(name.as_str()) && source.authority.may_read_service(name.as_str()) =>
+        {
+            Some(difference(source, name.as_str(), step.as_ref()?).map_or(0, |change| add_service(event, change)))
+        }
+        Change::Key(_) | Change::Tree(_) | Change::Service(..) => Some(0),
+    }
+}
+
+/// Returns the readable instances of a service that a log entry changed; `None` if there are none.
+fn difference(source: &Source<'_>, name: &str, step: &CatalogStep) -> Option<ServiceChange> {
+    let before = source.instances(&step.before, name);
+    let mut gone: BTreeMap<_, _> = before.iter().map(|instance| (identity(instance), instance)).collect();
+    let after = source.instances(&step.after, name);
+    let mut instances = Vec::new();
+    for instance in &after {
+        if gone.remove(&identity(instance)).is_none_or(|old| !is_unchanged(old, instance)) {
+            instances.push(instance.clone());
+        }
+    }
+    let removed: Vec<_> = gone.into_keys().map(|(node, id)| (node.to_owned(), id.to_owned())).collect();
+    let has_changed = !instances.is_empty() || !removed.is_empty();
+    has_changed.then(|| ServiceChange { name: name.to_owned(), is_complete: false, instances, removed })
+}
+
+fn identity(instance: &Instance) -> (&str, &str) {
+    (&instance.node.name, &instance.service.id)
+}
+
+/// Compares two versions of an instance. The node's modify index does not count, because other services on the node raise it.
+fn is_unchanged(old: &Instance, new: &Instance) -> bool {
+    old.service == new.service
+        && old.checks == new.checks
+        && (old.node == new.node || *new.node == Node { modify_index: new.node.modify_index, ..Node::clone(&old.node) })
+}

@@ -1,0 +1,71 @@
+//! The data that one read of a change stream may return, and the size limit of its batch.
+
+use super::journal::Journal;
+use crate::api::changes::{Event, Position, Scope, Selection, ServiceChange};
+use crate::api::health::Instance;
+use crate::id::Index;
+use crate::peers::wire;
+use crate::rules::acl::Authority;
+use crate::state::authorize;
+use crate::state::store::Store;
+use crate::state::store::changes::{CatalogVersion, KeyChange};
+
+/// The size at which a batch is full.
+pub(crate) const BATCH_BYTES: usize = 1 << 20;
+/// The size that each key or service counts for besides its content. It limits a batch to 4,096 rows.
+const ROW_BYTES: usize = 256;
+
+/// The inputs of one read.
+#[derive(Debug)]
+pub(crate) struct Source<'a> {
+    pub(crate) store: &'a Store,
+    pub(crate) journal: &'a Journal,
+    pub(crate) selection: &'a Selection,
+    pub(crate) authority: &'a Authority,
+    pub(crate) scope: Scope,
+    /// The last index at which the caller's rules may have changed. Only a position without a scope needs it.
+    pub(crate) rules_changed: Index,
+    /// The size at which the batch is full: [`BATCH_BYTES`], or less in simulations.
+    pub(crate) batch_bytes: usize,
+}
+
+impl Source<'_> {
+    /// Returns the position of a client that holds the complete state at `index`.
+    pub(super) const fn position(&self, index: Index) -> Position {
+        Position { index, scope: Some(self.scope), partial: None }
+    }
+
+    /// Returns whether a key is selected and readable.
+    pub(super) fn shows_key(&self, key: &[u8]) -> bool {
+        self.selection.has_key(key) && self.authority.may_read_key(key)
+    }
+
+    /// Returns the readable instances of a service.
+    pub(super) fn instances(&self, catalog: &CatalogVersion, name: &str) -> Vec<Instance> {
+        let mut instances = catalog.instances(name);
+        instances.retain(|instance| authorize::may_read_instance(self.authority, &instance.node, &instance.service));
+        instances
+    }
+
+    /// Returns whether the store has the tombstones of all selected keys that were deleted after `index`.
+    pub(super) fn knows_deletions_after(&self, index: Index) -> bool {
+        self.selection.ranges.is_empty() || self.store.tombstone_floor() <= index
+    }
+}
+
+/// Adds the change of a key to an event, and returns its size.
+pub(super) fn add_key(event: &mut Event, change: KeyChange) -> usize {
+    let size = ROW_BYTES + change.size();
+    match change {
+        KeyChange::Written(entry) => event.entries.push(entry),
+        KeyChange::Deleted(key) => event.deleted.push(key),
+    }
+    size
+}
+
+/// Adds the change of a service to an event, and returns its size.
+pub(super) fn add_service(event: &mut Event, change: ServiceChange) -> usize {
+    let size = ROW_BYTES + wire::size(&change);
+    event.services.push(change);
+    size
+}

@@ -1,0 +1,226 @@
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use proptest::collection::vec;
+use proptest::prelude::*;
+
+use super::*;
+use crate::api::catalog::{Deregistration, Node, Registration, Service};
+use crate::api::changes::Event;
+use crate::api::kv::{Entry, Key};
+use crate::api::{ReadOptions, Response, kv};
+use crate::rules::acl::{Access, Policy};
+use crate::state::store::kv::{Command as Kv, Mode, Sweeping};
+use crate::state::store::{Command, Store};
+use crate::time::Instant;
+
+/// A server, and one client that applies its events.
+struct Bench {
+    store: Store,
+    journal: Journal,
+    selection: Selection,
+    authority: Authority,
+    position: Option<Position>,
+    held: BTreeMap<Key, Arc<Entry>>,
+    /// The selected and readable keys at each index.
+    states: BTreeMap<Index, Vec<Arc<Entry>>>,
+}
+
+fn put(key: impl Into<Key>, size: usize) -> Command {
+    Command::Kv(Kv::Put { key: key.into(), value: vec![7; size].into(), flags: 0, mode: Mode::Set })
+}
+
+fn delete(key: impl Into<Key>) -> Command {
+    Command::Kv(Kv::Delete { key: key.into(), cas: None })
+}
+
+fn register(node: &str, service: &str, port: i64) -> Command {
+    let service = Service { id: service.into(), name: service.into(), node: node.into(), port, ..Service::default() };
+    let node = Node { name: node.into(), address: "10.0.0.1".into(), ..Node::default() };
+    Command::Register(Box::new(Registration { node, service: Some(service), checks: Vec::new() }))
+}
+
+/// Returns the permission to read everything but the keys with this prefix.
+fn all_but(prefix: &str) -> Authority {
+    let mut policy = Policy::default();
+    policy.keys.insert(prefix, Access::Deny);
+    Authority::limited(Arc::new(policy), true)
+}
+
+impl Bench {
+    /// Returns a client that has not read yet. It watches the key `b`, the prefix `a` and the service `web`, and may not read `ab`.
+    fn new() -> Self {
+        let store = Store::default();
+        let selection = Selection::new(vec!["b".into()], vec!["a".into()], &["Web".to_owned()]).unwrap();
+        let (journal, authority) = (Journal::new(&store), all_but("ab"));
+        let (held, states) = Default::default();
+        let mut bench = Self { store, journal, selection, authority, position: None, held, states };
+        bench.store.sweep(Sweeping { large_change: 3, rows: 0 });
+        bench.apply(put("other", 1));
+        bench
+    }
+
+    fn apply(&mut self, command: Command) {
+        for change in self.store.apply(self.store.index().next(), command).touched {
+            self.journal.record(&self.store, &change);
+        }
+        let list = kv::Request::List { prefix: Key::new(), read: ReadOptions::default() };
+        let Ok(Response::KvEntries(mut all)) = self.store.read(&list).unwrap().reply else { panic!("no entries") };
+        all.value.retain(|entry| {
+            (entry.key.starts_with(b"a") || entry.key == "b") && self.authority.may_read_key(&entry.key)
+        });
+        self.states.insert(self.store.index(), all.value);
+    }
+
+    /// Makes one read, and checks that each complete unit leaves the client with the state at its index.
+    fn read(&mut self) -> Vec<Event> {
+        self.journal.keep_for(&self.store, &self.selection, Instant::ZERO);
+        let Self { store, journal, selection, authority, .. } = &*self;
+        let scope = scope("dc1", selection, authority);
+        let source =
+            Source { store, journal, selection, authority, scope, rules_changed: Index(0), batch_bytes: BATCH_BYTES };
+        let batch = read(&source, self.position.as_ref(), true).unwrap();
+        for event in &batch.events {
+            if matches!(event.kind, EventKind::State | EventKind::Reset(_)) {
+                self.held.clear();
+            }
+            assert!(event.deleted.iter().all(|key| self.authority.may_read_key(key)));
+            self.held.retain(|key, _| !event.deleted.contains(key));
+            self.held.extend(event.entries.iter().map(|entry| (entry.key.clone(), Arc::clone(entry))));
+            assert!(event.has_more || self.holds(event.index), "{:?} at {}", event.kind, event.index);
+        }
+        assert!(batch.position.partial.is_some() || self.holds(batch.position.index));
+        self.position = Some(batch.position);
+        batch.events
+    }
+
+    fn holds(&self, index: Index) -> bool {
+        self.held.values().eq(&self.states[&index])
+    }
+
+    fn read_kinds(&mut self) -> Vec<EventKind> {
+        self.read().iter().map(|event| event.kind).collect()
+    }
+
+    fn lose_journal(&mut self) {
+        self.journal = Journal::new(&self.store);
+    }
+
+    fn reap(&mut self) {
+        self.apply(Command::ReapTombstones { up_to: self.store.index() });
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    Put(Key, usize),
+    Delete(Key),
+    DeleteTree(Key),
+    Sweep,
+    Reap,
+    LoseJournal,
+    Read,
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let key = |lengths| vec(prop::sample::select(&b"abc"[..]), lengths).prop_map(Key::from);
+    prop_oneof![
+        8 => (key(1..4), prop::sample::select(&[1_usize, 600 << 10][..])).prop_map(|(key, size)| Step::Put(key, size)),
+        2 => key(1..3).prop_map(Step::Delete),
+        1 => key(0..2).prop_map(Step::DeleteTree),
+        1 => Just(Step::Sweep),
+        1 => Just(Step::Reap),
+        1 => Just(Step::LoseJournal),
+        3 => Just(Step::Read),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(128))]
+
+    #[test]
+    fn client_holds_states_of_the_store_and_converges(steps in vec(step(), 1..80)) {
+        let mut bench = Bench::new();
+        for step in steps {
+            match step {
+                Step::Put(key, size) => bench.apply(put(key, size)),
+                Step::Delete(key) => bench.apply(delete(key)),
+                Step::DeleteTree(prefix) => bench.apply(Command::Kv(Kv::DeleteTree { prefix })),
+                Step::Sweep => _ = bench.store.sweep(Sweeping { large_change: 3, rows: 2 }),
+                Step::Reap => bench.reap(),
+                Step::LoseJournal => bench.lose_journal(),
+                Step::Read => drop(bench.read()),
+            }
+        }
+        while !bench.read().is_empty() {}
+        prop_assert!(bench.holds(bench.store.index()));
+    }
+}
+
+#[test]
+fn journal_separates_changes_and_the_store_merges_them() {
+    let mut bench = Bench::new();
+    assert_eq!(bench.read_kinds(), [EventKind::State]);
+    for command in [put("a1", 1), put("ab", 1), put("c", 1), delete("a1")] {
+        bench.apply(command);
+    }
+    assert_eq!(bench.read_kinds(), [EventKind::Change; 2]);
+    bench.apply(put("a1", 1));
+    bench.apply(put("b", 1));
+    bench.lose_journal();
+    assert_eq!(bench.read_kinds(), [EventKind::Merged]);
+}
+
+#[test]
+fn reaped_tombstones_reset_only_a_client_that_needs_them() {
+    let mut bench = Bench::new();
+    bench.read();
+    for expected in [EventKind::Change, EventKind::Reset(ResetReason::Expired)] {
+        bench.apply(put("a", 1));
+        bench.read();
+        bench.apply(delete("a"));
+        bench.reap();
+        if expected != EventKind::Change {
+            bench.lose_journal();
+        }
+        assert_eq!(bench.read_kinds(), [expected]);
+    }
+}
+
+#[test]
+fn other_rules_selectors_or_clusters_reset_the_client() {
+    let mut bench = Bench::new();
+    bench.read();
+    bench.authority = all_but("ac");
+    assert_eq!(bench.read_kinds(), [EventKind::Reset(ResetReason::Permissions)]);
+    bench.selection = Selection::new(vec!["b".into()], vec!["a".into()], &[]).unwrap();
+    assert_eq!(bench.read_kinds(), [EventKind::Reset(ResetReason::Selectors)]);
+    bench.position = Some(Position::of_index(Index(99)));
+    assert_eq!(bench.read_kinds(), [EventKind::Reset(ResetReason::UnknownIndex)]);
+}
+
+#[test]
+fn later_parts_update_earlier_ones() {
+    let mut bench = Bench::new();
+    for key in ["a1", "a2", "a3"] {
+        bench.apply(put(key, 600 << 10));
+    }
+    assert!(bench.read()[0].has_more);
+    bench.apply(delete("a1"));
+    let part = bench.read().remove(0);
+    assert_eq!((part.kind, part.has_more, part.deleted), (EventKind::Part, false, vec![Key::from("a1")]));
+}
+
+#[test]
+fn services_send_only_the_instances_that_changed() {
+    let mut bench = Bench::new();
+    bench.apply(register("n1", "web", 80));
+    assert!(bench.read()[0].services[0].is_complete);
+    bench.apply(register("n1", "db", 5432));
+    bench.apply(register("n2", "web", 81));
+    bench.apply(Command::Deregister(Deregistration { node: "n1".into(), ..Deregistration::default() }));
+    let changes: Vec<_> = bench.read().into_iter().flat_map(|event| event.services).collect();
+    assert_eq!(changes.len(), 2);
+    assert_eq!(changes[0].instances.iter().map(|instance| instance.service.port).collect::<Vec<_>>(), [81]);
+    assert_eq!(changes[1].removed, [("n1".to_owned(), "web".to_owned())]);
+}

@@ -1,0 +1,101 @@
+//! The queries that change streams make: keys and services that changed after an index.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use super::catalog::{Catalog, CatalogTopic, Name};
+use super::table::{end_of, merge};
+use super::{Store, StoreQuery};
+use crate::api::catalog::Filter;
+use crate::api::changes::KeyRange;
+use crate::api::kv::{Entry, Key};
+use crate::api::{ReadOptions, Response, health};
+use crate::id::Index;
+
+/// The state of a key after a change.
+#[derive(Clone, Debug)]
+pub(crate) enum KeyChange {
+    Written(Arc<Entry>),
+    Deleted(Key),
+}
+
+impl KeyChange {
+    pub(crate) fn key(&self) -> &Key {
+        match self {
+            Self::Written(entry) => &entry.key,
+            Self::Deleted(key) => key,
+        }
+    }
+
+    /// Returns the size of the key and its value.
+    pub(crate) fn size(&self) -> usize {
+        self.key().len() + if let Self::Written(entry) = self { entry.value.len() } else { 0 }
+    }
+}
+
+/// The catalog at one index. It shares all unchanged rows with other versions.
+#[derive(Debug)]
+pub(crate) struct CatalogVersion(Catalog);
+
+impl CatalogVersion {
+    /// Returns the instances of a service with their nodes and checks.
+    pub(crate) fn instances(&self, name: &str) -> Vec<health::Instance> {
+        let (name, filter, read) = (name.to_owned(), Filter::default(), ReadOptions::default());
+        let request = health::Request::Service { name, tag: None, passing: false, filter, read };
+        match self.0.find(StoreQuery::Health(&request)) {
+            Some(Response::HealthOf(read)) => read.value,
+            other => unreachable!("the query of a service returned {other:?}"),
+        }
+    }
+}
+
+impl Store {
+    /// Returns the current state of a key.
+    pub(crate) fn key_change(&self, key: &Key) -> KeyChange {
+        let entry = self.kv.entry(key);
+        entry.map_or_else(|| KeyChange::Deleted(key.clone()), |row| KeyChange::Written(Arc::new(row.entry())))
+    }
+
+    /// Returns the keys of a range that changed after the index `since`, in byte order. Starts behind the key `after` if the range
+    /// contains it. If `since` is 0, returns all existing keys and no deletions. Otherwise the deletions are complete only if `since` is
+    /// at least [`tombstone_floor`](Self::tombstone_floor).
+    pub(crate) fn key_changes<'s>(
+        &'s self,
+        range: &KeyRange,
+        after: Option<&[u8]>,
+        since: Index,
+    ) -> impl Iterator<Item = KeyChange> + use<'s> {
+        let end = if range.is_prefix { end_of(&range.start) } else { Bound::Included(range.start.to_vec()) };
+        let to = end.as_ref().map(Vec::as_slice);
+        let after = after.filter(|key| range.contains(key));
+        let is_finished = after.is_some() && !range.is_prefix;
+        let from = after.filter(|_| range.is_prefix).map_or(Bound::Included(&range.start[..]), Bound::Excluded);
+        let has_deletions = since > Index(0);
+
+        let rows = self.kv.rows_between(from, to).filter_map(move |(key, row)| match row {
+            Ok(row) => (row.modify_index > since).then_some((key, Some(row))),
+            Err(deleted) => (has_deletions && deleted > since).then_some((key, None)),
+        });
+        let tombstones = has_deletions.then(|| self.kv.tombstones().between(from, to)).into_iter().flatten();
+        let tombstones = tombstones.filter(move |(_, index)| **index > since).map(|(key, _)| (&key[..], None));
+        merge(rows, tombstones).take_while(move |_| !is_finished).map(|(key, row)| match row {
+            Some(row) => KeyChange::Written(Arc::new(row.entry())),
+            None => KeyChange::Deleted(Key::copy_from_slice(key)),
+        })
+    }
+
+    /// Returns the index of the newest deletion of a key whose tombstone was reaped; 0 if there was none.
+    pub(crate) fn tombstone_floor(&self) -> Index {
+        self.kv.floor()
+    }
+
+    /// Returns the last index at which the instances of a service, their nodes or their checks may have changed.
+    pub(crate) fn service_changed(&self, name: &str) -> Index {
+        self.catalog.changed_at(&CatalogTopic::Health(Name::of(name)))
+    }
+
+    /// Returns the current catalog, in O(1).
+    pub(crate) fn catalog_version(&self) -> Arc<CatalogVersion> {
+        Arc::new(CatalogVersion(self.catalog.clone()))
+    }
+}

@@ -1,0 +1,95 @@
+//! The state of one client's change stream: which call comes next, and which bytes its reply becomes.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use lictor_core::api::{Call, Error, Reply, Request, Response};
+
+use crate::body_writer::Room;
+use crate::endpoints::changes;
+use crate::question::Question;
+use crate::response::{self, HttpResponse};
+
+/// The pause after a read that an overloaded agent refused.
+const BUSY_PAUSE: Duration = Duration::from_secs(1);
+/// The number of consecutive refusals that a stream outlasts.
+const BUSY_RETRIES: u32 = 5;
+
+/// A change stream (`/v1/changes`).
+///
+/// Until the stream [is finished](Self::is_finished), make its [`call`](Self::call), pass the reply to
+/// [`handle_reply`](Self::handle_reply), send the bytes, and wait for the [`pause`](Self::pause). Make the next call only when the
+/// client has accepted the bytes. A slow client then falls behind instead of filling a buffer.
+#[derive(Clone, Debug)]
+pub struct ChangeStream {
+    /// The next read.
+    question: Question,
+    has_started: bool,
+    is_finished: bool,
+    /// The number of consecutive reads that were refused because of overload.
+    refusals: u32,
+}
+
+impl ChangeStream {
+    /// The maximum size of the request body, which lists the selectors.
+    pub const BODY_BYTES: usize = 4 << 20;
+
+    /// Returns the stream that a question opens; `None` for the questions of other endpoints.
+    #[must_use]
+    #[inline]
+    pub fn new(question: &Question) -> Option<Self> {
+        matches!(question.call.request, Request::Changes(_)).then(|| Self {
+            question: question.clone(),
+            has_started: false,
+            is_finished: false,
+            refusals: 0,
+        })
+    }
+
+    /// Returns the media type of the response.
+    #[must_use]
+    pub const fn content_type(&self) -> &'static str {
+        changes::content_type(self.question.shape)
+    }
+
+    /// Returns the next call to the agent.
+    #[must_use]
+    pub fn call(&self) -> Call {
+        self.question.call.clone()
+    }
+
+    /// Handles the reply to the last call, and returns whole events to send. The bytes are empty if the call is to be retried.
+    ///
+    /// # Errors
+    /// Returns the HTTP response if the first call failed. A later failure becomes the last event.
+    pub fn handle_reply(&mut self, reply: Reply) -> Result<Bytes, Box<HttpResponse>> {
+        if let (Ok(Response::Changes(read)), Request::Changes(request)) = (&reply, &mut self.question.call.request) {
+            request.continue_after(&read.value, request.read.wait.unwrap_or(changes::HEARTBEAT));
+            (self.has_started, self.refusals) = (true, 0);
+            return Ok(self.question.convert(&reply, Room::Any).into_body());
+        }
+        let error = reply.err().unwrap_or(Error::NoAnswer);
+        if self.has_started && matches!(error, Error::Busy { .. }) && self.refusals < BUSY_RETRIES {
+            self.refusals += 1;
+            return Ok(Bytes::new());
+        }
+        self.is_finished = true;
+        if self.has_started {
+            Ok(changes::failure(&error, self.question.shape))
+        } else {
+            Err(Box::new(response::failed(&error)))
+        }
+    }
+
+    /// Returns how long to wait before the next call.
+    #[must_use]
+    pub const fn pause(&self) -> Duration {
+        if self.refusals > 0 { BUSY_PAUSE } else { Duration::ZERO }
+    }
+
+    /// Returns whether the stream has failed, so that no call follows.
+    #[must_use]
+    pub const fn is_finished(&self) -> bool {
+        self.is_finished
+    }
+}

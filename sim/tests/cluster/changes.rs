@@ -1,0 +1,103 @@
+//! Change streams across agents and leaders.
+
+use lictor_core::api::changes::{Batch, EventKind, Position, Request, ResetReason, Selection};
+use lictor_core::api::{Consistency, Reply, Response, kv};
+use lictor_core::id::Index;
+use lictor_sim::Cluster;
+use lictor_sim::cluster::client;
+
+use crate::support::{ClusterExt as _, DONE, SECOND, three_servers};
+
+fn stream(consistency: Consistency, position: Option<Position>) -> Request {
+    Request::new(Selection::new(Vec::new(), vec!["app/".into()], &[]).unwrap(), position, consistency)
+}
+
+/// Returns three servers that all have the key `app/a`.
+fn cluster(seed: u64) -> Cluster {
+    let mut cluster = three_servers(seed);
+    cluster.run(SECOND * 5);
+    cluster.put("app/a", "1").unwrap();
+    cluster.run(SECOND);
+    cluster
+}
+
+/// Advances a stream by a reply, and returns the batch.
+fn accept(stream: &mut Request, reply: Reply) -> Batch {
+    let Ok(Response::Changes(read)) = reply else { panic!("no batch: {reply:?}") };
+    stream.continue_after(&read.value, SECOND * 10);
+    *read.value
+}
+
+fn next(cluster: &mut Cluster, host: u64, stream: &mut Request) -> Batch {
+    let reply = cluster.ask(host, stream.clone());
+    accept(stream, reply)
+}
+
+fn kinds(batch: &Batch) -> Vec<EventKind> {
+    batch.events.iter().map(|event| event.kind).collect()
+}
+
+#[test]
+fn stream_at_a_client_agent_wakes_only_for_its_keys() {
+    let mut cluster = cluster(1);
+    cluster.start(client(4));
+    cluster.join(4, 1);
+    cluster.run(SECOND * 5);
+    let mut stream = stream(Consistency::Default, None);
+    assert_eq!(kinds(&next(&mut cluster, 4, &mut stream)), [EventKind::State]);
+
+    let call = cluster.call(4, stream.clone());
+    cluster.put("other", "1").unwrap();
+    cluster.run(SECOND * 3);
+    assert!(cluster.is_open(call));
+    assert_eq!(cluster.ask(1, kv::Request::Delete { key: "app/a".into(), cas: None }), DONE);
+    let batch = accept(&mut stream, cluster.wait_for_reply(call));
+    assert_eq!(kinds(&batch), [EventKind::Change]);
+    assert_eq!(batch.events[0].deleted, ["app/a"]);
+}
+
+#[test]
+fn heartbeat_advances_an_idle_stream() {
+    let mut cluster = cluster(2);
+    let (host, mut stream) = (cluster.follower(), stream(Consistency::Default, None));
+    let start = next(&mut cluster, host, &mut stream).position.index();
+    cluster.put("other", "1").unwrap();
+    let heartbeat = next(&mut cluster, host, &mut stream);
+    assert!(heartbeat.events.is_empty() && heartbeat.position.index() > start);
+}
+
+#[test]
+fn new_leader_merges_the_changes_that_its_journal_lacks() {
+    let mut cluster = cluster(3);
+    let (old, mut stream) = (cluster.run_until_leader(), stream(Consistency::Default, None));
+    next(&mut cluster, old, &mut stream);
+    cluster.put("app/a", "2").unwrap();
+    cluster.put("app/b", "3").unwrap();
+    cluster.power_off(old);
+    let new = cluster.run_until_leader();
+    let batch = next(&mut cluster, new, &mut stream);
+    assert_eq!((kinds(&batch), batch.events[0].entries.len()), (vec![EventKind::Merged], 2));
+}
+
+#[test]
+fn lagging_server_never_moves_a_stale_stream_back() {
+    let mut cluster = cluster(4);
+    let (leader, lagging) = (cluster.run_until_leader(), cluster.follower());
+    cluster.isolate(lagging);
+    assert_eq!(cluster.put_at(leader, "app/a", "2"), DONE);
+    let mut stream = stream(Consistency::Stale, None);
+    let seen = next(&mut cluster, leader, &mut stream).position.index();
+
+    assert!(cluster.ask(lagging, stream.clone()).is_err());
+    cluster.heal();
+    cluster.run(SECOND * 10);
+    let batch = next(&mut cluster, lagging, &mut stream);
+    assert!(batch.events.is_empty() && batch.position.index() >= seen);
+}
+
+#[test]
+fn index_of_another_cluster_resets_a_stale_stream() {
+    let mut cluster = cluster(5);
+    let (host, mut stream) = (cluster.follower(), stream(Consistency::Stale, Some(Position::of_index(Index(1 << 40)))));
+    assert_eq!(kinds(&next(&mut cluster, host, &mut stream)), [EventKind::Reset(ResetReason::UnknownIndex)]);
+}
