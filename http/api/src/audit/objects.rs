@@ -157,6 +157,10 @@ pub(super) fn of_request(request: &Request) -> Vec<Object> {
             named([("server", peer)])
         }
         Request::Operator(operator::Request::TransferLeader { to: Some(id) }) => named([("server", &id.0.to_string())]),
+        Request::Changes(request) => {
+            let keys = request.selection.key_names().map(|name| Object::new("key-or-prefix", name));
+            keys.chain(request.selection.services().iter().map(|name| Object::new("service", name))).collect()
+        }
         Request::Exec(request) => named([("prefix", request.prefix())]),
         Request::Agent(request) => of_agent(request),
         Request::Acl(acl::Request::Change(change)) => of_acl_change(change),
