@@ -1,5 +1,7 @@
 //! `lictor watch`: prints changes or passes them to a command.
 
+mod changes;
+
 use std::process::ExitCode;
 
 use api_client::http::Method;
@@ -11,7 +13,6 @@ use lictor_runtime::guard::Guard;
 
 use crate::client::{self, Client, Error, Options};
 use crate::error::{self, CommandError};
-use crate::format::JsonOnly;
 use crate::help;
 use crate::signals::{ENDING, Signals};
 
@@ -23,28 +24,39 @@ use crate::signals::{ENDING, Signals};
                   JSON on its standard input, and the index in the environment variable CONSUL_INDEX. If no command\n\
                   is given, the current value is printed once.\n\n    \
                   $ lictor watch -type=key -key=config/web ./reload.sh\n    \
-                  $ lictor watch -type=service -service=web -passingonly=true"
+                  $ lictor watch -type=service -service=web -passingonly=true\n\n\
+                  With -changes, prints the current state of any number of keys, prefixes and services, and then\n\
+                  each change until interrupted.\n\n    \
+                  $ lictor watch -changes -prefix=config/ -key=leader -service=web"
 )]
 pub(crate) struct Args {
     #[command(flatten)]
     client: Options,
-    #[command(flatten)]
-    _format: JsonOnly,
-    /// Key to watch. Requires -type=key.
-    #[arg(long, value_name = "key", default_value = "")]
-    key: String,
+    /// Print the current state and then each change of the given keys, prefixes and services.
+    #[arg(long)]
+    changes: bool,
+    /// Resume after this cursor, which -format=json prints with each update. Requires -changes.
+    #[arg(long, value_name = "cursor")]
+    cursor: Option<String>,
+    /// Output format: json, or with -changes also pretty. [default: pretty with -changes, otherwise json]
+    #[arg(long, value_name = "format", value_parser = ["pretty", "json"])]
+    format: Option<String>,
+    /// Key to watch. Requires -type=key or -changes. Can be specified multiple times with -changes.
+    #[arg(long, value_name = "key", action = ArgAction::Append)]
+    key: Vec<String>,
     /// Event name to watch. Requires -type=event. [default: all events]
     #[arg(long, value_name = "name", default_value = "")]
     name: String,
     /// Set to true to watch passing instances only. Requires -type=service.
     #[arg(long, value_name = "bool", default_value = "")]
     passingonly: String,
-    /// Key prefix to watch. Requires -type=keyprefix.
-    #[arg(long, value_name = "prefix", default_value = "")]
-    prefix: String,
-    /// Service to watch. Required for -type=service, and optional for -type=checks.
-    #[arg(long, value_name = "name", default_value = "")]
-    service: String,
+    /// Key prefix to watch. Requires -type=keyprefix or -changes. Can be specified multiple times with -changes.
+    #[arg(long, value_name = "prefix", action = ArgAction::Append)]
+    prefix: Vec<String>,
+    /// Service to watch. Required for -type=service, and optional for -type=checks. Can be specified multiple times with
+    /// -changes.
+    #[arg(long, value_name = "name", action = ArgAction::Append)]
+    service: Vec<String>,
     /// Run the command in a shell. [default: true]
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     shell: Option<bool>,
@@ -63,10 +75,41 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> ExitCode {
-    error::status(plan(args).and_then(|watch| {
-        let runtime = client::runtime().map_err(|error| failed(&error))?;
-        runtime.block_on(watch.run())
-    }))
+    error::status(if args.changes { follow_changes(args) } else { plan(args).and_then(|it| until_signal(it.watch())) })
+}
+
+/// Runs a watch until it ends or a signal stops it.
+fn until_signal(watch: impl Future<Output = Result<(), CommandError>>) -> Result<(), CommandError> {
+    client::runtime().map_err(|error| failed(&error))?.block_on(async {
+        let failed = |error| CommandError(format!("Error watching: {error}"));
+        let mut signals = Signals::new(&client::not_ignored(&ENDING)).map_err(failed)?;
+        tokio::select! {
+            done = watch => done,
+            // Stopping a watch is its regular end.
+            _ = signals.next() => Ok(()),
+        }
+    })
+}
+
+fn follow_changes(args: Args) -> Result<(), CommandError> {
+    let unused = [
+        ("-type", !args.r#type.is_empty()),
+        ("-name", !args.name.is_empty()),
+        ("-passingonly", !args.passingonly.is_empty()),
+        ("-shell", args.shell.is_some()),
+        ("-state", !args.state.is_empty()),
+        ("-tag", !args.tag.is_empty()),
+        ("a handler command", !args.command.is_empty()),
+    ];
+    if let Some((what, _)) = unused.into_iter().find(|(_, is_given)| *is_given) {
+        return Err(CommandError::error(format_args!(
+            "-changes cannot be combined with {what}: select data with -key, -prefix and -service, and read the output"
+        )));
+    }
+    let selection =
+        changes::Selection { keys: args.key, prefixes: args.prefix, services: args.service, cursor: args.cursor };
+    let stream = selection.open(&Client::new(args.client).map_err(|error| failed(&error))?)?;
+    until_signal(changes::print(stream, args.format.as_deref() == Some("json")))
 }
 
 /// Validated options.
@@ -81,16 +124,20 @@ fn failed(error: &Error) -> CommandError {
 }
 
 fn plan(args: Args) -> Result<Watch, CommandError> {
+    if args.cursor.is_some() || args.format.as_deref() == Some("pretty") {
+        return Err(CommandError::error("-cursor and -format=pretty require -changes"));
+    }
+    let last = |mut values: Vec<String>| values.pop().unwrap_or_default();
     let Args { client, key, name, passingonly, prefix, service, shell, state, tag, r#type, command, .. } = args;
     if r#type.is_empty() {
         return Err(help::after("Watch type must be specified", &["watch"]));
     }
     let words = SubjectOptions {
-        key,
+        key: last(key),
         name,
         passing_only: passingonly,
-        prefix,
-        service,
+        prefix: last(prefix),
+        service: last(service),
         stale: client.is_stale(),
         state,
         tags: tag,
@@ -102,16 +149,6 @@ fn plan(args: Args) -> Result<Watch, CommandError> {
 }
 
 impl Watch {
-    async fn run(self) -> Result<(), CommandError> {
-        let failed = |error| CommandError(format!("Error watching: {error}"));
-        let mut signals = Signals::new(&client::not_ignored(&ENDING)).map_err(failed)?;
-        tokio::select! {
-            done = self.watch() => done,
-            // Stopping a watch is its regular end.
-            _ = signals.next() => Ok(()),
-        }
-    }
-
     async fn watch(self) -> Result<(), CommandError> {
         let client = self.client.api();
         // Unlike later failures, an agent that is unreachable at the start ends the command.

@@ -121,6 +121,11 @@ impl Client {
         self.settings.stale_reads
     }
 
+    /// Returns the limit for a response that is read into memory.
+    pub(crate) fn max_response_bytes(&self) -> usize {
+        self.settings.max_response_bytes
+    }
+
     /// Returns the time on the transport's monotonic clock.
     #[must_use]
     pub fn now(&self) -> Duration {

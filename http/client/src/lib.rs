@@ -28,6 +28,7 @@
 //! - [`Client`] provides the [`endpoints`] for keys, transactions, sessions, the catalog, health, events, the agent,
 //!   ACLs and operator tasks.
 //! - Every read returns a [`Query`]. Await it to get the value, or turn it into a blocking query or a [`Watch`].
+//! - [`Client::changes`] follows many keys and services on one connection, and can keep a local copy of them.
 //! - The [`lock`] module has locks and semaphores that interoperate with Consul's.
 //! - [`Error::may_have_been_applied`] returns whether a failed write may still have taken effect.
 //!
@@ -35,6 +36,7 @@
 //! of nondeterminism. The same code therefore runs in production and in the simulator. The default feature `hyper`
 //! provides the transport for real networks.
 
+pub mod changes;
 mod client;
 pub mod endpoints;
 mod error;

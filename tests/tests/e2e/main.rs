@@ -64,4 +64,5 @@ mod ui_browser;
 mod ui_overview;
 mod upgrade;
 mod wan;
+mod watch_changes;
 mod watches;

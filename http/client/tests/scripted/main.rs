@@ -1,5 +1,6 @@
 //! Tests of the client over a scripted transport, on tokio's paused clock.
 
+mod changes;
 mod locks;
 mod requests;
 mod script;

@@ -14,6 +14,8 @@ use tokio::time::Instant;
 pub(crate) enum Reply {
     /// A response with a status, an index and a body.
     Response(u16, u64, String),
+    /// A change stream that ends after these lines. Each byte arrives as a chunk of its own.
+    Events(String),
     Unreachable,
     Interrupted,
 }
@@ -69,6 +71,11 @@ impl Transport for Script {
                 Some((_, Reply::Response(status, index, body))) => {
                     let response = Response::builder().status(status).header("x-consul-index", index);
                     Ok(response.body(Bytes::from(body).into()).unwrap())
+                }
+                Some((_, Reply::Events(lines))) => {
+                    let chunks = lines.into_bytes().into_iter().map(|byte| Ok(Bytes::from(vec![byte])));
+                    let response = Response::builder().header("content-type", "application/x-ndjson");
+                    Ok(response.body(Body::from_stream(futures_util::stream::iter(chunks))).unwrap())
                 }
                 Some((_, Reply::Unreachable)) => Err(TransportError::unreachable("refused")),
                 Some((_, Reply::Interrupted)) => Err(TransportError::interrupted("reset")),

@@ -1,0 +1,120 @@
+//! One connection of a change stream: the request, and the events in its response.
+
+use std::time::Duration;
+
+use bytes::BytesMut;
+use http::header::CONTENT_TYPE;
+use http::{Method, StatusCode};
+use lictor_api::types::ChangeEvent;
+
+use super::Subscription;
+use crate::client::{Client, Request, decode};
+use crate::error::{Error, Result};
+use crate::query::Consistency;
+use crate::transport::{Body, TransportError};
+
+/// The largest size of the selectors that is sent in the URL. More selectors go into the body of a POST.
+const MAX_QUERY_BYTES: usize = 2 << 10;
+/// The limit for the body of an error response.
+const MAX_ERROR_BYTES: usize = 1 << 20;
+/// The silence, beyond three heartbeat intervals, after which a connection counts as dead.
+const GRACE: Duration = Duration::from_secs(10);
+
+/// An open stream.
+#[derive(Debug)]
+pub(super) struct Connection {
+    client: Client,
+    body: Body,
+    /// The received bytes that have not been returned as events.
+    buffer: BytesMut,
+    /// The length of the start of `buffer` that is known to have no line feed.
+    scanned: usize,
+    /// The bytes received since the last complete unit.
+    unit_bytes: usize,
+    max_silence: Duration,
+    /// The start of the current wait for a chunk. It outlives a dropped future, so that cancellation cannot hide a silence.
+    waiting_since: Option<Duration>,
+}
+
+impl Connection {
+    /// Opens a stream at the agent of `client`. Fails if the agent refuses the request or has no change streams.
+    pub(super) async fn open(client: Client, subscription: &Subscription, cursor: Option<&str>) -> Result<Self> {
+        let max_silence = subscription.heartbeat.saturating_mul(3).saturating_add(GRACE);
+        let body = client.timeout(max_silence, response_body(request(&client, subscription, cursor))).await;
+        let body = body.ok_or(Error::Timeout(max_silence))??;
+        Ok(Self { client, body, buffer: BytesMut::new(), scanned: 0, unit_bytes: 0, max_silence, waiting_since: None })
+    }
+
+    /// Returns the next event. The end of the response is an error, because a stream has no regular end.
+    pub(super) async fn next_event(&mut self) -> Result<ChangeEvent> {
+        loop {
+            let end = self.buffer[self.scanned..].iter().position(|byte| *byte == b'\n');
+            let length = end.map_or(self.buffer.len(), |end| self.scanned + end + 1);
+            let limit = self.client.max_response_bytes();
+            if self.unit_bytes.saturating_add(length) > limit {
+                return Err(Error::Decode(format!(
+                    "an update of the change stream is larger than the limit of {limit} bytes: select less data, or \
+                     raise the limit with Client::with_max_response_bytes"
+                )));
+            }
+            if end.is_none() {
+                self.scanned = length;
+                self.receive().await?;
+                continue;
+            }
+            self.scanned = 0;
+            let event: ChangeEvent = decode(&self.buffer.split_to(length))?;
+            self.unit_bytes = if event.more { self.unit_bytes + length } else { 0 };
+            return Ok(event);
+        }
+    }
+
+    /// Appends the next chunk to the buffer.
+    async fn receive(&mut self) -> Result<()> {
+        let now = self.client.now();
+        let waited = now.saturating_sub(*self.waiting_since.get_or_insert(now));
+        let chunk = self.client.timeout(self.max_silence.saturating_sub(waited), self.body.chunk()).await;
+        let chunk = chunk.ok_or(Error::Timeout(self.max_silence))??;
+        self.waiting_since = None;
+        self.buffer.extend_from_slice(&chunk.ok_or_else(|| TransportError::interrupted("the agent closed the stream"))?);
+        Ok(())
+    }
+}
+
+fn request(client: &Client, subscription: &Subscription, cursor: Option<&str>) -> Request {
+    let selectors = &subscription.selectors;
+    let params = [("key", &selectors.keys), ("prefix", &selectors.prefixes), ("service", &selectors.services)];
+    let params = params.into_iter().flat_map(|(name, values)| values.iter().map(move |value| (name, value)));
+    // A GET also passes proxies and agents that restrict writes.
+    let request = if params.clone().map(|(name, value)| name.len() + value.len()).sum::<usize>() <= MAX_QUERY_BYTES {
+        params.fold(client.request(Method::GET, "changes"), |request, (name, value)| request.param(name, value))
+    } else {
+        client.request(Method::POST, "changes").json(selectors)
+    };
+    let request = match subscription.consistency {
+        Consistency::Default => request,
+        Consistency::Consistent => request.param("consistent", ""),
+        Consistency::Stale => request.param("stale", ""),
+    };
+    request
+        .param("heartbeat", format_args!("{}ms", subscription.heartbeat.as_millis()))
+        .param_unless_empty("cursor", cursor.unwrap_or_default())
+}
+
+/// Sends the request, and returns the body if the response is a change stream.
+async fn response_body(request: Request) -> Result<Body> {
+    let (head, body) = request.stream().await?.into_parts();
+    let is_stream = head.headers.get(CONTENT_TYPE).is_some_and(|it| it.as_bytes().starts_with(b"application/x-ndjson"));
+    match head.status {
+        StatusCode::OK if is_stream => Ok(body),
+        StatusCode::OK | StatusCode::NOT_FOUND => Err(Error::Unsupported(
+            "the agent has no change streams (/v1/changes), so it runs Consul or an older Lictor: upgrade the agent, or \
+             use a watch with blocking queries"
+                .to_owned(),
+        )),
+        status => {
+            let text = String::from_utf8_lossy(&body.collect(MAX_ERROR_BYTES).await?).trim_end().to_owned();
+            Err(Error::Status { status, text })
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! A change stream that outlives its connections.
+
+use std::time::Duration;
+
+use http::StatusCode;
+use lictor_api::types::ChangeEvent;
+
+use super::Subscription;
+use super::connection::Connection;
+use super::update::{Unit, Update, UpdateKind};
+use crate::error::{Error, Result};
+
+/// The delay after the first failure. It doubles with each consecutive failure.
+const FIRST_DELAY: Duration = Duration::from_millis(100);
+/// The longest delay after a failure.
+const MAX_DELAY: Duration = Duration::from_secs(10);
+
+/// A sequence of [`Update`]s that resumes after any failure. See [`Subscription::stream`].
+#[derive(Debug)]
+#[must_use = "a stream does nothing until `next` is awaited"]
+pub struct ChangeStream {
+    subscription: Subscription,
+    /// The position in `subscription.agents` of the current agent.
+    agent: usize,
+    connection: Option<Connection>,
+    /// The events of an incomplete update.
+    unit: Option<Unit>,
+    cursor: Option<String>,
+    index: Option<u64>,
+    /// The number of consecutive failures.
+    failures: u32,
+    /// The earliest time of the next connection, on the clock of the current agent's client.
+    resume_at: Duration,
+}
+
+impl ChangeStream {
+    pub(super) const fn new(subscription: Subscription, cursor: Option<String>) -> Self {
+        let resume_at = Duration::ZERO;
+        Self { subscription, agent: 0, connection: None, unit: None, cursor, index: None, failures: 0, resume_at }
+    }
+
+    /// Returns the position after the last update or heartbeat, for [`Subscription::resume`].
+    #[must_use]
+    pub fn cursor(&self) -> Option<&str> {
+        self.cursor.as_deref()
+    }
+
+    /// Returns the index of the last update or heartbeat, or `None` if no agent has answered yet.
+    #[must_use]
+    pub const fn index(&self) -> Option<u64> {
+        self.index
+    }
+
+    /// Returns the backoff that follows the last failure: 100 ms, 200 ms, 400 ms and so on, up to 10 seconds.
+    #[must_use]
+    pub fn retry_delay(&self) -> Duration {
+        let Some(doublings) = self.failures.checked_sub(1) else { return Duration::ZERO };
+        FIRST_DELAY.saturating_mul(2_u32.saturating_pow(doublings)).min(MAX_DELAY)
+    }
+
+    /// Waits for the next update. Dropping the future loses no update.
+    ///
+    /// After an error the stream remains usable: the next call waits for [`retry_delay`](Self::retry_delay) and resumes at the
+    /// next agent. [`Error::is_transient`] returns whether that is likely to help.
+    pub async fn next(&mut self) -> Result<Update> {
+        let update = self.receive().await;
+        if update.is_err() {
+            (self.connection, self.unit) = (None, None);
+            self.failures = self.failures.saturating_add(1);
+            self.agent = (self.agent + 1) % self.subscription.agents.len();
+            self.resume_at = self.subscription.agents[self.agent].now() + self.retry_delay();
+        }
+        update
+    }
+
+    async fn receive(&mut self) -> Result<Update> {
+        loop {
+            let Some(connection) = &mut self.connection else {
+                let client = self.subscription.agents[self.agent].clone();
+                let delay = self.resume_at.saturating_sub(client.now());
+                if !delay.is_zero() {
+                    client.sleep(delay).await;
+                }
+                self.connection = Some(Connection::open(client, &self.subscription, self.cursor.as_deref()).await?);
+                continue;
+            };
+            let event = connection.next_event().await?;
+            if let Some(update) = self.handle(event)? {
+                return Ok(update);
+            }
+        }
+    }
+
+    /// Returns the update that an event completes, if any.
+    fn handle(&mut self, mut event: ChangeEvent) -> Result<Option<Update>> {
+        let mut unit = match (event.kind.as_str(), self.unit.take()) {
+            (ChangeEvent::STATE, _) => Unit::new(UpdateKind::State),
+            (ChangeEvent::RESET, _) => Unit::new(UpdateKind::Reset { reason: event.reason.clone() }),
+            (ChangeEvent::CHANGE, None) if self.cursor.is_some() => Unit::new(UpdateKind::Change),
+            (ChangeEvent::PART, Some(unit)) => unit,
+            (ChangeEvent::HEARTBEAT, unit) => {
+                if unit.is_none() && self.cursor.is_some() && event.cursor.is_some() {
+                    (self.index, self.cursor, self.failures) = (event.index, event.cursor, 0);
+                }
+                self.unit = unit;
+                return Ok(None);
+            }
+            (ChangeEvent::ERROR, _) => {
+                let status = event.status.and_then(|status| StatusCode::from_u16(status).ok());
+                return Err(Error::Status { status: status.unwrap_or(StatusCode::BAD_GATEWAY), text: event.error });
+            }
+            // Skipping the event could leave a gap.
+            (kind, _) => return Err(Error::Decode(format!("the change stream has an unexpected {kind:?} event"))),
+        };
+        let (has_more, position) = (event.more, event.index.zip(event.cursor.take()));
+        unit.add(event);
+        if has_more {
+            self.unit = Some(unit);
+            return Ok(None);
+        }
+        let missing = || Error::Decode("an update of the change stream has no index or cursor".to_owned());
+        let (index, cursor) = position.ok_or_else(missing)?;
+        (self.index, self.cursor, self.failures) = (Some(index), Some(cursor.clone()), 0);
+        Ok(Some(unit.finish(index, cursor)))
+    }
+}
