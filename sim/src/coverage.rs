@@ -82,6 +82,7 @@ pub fn missing(scenario: ScenarioName, stats: &Stats) -> Vec<String> {
         "acl" => counts.extend(["tokens", "filters"].map(|group| (group, stats.group(group)))),
         "archives" => counts.push(("archives", stats.group("archives"))),
         "history" => counts.push(("history", stats.group("history"))),
+        "changes" => counts.push(("changes", stats.group("changes"))),
         "imports" => counts.push(("imports", stats.group("imports"))),
         "acl-admin" => counts.extend(["acl records", "agent tokens"].map(|group| (group, stats.group(group)))),
         "login" => counts.push(("login", stats.group("login"))),

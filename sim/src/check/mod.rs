@@ -8,6 +8,7 @@ pub(crate) mod access;
 pub(crate) mod budget;
 pub(crate) mod catalog;
 pub(crate) mod catch_up;
+pub(crate) mod changes;
 pub(crate) mod dns;
 pub(crate) mod elections;
 pub(crate) mod events;

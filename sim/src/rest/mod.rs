@@ -22,6 +22,13 @@ use crate::{require, violation};
 pub(crate) use request::Draft;
 pub(crate) use response::{body_of, header};
 
+/// Translates a request as the agent with this configuration would.
+pub(crate) fn translate(config: &Config, request: http::Request<Bytes>) -> Translation {
+    let mut options = Options::new(&config.datacenter);
+    options.acl_datacenter.clone_from(&config.acl.datacenter);
+    Api::new(options).translate(request, Peer::local())
+}
+
 /// A translated request that waits for the agent's reply.
 #[derive(Debug)]
 pub(crate) struct Exchange {
@@ -39,9 +46,7 @@ impl Exchange {
     /// Fails if the translation rejects the request. Workloads send only valid requests.
     pub(crate) fn new(config: &Config, draft: Draft) -> Result<Self, String> {
         let (line, is_raw) = (draft.line(), draft.has("raw"));
-        let mut options = Options::new(&config.datacenter);
-        options.acl_datacenter.clone_from(&config.acl.datacenter);
-        match Api::new(options).translate(draft.finish(), Peer::local()) {
+        match translate(config, draft.finish()) {
             Translation::Ask(question) => Ok(Self { line, is_raw, question }),
             other => Err(violation!(
                 "http/valid-request-accepted",

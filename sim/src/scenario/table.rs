@@ -5,7 +5,7 @@ use super::{ClientAgents, Scenario};
 const QUICK: &[u32] = &[1, 1, 1, 2, 3, 5];
 
 /// All scenarios.
-pub const SCENARIOS: [Scenario; 28] = [
+pub const SCENARIOS: [Scenario; 29] = [
     Scenario {
         name: "kv",
         about: "key-value clients on a fixed set of servers, with host, network and disk faults",
@@ -285,6 +285,22 @@ pub const SCENARIOS: [Scenario; 28] = [
         small_in: Some(2),
         piece_bytes: 300,
         workloads: &["archives"],
+    },
+    Scenario {
+        name: "changes",
+        about: "readers that mirror keys and services through change streams, across broken connections, restores and \
+                changes of their permissions",
+        servers: &[1, 2, 3, 3, 3, 5],
+        datacenters: &[1],
+        client_agents: ClientAgents::Few,
+        multipliers: &[1, 2, 3, 5],
+        clients: (0, 0),
+        deletes_trees: false,
+        fault_ms: (10_000, 25_000),
+        long_ms: None,
+        small_in: Some(3),
+        piece_bytes: 2_000,
+        workloads: &["archives", "changes"],
     },
     Scenario {
         name: "imports",

@@ -10,6 +10,7 @@ pub mod administrator;
 mod agent_tokens;
 pub mod archives;
 mod cache_limits;
+mod changes;
 mod checks;
 pub mod copies;
 pub mod exec;
@@ -71,7 +72,7 @@ pub struct Kind {
 }
 
 /// All kinds of workloads that can be drawn and read. Clients of the key-value store are part of every plan.
-pub const KINDS: [&Kind; 32] = [
+pub const KINDS: [&Kind; 33] = [
     &operator::KIND,
     &registrations::KIND,
     &locks::KIND,
@@ -100,6 +101,7 @@ pub const KINDS: [&Kind; 32] = [
     &recipes::KIND,
     &filters::KIND,
     &checks::KIND,
+    &changes::KIND,
     &text::KIND,
     &login::KIND,
     &history::KIND,

@@ -1,0 +1,89 @@
+//! The selectors of the readers, and the writes that change the selected data.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lictor_core::api::catalog::{self, Check, Deregistration, Node, Registration, Service};
+use lictor_core::api::kv::{self, PutMode};
+use lictor_core::api::txn::{self, CatalogOp, CatalogVerb, KvOp, Op, Record, Verb};
+use lictor_core::api::{ReadOptions, Request};
+use lictor_core::id::Index;
+use lictor_core::rng::Rng;
+
+use crate::check::changes::Selectors;
+use crate::kernel::rng::RngExt as _;
+
+const KEYS: [&str; 9] =
+    ["fed/a/0", "fed/a/1", "fed/a/2", "fed/a/2/deep", "fed/b/0", "fed/b/1", "fed/b/10", "fed/c", "unfed"];
+const PREFIXES: [&str; 5] = ["fed/", "fed/a/", "fed/a/2", "fed/b/", "fed/b/1"];
+const SERVICES: [&str; 2] = ["fed-web", "fed-db"];
+const NODES: [&str; 3] = ["ext-fed-a1", "ext-fed-a2", "ext-fed-b"];
+/// The IDs of instances. An instance moves to the other service when it is registered again under that name.
+const IDS: [&str; 2] = ["i1", "i2"];
+const NODE_CHECK: &str = "fed-node";
+
+/// Draws selectors, which may overlap. They are never empty.
+pub(super) fn draw_selectors(rng: &mut Rng) -> Selectors {
+    let mut some = |names: &[&str], percent| -> Vec<String> {
+        names.iter().filter(|_| rng.percent(percent)).map(|name| (*name).to_owned()).collect()
+    };
+    let mut selectors = Selectors { keys: some(&KEYS, 20), prefixes: some(&PREFIXES, 30), services: some(&SERVICES, 60) };
+    if selectors == Selectors::default() {
+        selectors.prefixes.push(PREFIXES[0].to_owned());
+    }
+    selectors
+}
+
+/// Draws a write. `serial` makes its values unique.
+pub(super) fn draw(rng: &mut Rng, serial: u64) -> Request {
+    let (key, value) = (Bytes::from(*rng.pick(&KEYS)), Bytes::from(format!("value number {serial}")));
+    match rng.below(20) {
+        0..5 => kv::Request::Put { key, value, flags: rng.below(2), mode: PutMode::Set }.into(),
+        5..7 => kv::Request::Delete { key, cas: None }.into(),
+        7 => kv::Request::DeleteTree { prefix: Bytes::from(*rng.pick(&PREFIXES)) }.into(),
+        8..13 => {
+            let mut ops: Vec<Op> = (0..rng.between(2, 5)).map(|_| draw_op(rng, &value).into()).collect();
+            if rng.one_in(4) {
+                let record = Record::Service(Arc::new(draw_service(rng, serial)));
+                ops.push(CatalogOp { verb: CatalogVerb::Set, record }.into());
+            }
+            txn::Request { ops, read: ReadOptions::default() }.into()
+        }
+        13..18 => catalog::Request::Register(Box::new(draw_registration(rng, serial))).into(),
+        _ => {
+            let mut what = Deregistration { node: (*rng.pick(&NODES)).to_owned(), ..Deregistration::default() };
+            match rng.below(4) {
+                0 => {}
+                1 => NODE_CHECK.clone_into(&mut what.check_id),
+                _ => (*rng.pick(&IDS)).clone_into(&mut what.service_id),
+            }
+            catalog::Request::Deregister(what).into()
+        }
+    }
+}
+
+fn draw_op(rng: &mut Rng, value: &Bytes) -> KvOp {
+    let (verb, key) = match rng.below(10) {
+        0 => (Verb::DeleteTree, *rng.pick(&PREFIXES)),
+        1..3 => (Verb::Delete, *rng.pick(&KEYS)),
+        _ => (Verb::Set, *rng.pick(&KEYS)),
+    };
+    KvOp { verb, key: Bytes::from(key), value: value.clone(), flags: 0, index: Index(0), session: String::new() }
+}
+
+fn draw_service(rng: &mut Rng, serial: u64) -> Service {
+    let (node, id, name) = (*rng.pick(&NODES), *rng.pick(&IDS), *rng.pick(&SERVICES));
+    let port = 1 + (serial % 60_000).cast_signed();
+    Service { node: node.to_owned(), id: id.to_owned(), name: name.to_owned(), port, ..Service::default() }
+}
+
+/// Draws an instance with its check, or a change of a node and its check that affects all instances on the node.
+fn draw_registration(rng: &mut Rng, serial: u64) -> Registration {
+    let service = draw_service(rng, serial);
+    let node = Node { name: service.node.clone(), address: format!("192.0.2.{}", rng.between(1, 2)), ..Node::default() };
+    let service = (!rng.one_in(3)).then_some(service);
+    let service_id = service.as_ref().map(|service| service.id.clone()).unwrap_or_default();
+    let id = if service.is_some() { format!("fed-{service_id}") } else { NODE_CHECK.to_owned() };
+    let status = (*rng.pick(&["passing", "warning", "critical"])).to_owned();
+    Registration { node, service, checks: vec![Check { id, service_id, status, ..Check::default() }] }
+}
