@@ -45,7 +45,8 @@ pub(crate) const PERMISSIONS: [Permissions; 5] = [
 impl Permissions {
     /// Returns the rules of a token with these permissions.
     pub(crate) fn rules(&self) -> String {
-        let rule = |resource: &str, name: &str, policy: &str| format!("{resource} {name:?} {{ policy = {policy:?} }}\n");
+        let rule =
+            |resource: &str, name: &str, policy: &str| format!("{resource} {name:?} {{ policy = {policy:?} }}\n");
         rule("key_prefix", self.keys, "read")
             + &rule("key", self.denied_key, "deny")
             + &rule("service_prefix", self.services, "read")
@@ -83,7 +84,8 @@ impl State {
         for node in store.nodes().filter(|node| node.name.starts_with(permissions.nodes)) {
             let is_shown = |name: &String| selectors.services.contains(name) && name.starts_with(permissions.services);
             for service in store.services_of(&node.name).filter(|service| is_shown(&service.name)) {
-                let checks = store.checks_of(&node.name).filter(|it| ["", &service.id].contains(&it.service_id.as_str()));
+                let checks =
+                    store.checks_of(&node.name).filter(|it| ["", &service.id].contains(&it.service_id.as_str()));
                 let checks = checks.map(|check| (check.id.clone(), check.status.clone())).collect();
                 let instance = Instance { node_address: node.address.clone(), port: service.port, checks };
                 state.instances.insert((service.name.clone(), node.name.clone(), service.id.clone()), instance);
@@ -93,7 +95,8 @@ impl State {
     }
 
     fn of_mirror(mirror: &Mirror) -> Self {
-        let keys = mirror.keys("").map(|it| (it.key.clone(), (it.value.clone(), it.flags, it.create_index, it.modify_index)));
+        let keys =
+            mirror.keys("").map(|it| (it.key.clone(), (it.value.clone(), it.flags, it.create_index, it.modify_index)));
         let mut state = Self { keys: keys.collect(), ..Self::default() };
         for name in mirror.services() {
             for held in mirror.instances(name) {

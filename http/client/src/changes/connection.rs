@@ -76,7 +76,8 @@ impl Connection {
         let chunk = self.client.timeout(self.max_silence.saturating_sub(waited), self.body.chunk()).await;
         let chunk = chunk.ok_or(Error::Timeout(self.max_silence))??;
         self.waiting_since = None;
-        self.buffer.extend_from_slice(&chunk.ok_or_else(|| TransportError::interrupted("the agent closed the stream"))?);
+        self.buffer
+            .extend_from_slice(&chunk.ok_or_else(|| TransportError::interrupted("the agent closed the stream"))?);
         Ok(())
     }
 }

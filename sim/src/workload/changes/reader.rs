@@ -120,12 +120,16 @@ impl Reader {
         self.turn.lock().now = world.now().since(Instant::ZERO);
         loop {
             self.turn.lock().wake_at = None;
-            let Poll::Ready((mirror, result)) = self.next.0.as_mut().poll(&mut Context::from_waker(Waker::noop())) else {
+            let Poll::Ready((mirror, result)) = self.next.0.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+            else {
                 break;
             };
             match result {
                 Ok(update) => {
-                    world.log_line(&format!("reader {} applies {:?} at index {}", self.number, update.kind, update.index));
+                    world.log_line(&format!(
+                        "reader {} applies {:?} at index {}",
+                        self.number, update.kind, update.index
+                    ));
                     self.judge.check_update(world, versions, &update, &mirror)?;
                     self.count(world, &update);
                 }

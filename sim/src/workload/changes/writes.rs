@@ -27,7 +27,8 @@ pub(super) fn draw_selectors(rng: &mut Rng) -> Selectors {
     let mut some = |names: &[&str], percent| -> Vec<String> {
         names.iter().filter(|_| rng.percent(percent)).map(|name| (*name).to_owned()).collect()
     };
-    let mut selectors = Selectors { keys: some(&KEYS, 20), prefixes: some(&PREFIXES, 30), services: some(&SERVICES, 60) };
+    let mut selectors =
+        Selectors { keys: some(&KEYS, 20), prefixes: some(&PREFIXES, 30), services: some(&SERVICES, 60) };
     if selectors == Selectors::default() {
         selectors.prefixes.push(PREFIXES[0].to_owned());
     }
@@ -80,7 +81,8 @@ fn draw_service(rng: &mut Rng, serial: u64) -> Service {
 /// Draws an instance with its check, or a change of a node and its check that affects all instances on the node.
 fn draw_registration(rng: &mut Rng, serial: u64) -> Registration {
     let service = draw_service(rng, serial);
-    let node = Node { name: service.node.clone(), address: format!("192.0.2.{}", rng.between(1, 2)), ..Node::default() };
+    let node =
+        Node { name: service.node.clone(), address: format!("192.0.2.{}", rng.between(1, 2)), ..Node::default() };
     let service = (!rng.one_in(3)).then_some(service);
     let service_id = service.as_ref().map(|service| service.id.clone()).unwrap_or_default();
     let id = if service.is_some() { format!("fed-{service_id}") } else { NODE_CHECK.to_owned() };
