@@ -155,7 +155,7 @@ impl Versions {
     }
 
     /// Returns the version at an index, followed by all later ones.
-    fn from_index(&self, index: u64) -> &[Version] {
+    fn starting_at(&self, index: u64) -> &[Version] {
         let next = self.0.partition_point(|version| version.store.visible_index() <= Index(index));
         &self.0[next.saturating_sub(1)..]
     }
@@ -200,7 +200,7 @@ impl Judge {
         mirror: &Mirror,
     ) -> CheckOutcome {
         let (number, index, held) = (self.number, update.index, State::of_mirror(mirror));
-        let later = versions.from_index(index);
+        let later = versions.starting_at(index);
         let expected = |permissions| State::of_store(&later[0].store, &self.selectors, permissions);
         // A server filters a past change with the permissions that the token has when the change is sent.
         let mut candidates = later.iter().filter_map(|version| self.permissions(&version.store));
@@ -222,14 +222,14 @@ impl Judge {
             );
             if update.kind != UpdateKind::Change {
                 require!(
-                    !world.is_calm_since(at) || self.has_cause_for_reset(world, versions.from_index(previous)),
+                    !world.is_calm_since(at) || self.has_cause_for_reset(world, versions.starting_at(previous)),
                     "changes/no-needless-reset",
                     [Entry(Index(index))],
                     "reader {number} received {:?} between the indexes {previous} and {index}, in a fault-free period",
                     update.kind
                 );
             } else if !update.merged {
-                let before = &versions.from_index(index - 1)[0].store;
+                let before = &versions.starting_at(index - 1)[0].store;
                 let is_held = |permissions| State::of_store(before, &self.selectors, permissions) == self.held;
                 require!(
                     is_held(permissions) || self.token.is_some() && PERMISSIONS.iter().any(is_held),
