@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::client::{Client, Error};
 
 /// The maximum number of failing nodes whose services are looked up, and of affected services whose instances are counted.
-const LOOKUPS: usize = 256;
+pub(super) const LOOKUPS: usize = 256;
 
 /// The maximum number of nodes or services that a row names.
 const NAMED: usize = 3;
@@ -25,6 +25,8 @@ pub(super) struct Catalog {
     /// The critical checks, and a copy of each critical node check for every service on that node.
     pub(super) critical: Vec<Check>,
     pub(super) report: Report,
+    /// Whether [`LOOKUPS`] was exceeded, so that a cause may be worse than the report says.
+    pub(super) is_partial: bool,
 }
 
 impl Catalog {
@@ -35,9 +37,9 @@ impl Catalog {
         let in_state = |state: &'static str| client.call(|api| api.health().state(state).stale());
         let (mut critical, warning, unknown) = (in_state(CRITICAL)?, in_state(WARNING)?, in_state(UNKNOWN)?);
         let mut findings = findings(critical.iter().chain(&warning).chain(&unknown));
-        let mut copies = Vec::new();
+        let (nodes, mut copies) = (findings.failing_nodes(), Vec::new());
         // A lookup fails for a name that is not a valid path, such as `..`. The cause is listed all the same.
-        for node in findings.failing_nodes().iter().take(LOOKUPS) {
+        for node in nodes.iter().take(LOOKUPS) {
             let found = client.call(|api| api.catalog().node(node).stale()).ok().flatten().unwrap_or_default();
             let mut names = BTreeSet::new();
             for (id, instance) in found.services.iter().filter(|(_, instance)| instance.service != SERVER_SERVICE) {
@@ -52,13 +54,14 @@ impl Catalog {
                 }));
             }
         }
-        for service in findings.affected_services().iter().take(LOOKUPS) {
+        let affected = findings.affected_services();
+        for service in affected.iter().take(LOOKUPS) {
             if let Ok(instances) = client.call(|api| api.catalog().service(service).stale()) {
                 findings.set_total(service, instances.len());
             }
         }
         critical.extend(copies);
-        Ok(Self { services, critical, report: findings.group() })
+        Ok(Self { services, critical, report: findings.group(), is_partial: nodes.len().max(affected.len()) > LOOKUPS })
     }
 
     /// Returns the table row of a cause: its severity, subject, effect and reason.

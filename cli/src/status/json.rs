@@ -32,6 +32,7 @@ pub(super) fn of(cluster: &Cluster) -> Value {
         "Backup": cluster.background.backup_json(),
         "Audit": cluster.background.audit_json(),
         "Causes": cluster.catalog.as_ref().map(|catalog| catalog.report.causes.iter().map(|cause| catalog.json(cause)).collect::<Vec<_>>()),
+        "CausesPartial": cluster.catalog.as_ref().map(|catalog| catalog.is_partial),
         "SyncFailure": cluster.sync_failure,
         "ReplicationFailure": replication.and_then(|it| it.last_error_message.as_ref()).filter(|it| !it.is_empty()),
     })

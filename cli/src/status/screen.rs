@@ -9,6 +9,7 @@ use lictor_core::api::health::SERF_CHECK_ID;
 use lictor_core::causes::{Cause, Fault};
 use lictor_core::config::BUILD_TAG;
 
+use super::causes::LOOKUPS;
 use super::{Cluster, Leadership, Verdict};
 use crate::line::one_line;
 use crate::table::table;
@@ -185,6 +186,13 @@ fn services(cluster: &Cluster) -> String {
     if causes.len() > LISTED {
         let _ = writeln!(rows, "  and {} more; use -format=json for the full list", causes.len() - LISTED);
     }
+    if catalog.is_partial {
+        let _ = writeln!(
+            rows,
+            "Warning: more than {LOOKUPS} nodes or services are failing, so some services may be in a worse state than shown. \
+             Query /v1/health/service/NAME for the state of a service."
+        );
+    }
     let mut text = format!(" {}", counted(catalog.services, "service"));
     if critical.is_empty() {
         return if causes.is_empty() { text + ", nothing critical.\n" } else { text + ", nothing critical:\n" + &rows };
@@ -318,7 +326,7 @@ mod tests {
             findings.add_instance("s3", service, service);
         }
         critical.iter().for_each(|check| findings.set_total(&check.service_name, 1));
-        Catalog { services: 4, report: findings.group(), critical }
+        Catalog { services: 4, report: findings.group(), critical, is_partial: false }
     }
 
     #[test]
@@ -358,6 +366,13 @@ mod tests {
         let page =
             std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guide/monitoring.md")).unwrap();
         assert!(page.contains(&screen), "{screen}");
+    }
+
+    #[test]
+    fn skipped_lookups_are_reported() {
+        let catalog = Some(Catalog { is_partial: true, ..catalog(Vec::new()) });
+        let screen = of(&Cluster { catalog, ..cluster("h") });
+        assert!(screen.contains("Warning: more than 256 nodes or services are failing"), "{screen}");
     }
 
     #[test]
