@@ -9,7 +9,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hyper::StatusCode;
 use lictor_core::api::kv::MAX_PAGE_KEYS;
-use serde::Deserialize;
 
 use super::{CommandError, hint_if_empty, only_key};
 use crate::client::{self, Client};
@@ -30,17 +29,6 @@ pub(crate) struct Args {
     _format: JsonOnly,
     /// Key prefix to export. [default: all keys]
     prefix: Vec<String>,
-}
-
-/// Exported entry.
-#[derive(Debug, PartialEq, Eq, Deserialize)]
-pub(super) struct Exported {
-    pub(super) key: String,
-    #[serde(default)]
-    pub(super) flags: u64,
-    /// Value in base64.
-    #[serde(default)]
-    pub(super) value: String,
 }
 
 pub(super) fn run(args: Args) -> Result<(), CommandError> {

@@ -29,6 +29,7 @@
 //! | `cross_origin` | protection against requests from other sites' pages |
 //! | [`restrictions`] | blocked endpoints, and the addresses that may write |
 //! | `form`, [`params`], [`path`] | the parts of a request, as the parsers see them |
+//! | [`kv_export`] | the format of `lictor kv export` |
 //! | [`definition`], `unsupported_fields`, `fields`, [`go_json`] | decoding of JSON bodies by Consul's lenient rules |
 //! | [`response`], `json_writer`, [`body_writer`] | status codes, headers and bodies |
 
@@ -43,6 +44,7 @@ mod fields;
 mod form;
 pub mod go_json;
 mod json_writer;
+pub mod kv_export;
 mod options;
 pub mod params;
 pub mod path;

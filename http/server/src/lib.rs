@@ -49,7 +49,7 @@ pub use audit::AuditSink;
 pub use connection_limit::Connections;
 pub use hooks::Hooks;
 // These items were released under this crate's name.
-pub use lictor_api::{TlsSettings, definition, go_json as parse, path, reference};
+pub use lictor_api::{TlsSettings, definition, go_json as parse, kv_export, path, reference};
 pub use lictor_archive as archive;
 pub use lictor_core::spelling;
 pub use listener::{Connector, Listener, listen, listen_unix, within_process};

@@ -4,17 +4,15 @@
 
 use std::collections::BTreeMap;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use lictor_api::kv_export::{self, Exported};
 use lictor_api::text;
 use lictor_core::api::kv::{self, Entries, Key};
 use lictor_core::api::txn::{self, KvOp, Op, Verb};
 use lictor_core::api::{ReadOptions, Response};
 use lictor_core::id::Index;
-use lictor_core::text_file;
 use maud::{Markup, PreEscaped, html};
-use serde::{Deserialize, Serialize};
+use serde::Serialize as _;
 use serde_json::ser::{PrettyFormatter, Serializer};
 use warp::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use warp::http::{HeaderValue, StatusCode};
@@ -37,18 +35,6 @@ const IMPORT_KEYS: usize = 10_000;
 /// The maximum number of keys, and of bytes unless there is only one key, in each transaction of an import.
 const BATCH_KEYS: usize = 128;
 const BATCH_BYTES: usize = 256 << 10;
-
-/// An entry of an export. The aliases accept a response of `/v1/kv`.
-#[derive(Serialize, Deserialize)]
-struct Exported {
-    #[serde(alias = "Key")]
-    key: String,
-    #[serde(alias = "Flags")]
-    flags: Option<u64>,
-    /// The value in base64.
-    #[serde(alias = "Value")]
-    value: Option<String>,
-}
 
 /// Reads all entries with a prefix from the leader.
 async fn current(visitor: Visitor<'_>, prefix: Key) -> Result<Entries, Failure> {
@@ -94,7 +80,7 @@ fn serialize(entries: &Entries) -> Result<String, Failure> {
                 text(&entry.key)
             ))
         })?;
-        exported.push(Exported { key, flags: Some(entry.flags), value: Some(STANDARD.encode(&entry.value)) });
+        exported.push(Exported::new(key, entry.flags, &entry.value));
     }
     let mut json = Vec::new();
     let mut serializer = Serializer::with_formatter(&mut json, PrettyFormatter::with_indent(b"\t"));
@@ -104,23 +90,21 @@ fn serialize(entries: &Entries) -> Result<String, Failure> {
 
 /// Parses an export into check-and-set operations that expect new keys, sorted by key. The last entry for a key counts.
 fn parse(data: &str, prefix: &str) -> Result<Vec<KvOp>, Failure> {
-    let data = text_file::decode(data.as_bytes()).map_err(invalid)?;
-    let entries: Vec<Exported> = serde_json::from_str(&data)
-        .map_err(|error| invalid(format!("the data is not in the format of lictor kv export: {error}")))?;
+    let entries =
+        kv_export::parse(data.as_bytes()).map_err(|why| invalid(format!("the data cannot be imported: {why}")))?;
     if entries.len() > IMPORT_KEYS {
         return Err(invalid(format!("the data has more than {} keys: use lictor kv import", number(IMPORT_KEYS))));
     }
     let mut ops = BTreeMap::new();
-    for Exported { key, flags, value } in entries {
-        let value: String = value.unwrap_or_default().split_ascii_whitespace().collect();
-        let value = STANDARD.decode(value);
-        let value = value.map_err(|error| invalid(format!("the value of {:?} is not base64: {error}", name(&key))))?;
-        let key = Key::from(match prefix.trim().trim_matches('/') {
-            _ if key.is_empty() => return Err(invalid("an entry has an empty key: give it a name")),
-            "" => key,
-            prefix => format!("{prefix}/{}", key.trim_start_matches('/')),
-        });
-        let (value, flags, session) = (Bytes::from(value), flags.unwrap_or(0), String::new());
+    for entry in entries {
+        if entry.key.is_empty() {
+            return Err(invalid("an entry has an empty key: give it a name"));
+        }
+        let value = entry
+            .decoded_value()
+            .map_err(|why| invalid(format!("the value of {:?} is not base64: {why}", name(&entry.key))))?;
+        let key = Key::from(entry.key_below(prefix.trim().trim_start_matches('/')));
+        let (value, flags, session) = (Bytes::from(value), entry.flags, String::new());
         ops.insert(key.clone(), KvOp { verb: Verb::Cas, key, value, flags, index: Index(0), session });
     }
     Ok(ops.into_values().collect())
