@@ -189,6 +189,8 @@ fn changes(agent: &Agent) -> Vec<(String, String)> {
     let role = read(agent, "acl/role/name/support");
     let (id, seen) = (role["ID"].as_str().unwrap(), &role["ModifyIndex"]);
     let leader = read(agent, "operator/raft/configuration")["Servers"][0]["ID"].as_str().unwrap().to_owned();
+    let session = read(agent, "session/list")[0]["ID"].as_str().unwrap().to_owned();
+    let index = &read(agent, "kv/public/motd")[0]["ModifyIndex"];
     [
         ("nodes/c1", "do=pause&node=c1&service="),
         ("nodes/c1", "do=deregister&node=c1&service="),
@@ -198,10 +200,27 @@ fn changes(agent: &Agent) -> Vec<(String, String)> {
         ("acls/policies/create", "seen=0&title=new"),
         (&format!("acls/roles/{id}/edit"), &format!("seen={seen}&title=renamed")),
         (&format!("acls/roles/{id}"), "do=delete"),
+        (&format!("locks/{session}"), "do=end"),
+        ("kv/public/motd/edit", &format!("do=delete&index={index}")),
+        ("kv/public/motd/edit", &format!("index={index}&flags=0&crlf=0&value=x")),
+        ("keys/history?name=public/motd", &format!("to={index}&index={index}")),
         ("keys/new", "key=public/new&index=0&flags=0&crlf=0&value=x"),
     ]
     .map(|(page, form): (&str, &str)| (page.to_owned(), form.to_owned()))
     .into()
+}
+
+#[test]
+fn form_on_a_page_of_another_origin_is_refused() {
+    let Some(browser) = Browser::start() else { return };
+    let agent = Agent::start_in(browser.namespace(), &["-dev", "-node=s1"]);
+    agent.wait_for_catalog("");
+    let tab = browser.open("about:blank");
+    let fields = "<input name=do value=pause><input name=node value=s1><input name=service><button>Send</button>";
+    tab.call("setContent", &json!([format!("<form method=post action='{}'>{fields}</form>", url(&agent, "nodes/s1"))]));
+    tab.click("button");
+    tab.wait_for_text("body", "Cross-origin requests are not allowed");
+    assert_eq!(read(&agent, "agent/checks"), json!({}));
 }
 
 #[test]
@@ -211,7 +230,10 @@ fn actions_pass_the_same_checks_as_the_api() {
     let reader = format!("X-Consul-Token: {}", guard(&agent)["SecretID"].as_str().unwrap());
     let root = format!("X-Consul-Token: {ROOT}");
     let forms = changes(&agent);
-    let state = || ["acl/tokens", "acl/policies", "acl/roles", "health/node/c1"].map(|path| read(&agent, path));
+    let state = || {
+        ["acl/tokens", "acl/policies", "acl/roles", "health/node/c1", "session/list", "kv/public/motd"]
+            .map(|path| read(&agent, path))
+    };
     let before = state();
     for (page, form) in &forms {
         for header in [

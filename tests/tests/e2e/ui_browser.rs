@@ -187,7 +187,7 @@ fn token_stays_in_the_tab_and_decides_what_is_shown() {
     sign_in("not-a-token");
     tab.wait_for_text("#refusal", "the cluster does not recognize this token");
     tab.assert_sound();
-    assert_eq!(tab.evaluate("sessionStorage.length"), 0);
+    assert_eq!(tab.evaluate("lictor.token()"), "");
     tab.click("#cancel");
 
     sign_in(reader["SecretID"].as_str().unwrap());
@@ -199,7 +199,7 @@ fn token_stays_in_the_tab_and_decides_what_is_shown() {
     tab.fill("#value", "changed");
     tab.click("button:text-is('Save')");
     tab.wait_for_text(".notice", "Not saved: your token does not have the required permission.");
-    assert_eq!(tab.evaluate("[document.cookie, localStorage.length]"), json!(["", 0]));
+    assert_eq!(tab.evaluate("[document.cookie, localStorage.length, sessionStorage.length]"), json!(["", 0, 0]));
     let accessor = reader["AccessorID"].as_str().unwrap();
 
     // The draft outlives the change of tokens.
@@ -222,5 +222,5 @@ fn token_stays_in_the_tab_and_decides_what_is_shown() {
     tab.click("#token");
     tab.click("#sign-out");
     tab.wait_for_text("#token", "Sign in");
-    assert_eq!(tab.evaluate("sessionStorage.length"), 0);
+    assert_eq!(tab.evaluate("lictor.token()"), "");
 }

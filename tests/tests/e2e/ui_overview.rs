@@ -96,13 +96,17 @@ fn visitor_is_asked_for_a_token_that_new_tabs_share() {
     tab.wait_for_text("main", "The health of any others is unknown.");
     assert!(texts(&tab, "main .icon.good").is_empty() && !tab.text("main").contains("classified"));
 
+    tab.call("reload", &json!([]));
+    tab.wait_for_text("#token", "on call");
+
     let second = tab.open_beside(&url(&agent, "/ui/dc1/services/web"));
     second.wait_for_text("h1", "web");
-    assert_eq!(second.evaluate("[document.cookie, localStorage.length]"), json!(["", 0]));
+    assert_eq!(second.evaluate("[document.cookie, localStorage.length, sessionStorage.length]"), json!(["", 0, 0]));
     second.click("#token");
     second.click("#sign-out");
     tab.wait_for_text("h1", "Sign in");
-    assert_eq!(tab.evaluate("sessionStorage.length"), 0);
+    tab.call("reload", &json!([]));
+    tab.wait_for_text("h1", "Sign in");
 
     sign_in(&tab, ROOT);
     tab.wait_for_text(".causes", "classified");

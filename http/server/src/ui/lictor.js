@@ -3,8 +3,6 @@
 "use strict";
 
 (() => {
-  /** Name of the token in `sessionStorage`. A cookie would be sent to every other port of the agent's host. */
-  const TOKEN = "lictor.token";
   const PARTS = ["bar", "banner", "flash", "main"];
   /** Time after which an agent counts as gone. It answers after 20 s if nothing has changed. */
   const ANSWER_TIMEOUT_MS = 30_000;
@@ -16,6 +14,8 @@
 
   /** Time for which a new tab waits for the token of another tab before it shows the page without one. */
   const SHARING_MS = 150;
+  /** Time for which a page waits for handover.js. */
+  const HANDOVER_TIMEOUT_MS = 1000;
 
   /** Connects the tabs of this origin, which includes the port. */
   const tabs = new BroadcastChannel("lictor");
@@ -31,6 +31,10 @@
   /** @type {Document | undefined} An update that waits until the editor has no draft. */
   let postponed;
   let typing = 0;
+  /** The token exists only in memory. Browsers write `sessionStorage` to disk, and send cookies to every port of the agent's host. */
+  let ownToken = takeStoredToken();
+  /** @type {MessagePort | undefined} The connection to handover.js. */
+  let handover;
 
   root.classList.add("script");
   // A browser loads a page without the token. That page stays hidden until it is clear that no tab has a token.
@@ -41,9 +45,12 @@
     return location.pathname + location.search;
   }
 
-  function storedToken() {
+  /** Removes and returns the token that Lictor 0.2 has left in this tab. */
+  function takeStoredToken() {
     try {
-      return sessionStorage.getItem(TOKEN) ?? "";
+      const token = sessionStorage.getItem("lictor.token") ?? "";
+      sessionStorage.removeItem("lictor.token");
+      return token;
     } catch {
       // The browser forbids storage.
       return "";
@@ -86,7 +93,7 @@
    * @param {AbortSignal} signal
    * @param {{token?: string, seen?: string, form?: URLSearchParams}} options
    */
-  async function request(url, signal, { token = storedToken(), seen, form }) {
+  async function request(url, signal, { token = ownToken, seen, form }) {
     const headers = new Headers();
     if (token) headers.set("X-Consul-Token", token);
     if (seen !== undefined) headers.set("X-Lictor-Seen", seen);
@@ -322,18 +329,8 @@
   function openDialog() {
     dialog().querySelector("form")?.reset();
     say("refusal", "", "");
-    part("sign-out").hidden = storedToken() === "";
+    part("sign-out").hidden = ownToken === "";
     dialog().showModal();
-  }
-
-  /** Returns whether the browser has stored the token for this tab. @param {string} token */
-  function storeToken(token) {
-    try {
-      sessionStorage.setItem(TOKEN, token);
-      return true;
-    } catch {
-      return false;
-    }
   }
 
   /** Tries a form's token on the page that is shown. Keeps and shares the token unless it is refused. @param {HTMLFormElement} form */
@@ -342,7 +339,8 @@
     const token = field.value.trim();
     const failure = await load(here(), { token }, (page) => {
       if (page.querySelector("#token[data-refused]")) throw new RangeError("the cluster does not recognize this token");
-      if (!storeToken(token)) throw new RangeError("this browser does not allow the page to store the token");
+      ownToken = token;
+      handover?.postMessage("");
       tabs.postMessage({ kind: "token", token });
       field.value = "";
       dialog().close();
@@ -354,12 +352,13 @@
 
   function signOut() {
     if (!mayLeave()) return;
-    tabs.postMessage({ kind: "forget", token: storedToken() });
+    tabs.postMessage({ kind: "forget", token: ownToken });
     forgetToken();
   }
 
   function forgetToken() {
-    sessionStorage.removeItem(TOKEN);
+    ownToken = "";
+    handover?.postMessage("");
     // The token's data disappears at once, even if the agent does not answer.
     part("main").replaceChildren();
     dialog().close();
@@ -368,13 +367,36 @@
 
   /** Handles a message from another tab. A tab that has a token never replaces it. @param {{kind: string, token: string}} message */
   function handleMessage({ kind, token }) {
-    const own = storedToken();
-    if (kind === "ask" && own) tabs.postMessage({ kind: "token", token: own });
-    if (kind === "forget" && own && own === token) forgetToken();
-    if (kind === "token" && !own && storeToken(token)) {
+    if (kind === "ask" && ownToken) tabs.postMessage({ kind: "token", token: ownToken });
+    if (kind === "forget" && ownToken && ownToken === token) forgetToken();
+    if (kind === "token" && !ownToken) {
+      ownToken = token;
       if (hasDraft()) follow();
       else go(here(), { inPlace: true });
     }
+  }
+
+  /** Connects to handover.js. Returns the token of the page that this one replaces, or an empty string. @returns {Promise<string>} */
+  function connectHandover() {
+    return new Promise((resolve) => {
+      // Without `extendedLifetime`, the worker ends when the only tab reloads.
+      const options = { name: "lictor", extendedLifetime: true };
+      const worker = new SharedWorker("/ui/handover.js", options);
+      handover = worker.port;
+      handover.onmessage = ({ data }) => resolve(data);
+      worker.onerror = () => resolve("");
+      setTimeout(resolve, HANDOVER_TIMEOUT_MS, "");
+    });
+  }
+
+  /** Gets the token from the previous page of this tab, or else from another tab. */
+  async function findToken() {
+    // Some browsers have no shared workers.
+    const token = await connectHandover().catch(() => "");
+    if (ownToken) return;
+    if (token) return handleMessage({ kind: "token", token });
+    tabs.postMessage({ kind: "ask" });
+    setTimeout(() => loading || root.classList.remove("pending"), SHARING_MS);
   }
 
   // Events
@@ -458,18 +480,16 @@
     document.addEventListener("visibilitychange", follow);
     showLocalTimes(document);
     tabs.addEventListener("message", ({ data }) => handleMessage(data));
-    if (storedToken()) {
-      go(here(), { inPlace: true });
-      return;
-    }
-    follow();
-    if (!document.getElementById("token")) return root.classList.remove("pending");
-    tabs.postMessage({ kind: "ask" });
-    setTimeout(() => loading || root.classList.remove("pending"), SHARING_MS);
+    if (ownToken) go(here(), { inPlace: true });
+    else follow();
+    if (document.getElementById("token")) findToken();
+    else root.classList.remove("pending");
   });
+
+  addEventListener("pagehide", () => ownToken && handover?.postMessage(ownToken));
 
   // The event does not bubble.
   document.addEventListener("toggle", () => postponed && !hasDraft() && update(postponed), true);
 
-  Object.assign(window, { lictor: { token: storedToken, go } });
+  Object.assign(window, { lictor: { token: () => ownToken, go } });
 })();

@@ -36,10 +36,11 @@ pub(super) const SCRIPT: Asset =
     Asset { path: "/ui/lictor.js", kind: "text/javascript; charset=utf-8", text: include_str!("lictor.js") };
 pub(super) const EDITING_STYLE: Asset = Asset { path: "/ui/editing.css", text: include_str!("editing.css"), ..STYLE };
 pub(super) const EDITING_SCRIPT: Asset = Asset { path: "/ui/editing.js", text: include_str!("editing.js"), ..SCRIPT };
+const HANDOVER_SCRIPT: Asset = Asset { path: "/ui/handover.js", text: include_str!("handover.js"), ..SCRIPT };
 pub(super) const ICON: Asset =
     Asset { path: "/ui/lictor.svg", kind: "image/svg+xml", text: include_str!("lictor.svg") };
 
-const ASSETS: [Asset; 5] = [STYLE, SCRIPT, EDITING_STYLE, EDITING_SCRIPT, ICON];
+const ASSETS: [Asset; 6] = [STYLE, SCRIPT, EDITING_STYLE, EDITING_SCRIPT, HANDOVER_SCRIPT, ICON];
 
 /// A digest of all static files. An open tab uses it to detect that the agent was upgraded.
 pub(super) static VERSION: LazyLock<String> = LazyLock::new(|| format!("{:x}", digest(&ASSETS)));

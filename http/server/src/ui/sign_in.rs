@@ -68,7 +68,7 @@ fn fields(id: &str, refusal: &str) -> Markup {
     html! {
         label for=(id) { "ACL token secret" }
         input id=(id) type="password" required pattern=r"\s*[!-~]+\s*" autocomplete="off";
-        p.soft { "Your open tabs share the token until you sign out or close the last one." }
+        p.soft { "The token is not stored. Your open tabs share it until you sign out or close the last one." }
         div id=(refusal) role="alert" {}
     }
 }
