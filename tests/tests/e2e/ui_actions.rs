@@ -34,6 +34,10 @@ pub(crate) fn assert_no_markup_ran(tab: &Tab<'_>) {
     assert_eq!(tab.evaluate("document.querySelectorAll('img, body script').length"), 0);
 }
 
+fn register_with(agent: &Agent, service: &Value) {
+    assert_eq!(agent.ask("PUT", "/v1/agent/service/register", service.to_string().as_bytes()).status, 200);
+}
+
 fn read(agent: &Agent, path: &str) -> Value {
     agent.get(&format!("/v1/{path}?token={ROOT}")).json()
 }
@@ -43,7 +47,7 @@ fn maintenance_and_deregistration_reach_the_owner_of_a_registration() {
     let Some(browser) = Browser::start() else { return };
     let agent = Agent::start_in(browser.namespace(), &["-dev", "-node=s1"]);
     agent.wait_for_catalog("");
-    agent.put("/v1/agent/service/register", json!({ "Name": "own", "ID": HOSTILE }).to_string().as_bytes());
+    register_with(&agent, &json!({ "Name": "own", "ID": HOSTILE }));
     let tab = browser.open(&url(&agent, "services/own"));
     let checks = |path: &str| read(&agent, path).to_string();
 
@@ -85,7 +89,7 @@ fn servers_hand_over_leadership_and_a_failed_one_is_forced_to_leave() {
     let s1 = Agent::start_in(browser.namespace(), &options("s1"));
     let [s2, s3] = ["s2", "s3"].map(|name| Agent::start_in(browser.namespace(), &joining(options(name), &s1)));
     wait_for_voters(&s1, &[&s1, &s2, &s3]);
-    s2.put("/v1/agent/service/register", br#"{"Name": "web"}"#);
+    register_with(&s2, &json!({ "Name": "web" }));
     let before = read(&s1, "status/leader");
     let tab = browser.open(&url(&s1, "servers"));
     confirm(&tab, "Make leader", "Leadership was transferred.");
