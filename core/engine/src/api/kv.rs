@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Error, ReadOptions};
+use super::{Error, LONG, LONG_BYTES, ReadOptions};
 use crate::duration;
 use crate::id::{Index, SessionId};
 use crate::time::Duration;
@@ -282,5 +282,10 @@ impl Page {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
+    }
+
+    /// Returns whether the page is too large to be encoded on a thread that also serves other requests.
+    pub(super) fn is_long(&self) -> bool {
+        self.len() >= LONG || self.entries().iter().map(|(entry, _)| entry.value.len()).sum::<usize>() >= LONG_BYTES
     }
 }

@@ -513,6 +513,7 @@ impl Response {
             Self::KvEntries(read) if read.value.len() < LONG => {
                 read.value.iter().map(|entry| entry.value.len()).sum::<usize>() >= LONG_BYTES
             }
+            Self::KvPage(read) => read.value.is_long(),
             Self::Changes(read) => read.value.is_long(),
             Self::History(read) => read.value.is_long(),
             _ => self.rows().is_some_and(|rows| rows >= LONG),

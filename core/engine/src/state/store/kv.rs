@@ -198,8 +198,8 @@ impl Table {
     /// Returns the keys between two bounds that have a row, each with its entry or the index of its pending deletion.
     pub(super) fn rows_between<'a>(
         &'a self,
-        from: std::ops::Bound<&[u8]>,
-        to: std::ops::Bound<&[u8]>,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
     ) -> impl Iterator<Item = (&'a [u8], Result<Row<'a>, Index>)> + use<'a> {
         self.rows.between(from, to).map(|row| (row.key, self.seen(row)))
     }
@@ -275,11 +275,6 @@ impl Table {
     /// Returns the entries after this key; without one, all entries. Finds the first in O(log n).
     pub(super) fn entries_after(&self, key: Option<&Key>) -> impl Iterator<Item = Row<'_>> {
         self.rows.after(key.map(|key| &**key)).filter_map(|row| self.seen(row).ok())
-    }
-
-    /// Returns the entries from a bound on. Finds the first in O(log n).
-    pub(super) fn entries_from<'a>(&'a self, from: Bound<&[u8]>) -> impl Iterator<Item = Row<'a>> + use<'a> {
-        self.rows.between(from, Bound::Unbounded).filter_map(|row| self.seen(row).ok())
     }
 
     /// Returns the last index at which a key with `prefix` may have been deleted, or `known` if that is higher.

@@ -62,18 +62,17 @@ impl Store {
         let prefix = &request.prefix[..];
         let separator = request.separator.as_deref().unwrap_or_default();
         let after = request.after.as_deref().filter(|after| *after >= prefix);
-        let mut rows = Some(self.kv.entries_from(after.map_or(Bound::Included(prefix), Bound::Excluded)));
+        let mut rows =
+            Some(self.kv.rows_between(after.map_or(Bound::Included(prefix), Bound::Excluded), Bound::Unbounded));
         std::iter::from_fn(move || {
             loop {
-                let row = rows.as_mut()?.next().filter(|row| row.key.starts_with(prefix))?;
-                let key = row.key;
-                if !is_readable(key) {
-                    continue;
-                }
+                // The prefix is tested first, so that the search does not run through a deleted tree that follows the prefix.
+                let (key, row) = rows.as_mut()?.next().filter(|(key, _)| key.starts_with(prefix))?;
+                let Some(row) = row.ok().filter(|_| is_readable(key)) else { continue };
                 let Some(at) = position(&key[prefix.len()..], separator) else { return Some((key, row)) };
                 let folder = &key[..prefix.len() + at + separator.len()];
                 rows = match end_of(folder) {
-                    Bound::Excluded(end) => Some(self.kv.entries_from(Bound::Included(end.as_slice()))),
+                    Bound::Excluded(end) => Some(self.kv.rows_between(Bound::Included(&end[..]), Bound::Unbounded)),
                     _ => None,
                 };
                 if after.is_none_or(|after| folder > after) {
