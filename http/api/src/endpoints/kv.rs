@@ -102,6 +102,11 @@ pub(crate) fn put(form: Form<'_>) -> Parsing {
 
 pub(crate) fn delete(form: Form<'_>) -> Parsing {
     form.params.read_options()?;
+    if let Some(name) = ["limit", "after", "ttl"].into_iter().find(|name| form.params.has(name)) {
+        // Ignoring the parameter would delete more keys, or delete them sooner, than the caller intends.
+        let text = format!("?{name} does not apply to DELETE, so nothing was deleted: remove the parameter");
+        return Err(Refusal::bad_request(text).into());
+    }
     if form.params.has("purge") {
         return super::history::delete_and_purge(form);
     }
@@ -311,6 +316,9 @@ mod tests {
         assert_eq!(ready("DELETE kv/k?recurse"), Request::DeleteTree { prefix: key });
         assert_eq!(ready("DELETE kv/?recurse"), Request::DeleteTree { prefix: Key::new() });
         assert_eq!(refused("DELETE kv/k?recurse&cas=1"), (400, "Conflicting flags: cas=1&recurse=".into()));
+        for query in ["recurse&limit=5", "recurse&after=k1", "ttl=1h"] {
+            assert_eq!(refused(&format!("DELETE kv/k?{query}")).0, 400, "{query}");
+        }
     }
 
     #[test]
