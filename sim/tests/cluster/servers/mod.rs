@@ -8,6 +8,7 @@ mod cached;
 mod client_agents;
 mod commits;
 mod exec;
+mod expiry;
 mod filters;
 mod full_disks;
 mod guarded;
