@@ -50,7 +50,7 @@ pub(crate) struct Args {
     /// Session ID for -acquire and -release.
     #[arg(long, value_name = "id", default_value = "")]
     session: String,
-    /// Delete the key after this time, such as 30s or 24h. Without -ttl the key does not expire, even if it had a TTL.
+    /// Delete the key after this time, such as 30s or 24h, plus a margin of 5 %. Without -ttl the key does not expire, even if it had a TTL.
     #[arg(long, value_name = "duration", value_parser = parse_ttl)]
     ttl: Option<Duration>,
     /// Key, followed by its value, @file, or - for standard input.

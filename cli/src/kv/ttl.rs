@@ -10,6 +10,7 @@ use crate::line::one_line;
 #[command(
     disable_help_flag = true,
     long_about = "Prints the TTL that the last write gave a key, and the earliest time at which the key expires.\n\
+                  The key is normally deleted 5 % of its TTL after that time.\n\
                   Prints \"none\" if the key does not expire. To set a TTL, use lictor kv put -ttl."
 )]
 pub(crate) struct Args {

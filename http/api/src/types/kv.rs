@@ -62,7 +62,8 @@ pub struct EntryWithTtl {
     /// The TTL that the key's last write gave, such as `1m30s`. `None` if the key does not expire.
     #[serde(rename = "TTL", default, skip_serializing_if = "Option::is_none")]
     pub ttl: Option<String>,
-    /// The earliest time at which the key expires, in RFC 3339 format, by the wall clock of the leader that accepted the write.
+    /// The earliest time at which the key expires, in RFC 3339 format, by the wall clock of the leader that accepted the write. The
+    /// deletion normally follows 5 % of the TTL later.
     #[serde(rename = "ExpiresAfter", default, skip_serializing_if = "Option::is_none")]
     pub expires_after: Option<String>,
 }

@@ -166,7 +166,8 @@ impl Put {
         self.param("release", session)
     }
 
-    /// Deletes the key after `ttl`, from 1 second to 365 days, unless the key is written again before.
+    /// Deletes the key after `ttl`, from 1 second to 365 days, unless the key is written again before. The key never expires early, and
+    /// normally expires 5 % late.
     ///
     /// Consul and older agents would store the key permanently. The write is therefore preceded by a read that checks the agent, and
     /// fails with [`Error::Unsupported`] without writing anything if the agent does not support TTLs.
