@@ -51,6 +51,9 @@ fn maintenance_and_deregistration_reach_the_owner_of_a_registration() {
     let tab = browser.open(&url(&agent, "services/own"));
     let checks = |path: &str| read(&agent, path).to_string();
 
+    tab.click("summary:has-text('Deregister')");
+    tab.press(":focus", "Escape");
+    assert_eq!(tab.evaluate("document.querySelectorAll('.confirm[open]').length"), 0);
     tab.click("summary:has-text('Start maintenance')");
     tab.fill("[name=reason]", HOSTILE);
     tab.click("details.confirm[open] button");

@@ -94,7 +94,7 @@ impl Target {
     fn instructions(&self) -> Markup {
         let service = format!("'{}'", name(&self.service).replace('\'', r"'\''"));
         html! {
-            details.confirm {
+            details.confirm name="confirm" {
                 summary { @if self.service.is_empty() { "Maintenance…" } @else { "Maintenance or deregistration…" } }
                 div.explanation {
                     p {

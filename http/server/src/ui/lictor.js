@@ -456,6 +456,11 @@
       event.preventDefault();
       part("find").querySelector("input")?.select();
       part("find").querySelector("input")?.focus();
+    } else if (event.key === "Escape" && !event.target.closest("dialog")) {
+      const summary = document.querySelector(".confirm[open] > summary");
+      if (!(summary instanceof HTMLElement)) return;
+      summary.click();
+      summary.focus();
     } else if (event.key === "Enter" && hasModifier && event.target.closest("#editor")) {
       event.preventDefault();
       editor(document)?.requestSubmit();

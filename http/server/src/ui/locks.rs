@@ -121,7 +121,7 @@ fn session(reader: &Reader<'_>, session: &Session, locks: &Markup) -> Content {
         dl {
             (fact("ID", html! { code { (session.id.to_string()) } }))
             (fact("Node", link(&place.node(&session.node), &session.node)))
-            (fact("Created", html! { (moment(reader.time_of(session.create_index))) ", at index " (session.create_index.0) }))
+            (fact("Created", html! { @if let Some(time) = reader.time_of(session.create_index) { (moment(Some(time))) ", " } "at index " (session.create_index.0) }))
             (fact("TTL", name(if session.ttl.duration().is_some() { &session.ttl.text } else { "none" })))
             (fact("Ends if any of these checks fails", if session.checks.is_empty() { html! { "none" } } else { tags(&session.checks) }))
             (fact("When it ends", &consequence))

@@ -33,9 +33,8 @@ pub(super) struct Content {
 impl Content {
     /// Creates content with `title` as both its heading and its page title.
     pub(super) fn new(title: &str, body: &Markup) -> Self {
-        let title = name(title).into_owned();
-        let body = html! { h1 tabindex="-1" { (title) } (body) };
-        Self { title, status: StatusCode::OK, body }
+        let body = html! { h1 tabindex="-1" { (breakable(title)) } (body) };
+        Self { title: name(title).into_owned(), status: StatusCode::OK, body }
     }
 
     /// Returns the 404 content for a `thing` that was not found.
@@ -236,9 +235,9 @@ pub(super) fn breakable(text: &str) -> Markup {
 /// Renders a button that asks for confirmation before it submits a form.
 pub(super) fn confirmed(place: &Place, action: &str, consequence: &str, fields: &Markup) -> Markup {
     html! {
-        details.confirm {
+        details.confirm name="confirm" {
             summary { (action) "…" }
-            form method="post" action=(place) { (fields) p { (consequence) } button.danger { (action) } }
+            form method="post" action=(place) { (fields) p { (consequence) } button.primary { (action) } }
         }
     }
 }
