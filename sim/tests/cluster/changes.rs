@@ -1,14 +1,17 @@
 //! Change streams across agents and leaders.
 
+use lictor_core::api::acl::{self, Change, TokenSpec};
 use lictor_core::api::changes::{Batch, EventKind, Position, Request, ResetReason, Selection};
-use lictor_core::api::{Consistency, Reply, Response, kv};
+use lictor_core::api::{Consistency, Error, Reply, Response, kv};
+use lictor_core::config::Acl;
 use lictor_core::id::Index;
+use lictor_core::protocol::Protocol;
 use lictor_sim::Cluster;
-use lictor_sim::cluster::client;
+use lictor_sim::cluster::{client, expecting_server};
 
 use crate::support::{ClusterExt as _, DONE, SECOND, three_servers};
 
-fn stream(consistency: Consistency, position: Option<Position>) -> Request {
+pub(crate) fn stream(consistency: Consistency, position: Option<Position>) -> Request {
     Request::new(Selection::new(Vec::new(), vec!["app/".into()], &[]).unwrap(), position, consistency)
 }
 
@@ -22,7 +25,7 @@ fn cluster(seed: u64) -> Cluster {
 }
 
 /// Advances a stream by a reply, and returns the batch.
-fn accept(stream: &mut Request, reply: Reply) -> Batch {
+pub(crate) fn accept(stream: &mut Request, reply: Reply) -> Batch {
     let Ok(Response::Changes(read)) = reply else { panic!("no batch: {reply:?}") };
     stream.continue_after(&read.value, SECOND * 10);
     *read.value
@@ -33,7 +36,7 @@ fn next(cluster: &mut Cluster, host: u64, stream: &mut Request) -> Batch {
     accept(stream, reply)
 }
 
-fn kinds(batch: &Batch) -> Vec<EventKind> {
+pub(crate) fn kinds(batch: &Batch) -> Vec<EventKind> {
     batch.events.iter().map(|event| event.kind).collect()
 }
 
@@ -100,4 +103,42 @@ fn index_of_another_cluster_resets_a_stale_stream() {
     let mut cluster = cluster(5);
     let (host, mut stream) = (cluster.follower(), stream(Consistency::Stale, Some(Position::of_index(Index(1 << 40)))));
     assert_eq!(kinds(&next(&mut cluster, host, &mut stream)), [EventKind::Reset(ResetReason::UnknownIndex)]);
+}
+
+#[test]
+fn streams_are_refused_until_the_last_server_is_upgraded() {
+    let mut cluster = Cluster::servers_with(6, 3, |config| config.protocol = Protocol::V9);
+    cluster.start(client(4));
+    cluster.join(4, 1);
+    for upgraded in 1..=3 {
+        cluster.run(SECOND * 10);
+        for host in (1..upgraded).chain([4]) {
+            for consistency in [Consistency::Default, Consistency::Stale] {
+                let reply = cluster.ask(host, stream(consistency, None));
+                assert!(matches!(reply, Err(Error::NotYet { .. })), "host {host}: {reply:?}");
+            }
+        }
+        cluster.start(expecting_server(upgraded, 3));
+    }
+    cluster.wait_for("streams are served", SECOND * 30, |cluster| {
+        cluster.ask(4, stream(Consistency::Default, None)).is_ok()
+    });
+}
+
+#[test]
+fn expiry_of_its_token_ends_a_blocked_stream() {
+    const SECRET: &str = "5d1f3a52-7c0e-4b7a-9a43-0e6f2b8c9d11";
+    let acl = Acl { datacenter: Some("dc1".to_owned()), master_token: Some("root".to_owned()), ..Acl::default() };
+    let mut cluster = Cluster::servers_with(7, 3, |config| config.acl = acl.clone());
+    cluster.run(SECOND * 5);
+    let token = TokenSpec { secret: SECRET.to_owned(), ttl: Some(SECOND * 60), ..TokenSpec::default() };
+    cluster.ask_as(1, "root", acl::Request::Change(Box::new(Change::CreateToken(token)))).unwrap();
+    cluster.run(SECOND * 57);
+
+    let (host, mut stream) = (cluster.follower(), stream(Consistency::Default, None));
+    let state = cluster.ask_as(host, SECRET, stream.clone());
+    accept(&mut stream, state);
+    let call = cluster.call_as(host, SECRET, stream);
+    cluster.run(SECOND * 6);
+    assert_eq!(cluster.take_reply(call).map(|(_, reply)| reply), Some(Err(Error::UnknownToken)));
 }

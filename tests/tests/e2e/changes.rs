@@ -157,6 +157,47 @@ fn stream_follows_the_permissions_of_its_token() {
 }
 
 #[test]
+fn expiry_rollback_and_purge_reach_the_stream() {
+    let agent = Agent::dev();
+    let mut stream = Stream::open(&agent, "prefix=app/");
+    let state = stream.unit();
+    agent.put("/v1/history/prefix/app/", b"");
+    agent.put("/v1/kv/app/short?ttl=1s", b"1");
+    assert_eq!(keys(&stream.unit()), ["app/short"]);
+    let expiry = stream.unit();
+    assert_eq!(expiry["DeletedKeys"], json!(["app/short"]));
+
+    let succeed = |method, path: &str| assert_eq!(agent.ask(method, path, b"").status, 200, "{path}");
+    agent.put("/v1/kv/app/a", b"secret");
+    succeed("PUT", &format!("/v1/history/rollback/app/?recurse&to={}", expiry["Index"]));
+    agent.put("/v1/kv/app/a", b"secret");
+    for is_rolled_back in [true, false] {
+        assert_eq!(keys(&stream.unit()), ["app/a"]);
+        if !is_rolled_back {
+            succeed("DELETE", "/v1/history/kv/app/?recurse&delete");
+        }
+        assert_eq!(stream.unit()["DeletedKeys"], json!(["app/a"]));
+    }
+
+    // An old cursor must not replay the purged values.
+    let merged = Stream::open(&agent, &format!("prefix=app/&cursor={}", cursor(&state))).unit();
+    assert_eq!((&merged["Merged"], keys(&merged)), (&json!(true), Vec::new()));
+}
+
+#[test]
+fn slow_reader_delays_no_write_and_gets_merged_changes() {
+    let agent = Agent::dev();
+    let mut stream = Stream::open(&agent, "prefix=");
+    stream.unit();
+    // The client reads nothing while the writes exceed the socket buffers and the server's journal together.
+    let value = vec![b'x'; 512 << 10];
+    (0..64).for_each(|_| _ = agent.put("/v1/kv/large", &value));
+    agent.put("/v1/kv/last", b"1");
+    let last = std::iter::repeat_with(|| stream.unit()).find(|event| keys(event).contains(&"last")).unwrap();
+    assert_eq!((&last["Merged"], keys(&last)), (&json!(true), vec!["large", "last"]));
+}
+
+#[test]
 fn invalid_requests_are_refused() {
     let agent = Agent::start(&["-dev", r#"-hcl=http_config { block_endpoints = ["/v1/kv/secret/"] }"#]);
     agent.wait_for_leader();

@@ -142,6 +142,9 @@ impl Agent {
             self.cx.notify(Notice::Servers(ServerEvent::InForce { version: to }));
         }
         self.leadership.note_command(&self.cx, &self.membership.gossip, &command);
+        if let Some(changes) = &mut self.change_journal {
+            changes.note_command(&command);
+        }
         let holders = Journal::holders(&self.store, &command);
         let replaces_much =
             matches!(command, Command::Restore { step: snapshot::Step::Finish { .. } | snapshot::Step::Abort, .. });

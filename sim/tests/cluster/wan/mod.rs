@@ -3,6 +3,7 @@
 mod acl;
 mod audit;
 mod calls;
+mod changes;
 mod dns;
 mod keyring;
 mod login;

@@ -114,6 +114,7 @@ pub(crate) fn fit(reply: Reply, reads: Protocol) -> Reply {
             | Response::Tokens(_)
             | Response::AclRecords(_)
             | Response::Executed(_)
+            | Response::Changes(_)
             | Response::Collected(_),
         ) => wire::size(&reply),
         Err(Error::Lacks { .. }) if reads < Protocol::V9 => return Err(Error::PermissionDenied),

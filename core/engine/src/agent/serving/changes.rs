@@ -41,14 +41,19 @@ impl Agent {
         // A queued read is counted already.
         let room = if has_turn { Ok(()) } else { self.calls.check_blocked(self.cx.config.limits.blocked_queries) };
         match (self.read_changes(ticket, authority, until, has_turn), room) {
-            (Some(batch), _) if !batch.events.is_empty() || until <= now => {
+            (Some(batch), _) if !batch.events.is_empty() || until <= now && batch.position.index == index => {
                 let meta = ReadMeta { index: batch.position.index, ..self.read_meta() };
                 self.calls.reply(ticket, Ok(Response::Changes(Read { meta, value: Box::new(batch) })));
             }
             (_, Err(busy)) => self.calls.reply(ticket, Err(busy)),
             (Some(batch), Ok(())) => {
+                let is_behind = batch.position.index < index;
                 if let Some(request) = self.changes_request(ticket) {
                     request.position = Some(batch.position);
+                }
+                if is_behind {
+                    // The batch filled up with changes that the stream does not show.
+                    return self.calls.queue(ticket);
                 }
                 self.calls.block(ticket, None, until, None);
                 self.calls.watch_stream(ticket, StreamWatch::of(&selection));

@@ -11,7 +11,7 @@ use crate::api::kv::Key;
 use crate::id::Index;
 use crate::state::store::catalog::{CatalogTopic, Name};
 use crate::state::store::changes::{CatalogVersion, KeyChange};
-use crate::state::store::{Store, StoreChange, Topic};
+use crate::state::store::{Command, Store, StoreChange, Topic, history};
 use crate::time::{Duration, Instant};
 
 /// The maximum size of all records.
@@ -35,7 +35,7 @@ pub(super) struct CatalogStep {
 #[derive(Debug)]
 pub(super) enum Change {
     Key(KeyChange),
-    /// Many keys with this prefix changed. The store has the details.
+    /// Keys with this prefix changed, and only the store has the details: there were many keys, or the value was purged.
     Tree(Key),
     /// A service changed. The versions are missing if no stream watched services at the time.
     Service(Name, Option<CatalogStep>),
@@ -133,6 +133,28 @@ impl Journal {
             self.unannounced = 0;
         }
         is_due
+    }
+
+    /// Forgets the values that a command purges from key history, so that an old cursor cannot read them again.
+    pub(crate) fn note_command(&mut self, command: &Command) {
+        let Command::History(command) = command.as_unstamped() else { return };
+        let history::Command::Purge { scope, .. } = &**command else { return };
+        for record in &mut self.records {
+            if let Change::Key(KeyChange::Written(entry)) = &record.change
+                && scope.contains(&entry.key)
+            {
+                record.change = Change::Tree(Key::copy_from_slice(&entry.key));
+            }
+        }
+    }
+
+    /// Returns a catalog whose services are as they were at an index; `None` if the journal has no such version.
+    pub(super) fn catalog_at(&self, index: Index) -> Option<&CatalogVersion> {
+        let next_step = self.after(index)?.find_map(|record| match &record.change {
+            Change::Service(_, step) => Some(step),
+            Change::Key(_) | Change::Tree(_) => None,
+        });
+        next_step?.as_ref().map(|step| &*step.before)
     }
 
     /// Returns all records after an index; `None` if the journal does not reach back that far.

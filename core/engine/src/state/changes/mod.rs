@@ -34,8 +34,8 @@ pub(crate) fn scope(datacenter: &str, selection: &Selection, authority: &Authori
 
 /// Returns the events after a position, or the first part of the full state if there is no position.
 ///
-/// Returns `None` if the read must search the store and `may_search` is false. The caller must only pass a position that is ahead of
-/// the store if this server leads.
+/// Returns `None` if `may_search` is false and the read must search the store or a large service. The caller must only pass a position
+/// that is ahead of the store if this server leads.
 pub(crate) fn read(source: &Source<'_>, position: Option<&Position>, may_search: bool) -> Option<Batch> {
     let full_state = |kind| may_search.then(|| page::first(source, kind, Index(0)));
     let reset = |reason| full_state(EventKind::Reset(reason));
@@ -52,7 +52,8 @@ pub(crate) fn read(source: &Source<'_>, position: Option<&Position>, may_search:
             .then(|| page::next(source, position.index, partial))?
             .or_else(|| reset(ResetReason::Lagging));
     }
-    match replay::replay(source, position.index) {
+    match replay::replay(source, position.index, may_search) {
+        Replay::Deferred => None,
         Replay::Batch(batch) => Some(batch),
         Replay::UnchangedUntil(base) if !source.knows_deletions_after(base) => reset(ResetReason::Expired),
         Replay::UnchangedUntil(base) => may_search.then(|| page::first(source, EventKind::Merged, base)),

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::journal::Change;
+use super::replay::difference;
 use super::source::{BATCH_BYTES, Source, add_key, add_service};
 use crate::api::changes::{Batch, Event, EventKind, Mark, Partial, Position, ServiceChange};
 use crate::api::kv::Key;
@@ -125,12 +126,17 @@ fn changed_services<'s>(
     names: &'s [String],
 ) -> impl Iterator<Item = ServiceChange> {
     let (catalog, is_full) = (source.store.catalog_version(), since == Index(0));
+    let former = if is_full || names.is_empty() { None } else { source.journal.catalog_at(since) };
     names.iter().filter_map(move |name| {
         if !source.authority.may_read_service(name) || !is_full && source.store.service_changed(name) <= since {
             return None;
         }
         let instances = source.instances(&catalog, name);
-        let is_shown = !is_full || !instances.is_empty();
+        let is_shown = match former {
+            // The change may have concerned only instances that the caller cannot read.
+            Some(former) => difference(name, &source.instances(former, name), &instances).is_some(),
+            None => !is_full || !instances.is_empty(),
+        };
         is_shown.then(|| ServiceChange { name: name.clone(), is_complete: true, instances, removed: Vec::new() })
     })
 }

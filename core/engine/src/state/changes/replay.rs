@@ -2,29 +2,38 @@
 
 use std::collections::BTreeMap;
 
-use super::journal::{CatalogStep, Change};
+use super::journal::Change;
 use super::source::{Source, add_key, add_service};
 use crate::api::catalog::Node;
 use crate::api::changes::{Batch, Event, EventKind, ServiceChange};
 use crate::api::health::Instance;
 use crate::id::Index;
 
+/// The number of changes of large services at which a batch is full. Each change compares all instances of its service.
+const LARGE_COMPARISONS: usize = 16;
+
 /// The outcome of [`replay`].
 pub(super) enum Replay {
     Batch(Batch),
     /// Nothing changed up to this index, and the journal lacks the changes that follow.
     UnchangedUntil(Index),
+    /// A large service changed, so the read must wait for its turn.
+    Deferred,
 }
 
 /// Returns the events after the index `since`, as far as the journal has them and they fit into a batch.
-pub(super) fn replay(source: &Source<'_>, since: Index) -> Replay {
+pub(super) fn replay(source: &Source<'_>, since: Index, has_turn: bool) -> Replay {
     let Some(records) = source.journal.after(since) else { return Replay::UnchangedUntil(since) };
     let mut records = records.peekable();
-    let (mut events, mut size) = (Vec::new(), 0);
+    let (mut events, mut size, mut comparisons) = (Vec::new(), 0, 0);
     let batch = |events, index| Replay::Batch(Batch { events, position: source.position(index) });
     while let Some(index) = records.peek().map(|record| record.index) {
         let mut event = Event::new(EventKind::Change, index);
         while let Some(record) = records.next_if(|record| record.index == index) {
+            comparisons += usize::from(is_of_large_service(source, &record.change));
+            if comparisons > 0 && !has_turn {
+                return Replay::Deferred;
+            }
             let Some(added) = add(source, &mut event, &record.change) else {
                 let before = Index(index.0 - 1);
                 return if events.is_empty() { Replay::UnchangedUntil(before) } else { batch(events, before) };
@@ -34,11 +43,16 @@ pub(super) fn replay(source: &Source<'_>, since: Index) -> Replay {
         if event.rows() > 0 {
             events.push(event);
         }
-        if size >= source.batch_bytes {
+        if size >= source.batch_bytes || comparisons >= LARGE_COMPARISONS {
             return batch(events, index);
         }
     }
     batch(events, source.store.visible_index())
+}
+
+fn is_of_large_service(source: &Source<'_>, change: &Change) -> bool {
+    let Change::Service(name, Some(step)) = change else { return false };
+    source.shows_service(name.as_str()) && (step.before.is_large(name) || step.after.is_large(name))
 }
 
 /// Adds a change to its event if the stream shows it, and returns the added size. Returns `None` if the journal lacks the details.
@@ -46,22 +60,20 @@ fn add(source: &Source<'_>, event: &mut Event, change: &Change) -> Option<usize>
     match change {
         Change::Key(change) if source.shows_key(change.key()) => Some(add_key(event, change.clone())),
         Change::Tree(prefix) if source.selection.overlaps(prefix) => None,
-        Change::Service(name, step)
-            if source.selection.has_service(name.as_str()) && source.authority.may_read_service(name.as_str()) =>
-        {
-            Some(difference(source, name.as_str(), step.as_ref()?).map_or(0, |change| add_service(event, change)))
+        Change::Service(name, step) if source.shows_service(name.as_str()) => {
+            let (name, step) = (name.as_str(), step.as_ref()?);
+            let (before, after) = (source.instances(&step.before, name), source.instances(&step.after, name));
+            Some(difference(name, &before, &after).map_or(0, |change| add_service(event, change)))
         }
         Change::Key(_) | Change::Tree(_) | Change::Service(..) => Some(0),
     }
 }
 
-/// Returns the readable instances of a service that a log entry changed; `None` if there are none.
-fn difference(source: &Source<'_>, name: &str, step: &CatalogStep) -> Option<ServiceChange> {
-    let before = source.instances(&step.before, name);
+/// Returns the change between two lists of a service's instances; `None` if there is none.
+pub(super) fn difference(name: &str, before: &[Instance], after: &[Instance]) -> Option<ServiceChange> {
     let mut gone: BTreeMap<_, _> = before.iter().map(|instance| (identity(instance), instance)).collect();
-    let after = source.instances(&step.after, name);
     let mut instances = Vec::new();
-    for instance in &after {
+    for instance in after {
         if gone.remove(&identity(instance)).is_none_or(|old| !is_unchanged(old, instance)) {
             instances.push(instance.clone());
         }

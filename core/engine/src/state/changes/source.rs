@@ -40,6 +40,11 @@ impl Source<'_> {
         self.selection.has_key(key) && self.authority.may_read_key(key)
     }
 
+    /// Returns whether the service with this lowercase name is selected and readable.
+    pub(super) fn shows_service(&self, name: &str) -> bool {
+        self.selection.has_service(name) && self.authority.may_read_service(name)
+    }
+
     /// Returns the readable instances of a service.
     pub(super) fn instances(&self, catalog: &CatalogVersion, name: &str) -> Vec<Instance> {
         let mut instances = catalog.instances(name);

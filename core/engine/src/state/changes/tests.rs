@@ -7,11 +7,12 @@ use proptest::prelude::*;
 use super::*;
 use crate::api::catalog::{Deregistration, Node, Registration, Service};
 use crate::api::changes::Event;
+use crate::api::history::Scope as Keys;
 use crate::api::kv::{Entry, Key};
 use crate::api::{ReadOptions, Response, kv};
-use crate::rules::acl::{Access, Policy};
+use crate::rules::acl::{Access, Enforced, Policy};
 use crate::state::store::kv::{Command as Kv, Mode, Sweeping};
-use crate::state::store::{Command, Store};
+use crate::state::store::{Command, Store, history};
 use crate::time::Instant;
 
 /// A server, and one client that applies its events.
@@ -34,17 +35,22 @@ fn delete(key: impl Into<Key>) -> Command {
     Command::Kv(Kv::Delete { key: key.into(), cas: None })
 }
 
+fn purge(prefix: impl Into<Key>, delete: bool) -> Command {
+    history::Command::Purge { scope: Keys::Prefix(prefix.into()), delete, cas: None }.into()
+}
+
 fn register(node: &str, service: &str, port: i64) -> Command {
     let service = Service { id: service.into(), name: service.into(), node: node.into(), port, ..Service::default() };
     let node = Node { name: node.into(), address: "10.0.0.1".into(), ..Node::default() };
     Command::Register(Box::new(Registration { node, service: Some(service), checks: Vec::new() }))
 }
 
-/// Returns the permission to read everything but the keys with this prefix.
+/// Returns the permission to read everything but the keys and nodes with this prefix.
 fn all_but(prefix: &str) -> Authority {
     let mut policy = Policy::default();
     policy.keys.insert(prefix, Access::Deny);
-    Authority::limited(Arc::new(policy), true)
+    policy.nodes.insert(prefix, Access::Deny);
+    Authority::limited(Arc::new(policy), true).enforcing(Enforced { version_8: true, key_list: false })
 }
 
 impl Bench {
@@ -61,6 +67,7 @@ impl Bench {
     }
 
     fn apply(&mut self, command: Command) {
+        self.journal.note_command(&command);
         for change in self.store.apply(self.store.index().next(), command).touched {
             self.journal.record(&self.store, &change);
         }
@@ -75,11 +82,7 @@ impl Bench {
     /// Makes one read, and checks that each complete unit leaves the client with the state at its index.
     fn read(&mut self) -> Vec<Event> {
         self.journal.keep_for(&self.store, &self.selection, Instant::ZERO);
-        let Self { store, journal, selection, authority, .. } = &*self;
-        let scope = scope("dc1", selection, authority);
-        let source =
-            Source { store, journal, selection, authority, scope, rules_changed: Index(0), batch_bytes: BATCH_BYTES };
-        let batch = read(&source, self.position.as_ref(), true).unwrap();
+        let batch = read(&self.source(), self.position.as_ref(), true).unwrap();
         for event in &batch.events {
             if matches!(event.kind, EventKind::State | EventKind::Reset(_)) {
                 self.held.clear();
@@ -92,6 +95,12 @@ impl Bench {
         assert!(batch.position.partial.is_some() || self.holds(batch.position.index));
         self.position = Some(batch.position);
         batch.events
+    }
+
+    fn source(&self) -> Source<'_> {
+        let Self { store, journal, selection, authority, .. } = self;
+        let scope = scope("dc1", selection, authority);
+        Source { store, journal, selection, authority, scope, rules_changed: Index(0), batch_bytes: BATCH_BYTES }
     }
 
     fn holds(&self, index: Index) -> bool {
@@ -116,6 +125,7 @@ enum Step {
     Put(Key, usize),
     Delete(Key),
     DeleteTree(Key),
+    Purge(Key, bool),
     Sweep,
     Reap,
     LoseJournal,
@@ -128,6 +138,7 @@ fn step() -> impl Strategy<Value = Step> {
         8 => (key(1..4), prop::sample::select(&[1_usize, 600 << 10][..])).prop_map(|(key, size)| Step::Put(key, size)),
         2 => key(1..3).prop_map(Step::Delete),
         1 => key(0..2).prop_map(Step::DeleteTree),
+        1 => (key(0..2), any::<bool>()).prop_map(|(prefix, delete)| Step::Purge(prefix, delete)),
         1 => Just(Step::Sweep),
         1 => Just(Step::Reap),
         1 => Just(Step::LoseJournal),
@@ -146,6 +157,7 @@ proptest! {
                 Step::Put(key, size) => bench.apply(put(key, size)),
                 Step::Delete(key) => bench.apply(delete(key)),
                 Step::DeleteTree(prefix) => bench.apply(Command::Kv(Kv::DeleteTree { prefix })),
+                Step::Purge(prefix, delete) => bench.apply(purge(prefix, delete)),
                 Step::Sweep => _ = bench.store.sweep(Sweeping { large_change: 3, rows: 2 }),
                 Step::Reap => bench.reap(),
                 Step::LoseJournal => bench.lose_journal(),
@@ -223,4 +235,38 @@ fn services_send_only_the_instances_that_changed() {
     assert_eq!(changes.len(), 2);
     assert_eq!(changes[0].instances.iter().map(|instance| instance.service.port).collect::<Vec<_>>(), [81]);
     assert_eq!(changes[1].removed, [("n1".to_owned(), "web".to_owned())]);
+}
+
+#[test]
+fn old_position_cannot_read_a_purged_value() {
+    let mut bench = Bench::new();
+    bench.read();
+    for command in [put("a1", 5), put("a1", 1), purge("a", false)] {
+        bench.apply(command);
+    }
+    let sizes: Vec<_> = bench.read().iter().flat_map(|event| &event.entries).map(|entry| entry.value.len()).collect();
+    assert_eq!(sizes, [1]);
+}
+
+#[test]
+fn merged_unit_omits_a_service_whose_readable_instances_are_unchanged() {
+    let mut bench = Bench::new();
+    for command in [register("n1", "web", 80), put("a1", 1), put("a2", 1), put("a3", 1)] {
+        bench.apply(command);
+    }
+    bench.read();
+    bench.apply(Command::Kv(Kv::DeleteTree { prefix: "a".into() }));
+    bench.apply(register("ab-hidden", "web", 81));
+    let merged = bench.read().remove(0);
+    assert_eq!((merged.kind, merged.deleted.len(), merged.services), (EventKind::Merged, 3, Vec::new()));
+}
+
+#[test]
+fn changes_of_a_large_service_wait_for_a_turn_and_fill_a_batch() {
+    let mut bench = Bench::new();
+    (0..256).for_each(|number| bench.apply(register(&format!("n{number}"), "web", 80)));
+    bench.read();
+    (1..=20).for_each(|port| bench.apply(register("n0", "web", port)));
+    assert_eq!(read(&bench.source(), bench.position.as_ref(), false), None);
+    assert_eq!([bench.read().len(), bench.read().len()], [16, 4]);
 }

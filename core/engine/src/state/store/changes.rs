@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::catalog::{Catalog, CatalogTopic, Name};
 use super::table::{end_of, merge};
-use super::{Store, StoreQuery};
+use super::{LONG_QUERY, Store, StoreQuery};
 use crate::api::catalog::Filter;
 use crate::api::changes::KeyRange;
 use crate::api::kv::{Entry, Key};
@@ -38,6 +38,11 @@ impl KeyChange {
 pub(crate) struct CatalogVersion(Catalog);
 
 impl CatalogVersion {
+    /// Returns whether a service has so many instances that reading them takes long.
+    pub(crate) fn is_large(&self, name: &Name) -> bool {
+        self.0.has_rows(&CatalogTopic::Health(name.clone()), LONG_QUERY)
+    }
+
     /// Returns the instances of a service with their nodes and checks.
     pub(crate) fn instances(&self, name: &str) -> Vec<health::Instance> {
         let (name, filter, read) = (name.to_owned(), Filter::default(), ReadOptions::default());
