@@ -116,6 +116,7 @@ fn pages_follow_a_cluster_whose_checks_and_servers_fail() {
     tab.wait_for_text("main", "No leader is responding");
     visit(&tab, "nav >> text=Services", "Services");
     tab.wait_for_text("td", "c4: connection refused");
+    tab.wait_for_text("#last-known", "Current health is unknown");
 
     s1.end(Signal::KILL);
     tab.wait_for_text("#connection", "Reconnecting");
@@ -198,7 +199,7 @@ fn token_stays_in_the_tab_and_decides_what_is_shown() {
     tab.wait_for_text("#token", "on call");
     tab.fill("#value", "changed");
     tab.click("button:text-is('Save')");
-    tab.wait_for_text(".notice", "Not saved: your token does not have the required permission.");
+    tab.wait_for_text(".notice", "Not saved: your token does not have the required permission: key");
     assert_eq!(tab.evaluate("[document.cookie, localStorage.length, sessionStorage.length]"), json!(["", 0, 0]));
     let accessor = reader["AccessorID"].as_str().unwrap();
 

@@ -33,8 +33,10 @@ pub(super) async fn page(reader: &Reader<'_>) -> Result<Content, Failure> {
             ul.causes { @for cause in paged.rows { (row(place, report, &onsets, cause)) } }
             (paged.links)
             @if !sees_all { p.soft { "Your token may not be able to read all nodes and services. Others may be failing too." } }
+        } @else if reader.is_health_outdated() {
+            p.empty { (Status::Unchecked.icon()) " No failures had been recorded when the leader was lost." }
         } @else if sees_all {
-            p.empty { (Status::Passing.icon()) " No checks are failing." }
+            p.empty.all-clear { (Status::Passing.icon()) " No checks are failing." }
         } @else {
             p.empty {
                 (Status::Unchecked.icon()) " No checks are failing on the " (count(nodes, "node")) " and "
@@ -133,7 +135,11 @@ fn row(place: &Place, report: &Report, onsets: &Onsets, cause: &Cause) -> Markup
 /// Describes how much a cause takes away.
 fn impact(report: &Report, cause: &Cause) -> String {
     if cause.is_node() {
-        return format!("affects {}", count(cause.services.len(), "service"));
+        // The node may have services that the token cannot read, so a count of 0 would mislead.
+        return match cause.services.len() {
+            0 => String::new(),
+            services => format!("affects {}", count(services, "service")),
+        };
     }
     match report.services.get(&cause.check().service_name).and_then(|service| service.availability) {
         Some((available, total)) => format!("{} of {} available", number(available), number(total)),

@@ -70,7 +70,10 @@ impl Visitor<'_> {
 
     /// Makes a call for a form, without a timeout, and without recording it as a source of the page.
     pub(super) async fn send(&self, request: Request) -> Result<Response, Failure> {
-        Ok((self.ui.call)(self.call(request)).await?)
+        (self.ui.call)(self.call(request)).await.map_err(|error| match error {
+            Error::Lacks { rule, .. } => Failure::Denied(Some(rule)),
+            error => error.into(),
+        })
     }
 
     /// Sends a write. Returns whether it was applied.
@@ -83,7 +86,8 @@ impl Visitor<'_> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
     UnknownToken,
-    Denied,
+    /// The token lacks a permission. The failure of a form has the missing rule if the servers name it.
+    Denied(Option<String>),
     /// Any other error, such as an invalid call or a timeout.
     Other(StatusCode, String),
 }
@@ -91,7 +95,7 @@ pub(super) enum Failure {
 impl Failure {
     pub(super) const fn status(&self) -> StatusCode {
         match self {
-            Self::UnknownToken | Self::Denied => StatusCode::FORBIDDEN,
+            Self::UnknownToken | Self::Denied(_) => StatusCode::FORBIDDEN,
             Self::Other(status, _) => *status,
         }
     }
@@ -110,7 +114,7 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         match error {
             Error::UnknownToken | Error::RootToken => Self::UnknownToken,
-            Error::PermissionDenied | Error::Lacks { .. } => Self::Denied,
+            Error::PermissionDenied | Error::Lacks { .. } => Self::Denied(None),
             Error::Invalid(why) if why == lictor_api::restrictions::BLOCKED => Self::Other(StatusCode::FORBIDDEN, why),
             error => Self::Other(crate::response::Refusal::of(&error).status, error.to_string()),
         }
@@ -119,11 +123,12 @@ impl From<Error> for Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::UnknownToken => "the cluster does not recognize your token",
-            Self::Denied => "your token does not have the required permission",
-            Self::Other(_, why) => why,
-        })
+        match self {
+            Self::UnknownToken => f.write_str("the cluster does not recognize your token"),
+            Self::Denied(None) => f.write_str("your token does not have the required permission"),
+            Self::Denied(Some(rule)) => write!(f, "your token does not have the required permission: {rule}"),
+            Self::Other(_, why) => f.write_str(why),
+        }
     }
 }
 
@@ -138,13 +143,15 @@ pub(super) struct Sources {
     is_polled: bool,
     /// Whether a call has failed for a reason other than the token.
     pub(super) has_failed: bool,
+    /// Whether health checks were read from a server that knows no leader.
+    is_health_outdated: bool,
 }
 
 impl Sources {
     /// Waits until the page may be out of date.
     pub(super) async fn changed(self, ui: &Ui) {
         let watching = ui.watchers.try_acquire();
-        if self.is_polled || self.has_failed || watching.is_err() {
+        if self.is_polled || self.has_failed || self.is_health_outdated || watching.is_err() {
             return sleep(POLL).await;
         }
         let mut queries: Vec<_> = self.queries.into_iter().map(|query| (ui.call)(query)).collect();
@@ -204,6 +211,11 @@ impl<'r> Reader<'r> {
     /// Records that the page shows data that has no blocking query.
     pub(super) fn poll(&self) {
         self.sources().is_polled = true;
+    }
+
+    /// Returns whether health checks were read from a server that knows no leader. Checks cannot be updated without a leader.
+    pub(super) fn is_health_outdated(&self) -> bool {
+        self.sources().is_health_outdated
     }
 
     /// Returns the time at which an index was reached, or `None` if that is not known.
@@ -390,9 +402,12 @@ impl<'r> Reader<'r> {
         let reply = timeout(limit, (self.visitor.ui.call)(call.clone())).await;
         let reply = reply.map_err(|_| Failure::unavailable("no server responded in time"));
         let mut response = reply.and_then(|reply| Ok(reply?)).map_err(|failure| self.note(failure))?;
+        let is_health = matches!(call.request, Request::Health(_));
         if let (Some(meta), Some(read)) = (response.meta_mut(), call.request.read_options_mut()) {
             (read.index, read.wait) = (meta.index, Some(LONGEST_WAIT));
-            self.sources().queries.push(call);
+            let mut sources = self.sources();
+            sources.is_health_outdated |= is_health && !meta.known_leader;
+            sources.queries.push(call);
         }
         Ok(response)
     }

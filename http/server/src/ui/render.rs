@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use lictor_core::api::acl::{Query, Records};
-use maud::Markup;
+use maud::{Markup, html};
 use tokio::time::Instant;
 
 use super::place::Page;
@@ -71,7 +71,14 @@ async fn content(reader: &Reader<'_>, draft: Option<Content>) -> Result<Content,
         Page::Find => find::page(reader).boxed(),
         Page::Unknown => return Ok(Content::missing("page")),
     };
-    page.await
+    let content = page.await?;
+    let body = html! {
+        @if reader.is_health_outdated() {
+            p.notice.warn #last-known { "Current health is unknown, because checks cannot be updated without a leader. This page shows the last known state." }
+        }
+        (content.body)
+    };
+    Ok(Content { body, ..content })
 }
 
 /// Returns the display name of the request's token, or `None` if there is no token or access control is disabled.

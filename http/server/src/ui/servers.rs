@@ -46,7 +46,7 @@ async fn servers(reader: &Reader<'_>, pool: &[Member]) -> Markup {
     }
     let servers = match reader.raft_servers().await {
         Ok(servers) => servers,
-        Err(Failure::Denied) => {
+        Err(Failure::Denied(_)) => {
             return html! {
                 p.empty {
                     "To see voters, replication lag and server health, use a token with "

@@ -47,7 +47,7 @@ impl Content {
     pub(super) fn failed(failure: &Failure) -> Self {
         let (title, advice) = match failure {
             Failure::UnknownToken => ("Your token was rejected", "The token may have expired or been deleted."),
-            Failure::Denied => ("Permission denied", "Sign in with a token that is allowed to read this page."),
+            Failure::Denied(_) => ("Permission denied", "Sign in with a token that is allowed to read this page."),
             Failure::Other(..) => ("Request failed", "This page retries automatically."),
         };
         Self { status: failure.status(), ..Self::new(title, &html! { (unread(failure)) p.soft { (advice) } }) }
