@@ -139,6 +139,9 @@ fn policies_roles_and_tokens_are_created_edited_and_deleted() {
     tab.wait_for_text(".notice.bad", "key_prefx");
     assert_eq!(tab.call("inputValue", &json!(["#description"])), HOSTILE);
     tab.assert_sound();
+    tab.fill("#rules", "key_prefix \"public/\" { policy = \"dny\" }");
+    save();
+    tab.wait_for_text(".notice.bad", "set each rule");
     tab.fill("#rules", "key_prefix \"public/\" { policy = \"deny\" }");
     save();
     tab.wait_for_text("h1", "no-secrets");
@@ -182,7 +185,7 @@ fn policies_roles_and_tokens_are_created_edited_and_deleted() {
     assert!(agent.get(&format!("/v1/acl/token/self?token={secret}")).json()["ExpirationTime"].is_string());
     assert!(!tab.text("body").contains(&secret));
     assert_no_markup_ran(&tab);
-    confirm(&tab, "Delete this token", "The record was deleted.");
+    confirm(&tab, "Delete this token", "The token was deleted.");
     assert_eq!(agent.get(&format!("/v1/acl/token/self?token={secret}")).status, 403);
 
     sign_in(reader["SecretID"].as_str().unwrap());

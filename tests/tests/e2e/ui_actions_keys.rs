@@ -154,6 +154,18 @@ fn folder_tools_are_limited_by_the_token() {
 }
 
 #[test]
+fn import_preview_warns_of_surprises() {
+    let agent = Agent::dev();
+    agent.wait_for_leader();
+    agent.put("/v1/kv/a", b"x");
+    let preview =
+        post(&agent, "keys/import", "Accept: text/html", r#"data=[{"key":"a"},{"key":"a"},{"key":"b/../c"}]"#);
+    for warning in ["has a TTL loses it", "repeats keys, such as <code>a<", "such as <code>b/../c<"] {
+        assert!(preview.text().contains(warning), "{warning}: {}", preview.text());
+    }
+}
+
+#[test]
 fn saving_keeps_the_ttl_of_a_key() {
     let agent = Agent::dev();
     until("TTLs are available", || (agent.ask("PUT", "/v1/kv/a?ttl=1h", b"x").status == 200).then_some(()));
@@ -170,7 +182,7 @@ fn history_shows_versions_and_rolls_back_only_what_was_seen() {
     until("history is enabled", || (agent.ask("PUT", "/v1/history/prefix/app/", b"").status == 200).then_some(()));
     agent.put("/v1/kv/app/motd?flags=3", HOSTILE.as_bytes());
     let first = agent.get("/v1/kv/app/motd").index();
-    agent.put("/v1/kv/app/motd", b"a mistake");
+    agent.put("/v1/kv/app/motd?ttl=1h", b"a mistake");
     let (page, outdated) = ("keys/history?name=app/motd", format!("to={first}&index={first}"));
     assert_eq!(post(&agent, page, "Accept: text/html", &outdated).status, 409);
     assert_eq!(post(&agent, page, "Origin: http://other.example", &outdated).status, 403);
@@ -179,7 +191,8 @@ fn history_shows_versions_and_rolls_back_only_what_was_seen() {
     tab.click(".tabs >> text=History");
     tab.wait_for_text(".diff del", "a mistake");
     assert_no_markup_ran(&tab);
-    confirm(&tab, "Roll back", "The key was rolled back.");
+    assert!(agent.get(&format!("/ui/dc1/{page}")).text().contains("loses its TTL"));
+    confirm(&tab, &format!("Roll back to version {first}"), "The key was rolled back.");
     assert_eq!(value(&tab), HOSTILE);
     assert_eq!(agent.get("/v1/kv/app/motd").json()[0]["Flags"], 3);
 }

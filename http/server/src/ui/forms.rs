@@ -151,7 +151,9 @@ pub(super) fn confirmation(what: &[u8]) -> Option<&'static str> {
         b"left" => "The member was forced to leave.",
         b"transferred" => "Leadership was transferred.",
         b"stored" => "The changes were saved.",
-        b"removed" => "The record was deleted.",
+        b"no_token" => "The token was deleted.",
+        b"no_policy" => "The policy was deleted.",
+        b"no_role" => "The role was deleted.",
         _ => return None,
     })
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use lictor_core::api::catalog::{Check, Node, NodeServices};
-use lictor_core::causes::Fault;
+use lictor_core::causes::{Fault, summary};
 use maud::{Markup, html};
 
 use super::health::{self, Checks, Onsets, Status};
@@ -119,7 +119,7 @@ async fn node(reader: &Reader<'_>, node: &str) -> Result<Content, Failure> {
     let body = html! {
         p.lead {
             (state_of(&checks).badge())
-            @if let Some(check) = deciding(&checks) { " · " (health::reason(check)) }
+            @if let Some(check) = deciding(&checks) { " · " (summary(check)) }
         }
         dl {
             (fact("Address", name(&node.address)))

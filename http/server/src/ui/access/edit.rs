@@ -134,7 +134,7 @@ impl Fields {
             Records::Policies => {
                 let text = with_endings_of(stored.map_or("", |stored| &stored.rules), &self.rules);
                 let syntax = Syntax::for_policy(&text);
-                rules::Policy::check_words_as(&text, syntax).map_err(|why| invalid(why.to_string()))?;
+                check_rules(&text, syntax)?;
                 let rules = RuleSet { text, syntax, datacenters: words(&self.datacenters) };
                 Change::SetPolicy(Policy { id, name, description, rules, ..Policy::default() })
             }
@@ -168,6 +168,17 @@ impl Fields {
             &self.rules,
         ];
         texts.iter().flat_map(|text| text.lines()).flat_map(|line| [line, "\n"]).collect()
+    }
+}
+
+/// Checks a policy's rules. The API reports an invalid access level in Consul's words, which name no remedy.
+fn check_rules(text: &str, syntax: Syntax) -> Result<(), Failure> {
+    rules::Policy::check_words_as(text, syntax).map_err(|why| invalid(why.to_string()))?;
+    match rules::Policy::parse_as(text, syntax).map_err(|why| why.to_string()) {
+        Err(why) if why.starts_with("Invalid ") && why.contains(" policy: ") => Err(invalid(format!(
+            "set each rule's policy to \"read\", \"write\" or \"deny\", or to \"list\" for a key prefix. {why}"
+        ))),
+        _ => Ok(()),
     }
 }
 
@@ -384,7 +395,7 @@ pub(in crate::ui) async fn delete(visitor: Visitor<'_>, records: Records, id: Uu
         Records::Roles => Change::DeleteRole(id),
     };
     match send(visitor, records, acl::Request::Change(Box::new(change))).await {
-        Ok(_) => forms::done(&visitor.place.to(Page::Access(records, None)), "removed"),
+        Ok(_) => forms::done(&visitor.place.to(Page::Access(records, None)), &format!("no_{}", noun(records))),
         Err(failure) => forms::failed(&format!("Deleting the {}", noun(records)), &failure),
     }
 }

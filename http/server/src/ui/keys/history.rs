@@ -10,7 +10,7 @@ use lictor_core::id::Index;
 use maud::{Markup, html};
 use warp::http::StatusCode;
 
-use super::size;
+use super::{lifetime, size};
 use crate::response::Refusal;
 use crate::ui::editor::diff;
 use crate::ui::forms::{self, Form, Submitted, hidden};
@@ -72,6 +72,7 @@ pub(super) async fn page(reader: &Reader<'_>, key: &Key) -> Result<Content, Fail
     } else {
         earlier.iter().find(|one| one.index.0.to_string() == place.state)
     };
+    let has_ttl = matches!(lifetime(reader.visitor, key, Consistency::Stale).await, Ok(Some(_)));
     let rows = html! {
         @for (position, version) in versions.iter().enumerate() {
             @let is_chosen = chosen.is_some_and(|chosen| chosen.index == version.index);
@@ -94,7 +95,7 @@ pub(super) async fn page(reader: &Reader<'_>, key: &Key) -> Result<Content, Fail
     let body = html! {
         (tabs(place, key))
         @match chosen {
-            Some(version) => (comparison(place, version, &versions[0])),
+            Some(version) => (comparison(place, version, &versions[0], has_ttl)),
             None if place.state.is_empty() => { p.soft { "There is no earlier version." } },
             None => { p.notice.warn { "That version is the current one, or is no longer kept." } },
         }
@@ -106,20 +107,25 @@ pub(super) async fn page(reader: &Reader<'_>, key: &Key) -> Result<Content, Fail
 }
 
 /// Renders what a rollback from the `newest` version to `version` would change, and its button.
-fn comparison(place: &Place, version: &Version, newest: &Version) -> Markup {
+fn comparison(place: &Place, version: &Version, newest: &Version, has_ttl: bool) -> Markup {
     let value = |entry: &Option<Arc<Entry>>| entry.as_ref().map(|entry| entry.value.clone()).unwrap_or_default();
     let (label, effect) = (
         format!("Version {}", version.index.0),
         match version.entry {
+            Some(_) if has_ttl => {
+                "This writes that version's value and flags as a new version. The key loses its TTL and will no longer expire."
+            }
             Some(_) => "This writes that version's value and flags as a new version.",
             None => "The key did not exist in that version, so this deletes the key.",
         },
     );
+    // The form names the version in its URL, so that a refused rollback shows the same version again.
+    let place = &Place { state: version.index.0.to_string(), ..place.clone() };
     let fields = html! { (hidden("to", version.index.0)) (hidden("index", newest.index.0)) };
     html! {
         h2 { (label) " compared with the current value" }
         (diff::render(&value(&newest.entry), &value(&version.entry), ["Current value", &label]))
-        div.actions.rollback { (confirmed(place, "Roll back to this version", effect, &fields)) }
+        div.actions.rollback { (confirmed(place, &format!("Roll back to version {}", version.index.0), effect, &fields)) }
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use lictor_api::kv_export::{self, Exported};
-use lictor_api::text;
+use lictor_api::{path, text};
 use lictor_core::api::kv::{self, Entries, Key};
 use lictor_core::api::txn::{self, KvOp, Op, Verb};
 use lictor_core::api::{ReadOptions, Response};
@@ -88,14 +88,15 @@ fn serialize(entries: &Entries) -> Result<String, Failure> {
     Ok(text(&json) + "\n")
 }
 
-/// Parses an export into check-and-set operations that expect new keys, sorted by key. The last entry for a key counts.
-fn parse(data: &str, prefix: &str) -> Result<Vec<KvOp>, Failure> {
+/// Parses an export into check-and-set operations that expect new keys, sorted by key. Also returns the keys that have several
+/// entries, of which the last one counts.
+fn parse(data: &str, prefix: &str) -> Result<(Vec<KvOp>, Vec<Key>), Failure> {
     let entries =
         kv_export::parse(data.as_bytes()).map_err(|why| invalid(format!("the data cannot be imported: {why}")))?;
     if entries.len() > IMPORT_KEYS {
         return Err(invalid(format!("the data has more than {} keys: use lictor kv import", number(IMPORT_KEYS))));
     }
-    let mut ops = BTreeMap::new();
+    let (mut ops, mut repeated) = (BTreeMap::new(), Vec::new());
     for entry in entries {
         if entry.key.is_empty() {
             return Err(invalid("an entry has an empty key: give it a name"));
@@ -105,9 +106,10 @@ fn parse(data: &str, prefix: &str) -> Result<Vec<KvOp>, Failure> {
             .map_err(|why| invalid(format!("the value of {:?} is not base64: {why}", name(&entry.key))))?;
         let key = Key::from(entry.key_below(prefix.trim().trim_start_matches('/')));
         let (value, flags, session) = (Bytes::from(value), entry.flags, String::new());
-        ops.insert(key.clone(), KvOp { verb: Verb::Cas, key, value, flags, index: Index(0), session });
+        let earlier = ops.insert(key.clone(), KvOp { verb: Verb::Cas, key, value, flags, index: Index(0), session });
+        repeated.extend(earlier.map(|op| op.key));
     }
-    Ok(ops.into_values().collect())
+    Ok((ops.into_values().collect(), repeated))
 }
 
 /// The writes of an import.
@@ -115,13 +117,15 @@ struct Plan {
     /// The keys that are new or differ, each with the index that it has now.
     writes: Vec<KvOp>,
     unchanged: usize,
+    /// The keys that the data has more than once.
+    repeated: Vec<Key>,
     /// The deepest folder that contains all keys of the import.
     folder: Key,
 }
 
 impl Plan {
     async fn new(visitor: Visitor<'_>, data: &str, prefix: &str) -> Result<Self, Failure> {
-        let mut writes = parse(data, prefix)?;
+        let (mut writes, repeated) = parse(data, prefix)?;
         let (Some(first), Some(last)) = (writes.first(), writes.last()) else {
             return Err(invalid("the list of entries is empty"));
         };
@@ -132,7 +136,7 @@ impl Plan {
             op.index = stored[position].modify_index;
             (&stored[position].value, stored[position].flags) != (&op.value, op.flags)
         });
-        Ok(Self { unchanged: total - writes.len(), writes, folder: folder_of(&common) })
+        Ok(Self { unchanged: total - writes.len(), writes, repeated, folder: folder_of(&common) })
     }
 
     fn digest(&self) -> u64 {
@@ -165,6 +169,7 @@ impl Plan {
         let replaced = self.writes.iter().filter(|op| op.index != Index(0)).count();
         let mut writes: Vec<_> = self.writes.iter().collect();
         writes.sort_by_key(|op| op.index == Index(0));
+        let unreachable = self.writes.iter().find(|op| path::clean(&[&b"/"[..], &op.key[..]].concat()).is_some());
         let rows = html! {
             @for op in writes.iter().take(ROWS) {
                 tr {
@@ -179,6 +184,16 @@ impl Plan {
             p #plan {
                 (number(self.writes.len() - replaced)) " new, " (number(replaced)) " replaced, "
                 (number(self.unchanged)) " unchanged. Nothing has been written yet."
+            }
+            @if replaced > 0 { p.notice.plain { "A replaced key that has a TTL loses it and will no longer expire." } }
+            @if let Some(key) = self.repeated.first() {
+                p.notice.warn { "The data repeats keys, such as " code { (name(&text(key))) } ". The last entry for each key is used." }
+            }
+            @if let Some(op) = unreachable {
+                p.notice.warn {
+                    "Names are imported exactly as they are. A name with a leading slash, //, . or .., such as "
+                    code { (name(&text(&op.key))) } ", cannot be used in a URL of /v1/kv."
+                }
             }
             @if !writes.is_empty() { (table("Keys to import", &["Key", "Change", "Size"], &rows)) (more(writes.len(), ROWS)) }
         }
@@ -206,7 +221,7 @@ fn import_form(
         @if let Some(plan) = plan { (plan.render()) (hidden("seen", plan.digest())) }
         @if writes > 0 { div.buttons { button.primary name="do" value="import" { "Import " (count(writes, "key")) } } }
         div.scripted { label for="file" { "File" } input #file type="file" accept=".json,application/json"; }
-        (forms::text_area("data", "Exported keys", data, 10, "The output of Export or of lictor kv export."))
+        (forms::text_area("data", "Exported keys", data, 10, "The output of Export or of lictor kv export. Exports have full key names, and no TTLs."))
         (forms::text_field("prefix", "Prefix (optional)", prefix, "A folder to put in front of every key's name."))
         div.buttons {
             button.primary[writes == 0] { "Preview" }
@@ -289,7 +304,7 @@ mod tests {
     #[test]
     fn import_accepts_saved_files_and_names_what_is_wrong() {
         let data = "\u{feff}[{\"key\": \"b\", \"value\": \"/w\\r\\n==\"}, {\"Key\": \"/a\", \"Flags\": 3, \"Value\": null}]\r\n";
-        let ops = parse(data, "x/").unwrap();
+        let (ops, _) = parse(data, "x/").unwrap();
         let found: Vec<_> = ops.iter().map(|op| (&op.key[..], &op.value[..], op.flags)).collect();
         assert_eq!(found, [(&b"x/a"[..], &b""[..], 3), (&b"x/b"[..], &b"\xff"[..], 0)]);
         for (data, why) in
