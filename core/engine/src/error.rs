@@ -334,10 +334,32 @@ pub enum Error {
     #[error("{text}")]
     History {
         /// The class of the error, which determines the HTTP status.
-        problem: crate::api::history::Problem,
+        problem: Problem,
         /// The message.
         text: String,
     },
+}
+
+/// The class of an [`Error::History`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Problem {
+    /// The request is invalid, or names an index that does not exist yet (400).
+    Invalid,
+    /// No prefix with history contains the scope (409).
+    NotEnabled,
+    /// The retained history does not cover the index (410).
+    NotCovered,
+    /// The rollback or the result exceeds a limit (413).
+    TooLarge,
+}
+
+impl Problem {
+    /// Returns an error of this class.
+    #[must_use]
+    pub fn error(self, text: impl Into<String>) -> Error {
+        Error::History { problem: self, text: text.into() }
+    }
 }
 
 /// The reason why a leader cannot commit entries.

@@ -9,6 +9,7 @@ use uuid::Uuid;
 
 use super::kv::{Entries, Entry, Key};
 use super::{Error, Kind, Read, ReadOptions, Source};
+pub use crate::error::Problem;
 use crate::id::Index;
 use crate::time::Duration;
 
@@ -50,7 +51,7 @@ pub enum Request {
     },
     /// Lists versions, newest first, and by key within one index. The response is [`Answer::Versions`].
     Versions {
-        /// The keys. The list for a prefix omits the keys without a retained change.
+        /// The keys. The list for a prefix omits the keys about which history retains nothing.
         scope: Scope,
         /// The part of the list.
         page: Page,
@@ -88,7 +89,7 @@ pub enum Request {
         scope: Scope,
         /// The index to return to.
         to: Index,
-        /// The condition that no key in the scope has changed after this index. 0 requires that no key in the scope exists.
+        /// The condition that no key in the scope has changed after this index, which must exist. 0 requires that no key in the scope exists.
         cas: Option<Index>,
     },
     /// Discards the earlier versions of keys. The response is `Done(false)` if `cas` does not hold.
@@ -364,7 +365,7 @@ pub struct Prefix {
     pub settings: Settings,
     /// The index from which changes are retained. A key that has exceeded `max_versions` or was purged starts later.
     pub since: Index,
-    /// The number of keys with retained changes.
+    /// The number of keys with retained changes, or with the time and author of their current version.
     pub keys: usize,
     /// The size that counts towards `max_bytes`.
     pub bytes: u64,
@@ -397,26 +398,4 @@ pub struct Difference {
     pub before: Option<Arc<Entry>>,
     /// The entry at the index `to`; `None` if the key did not exist.
     pub after: Option<Arc<Entry>>,
-}
-
-/// The class of an [`Error::History`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum Problem {
-    /// The request is invalid, or names an index that does not exist yet (400).
-    Invalid,
-    /// No prefix with history contains the scope (409).
-    NotEnabled,
-    /// The retained history does not cover the index (410).
-    NotCovered,
-    /// The rollback or the result exceeds a limit (413).
-    TooLarge,
-}
-
-impl Problem {
-    /// Returns an error of this class.
-    #[must_use]
-    pub fn error(self, text: impl Into<String>) -> Error {
-        Error::History { problem: self, text: text.into() }
-    }
 }

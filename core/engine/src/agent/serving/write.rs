@@ -1,6 +1,7 @@
 //! Requests that the leader proposes: commands, and changes of raft's members and of its leader.
 
 use std::net::SocketAddr;
+use std::ops::ControlFlow;
 
 use crate::agent::Agent;
 use crate::agent::access::RESET_FILE;
@@ -8,7 +9,7 @@ use crate::agent::calls::write::Validated;
 use crate::agent::calls::{Caller, OpenCall, Stage, write};
 use crate::agent::leadership::Leadership;
 use crate::agent::login::Stop;
-use crate::api::{Error, Request, Response, acl, coordinate, operator};
+use crate::api::{Error, Request, Response, acl, coordinate, history, operator};
 use crate::error::Busy;
 use crate::id::{Index, PeerId, Ticket};
 use crate::io::Output;
@@ -43,7 +44,13 @@ impl Agent {
                 self.read_reset_file(ticket);
             }
             Request::Acl(acl::Request::Auth(_)) => self.serve_auth(ticket),
-            Request::History(request) => self.write_history(ticket, (**request).clone(), authority),
+            Request::History(request) => match self.history_command(request, authority) {
+                ControlFlow::Break(reply) => self.calls.reply(ticket, reply),
+                ControlFlow::Continue(command) if matches!(**request, history::Request::Enable { .. }) => {
+                    self.enabling_history(|agent| agent.append(ticket, &command));
+                }
+                ControlFlow::Continue(command) => self.append(ticket, &command),
+            },
             Request::Snapshot(_) if self.store.is_restoring_history() => {
                 self.enabling_history(|agent| agent.propose(ticket, authority));
             }

@@ -1,20 +1,19 @@
 //! Writes to key history, and the stamps of other writes.
 
+use std::ops::ControlFlow;
+
 use crate::agent::Agent;
+use crate::api::Reply;
 use crate::api::history::{Request, Scope};
-use crate::id::Ticket;
 use crate::rules::acl::Authority;
 use crate::state::authorize;
 use crate::state::store::{Command, history};
 
 impl Agent {
-    /// Proposes the command for an authorized write to history, or answers the call.
-    pub(super) fn write_history(&mut self, ticket: Ticket, request: Request, authority: &Authority) {
-        let command = match request {
-            Request::Enable { prefix, settings } => {
-                let command: Command = history::Command::Enable { prefix, settings }.into();
-                return self.enabling_history(|agent| agent.append(ticket, &command));
-            }
+    /// Returns the command for an authorized write to history, or else the reply to the call.
+    pub(super) fn history_command(&self, request: &Request, authority: &Authority) -> ControlFlow<Reply, Command> {
+        let command = match request.clone() {
+            Request::Enable { prefix, settings } => history::Command::Enable { prefix, settings },
             Request::Disable { prefix } => history::Command::Disable { prefix },
             Request::Purge { scope, delete, cas } => history::Command::Purge { scope, delete, cas },
             Request::Rollback { scope, to, cas } if authority.may_manage() || matches!(scope, Scope::Key(_)) => {
@@ -25,12 +24,11 @@ impl Agent {
                     Ok(Some(steps)) if !steps.is_empty() => authorize::check_rollback(authority, &scope, &steps),
                     // Any token may request a rollback without an effect, so it must not reach the log.
                     plan => {
-                        let reply = plan.map(|steps| self.store.rollback_response(steps.as_deref()));
-                        return self.calls.reply(ticket, reply);
+                        return ControlFlow::Break(plan.map(|steps| self.store.rollback_response(steps.as_deref())));
                     }
                 };
                 if let Err(error) = verdict {
-                    return self.calls.reply(ticket, Err(error));
+                    return ControlFlow::Break(Err(error));
                 }
                 history::Command::Rollback { scope, to, cas, judged_at: Some(self.store.visible_index()) }
             }
@@ -40,7 +38,7 @@ impl Agent {
         if self.leadership.is_stamping() {
             command = self.stamp(command, Some(authority));
         }
-        self.append(ticket, &command);
+        ControlFlow::Continue(command)
     }
 
     /// Runs `propose`, which appends an entry that turns history on unless it refuses the call. Later entries then get stamps.
