@@ -161,7 +161,7 @@ fn apply(
         history::Command::Rollback { scope, to, cas, judged_at } => {
             let keys = model.select(scope, None).ok().filter(|_| *to <= index);
             let keys = keys.filter(|keys| judged_at.is_none_or(|judged| keys.is_unchanged_since(judged)));
-            rolled_back = keys.and_then(|keys| keys.rollback(*to, *cas).ok().flatten());
+            rolled_back = keys.and_then(|keys| keys.rollback(index, *to, *cas).ok().flatten());
             for (key, _, restored) in rolled_back.iter().flatten() {
                 expected.remove(key);
                 expected.extend(restored.clone().map(|entry| (key.clone(), entry)));

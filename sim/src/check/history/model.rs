@@ -34,7 +34,15 @@ struct Event {
     index: Index,
     key: Key,
     author: Author,
-    is_purge: bool,
+    kind: Kind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Change,
+    Purge,
+    /// The last change of an existing key, after it has exceeded the age limit. Only its author is retained.
+    Expired,
 }
 
 /// The retained part of the past while history is enabled.
@@ -42,7 +50,7 @@ struct Event {
 pub(super) struct Retained {
     pub(super) settings: Settings,
     pub(super) since: Index,
-    /// The events by index and key. A purge stays in this list until its key changes again.
+    /// The events by index and key. A purge or an expired change stays in this list until its key changes again.
     events: Vec<Event>,
     /// For keys with events, the last purge or discarded change.
     starts: BTreeMap<Key, Event>,
@@ -58,7 +66,7 @@ impl Retained {
     }
 
     fn changes<'a>(&'a self, key: &'a Key) -> impl Iterator<Item = &'a Event> {
-        self.events.iter().filter(move |event| event.key == *key && !event.is_purge)
+        self.events.iter().filter(move |event| event.key == *key && event.kind == Kind::Change)
     }
 
     fn discard(&mut self, position: usize) {
@@ -120,7 +128,7 @@ impl Model {
     /// Returns the number of keys with events, and the size that counts towards the byte limit.
     pub(super) fn usage(&self) -> (usize, u64) {
         let Some(retained) = &self.retained else { return (0, 0) };
-        let changes = retained.events.iter().filter(|event| !event.is_purge);
+        let changes = retained.events.iter().filter(|event| event.kind == Kind::Change);
         let sizes = changes.map(|change| change.key.len() + self.replaced_by(change).map_or(0, |old| old.value.len()));
         let keys = retained.keys();
         let bytes: usize = sizes.chain(keys.iter().map(|key| key.len())).map(|size| size + OVERHEAD_BYTES).sum();
@@ -142,8 +150,8 @@ impl Model {
         self.timeline.push((index, Some(Arc::new(rows))));
         for key in changed {
             let Some(retained) = &mut self.retained else { return };
-            retained.events.retain(|event| event.key != key || !event.is_purge);
-            retained.events.push(Event { index, key, author, is_purge: false });
+            retained.events.retain(|event| event.key != key || event.kind == Kind::Change);
+            retained.events.push(Event { index, key, author, kind: Kind::Change });
             self.enforce_bounds();
         }
     }
@@ -154,10 +162,19 @@ impl Model {
     }
 
     pub(super) fn prune(&mut self, time: Duration) {
+        let rows = self.rows().clone();
         let Some(retained) = &mut self.retained else { return };
-        let max_age = retained.settings.max_age;
-        while retained.events.first().is_some_and(|oldest| oldest.author.0.unwrap_or_default() + max_age <= time) {
-            retained.discard_oldest();
+        while let Some(position) = retained.events.iter().position(|event| event.kind != Kind::Expired) {
+            let oldest = retained.events[position].clone();
+            if oldest.author.0.unwrap_or_default() + retained.settings.max_age > time {
+                return;
+            }
+            retained.since = retained.since.max(oldest.index);
+            retained.discard(position);
+            if oldest.kind == Kind::Change && rows.contains_key(&oldest.key) && !retained.keys().contains(&oldest.key) {
+                retained.starts.insert(oldest.key.clone(), oldest.clone());
+                retained.events.insert(position, Event { kind: Kind::Expired, ..oldest });
+            }
         }
     }
 
@@ -170,7 +187,7 @@ impl Model {
         let keys: Vec<Key> = retained.keys().into_iter().filter(|key| scope.contains(key)).cloned().collect();
         retained.events.retain(|event| !scope.contains(&event.key));
         for key in keys {
-            let purge = Event { index, key: key.clone(), author, is_purge: true };
+            let purge = Event { index, key: key.clone(), author, kind: Kind::Purge };
             retained.starts.insert(key, purge.clone());
             retained.events.push(purge);
         }
@@ -209,7 +226,7 @@ impl Selection<'_> {
     fn versions_of(self, key: &Key) -> Vec<Version> {
         let Self { model, retained, .. } = self;
         let version = |it: &Event| (Reverse(it.index), key.clone(), it.author, model.entry_at(key, it.index));
-        let first = retained.starts.get(key).filter(|start| !start.is_purge).map(version).or_else(|| {
+        let first = retained.starts.get(key).filter(|start| start.kind != Kind::Purge).map(version).or_else(|| {
             let next = retained.changes(key).next();
             let entry = next.map_or_else(|| model.rows().get(key).cloned(), |change| model.replaced_by(change))?;
             Some((Reverse(entry.modify_index), key.clone(), (None, None), Some(entry)))
@@ -258,15 +275,20 @@ impl Selection<'_> {
         self.model.restored_at <= index && events.all(|event| event.index <= index)
     }
 
-    /// Returns the changes that a rollback makes, or `None` if `cas` does not hold.
-    pub(super) fn rollback(self, to: Index, cas: Option<Index>) -> Result<Option<Vec<Difference>>, Problem> {
+    /// Returns the changes that a rollback makes at the index `now`, or `None` if `cas` does not hold.
+    pub(super) fn rollback(
+        self,
+        now: Index,
+        to: Index,
+        cas: Option<Index>,
+    ) -> Result<Option<Vec<Difference>>, Problem> {
         let steps = self.diff(Index(u64::MAX), to)?;
         let current = self.at(Index(u64::MAX))?;
         let modified = current.values().map(|entry| entry.modify_index).max().unwrap_or_default();
         let holds = |cas: Index| match self.scope {
             _ if cas == Index(0) => current.is_empty(),
             Scope::Key(_) if cas <= modified => cas == modified,
-            _ => self.is_unchanged_since(cas),
+            _ => cas <= now && self.is_unchanged_since(cas),
         };
         Ok(cas.is_none_or(holds).then_some(steps))
     }

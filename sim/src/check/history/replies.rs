@@ -99,7 +99,7 @@ fn expected(model: &Model, current: Index, request: &Request, is_narrow: bool) -
             Shown::Diff(page_of(differences.filter(|(key, ..)| follows(page, key)), page))
         }
         Request::Rollback { scope, to, cas } => {
-            Shown::of_rollback(model.select(scope, None)?.rollback(past(*to)?, *cas)?.as_deref())
+            Shown::of_rollback(model.select(scope, None)?.rollback(current, past(*to)?, *cas)?.as_deref())
         }
         _ => Shown::Prefixes(model.retained.iter().map(|it| (it.settings, it.since, model.usage())).collect()),
     })

@@ -143,7 +143,7 @@ fn history_survives_a_restart_of_all_servers_and_the_next_leader_prunes_it() {
     assert_eq!(versions(&mut cluster, ROOT), before);
 
     cluster.run(SECOND * 60);
-    assert_eq!(versions(&mut cluster, ROOT), []);
+    assert_eq!(versions(&mut cluster, ROOT), before[..1], "the current version keeps its time and writer");
     assert!(is_not_covered(&read_at(&mut cluster, first)));
     assert!(read_at(&mut cluster, last).is_ok());
     let idle = cluster.last_index();

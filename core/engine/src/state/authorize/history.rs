@@ -34,7 +34,9 @@ pub(crate) fn check_rollback(authority: &Authority, scope: &Scope, steps: &[Diff
     let missing = match steps.iter().find(|step| !authority.may_write_key(&step.key)) {
         None => return Ok(()),
         Some(step) if authority.may_read_key(&step.key) => rule("key", &step.key, "write"),
-        Some(_) => rule("key_prefix", scope.name(), "write") + " for every key that the rollback changes",
+        Some(_) => format!(
+            "write access to some keys under the {scope} that the rollback would change and that the token may not read"
+        ),
     };
     Err(lacks(authority, missing))
 }

@@ -1,9 +1,9 @@
 //! The retained changes of one key.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::command::Stamp;
+use super::queue::Queue;
 use crate::api::history::Version;
 use crate::api::kv::{Entry, Key};
 use crate::id::Index;
@@ -28,10 +28,18 @@ pub(in crate::state::store) struct Change {
     pub(in crate::state::store) previous: Option<Arc<Entry>>,
 }
 
+impl Change {
+    /// Returns the size that counts towards the byte limit of the prefix, without the key.
+    pub(super) fn size(&self) -> u64 {
+        (OVERHEAD_BYTES + self.previous.as_ref().map_or(0, |entry| entry.value.len())) as u64
+    }
+}
+
 /// The changes of one key, oldest first. No change of the key is missing between the first one and the present.
 ///
 /// A log with `n` changes describes the versions `0..=n`. Version `i` is the state before change `i`, and version `n` is the
-/// current state.
+/// current state. A log without changes marks a purge, or is *idle*: its changes have expired, and `base` keeps the time and
+/// author of the current version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::state::store) struct KeyLog {
     pub(in crate::state::store) key: Key,
@@ -39,14 +47,12 @@ pub(in crate::state::store) struct KeyLog {
     pub(in crate::state::store) base: Option<Event>,
     /// Whether `base` is a purge.
     pub(in crate::state::store) is_purged: bool,
-    changes: VecDeque<Change>,
-    /// The size of `changes`.
-    bytes: u64,
+    changes: Queue,
 }
 
 impl KeyLog {
-    pub(super) const fn new(key: Key) -> Self {
-        Self { key, base: None, is_purged: false, changes: VecDeque::new(), bytes: 0 }
+    pub(super) fn new(key: Key) -> Self {
+        Self { key, base: None, is_purged: false, changes: Queue::default() }
     }
 
     /// Returns the number of changes.
@@ -56,21 +62,23 @@ impl KeyLog {
 
     /// Returns the size that counts towards the byte limit of the prefix.
     pub(super) fn size(&self) -> u64 {
-        if self.oldest().is_some() { (OVERHEAD_BYTES + self.key.len()) as u64 + self.bytes } else { 0 }
+        let own = OVERHEAD_BYTES + self.key.len() * (1 + self.len());
+        if self.oldest().is_some() { own as u64 + self.changes.bytes() } else { 0 }
     }
 
-    fn size_of(&self, change: &Change) -> u64 {
-        (OVERHEAD_BYTES + self.key.len() + change.previous.as_ref().map_or(0, |entry| entry.value.len())) as u64
-    }
-
-    /// Returns the event that is discarded next: the first change, or else a purge. A log without such an event is not kept.
+    /// Returns the event that is discarded next: the first change, or else the base. A log without an event is not kept.
     pub(super) fn oldest(&self) -> Option<&Event> {
-        self.changes.front().map(|change| &change.event).or(self.base.as_ref().filter(|_| self.is_purged))
+        self.changes.get(0).map(|change| &change.event).or(self.base.as_ref())
+    }
+
+    /// Returns whether the age limit applies to the [oldest](Self::oldest) event, which is the case unless the log is idle.
+    pub(super) fn can_expire(&self) -> bool {
+        self.is_purged || !self.changes.is_empty()
     }
 
     /// Returns the index of the last change or purge.
     pub(super) fn newest(&self) -> Index {
-        self.changes.back().map_or(self.floor(), |change| change.event.index)
+        self.event_of(self.len()).map_or(self.floor(), |event| event.index)
     }
 
     /// Returns the index before which changes of this key were discarded; 0 if none were.
@@ -80,31 +88,25 @@ impl KeyLog {
 
     /// Returns the changes after an index.
     pub(in crate::state::store) fn changes_after(&self, index: Index) -> impl Iterator<Item = &Change> {
-        self.changes.range(self.number_at(index)..)
+        self.changes.iter_from(self.number_at(index))
     }
 
     pub(super) fn push(&mut self, change: Change) {
-        self.bytes += self.size_of(&change);
-        if self.changes.is_empty() {
-            // Most keys change rarely.
-            self.changes.reserve_exact(1);
-        }
-        self.changes.push_back(change);
+        self.changes.push(change);
     }
 
-    /// Discards the [oldest](Self::oldest) event.
-    pub(super) fn discard_oldest(&mut self) {
+    /// Discards the [oldest](Self::oldest) event. If that is the last change, the log becomes idle if `may_idle`, or else empty.
+    pub(super) fn discard_oldest(&mut self, may_idle: bool) {
+        let event = self.changes.get(0).map(|change| change.event);
+        self.changes.remove_first();
+        self.base = event.filter(|_| may_idle || !self.changes.is_empty());
         self.is_purged = false;
-        if let Some(change) = self.changes.pop_front() {
-            self.bytes -= self.size_of(&change);
-            self.base = Some(change.event);
-        }
     }
 
     /// Discards the oldest changes until at most `versions` versions are left.
     pub(super) fn trim(&mut self, versions: u32) {
         while self.changes.len() >= versions as usize {
-            self.discard_oldest();
+            self.discard_oldest(false);
         }
     }
 
@@ -133,7 +135,7 @@ impl KeyLog {
     /// Returns the change that produced a version, if it is known.
     fn event_of(&self, number: usize) -> Option<Event> {
         match number.checked_sub(1) {
-            Some(position) => Some(self.changes[position].event),
+            Some(position) => self.changes.get(position).map(|change| change.event),
             None => self.base.filter(|_| !self.is_purged),
         }
     }

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | the log commands | `command.rs` |
 //! | the changes of one key | `key_log.rs` |
+//! | the queue that holds those changes | `queue.rs` |
 //! | the logs of one prefix, and their bounds | `tracked.rs` |
 //! | recording the effect of a command | `record.rs` |
 //! | reads | `query.rs` |
@@ -15,6 +16,7 @@
 mod command;
 mod key_log;
 mod query;
+mod queue;
 mod record;
 mod rollback;
 #[cfg(test)]
@@ -60,9 +62,12 @@ impl History {
     /// Returns the prefix that contains a whole scope. Fails if there is none.
     fn containing(&self, scope: &Scope) -> Result<&Tracked, Error> {
         self.position(scope.name()).map(|position| &self.0[position]).ok_or_else(|| {
-            Problem::NotEnabled.error(format!(
-                "history is not enabled for the {scope}: enable it for a prefix that contains the {scope}"
-            ))
+            Problem::NotEnabled.error(match scope {
+                Scope::Key(_) => format!("history is not enabled for the {scope}: enable it for a prefix of the key"),
+                Scope::Prefix(_) => format!(
+                    "history is not enabled for the whole {scope}: enable it, or select a longer prefix that has history"
+                ),
+            })
         })
     }
 
@@ -100,11 +105,11 @@ impl History {
     }
 
     /// Discards changes that are too old at this time of day.
-    fn prune(&mut self, time: Duration) {
+    fn prune(&mut self, time: Duration, table: &kv::Table) {
         for _ in 0..PRUNED_AT_ONCE {
             let is_due = |tracked: &&mut Tracked| tracked.next_expiry().is_some_and(|expiry| expiry <= time);
             let Some(tracked) = self.0.iter_mut().find(is_due) else { return };
-            tracked.discard_oldest();
+            tracked.expire_oldest(table);
         }
     }
 
@@ -162,7 +167,7 @@ impl Store {
             Command::Enable { prefix, settings } => self.history.enable(event.index, prefix, settings).map(|()| true),
             Command::Disable { prefix } => Ok(self.history.disable(&prefix)),
             Command::Prune { time } => {
-                self.history.prune(time);
+                self.history.prune(time, &self.kv);
                 Ok(true)
             }
         };

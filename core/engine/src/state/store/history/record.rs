@@ -10,7 +10,7 @@ use crate::api::kv::Key;
 use crate::id::Index;
 use crate::state::store::kv::{self, Table};
 use crate::state::store::rows::Row;
-use crate::state::store::{Applied, Command, Store, StoreChange};
+use crate::state::store::{Applied, Command, Store, StoreChange, expiry};
 
 /// The largest number of keys under one prefix whose change by one command is recorded. Recording blocks other writes, so a larger
 /// change restarts the history of the prefix instead.
@@ -26,12 +26,11 @@ impl Store {
         let event = Event { index, stamp };
         match command {
             Command::History(command) => self.change_history(event, *command),
-            Command::Kv(kv::Command::Put { ref key, .. } | kv::Command::Delete { ref key, .. }) => {
-                let key = key.clone();
-                self.record_one(event, &key, command)
-            }
-            command if command.may_change_keys() => self.recording(event, |store| store.execute(index, command)),
-            command => self.execute(index, command),
+            command if !command.may_change_keys() => self.execute(index, command),
+            command => match only_key(&command).cloned() {
+                Some(key) => self.record_one(event, &key, command),
+                None => self.recording(event, |store| store.execute(index, command)),
+            },
         }
     }
 
@@ -62,6 +61,22 @@ impl Store {
             }
         }
         applied
+    }
+}
+
+/// Returns the key of a command that can change only that key.
+fn only_key(command: &Command) -> Option<&Key> {
+    let write = match command {
+        Command::Kv(write) => write,
+        Command::Expiry(command) => match &**command {
+            expiry::Command::Put { put, .. } => put,
+            expiry::Command::Advance { .. } => return None,
+        },
+        _ => return None,
+    };
+    match write {
+        kv::Command::Put { key, .. } | kv::Command::Delete { key, .. } => Some(key),
+        kv::Command::DeleteTree { .. } => None,
     }
 }
 

@@ -22,7 +22,9 @@ impl Store {
         let selection = self.history_of(scope, &|_| true)?;
         selection.check_covered(to)?;
         let last_change = selection.logs(None).map(|log| log.newest()).max().unwrap_or_default();
-        let is_unchanged_since = |index: Index| last_change.max(self.restored_at) <= index;
+        // No caller can have seen the state at an index that does not exist yet.
+        let unchanged = last_change.max(self.restored_at)..=self.visible_index();
+        let is_unchanged_since = |index: Index| unchanged.contains(&index);
         let holds = |cas: Index| match scope {
             Scope::Prefix(prefix) if cas == Index(0) => self.kv.entries_under(prefix).next().is_none(),
             Scope::Prefix(_) => is_unchanged_since(cas),

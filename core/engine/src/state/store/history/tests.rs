@@ -10,14 +10,14 @@ use super::record::MAX_RECORDED_KEYS;
 use super::*;
 use crate::api::catalog::{Node, Registration};
 use crate::api::history::{Answer, MAX_ROLLBACK_KEYS, Page, Version};
-use crate::api::kv::Entry;
+use crate::api::kv::{Entry, Lifetime};
 use crate::api::session::{Behavior, Session};
 use crate::api::snapshot::Step;
 use crate::id::SessionId;
 use crate::protocol::Protocol;
 use crate::state::store::image::{Decoder, Encoder};
 use crate::state::store::kv::{Mode, Sweeping};
-use crate::state::store::{Command as AnyCommand, txn};
+use crate::state::store::{Command as AnyCommand, expiry, txn};
 
 const WRITER: Uuid = Uuid::from_u128(7);
 const SESSION: SessionId = SessionId(Uuid::from_u128(9));
@@ -51,6 +51,17 @@ fn apply(store: &mut Store, command: impl Into<AnyCommand>) -> Result<Response, 
 
 fn set(key: impl Into<Key>, value: impl Into<Bytes>, mode: Mode) -> kv::Command {
     kv::Command::Put { key: key.into(), value: value.into(), flags: 0, mode }
+}
+
+fn with_ttl(put: kv::Command) -> AnyCommand {
+    let lifetime = Lifetime { ttl: Duration::from_secs(5), expires_after: None };
+    AnyCommand::Expiry(Box::new(expiry::Command::Put { put, lifetime, stamp: None }))
+}
+
+/// Returns the command that advances the expiry clock to a time in seconds.
+fn expire_keys(seconds: u64) -> AnyCommand {
+    let stamp = expiry::Stamp { clock: Duration::from_secs(seconds), restored_at: Index(0) };
+    AnyCommand::Expiry(Box::new(expiry::Command::Advance { stamp, limit: 10 }))
 }
 
 /// Writes a key, and returns the visible index of the write.
@@ -179,8 +190,25 @@ fn each_bound_discards_the_oldest_versions() {
     assert_eq!(oldest(&store), "3");
     apply(&mut store, Command::Prune { time }).unwrap();
     assert_eq!(oldest(&store), "4");
-    apply(&mut store, Command::Prune { time: time * 2 }).unwrap();
-    assert_eq!(store.history_prefixes().map(|it| (it.keys, it.bytes)).collect::<Vec<_>>(), [(0, 0)]);
+}
+
+#[test]
+fn a_current_version_keeps_its_stamp_until_the_room_is_needed() {
+    let mut store = enabled(Settings { max_bytes: 2048, ..Settings::default() });
+    put(&mut store, "a/k", "old");
+    let written = put(&mut store, "a/k", "new");
+    put(&mut store, "a/deleted", "");
+    apply(&mut store, kv::Command::Delete { key: "a/deleted".into(), cas: None }).unwrap();
+    apply(&mut store, Command::Prune { time: Settings::default().max_age * 2 }).unwrap();
+    assert_eq!(store.next_history_expiry(), None);
+    let stamps = |store: &Store, scope: Scope| -> Vec<_> {
+        versions(&reloaded(store), &scope).iter().map(|it| (it.index, it.time, it.accessor)).collect()
+    };
+    assert_eq!(stamps(&store, prefix("a/")), [(written, Some(Duration::from_secs(written.0)), Some(WRITER))]);
+
+    let others = ["1", "2", "3", "4", "5", "6"].map(|value| put(&mut store, "a/o", value));
+    assert_eq!(stamps(&store, key("a/k")), [(written, None, None)]);
+    assert_eq!(values_at(&store, &prefix("a/"), Index(others[0].0 - 1)).unwrap(), "new");
 }
 
 #[test]
@@ -210,12 +238,29 @@ fn a_rollback_is_one_compare_and_set() {
     let last = put(&mut store, "a/4", "added");
     assert_eq!(roll_back(&mut store, prefix("a/"), good, Some(seen)), Ok(false));
     assert_eq!(store.plan_rollback(&prefix("a/"), good, None, Some(seen)), Ok(None));
+    for scope in [prefix("a/"), key("a/3")] {
+        assert_eq!(roll_back(&mut store, scope, good, Some(Index(1000))), Ok(false), "the index does not exist");
+    }
     assert_eq!(store.kv_changed(), last);
     assert_eq!(roll_back(&mut store, prefix("a/"), good, Some(last)), Ok(true));
     assert_eq!(values_at(&store, &prefix("a/"), store.visible_index()).unwrap(), "same deleted replaced");
     assert_eq!(versions(&store, &key("a/1")).len(), 1, "an equal key is not written");
     assert_eq!(roll_back(&mut store, prefix("a/"), last, None), Ok(true));
     assert_eq!(values_at(&store, &prefix("a/"), store.visible_index()).unwrap(), "same bad added");
+}
+
+#[test]
+fn a_rollback_keeps_the_lock_and_clears_the_ttl() {
+    let mut store = enabled(Settings::default());
+    let good = put(&mut store, "a/k", "good");
+    apply(&mut store, AnyCommand::CreateSession(Box::new(Session { id: SESSION, ..Session::plain() }))).unwrap();
+    apply(&mut store, with_ttl(set("a/k", "bad", Mode::Lock { session: SESSION, judged_at: good }))).unwrap();
+    assert_eq!(store.expiring_keys().count(), 1);
+    assert_eq!(roll_back(&mut store, key("a/k"), good, None), Ok(true));
+    apply(&mut store, expire_keys(100)).unwrap();
+    let entries: Vec<_> = versions(&store, &key("a/k")).into_iter().map(|it| it.entry.unwrap()).collect();
+    let listed: Vec<_> = entries.iter().map(|entry| (&entry.value[..], entry.session)).collect();
+    assert_eq!(listed, [(&b"good"[..], Some(SESSION)), (&b"bad"[..], Some(SESSION)), (&b"good"[..], None)]);
 }
 
 #[test]
@@ -294,6 +339,8 @@ fn any_command() -> impl Strategy<Value = AnyCommand> {
     let session = |behavior| AnyCommand::CreateSession(Box::new(Session { id: SESSION, behavior, ..Session::plain() }));
     prop_oneof![
         12 => any_write().prop_map(AnyCommand::Kv),
+        2 => select(&KEYS[..]).prop_map(|key| with_ttl(set(key, "t", Mode::Set))),
+        2 => (0..40u64).prop_map(expire_keys),
         4 => vec(any_write().prop_map(txn::Op::Write), 1..4).prop_map(AnyCommand::Txn),
         4 => select(vec![Behavior::Release, Behavior::Delete]).prop_map(session),
         2 => Just(AnyCommand::DestroySession { id: SESSION, expired: true }),

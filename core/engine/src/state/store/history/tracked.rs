@@ -9,6 +9,7 @@ use super::key_log::{Change, Event, KeyLog};
 use crate::api::history::{Prefix, Scope, Settings};
 use crate::api::kv::Key;
 use crate::id::Index;
+use crate::state::store::kv::Table;
 use crate::time::Duration;
 
 /// The largest number of restores that the history of a prefix spans.
@@ -21,10 +22,26 @@ pub(in crate::state::store) struct Gap {
     pub(in crate::state::store) before: Index,
 }
 
+/// The place of a log in the order of discarding. Idle logs come first, because they hold no earlier version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Place {
+    can_expire: bool,
+    /// The index of the log's oldest event.
+    index: Index,
+}
+
+impl Place {
+    /// Returns the place of a log; `None` if the log has no event.
+    fn of(log: &KeyLog) -> Option<Self> {
+        Some(Self { can_expire: log.can_expire(), index: log.oldest()?.index })
+    }
+}
+
 /// A prefix with history. Invariants:
 ///
 /// - each change of a key after both `since` and the floor of the key's log is in that log;
-/// - `order` has one item for each log, with the index of the log's oldest event;
+/// - `order` has one item for each log;
+/// - the base of an idle log is not after `since`;
 /// - `bytes` is the sum of the sizes of the logs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::state::store) struct Tracked {
@@ -34,8 +51,9 @@ pub(in crate::state::store) struct Tracked {
     pub(in crate::state::store) since: Index,
     /// The gaps that restores have left, in order.
     pub(in crate::state::store) gaps: Vec<Gap>,
-    logs: OrdMap<Key, Arc<KeyLog>>,
-    order: OrdSet<(Index, Key)>,
+    /// The logs by key. A write copies a path of this tree, and an `Arc` is cheaper to clone than a [`Key`].
+    logs: OrdMap<Arc<[u8]>, Arc<KeyLog>>,
+    order: OrdSet<(Place, Key)>,
     bytes: u64,
 }
 
@@ -116,24 +134,39 @@ impl Tracked {
         self.gaps.push(gap);
         if self.gaps.len() > MAX_GAPS {
             let end = self.gaps.remove(0).before;
-            while self.order.get_min().is_some_and(|(index, _)| *index < end) {
+            while self.order.get_min().is_some_and(|(place, _)| place.index < end) {
                 self.discard_oldest();
             }
             self.since = self.since.max(end);
         }
     }
 
+    /// Returns the item of the oldest event to which the age limit applies.
+    fn next_to_expire(&self) -> Option<&(Place, Key)> {
+        self.order.get_next(&(Place { can_expire: true, index: Index(0) }, Key::new()))
+    }
+
     /// Returns the time of day at which the oldest event exceeds the age limit. An event without a time has exceeded it.
     pub(super) fn next_expiry(&self) -> Option<Duration> {
-        let (_, key) = self.order.get_min()?;
+        let (_, key) = self.next_to_expire()?;
         Some(self.log(key)?.oldest()?.stamp.time.unwrap_or_default().saturating_add(self.settings.max_age))
     }
 
-    /// Discards the oldest event of the prefix.
-    pub(super) fn discard_oldest(&mut self) {
-        let Some((index, key)) = self.order.get_min().cloned() else { return };
-        self.since = self.since.max(index);
-        self.update(&key, KeyLog::discard_oldest);
+    /// Discards the oldest event for its age. A key that exists in `table` keeps the time and author of its current version.
+    pub(super) fn expire_oldest(&mut self, table: &Table) {
+        let Some((place, key)) = self.next_to_expire().cloned() else { return };
+        self.discard(place, &key, table.entry(&key).is_some());
+    }
+
+    /// Discards the oldest event of the prefix to make room.
+    fn discard_oldest(&mut self) {
+        let Some((place, key)) = self.order.get_min().cloned() else { return };
+        self.discard(place, &key, false);
+    }
+
+    fn discard(&mut self, place: Place, key: &[u8], may_idle: bool) {
+        self.since = self.since.max(place.index);
+        self.update(key, |log| log.discard_oldest(may_idle));
     }
 
     fn enforce_size(&mut self) {
@@ -146,25 +179,21 @@ impl Tracked {
     fn update(&mut self, key: &[u8], change: impl FnOnce(&mut KeyLog)) {
         let log = match self.logs.get_mut(key) {
             Some(log) => log,
-            None => {
-                let key = Key::copy_from_slice(key);
-                self.logs.entry(key.clone()).or_insert_with(|| Arc::new(KeyLog::new(key)))
-            }
+            None => self.logs.entry(key.into()).or_insert_with(|| Arc::new(KeyLog::new(Key::copy_from_slice(key)))),
         };
         let log = Arc::make_mut(log);
-        let position = |log: &KeyLog| log.oldest().map(|event| event.index);
-        let (old_position, old_size) = (position(log), log.size());
+        let (old_place, old_size) = (Place::of(log), log.size());
         change(log);
         self.bytes = self.bytes + log.size() - old_size;
-        let new_position = position(log);
-        if new_position == old_position {
+        let new_place = Place::of(log);
+        if new_place == old_place {
             return;
         }
-        let mut item = (old_position.unwrap_or_default(), log.key.clone());
-        self.order.remove(&item);
-        if let Some(index) = new_position {
-            item.0 = index;
-            self.order.insert(item);
+        if let Some(place) = old_place {
+            self.order.remove(&(place, log.key.clone()));
+        }
+        if let Some(place) = new_place {
+            self.order.insert((place, log.key.clone()));
         } else {
             self.logs.remove(key);
         }
@@ -192,9 +221,9 @@ impl Tracked {
         Ok(())
     }
 
-    /// Returns whether each log from an image has an event.
+    /// Returns whether each log from an image has its changes, unless the log marks a purge or its changes have expired.
     pub(in crate::state::store) fn is_complete(&self) -> bool {
-        self.order.len() == self.logs.len()
+        self.order.iter().take_while(|(place, _)| !place.can_expire).all(|(place, _)| place.index <= self.since)
     }
 }
 
