@@ -4,7 +4,7 @@
 use lictor_core::api::acl::{self, Permission, Records};
 use lictor_core::api::activity::Subject;
 use lictor_core::api::catalog::{Check, Node, Service};
-use lictor_core::api::history::Answer;
+use lictor_core::api::history::{self, Answer};
 use lictor_core::api::kv::Entry;
 use lictor_core::api::prepared::Query;
 use lictor_core::api::session::Session;
@@ -168,7 +168,7 @@ impl Shown {
         self.row("key", &String::from_utf8_lossy(&entry.key), entry.modify_index);
     }
 
-    /// Adds the keys and accessors in a result of key history. A rollback is judged by its log entry.
+    /// Adds the keys and accessors in a result of key history.
     fn history(&mut self, answer: &Answer) {
         let mut key = |key: &[u8]| self.read("key", &String::from_utf8_lossy(key));
         match answer {
@@ -179,6 +179,10 @@ impl Shown {
                 if versions.iter().any(|version| version.accessor.is_some()) {
                     self.read("acl", "");
                 }
+            }
+            Answer::Rollback { written, deleted, .. } => {
+                let names = written.iter().chain(deleted).map(|key| String::from_utf8_lossy(key));
+                self.needs.extend(names.map(|name| Need::write("a key was rolled back", "key", &name)));
             }
             _ => {}
         }
@@ -328,6 +332,11 @@ fn action(request: &Request, response: &Response, agent: &str) -> Option<Need> {
         Request::Event(event::Request::Fire(event)) => write("event", &event.name),
         Request::Coordinate(coordinate::Request::Update(update)) => write("node", &update.node),
         Request::Exec(request) => write("key", &format!("{}/{}/", request.prefix(), request.session())),
+        Request::History(request) => match &**request {
+            history::Request::Enable { .. } | history::Request::Disable { .. } => write("operator", ""),
+            history::Request::Purge { scope, .. } => write("key", &String::from_utf8_lossy(scope.name())),
+            _ => None,
+        },
         Request::Operator(_)
         | Request::Keyring(_)
         | Request::Event(_)
@@ -337,7 +346,6 @@ fn action(request: &Request, response: &Response, agent: &str) -> Option<Need> {
         | Request::Catalog(_)
         | Request::Health(_)
         | Request::Session(_)
-        | Request::History(_)
         | Request::Txn(_)
         | Request::Cached(_)
         | Request::Refined(_)

@@ -2,6 +2,7 @@
 //! and through other datacenters. [`AccessControl`](crate::check::access::AccessControl) judges the effects and replies.
 
 mod catalog;
+mod extensions;
 mod requests;
 mod targets;
 mod twins;
@@ -124,7 +125,8 @@ impl Hostile {
         let agents = world.hosts.iter().map(|host| host.config.name.clone()).collect();
         let mut targets =
             Targets { rng: &mut self.rng, store, agents, config, mark, token: &token, spares_cluster, spares_agent };
-        let request = targets.request();
+        let is_extension = targets.store.has_history() && targets.rng.one_in(3);
+        let request = if is_extension { targets.extension() } else { targets.request() };
         let request = if self.refinements.one_in(4) { refine(&mut self.refinements, request) } else { request };
         self.send(world, host, &token, request);
     }

@@ -383,7 +383,7 @@ mod tests {
             spares_agent: false,
         };
         for _ in 0..20_000 {
-            let request = targets.request();
+            let request = if targets.rng.one_in(10) { targets.extension() } else { targets.request() };
             let request = if targets.rng.one_in(4) { super::super::refine(targets.rng, request) } else { request };
             let request = serde_json::to_value(request).unwrap();
             let (subject, content) = variant(&request);
