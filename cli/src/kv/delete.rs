@@ -78,15 +78,15 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
 }
 
 fn delete_and_purge(client: &Client, keys: &Selection, cas: Option<u64>) -> Result<(), CommandError> {
-    let had_none = keys.lacks_versions(client);
     let failed = |why: &dyn std::fmt::Display| CommandError::error(format!("Did not delete or purge {keys}: {why}"));
+    let why_nothing = keys.why_nothing_to_purge(client).map_err(|error| failed(&error))?;
     if !client.call(|api| keys.history(api).delete_and_purge(cas)).map_err(|error| failed(&error))? {
         return Err(failed(&"CAS failed"));
     }
-    say!("Success! Deleted {keys} and purged its history");
-    if had_none {
-        keys.hint_no_versions();
+    if let Some(why) = why_nothing {
+        say!("Deleted {keys} if it existed, but found no history to purge. {why}");
     } else {
+        say!("Success! Deleted {keys} and purged its history");
         hint::hint("The servers' logs and snapshots, and your backups, may still hold the values. Replace any secret.");
     }
     Ok(())

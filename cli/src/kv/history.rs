@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api_client::types::{HistoryPrefix, KeyHistory, KeyVersion};
+use api_client::types::{Entry, HistoryPrefix, KeyHistory, KeyVersion};
 use lictor_core::duration;
 use serde_json::json;
 
@@ -50,7 +50,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "duration", value_parser = age, help_heading = SETTINGS)]
     max_age: Option<Duration>,
     /// With -enable, the size of all earlier versions under the prefix. The default is 67108864 (64 MiB).
-    #[arg(long, value_name = "bytes", value_parser = flags::number::<u64>, help_heading = SETTINGS)]
+    #[arg(long, value_name = "bytes", value_parser = bytes, help_heading = SETTINGS)]
     max_bytes: Option<u64>,
     /// Key or prefix. The prefix / stands for all keys.
     key: Vec<String>,
@@ -60,6 +60,10 @@ const SETTINGS: &str = "History settings";
 
 fn age(text: &str) -> Result<Duration, String> {
     duration::parse_positive(text).flatten().ok_or_else(|| "use a positive duration such as 90m or 720h".to_owned())
+}
+
+fn bytes(text: &str) -> Result<u64, String> {
+    flags::number(text).map_err(|_| "use a number of bytes without a unit, from 1024 to 1073741824".to_owned())
 }
 
 impl Args {
@@ -153,12 +157,12 @@ fn disable(client: &Client, keys: &Selection, format: &Format) -> Result<(), Com
 
 fn purge(client: &Client, keys: &Selection, format: &Format) -> Result<(), CommandError> {
     let failed = keys.failure("Did not purge the history of");
-    let had_none = keys.lacks_versions(client);
+    let why_nothing = keys.why_nothing_to_purge(client).map_err(&failed)?;
     client.call(|api| keys.history(api).purge()).map_err(failed)?;
-    format.print(&json!({ "Purged": true }), |_| format!("Success! Purged the history of {keys}\n"));
-    if had_none {
-        keys.hint_no_versions();
-    }
+    format.print(&json!({ "Purged": why_nothing.is_none() }), |_| match why_nothing {
+        Some(why) => format!("Found no history to purge for {keys}. {why}\n"),
+        None => format!("Success! Purged the history of {keys}\n"),
+    });
     Ok(())
 }
 
@@ -203,7 +207,7 @@ fn version_table(history: &KeyHistory) -> String {
             or_dash(version.time.as_deref().map(whole_seconds)),
             or_dash(version.accessor_id.clone()),
             version.key.clone(),
-            version.entry.as_ref().map_or_else(|| "(deleted)".to_owned(), |entry| preview(&entry.value)),
+            version.entry.as_ref().map_or_else(|| "(deleted)".to_owned(), describe),
         ]
     };
     table_of(["Index", "Time", "AccessorID", "Key", "Value"], history.versions.iter().map(row))
@@ -212,6 +216,12 @@ fn version_table(history: &KeyHistory) -> String {
 /// Removes the fraction of a second from a time in UTC.
 fn whole_seconds(time: &str) -> String {
     time.split_once('.').filter(|_| time.ends_with('Z')).map_or_else(|| time.to_owned(), |(head, _)| format!("{head}Z"))
+}
+
+/// Returns the preview of an entry's value, with the holder of its lock.
+fn describe(entry: &Entry) -> String {
+    let lock = entry.session.as_ref().map(|session| format!(" (locked by session {session})"));
+    preview(&entry.value) + &lock.unwrap_or_default()
 }
 
 /// Returns the beginning of a value in quotes, or the size of a value that is not text.

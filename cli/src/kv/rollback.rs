@@ -67,8 +67,8 @@ pub(super) fn run(args: Args) -> Result<(), CommandError> {
     })?;
     if !outcome.applied {
         return Err(CommandError::error(format!(
-            "Did not roll back {keys}: CAS failed, because a key has changed after index {cas}. Review the changes \
-             with -dry-run, and try again"
+            "Did not roll back {keys}: CAS failed, because a key has changed after index {cas}, or that index does \
+             not exist. Review the changes with -dry-run, and try again"
         )));
     }
     args.format.print(&outcome, |outcome| report(&keys, to, outcome));
@@ -92,7 +92,8 @@ fn dry_run(client: &Client, keys: &Selection, mut changes: KeyDiff, format: &For
     }
     let count = changes.differences.len();
     let written = changes.differences.iter().filter_map(|difference| difference.after.as_ref());
-    let bytes: usize = written.clone().map(|entry| entry.key.len() + entry.value.len()).sum();
+    let key_bytes: usize = changes.differences.iter().map(|difference| difference.key.len()).sum();
+    let bytes = key_bytes + written.clone().map(|entry| entry.value.len()).sum::<usize>();
     if count > MAX_ROLLBACK_KEYS || bytes > MAX_ROLLBACK_BYTES {
         return Err(CommandError::error(format!(
             "Cannot roll back {keys}: it would change {count} keys and write {bytes} bytes, but the limits are \
@@ -102,9 +103,10 @@ fn dry_run(client: &Client, keys: &Selection, mut changes: KeyDiff, format: &For
     let written = written.count();
     format.print(&changes, |changes| {
         format!(
-            "{}Dry run: {written} to write, {} to delete. To apply exactly these changes, replace -dry-run with -cas \
+            "{}{}Dry run: {written} to write, {} to delete. To apply exactly these changes, replace -dry-run with -cas \
              -modify-index={}\n",
             diff::unified(changes),
+            held_locks(changes),
             count - written,
             changes.from
         )
@@ -113,6 +115,18 @@ fn dry_run(client: &Client, keys: &Selection, mut changes: KeyDiff, format: &For
         hint_unchanged(client, keys, changes.to);
     }
     Ok(())
+}
+
+/// Returns a warning for each changed key that a session currently holds.
+fn held_locks(changes: &KeyDiff) -> String {
+    let mut text = String::new();
+    for difference in &changes.differences {
+        let Some(session) = difference.before.as_ref().and_then(|entry| entry.session.as_ref()) else { continue };
+        let effect = if difference.after.is_some() { "replaces its value" } else { "deletes it, which ends the lock" };
+        let key = one_line(&difference.key);
+        let _ = writeln!(text, "Warning: {key} is locked by session {session}. The rollback {effect}.");
+    }
+    text
 }
 
 fn report(keys: &Selection, to: u64, outcome: &RollbackOutcome) -> String {

@@ -53,7 +53,8 @@ impl Selection {
         move |error| {
             let next_step = match &error {
                 Error::Status { status, .. } if status.as_u16() == 409 => {
-                    "\nTo enable history, run \"lictor kv history -enable PREFIX\". Only later changes are recorded."
+                    "\nTo enable history, run \"lictor kv history -enable PREFIX\". Only later changes are recorded.\n\
+                     To list the prefixes with history, run \"lictor kv history -list\"."
                 }
                 Error::Status { status, .. } if status.as_u16() == 410 => {
                     "\nTo list the retained versions, run \"lictor kv history\" for the same keys."
@@ -68,6 +69,20 @@ impl Selection {
     pub(super) fn lacks_versions(&self, client: &Client) -> bool {
         hint::is_shown()
             && client.call(|api| self.history(api).versions(Some(1))).is_ok_and(|history| history.versions.is_empty())
+    }
+
+    /// Returns the reason if a purge would find no versions, so that the command does not claim to have removed a value.
+    pub(super) fn why_nothing_to_purge(&self, client: &Client) -> Result<Option<&'static str>, Error> {
+        Ok(match client.call(|api| self.history(api).versions(Some(1))) {
+            Ok(history) if !history.versions.is_empty() => None,
+            Ok(_) if self.is_prefix => Some("No key with this prefix has a retained change."),
+            Ok(_) => Some("The key has no versions. To select the keys with this prefix, use -recurse."),
+            // A prefix may still contain longer prefixes with history.
+            Err(Error::Status { status, .. }) if status.as_u16() == 409 => {
+                (!self.is_prefix).then_some("History is not enabled for the key.")
+            }
+            Err(error) => return Err(error),
+        })
     }
 
     /// Tells a person that the selection matched no version.

@@ -120,6 +120,18 @@ fn a_prefix_is_rolled_back_completely_or_not_at_all() {
 }
 
 #[test]
+fn locks_show_in_versions_and_in_a_dry_run() {
+    let agent = dev();
+    enable(&agent, "app/");
+    let before = put(&agent, "app/a", "1");
+    let session = agent.ask("PUT", "/v1/session/create", b"").json()["ID"].as_str().unwrap().to_owned();
+    ok(&agent, &format!("put -acquire -session={session} app/lock held"));
+    assert!(ok(&agent, "history app/lock").contains(&format!("(locked by session {session})")));
+    let review = ok(&agent, &format!("rollback -recurse -to={before} -dry-run app/"));
+    assert!(review.contains(&format!("app/lock is locked by session {session}. The rollback deletes it")), "{review}");
+}
+
+#[test]
 fn history_survives_a_crash_and_a_restore() {
     let (directory, backups) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let agent = Agent::on(directory.path());
@@ -134,7 +146,8 @@ fn history_survives_a_crash_and_a_restore() {
     assert_eq!(json_of(&agent, "history", "app/key"), before);
     let archive = backups.path().join("backup.snap").display().to_string();
     assert_eq!(run(&agent, &["snapshot", "save", &archive]).0, 0);
-    ok(&agent, "delete -purge app/key");
+    assert!(ok(&agent, "delete -purge app/").contains("found no history to purge"));
+    assert!(ok(&agent, "delete -purge app/key").starts_with("Success!"));
     assert!(indexes(&agent, "app/key").is_empty());
     assert_fails(&agent, &format!("get -at={first} app/key"), "410");
 
@@ -213,7 +226,7 @@ fn an_agent_without_history_is_detected() {
         let mut command = Command::new(binary::lictor());
         command.args(["kv", "delete", "-purge", "a"]).env("CONSUL_HTTP_ADDR", address).output().unwrap()
     });
-    assert!(request.starts_with("DELETE /v1/history/"), "Consul would delete the key: {request}");
+    assert!(request.contains(" /v1/history/"), "Consul would delete the key: {request}");
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && errors.contains("does not support key history"), "{errors}");
 }

@@ -79,12 +79,12 @@ pub(crate) fn rollback(form: Form<'_>) -> Parsing {
 
 /// Parses `DELETE /v1/history/kv/<key>`, which keeps the current values unless it has `?delete`.
 pub(crate) fn purge(form: Form<'_>) -> Parsing {
-    parse_purge(form, form.params.has("delete"))
+    parse_purge(form, flag(form, "delete")?)
 }
 
 /// Parses `DELETE /v1/kv/<key>?purge`.
 pub(crate) fn delete_and_purge(form: Form<'_>) -> Parsing {
-    parse_purge(form, true)
+    parse_purge(form, flag(form, "purge")?)
 }
 
 fn parse_purge(form: Form<'_>, delete: bool) -> Parsing {
@@ -114,10 +114,20 @@ pub(crate) fn read_at(form: Form<'_>) -> Parsing {
 
 fn scope(form: Form<'_>) -> Result<Scope, Refusal> {
     let name = Key::copy_from_slice(form.name);
-    if form.params.has("recurse") {
+    if flag(form, "recurse")? {
         return Ok(Scope::Prefix(name));
     }
     kv::require_key(form).map(|()| Scope::Key(name))
+}
+
+/// Returns whether a flag is present. Refuses a value such as `false`, with which the request would do more than the caller meant.
+fn flag(form: Form<'_>, name: &str) -> Result<bool, Refusal> {
+    match form.params.first(name) {
+        Some(value) if !matches!(value, b"" | b"1") && !value.eq_ignore_ascii_case(b"true") => Err(
+            Refusal::bad_request(format!("?{name} takes no value: remove the value, or remove ?{name} to turn it off")),
+        ),
+        value => Ok(value.is_some()),
+    }
 }
 
 fn index(form: Form<'_>, name: &str) -> Result<Option<Index>, Refusal> {
@@ -278,6 +288,9 @@ mod tests {
             ("PUT history/rollback/a?to=-1", "", "?to is missing or malformed"),
             ("GET kv/a?at=", "", "?at is missing or malformed"),
             ("GET kv/a?at=3&keys", "", "cannot be combined with ?keys"),
+            ("DELETE kv/a?purge=false", "", "?purge takes no value"),
+            ("DELETE history/kv/a?delete=0", "", "?delete takes no value"),
+            ("PUT history/rollback/a?to=3&recurse=false", "", "?recurse takes no value"),
             ("DELETE kv/a?purge&recurse&cas=1", "", "Conflicting flags"),
         ] {
             let (status, text) = parsed(request, body).unwrap_err();

@@ -21,7 +21,7 @@ object! {
         "MaxBytes" max_bytes: u64,
         /// The index from which changes are retained.
         "Since" since: u64,
-        /// The number of keys with retained changes.
+        /// The number of keys about which history retains something.
         "Keys" keys: usize,
         /// The size that counts towards `MaxBytes`.
         "Bytes" bytes: u64,
