@@ -17,9 +17,15 @@ use crate::go_json;
 use crate::response::{self, HttpResponse, Refusal, Target};
 use crate::types::{EntryJson, NodeJson, TxnErrorJson, TxnOutcomeJson, TxnResultJson};
 
+/// The refusal of a TTL. Ignoring the TTL would store a permanent key.
+const NO_TTL: &str = "a transaction cannot set the TTL of a key: write the key with PUT /v1/kv/<key>?ttl=<duration>";
+
 /// Parses a transaction.
 pub(crate) fn apply(form: Form<'_>) -> Parsing {
     form.check_method()?;
+    if form.params.has("ttl") {
+        return Err(Refusal::bad_request(NO_TTL).into());
+    }
     let body = form.body.take().ok_or(Unparsed::NeedsTransaction)?;
     let ops = go_json::value(&body).and_then(|value| ops(&value));
     let ops = ops.map_err(|why| Refusal::bad_request(format!("Failed to parse body: {why}")))?;
@@ -113,6 +119,9 @@ fn value_of(op: &Value) -> Result<Bytes, String> {
     };
     let value = match kv {
         None | Some(Value::Null) => None,
+        Some(Value::Object(kv)) if field(kv, "ttl").and_then(Value::as_str).is_some_and(|ttl| !ttl.is_empty()) => {
+            return Err(NO_TTL.to_owned());
+        }
         Some(Value::Object(kv)) => field(kv, "value"),
         Some(other) => return Err(format!("unexpected raw KV type: {}", fields::go_type(other))),
     };
