@@ -31,12 +31,25 @@ pub(crate) struct Args {
     prefix: Vec<String>,
 }
 
+/// How the listing of an export ended.
+enum Ending {
+    /// The last page was written.
+    Complete,
+    /// The previous page announced more keys, but none of them can be read any more.
+    CutShort,
+}
+
 pub(super) fn run(args: Args) -> Result<(), CommandError> {
     let prefix = only_key(args.prefix)?;
     let client = Client::new(args.client).map_err(failed)?;
     let mut out = Output { writer: BufWriter::new(io::stdout().lock()), entries: 0 };
     match export(&client, &prefix, &mut out) {
-        Ok(()) => Ok(()),
+        Ok(Ending::Complete) => Ok(()),
+        Ok(Ending::CutShort) => Err(CommandError::error(format!(
+            "The export is incomplete after {} keys: the remaining keys were deleted, or the token can no longer read them. \
+             Check the token's permissions, and run the export again.",
+            out.entries
+        ))),
         // The reader has closed the pipe.
         Err(client::Error::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         Err(client::Error::Output(error)) => {
@@ -54,16 +67,20 @@ fn failed(error: impl Display) -> CommandError {
 }
 
 /// Writes the entries with `prefix` page by page, and warns of what the export does not capture.
-fn export(client: &Client, prefix: &str, out: &mut Output<impl Write>) -> Result<(), client::Error> {
+fn export(client: &Client, prefix: &str, out: &mut Output<impl Write>) -> Result<Ending, client::Error> {
     let mut page = client.call(|api| first_page(api, prefix))?;
     let (started, mut ended) = (page.store_index, page.store_index);
     hint_if_empty(&page.items, prefix);
-    let mut expiring = 0;
+    let (mut expiring, mut renamed) = (0, 0);
     loop {
         expiring += page.items.iter().filter(|item| item.ttl.is_some()).count();
+        renamed += page.items.iter().filter(|item| item.entry.key.contains(char::REPLACEMENT_CHARACTER)).count();
         page.items.into_iter().try_for_each(|item| out.write(item.entry)).map_err(client::Error::Output)?;
         let Some(next) = page.next else { break };
         page = client.call(|api| api.kv().list_page(prefix, MAX_PAGE_KEYS).starting_after(Some(next)))?;
+        if page.items.is_empty() {
+            return Ok(Ending::CutShort);
+        }
         if page.store_index != started {
             ended = page.store_index;
         }
@@ -75,14 +92,20 @@ fn export(client: &Client, prefix: &str, out: &mut Output<impl Write>) -> Result
              permanent. `lictor snapshot save` keeps TTLs."
         );
     }
+    if renamed > 0 {
+        complain!(
+            "Warning: {renamed} of the exported keys contain U+FFFD, which replaces bytes that are not valid UTF-8. An import does \
+             not restore these bytes. `lictor snapshot save` keeps them."
+        );
+    }
     // With -stale, a later page may come from a server that is behind.
     if ended < started || ended > started && client.call(|api| has_changed(api, prefix, started))? {
         complain!(
-            "Warning: keys with the prefix {prefix:?} changed during the export, so it may mix older and newer values. Run the \
-             export again, or use `lictor snapshot save` for a consistent copy."
+            "Warning: keys with the prefix {prefix:?} or the token's permissions changed during the export, so it may lack keys \
+             or mix older and newer values. Run the export again, or use `lictor snapshot save` for a consistent copy."
         );
     }
-    Ok(())
+    Ok(Ending::Complete)
 }
 
 /// Reads the first page. If the agent or its servers do not support paging, the page has all entries.

@@ -33,6 +33,7 @@ fn pages_cover_a_listing_once() {
     assert_eq!(pages(&agent, "/v1/kv/p/?recurse&limit=2"), json!([[a, "p/b/1"], ["p/b/2", c], ["p/d"]]));
     assert_eq!(pages(&agent, "/v1/kv/p/?keys&separator=/&limit=1"), json!([[a], ["p/b/"], [c], ["p/d"]]));
     assert_eq!(agent.get("/v1/kv/p/?keys&after=p/d").status, 404);
+    assert!(run(&agent, &["kv", "export", "p/"]).2.contains("1 of the exported keys contain U+FFFD"));
     for query in ["keys&limit=0", "keys&limit=10001", "recurse&limit=x", "recurse&limit=", "limit=5", "after=a"] {
         let answer = agent.get(&format!("/v1/kv/p/?{query}"));
         assert!(answer.status == 400 && answer.text().contains("limit"), "{query}: {answer:?}");
@@ -74,13 +75,18 @@ fn an_export_of_several_pages_is_complete() {
 }
 
 #[test]
-fn an_export_warns_only_of_changes_under_its_prefix() {
+fn an_export_reports_only_changes_under_its_prefix() {
     use std::io::Read as _;
     use std::process::{Command, Stdio};
 
     let agent = dev();
     (0..5).for_each(|number| agent.put(&format!("/v1/kv/big/{number}"), &vec![b'x'; 400 << 10]));
-    for (method, key, warns) in [("PUT", "other", false), ("PUT", "big/0", true), ("DELETE", "big/1", true)] {
+    for (method, key, status, message) in [
+        ("PUT", "other", 0, ""),
+        ("PUT", "big/0", 0, "changed during the export"),
+        ("DELETE", "big/1", 0, "changed during the export"),
+        ("DELETE", "big/?recurse", 1, "incomplete after 2 keys"),
+    ] {
         let mut export = Command::new(lictor_tests::binary::lictor());
         export.args(["kv", "export", "big/"]).env("CONSUL_HTTP_ADDR", agent.address().to_string());
         let mut export = export.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -89,7 +95,8 @@ fn an_export_warns_only_of_changes_under_its_prefix() {
         assert_eq!(agent.ask(method, &format!("/v1/kv/{key}"), &vec![b'y'; 400 << 10]).text(), "true");
         let output = export.wait_with_output().unwrap();
         let errors = String::from_utf8(output.stderr).unwrap();
-        assert!(output.status.success() && errors.contains("changed during the export") == warns, "{key}: {errors}");
+        assert!(errors.contains(message) && errors.is_empty() == message.is_empty(), "{key}: {errors}");
+        assert_eq!((output.status.code(), output.stdout.ends_with(b"]\n")), (Some(status), status == 0), "{key}");
     }
 }
 

@@ -171,7 +171,9 @@ pub fn check_ttl(ttl: Duration) -> Result<(), Error> {
 pub fn parse_ttl(text: &str) -> Result<Duration, Error> {
     let ttl = duration::parse_nanos(text).and_then(|nanos| u64::try_from(nanos).ok()).map(Duration::from_nanos);
     let ttl = ttl.ok_or_else(|| {
-        Error::BadDefinition(format!("the ttl {text:?} is invalid: use a positive duration such as 30s, 10m or 24h"))
+        Error::BadDefinition(format!(
+            "the ttl {text:?} is invalid: use seconds, minutes or hours, such as 30s, 10m or 24h"
+        ))
     })?;
     check_ttl(ttl).map(|()| ttl)
 }

@@ -1,6 +1,7 @@
 //! `/v1/kv/<key>`: the key-value store.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::HeaderValue;
@@ -201,10 +202,12 @@ struct EntryWithTtlJson<'e> {
 
 impl<'e> EntryWithTtlJson<'e> {
     fn new(entry: &'e Entry, lifetime: Option<Lifetime>) -> Self {
+        // Rounding down keeps the time a lower bound.
+        let whole_seconds = |exact: Duration| time(Duration::from_secs(exact.as_secs()));
         Self {
             entry: EntryJson::new(entry),
             ttl: lifetime.map(|lifetime| duration::format(lifetime.ttl)),
-            expires_after: lifetime.and_then(|lifetime| lifetime.expires_after).map(time),
+            expires_after: lifetime.and_then(|lifetime| lifetime.expires_after).map(whole_seconds),
         }
     }
 }
