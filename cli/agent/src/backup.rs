@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use lictor_core::api::snapshot::Image;
 use lictor_core::api::{Call, Response, agent};
 use lictor_core::backup::{Clocks, Names, Save, Schedule};
 use lictor_http::archive;
@@ -21,6 +22,9 @@ use crate::settings::PartialConfig;
 
 /// The longest time between two polls of the schedule.
 const POLL: Duration = Duration::from_secs(1);
+
+/// The size of a state in bytes up to which verification decodes it. Decoding builds a second store in the leader's memory.
+const DECODED_BYTES: u64 = 256 << 20;
 
 /// The settings of scheduled snapshots.
 #[derive(Clone, Debug)]
@@ -211,9 +215,9 @@ fn store(directory: &Path, names: &Names, save: &Save) -> Result<Vec<String>, St
             .and_then(|()| File::open(directory)?.sync_all())
             .map_err(|error| format!("cannot give the snapshot its final name: {error}"))
     };
-    let stored = write(&temporary, save)
+    let stored = write(&temporary, &save.image)
         .map_err(|error| format!("cannot write the snapshot: {error}"))
-        .and_then(|()| verify(&temporary))
+        .and_then(|size| verify(&temporary, size))
         .and_then(|()| publish());
     if stored.is_err() {
         // If this fails too, the next attempt deletes the file.
@@ -222,16 +226,49 @@ fn store(directory: &Path, names: &Names, save: &Save) -> Result<Vec<String>, St
     stored.and_then(|()| list(directory))
 }
 
-fn write(path: &Path, save: &Save) -> io::Result<()> {
+/// Writes and syncs a new file. Returns the size of the state in bytes.
+fn write(path: &Path, image: &Image) -> io::Result<u64> {
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-    archive::write(&save.image, BufWriter::new(&file))?;
-    file.sync_all()
+    let meta = archive::write(image, BufWriter::new(&file))?;
+    file.sync_all().map(|()| meta.size)
 }
 
-/// Reads a snapshot back and checks it as a restore does before it changes anything.
-fn verify(path: &Path) -> Result<(), String> {
+/// Reads a snapshot back and verifies its checksums. Also decodes the state as a restore does, unless its `size` is too large.
+fn verify(path: &Path, size: u64) -> Result<(), String> {
     let limit = lictor_http::Options::default().snapshot_bytes;
-    let file = File::open(path).map_err(archive::Error::Io);
-    let verified = file.and_then(|file| archive::verify(BufReader::new(file), limit));
+    let verified = File::open(path).map(BufReader::new).map_err(archive::Error::Io).and_then(|file| {
+        if size <= DECODED_BYTES {
+            return archive::verify_state(file, limit);
+        }
+        info!("backup: verifying only the checksums, because the state exceeds {} MiB", DECODED_BYTES >> 20);
+        archive::verify(file, limit)
+    });
     verified.map(drop).map_err(|error| format!("cannot verify the snapshot: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use lictor_core::id::{Index, Term};
+    use lictor_core::store::Store;
+    use lictor_core::store::image::Encoder;
+
+    use super::*;
+
+    #[test]
+    fn state_that_cannot_be_restored_fails_verification_despite_its_checksums() {
+        let directory = tempfile::tempdir().unwrap();
+        let saved = |name: &str, pieces: Vec<Bytes>| {
+            let path = directory.path().join(name);
+            let image = Image::new(Index(1), Term(1), move || Box::new(pieces.clone().into_iter()));
+            (write(&path, &image).unwrap(), path)
+        };
+        let mut pieces: Vec<Bytes> = Encoder::new(Bytes::new(), Store::default(), 1024).collect();
+        let (size, complete) = saved("complete", pieces.clone());
+        assert_eq!(verify(&complete, size), Ok(()));
+        pieces.pop();
+        let (size, truncated) = saved("truncated", pieces);
+        assert!(verify(&truncated, size).unwrap_err().starts_with("cannot verify the snapshot"));
+        assert_eq!(verify(&truncated, DECODED_BYTES + 1), Ok(()));
+    }
 }

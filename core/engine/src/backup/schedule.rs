@@ -164,7 +164,9 @@ impl Schedule {
         };
         let (newest, _) = self.names.at(started.time_of_day);
         (self.own.last_good, self.own.failure, self.backoff) = (self.names.time_of(&newest), None, FIRST_RETRY);
-        files.retain(|name| *name != newest && self.names.time_of(name).is_some());
+        // Files from the future would sort last, and displace every snapshot that is saved until their time has come.
+        let is_counted = |name: &str| self.names.time_of(name).is_some_and(|time| self.is_plausible(clocks, time));
+        files.retain(|name| *name != newest && is_counted(name));
         files.sort_unstable();
         files.truncate(files.len().saturating_sub(self.retain.saturating_sub(1)));
         files

@@ -93,7 +93,9 @@ impl Servers {
             let obsolete = schedule.handle_saved(clocks, result);
             directory.retain(|name| !obsolete.contains(name));
             assert!(if self.is_full { obsolete.is_empty() } else { directory.contains(&save.name) }, "{obsolete:?}");
-            assert!(directory[..2] == FOREIGN && directory.len() <= FOREIGN.len() + RETAIN, "{directory:?}");
+            let times = directory.iter().filter_map(|name| schedule.names().time_of(name));
+            let past = times.filter(|time| *time <= self.time_of_day).count();
+            assert!(directory[..2] == FOREIGN && past <= RETAIN, "{directory:?}");
         }
         if let Some(report) = schedule.poll_report(clocks) {
             self.cluster.input(host, Input::Backups(report));
@@ -148,4 +150,7 @@ fn clock_that_is_set_back_neither_stops_backups_nor_deletes_the_newest() {
     servers.saved.clear();
     servers.run(150);
     assert_eq!(gaps(&servers.saved), [60, 60]);
+    // The files from the future neither displace the new ones nor are deleted.
+    let directory = &servers.directories[&servers.cluster.leader().unwrap()];
+    assert_eq!(directory.len(), FOREIGN.len() + 2 * RETAIN, "{directory:?}");
 }
