@@ -1,5 +1,9 @@
 //! The file of the audit log: its settings, and the thread that writes the [`Backlog`] to it.
+//!
+//! No `audit` block stops the agent, because release 0.2.0 accepted and ignored all of them. A setting that cannot be followed
+//! causes a warning that says what happens instead, and a file that cannot be opened is treated like one that cannot be written.
 
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -13,7 +17,7 @@ use serde_json::{Map, Value, json};
 use tracing::{error, info};
 
 use crate::blocking::{TIMEOUT, unblock};
-use crate::log::{LogFile, RotatingFile};
+use crate::log::{AUDIT_NAME, LogFile, RotatingFile, names_directory};
 use crate::settings::{AuditSink, PartialConfig};
 
 /// The pause after a failed write.
@@ -21,6 +25,10 @@ const RETRY: Duration = Duration::from_millis(500);
 
 /// The pause after a write that has caught up with the queue. It bounds the rate of syncs, which compete with those of the raft log.
 const PAUSE: Duration = Duration::from_millis(20);
+
+/// The rotation of the file in the data directory, unless a sink sets it. That file must not fill the disk of the raft log.
+const DEFAULT_FILE_BYTES: usize = 32 << 20;
+const DEFAULT_FILES_KEPT: usize = 7;
 
 /// The settings of the audit log.
 #[derive(Clone, Debug)]
@@ -31,58 +39,89 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Reads the settings. Returns `None` if the audit log is disabled.
-    pub(crate) fn of(config: &PartialConfig, warnings: &mut Vec<String>) -> Result<Option<Self>, String> {
-        let sinks: Vec<_> = config.audit_sink.iter().flatten().collect();
+    /// Reads the settings. Returns `None` if the audit log is disabled, or has neither a sink nor a data directory.
+    pub(crate) fn of(
+        config: &PartialConfig,
+        data_dir: Option<&Path>,
+        warnings: &mut Vec<String>,
+    ) -> Result<Option<Self>, String> {
+        let (records_reads, refuses_writes) = (config.audit_reads()?, config.audit_refuse_writes()?);
         if !config.audit_enabled()? {
-            if config.audit_enabled.is_none() && !sinks.is_empty() {
+            if config.audit_enabled.is_none() && (config.audit_sink.is_some() || records_reads || refuses_writes) {
                 warnings.push("no audit log is written, because audit.enabled is not set".to_owned());
             }
             return Ok(None);
         }
         if config.audit_rpc_enabled()? {
-            return Err("audit.rpc_enabled is not supported, because Lictor records each request at the agent that \
-                        receives it: remove the setting, and enable the audit log on every agent"
-                .to_owned());
+            warnings.push(
+                "audit.rpc_enabled has no effect, and requests between agents are not recorded: enable the audit log on \
+                 every agent that serves HTTP"
+                    .to_owned(),
+            );
         }
-        let [(name, sink)] = sinks[..] else {
-            return Err(format!(
-                "audit.enabled needs exactly one sink, but {} are defined: use one block such as sink \"file\" {{ path = \
-                 \"/var/log/lictor/audit.json\" }}",
-                sinks.len()
-            ));
-        };
-        let file = file_of(sink, config).map_err(|why| format!("audit.sink {name:?}: {why}"))?;
-        Ok(Some(Self { file, records_reads: config.audit_reads()?, refuses_writes: config.audit_refuse_writes()? }))
-    }
-
-    /// Opens the file.
-    pub(crate) fn open(&self) -> Result<RotatingFile, String> {
-        self.file.open()
+        Ok(choose_file(config, data_dir, warnings).map(|file| Self { file, records_reads, refuses_writes }))
     }
 }
 
-fn file_of(sink: &AuditSink, config: &PartialConfig) -> Result<LogFile, String> {
-    let fixed = [
-        ("type", &sink.kind, "file"),
-        ("format", &sink.format, "json"),
-        ("delivery_guarantee", &sink.delivery_guarantee, "best-effort"),
-    ];
-    for (key, given, supported) in fixed {
-        if let Some(given) = given.as_ref().filter(|given| *given != supported) {
-            return Err(format!("{key} {given:?} is not supported: use {supported:?}"));
+/// Returns the file of the first usable sink, or else a file in the data directory.
+fn choose_file(config: &PartialConfig, data_dir: Option<&Path>, warnings: &mut Vec<String>) -> Option<LogFile> {
+    let (mut file, mut pathless) = (None, None);
+    for (name, sink) in config.audit_sink.iter().flatten() {
+        let why = match sink.path.as_deref().filter(|path| !path.is_empty()) {
+            _ if sink.kind.as_ref().is_some_and(|kind| kind != "file") => "its type is not \"file\"",
+            _ if file.is_some() => "only one sink is supported",
+            None => {
+                pathless.get_or_insert((name.as_str(), sink));
+                "it has no path"
+            }
+            Some(path) if config.log_file.as_deref() == Some(path) && !names_directory(Path::new(path)) => {
+                "its path is the same as log_file"
+            }
+            Some(path) => {
+                file = Some(file_of(name, sink, Path::new(path), warnings));
+                continue;
+            }
+        };
+        warnings.push(format!("audit.sink {name:?} is not a destination of records, because {why}"));
+    }
+    if file.is_some() {
+        return file;
+    }
+    let remedy = "add a block such as sink \"file\" { path = \"/var/log/lictor/audit.json\" } to audit";
+    let Some(directory) = data_dir else {
+        warnings.push(format!(
+            "no request is recorded, because the audit log has no usable sink and -dev has no data directory: {remedy}"
+        ));
+        return None;
+    };
+    let (name, mut sink) = pathless.map(|(name, sink)| (name, sink.clone())).unwrap_or_default();
+    sink.rotate_bytes.get_or_insert(DEFAULT_FILE_BYTES);
+    sink.rotate_max_files.get_or_insert(DEFAULT_FILES_KEPT);
+    let path = directory.join(AUDIT_NAME);
+    warnings.push(format!(
+        "the audit log has no usable sink, so it is written to {}, where rotation deletes old records: {remedy}",
+        path.display()
+    ));
+    Some(file_of(name, &sink, &path, warnings))
+}
+
+/// Returns the file of a sink, and warns about each value that is replaced.
+fn file_of(name: &str, sink: &AuditSink, path: &Path, warnings: &mut Vec<String>) -> LogFile {
+    let (mode, shown_mode) = match sink.mode.as_deref().map(|mode| mode.trim_start_matches('0')) {
+        Some("640") => (0o640, None),
+        None | Some("600") => (0o600, None),
+        Some(_) => (0o600, sink.mode.as_ref()),
+    };
+    for (key, given, used) in [
+        ("format", sink.format.as_ref(), "json"),
+        ("delivery_guarantee", sink.delivery_guarantee.as_ref(), "best-effort"),
+        ("mode", shown_mode, "0600"),
+    ] {
+        if let Some(given) = given.filter(|given| *given != used) {
+            warnings.push(format!("audit.sink {name:?}: {key} {given:?} is not supported: using {used:?}"));
         }
     }
-    let path = sink.path.as_deref().filter(|path| !path.is_empty()).ok_or("path is missing: name the file to write")?;
-    if config.log_file.as_deref() == Some(path) && !path.ends_with('/') {
-        return Err("path is the same as log_file: give the audit log a file of its own".to_owned());
-    }
-    let mode = match sink.mode.as_deref().unwrap_or_default().trim_start_matches('0') {
-        "" | "600" => 0o600,
-        "640" => 0o640,
-        _ => return Err("this mode is not supported: use \"0600\", or \"0640\" to let the group read".to_owned()),
-    };
-    Ok(LogFile::for_audit(path, mode, sink))
+    LogFile::for_audit(path, mode, sink)
 }
 
 /// The audit log of a running agent.
@@ -101,13 +140,17 @@ pub(crate) struct AuditLog {
 pub(crate) struct Writer(pub(crate) Arc<AuditLog>);
 
 impl Writer {
-    /// Starts the thread that writes to `file`.
-    pub(crate) fn start(settings: Settings, file: RotatingFile, agent: Handle) -> Result<Self, String> {
+    /// Starts the thread that opens and writes the file.
+    pub(crate) fn start(settings: Settings, agent: Handle) -> Result<Self, String> {
         let (backlog, is_closed) = (Mutex::new(Backlog::new(Backlog::CAPACITY)), AtomicBool::new(false));
         let log =
             Arc::new(AuditLog { settings, agent, backlog, queued: Condvar::new(), written: Condvar::new(), is_closed });
         let writing = Arc::clone(&log);
-        let thread = thread::Builder::new().name("lictor-audit".to_owned()).spawn(move || writing.write_to(file));
+        let thread = thread::Builder::new().name("lictor-audit".to_owned()).spawn(move || {
+            if let Some(file) = writing.open() {
+                writing.write_to(file);
+            }
+        });
         thread.map(|_| Self(log)).map_err(|error| format!("cannot start the thread of the audit log: {error}"))
     }
 
@@ -163,6 +206,29 @@ impl AuditLog {
         backlog.poll_batch(self.agent.clock().now())
     }
 
+    /// Opens the file, and retries until that succeeds. Returns `None` if the log is closed first.
+    fn open(&self) -> Option<RotatingFile> {
+        let mut has_failed = false;
+        loop {
+            let opened = self.settings.file.open();
+            self.backlog().handle_opened(opened.as_ref().err().cloned());
+            match opened {
+                Ok(file) => {
+                    info!("audit: recording requests in {}", file.path().display());
+                    return Some(file);
+                }
+                Err(cause) if !has_failed => error!(
+                    "audit: {cause}. Create the directory and let the agent write to it. Until then, records are queued \
+                     in memory"
+                ),
+                Err(_) if self.is_closed.load(Ordering::Relaxed) => return None,
+                Err(_) => {}
+            }
+            has_failed = true;
+            thread::sleep(RETRY);
+        }
+    }
+
     fn write_to(&self, mut file: RotatingFile) {
         let mut has_failed = false;
         while let Some(batch) = self.next_batch() {
@@ -210,5 +276,65 @@ impl lictor_http::AuditSink for AuditLog {
     fn append(&self, line: String) {
         self.backlog().push(SystemTime::now(), line);
         self.queued.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::ParsedFile;
+
+    /// Returns the path of the log, and all warnings, for a value of `audit`.
+    fn planned(audit: &Value, data_dir: Option<&str>) -> (Option<String>, String) {
+        let parsed = ParsedFile::of(json!({ "audit": audit, "log_file": "/agent.log" }).as_object().unwrap()).unwrap();
+        assert_eq!(parsed.unknown, []);
+        let mut warnings = parsed.remarks;
+        let settings = Settings::of(&parsed.config, data_dir.map(Path::new), &mut warnings).unwrap();
+        (settings.map(|settings| settings.file.path().display().to_string()), warnings.join("\n"))
+    }
+
+    #[test]
+    fn every_audit_block_is_accepted_with_a_warning_about_what_is_not_followed() {
+        let sink = |sink: Value| json!({ "enabled": true, "sink": { "s": sink } });
+        let (own, default) = (Some("/a"), Some("/data/audit.json"));
+        for (audit, path, warning) in [
+            (json!({ "enabled": true }), default, "written to /data/audit.json"),
+            (json!({ "enabled": true, "sink": "file" }), default, "'audit.sink' must be an object"),
+            (json!({ "enabled": true, "sink": { "path": "/a" } }), default, "must be a named block"),
+            (json!({ "enabled": true, "rpc_enabled": true }), default, "requests between agents are not recorded"),
+            (json!([{ "enabled": true }, { "read": true }]), default, "'audit.read' is unknown"),
+            (json!({ "enabled": "true" }), None, "no request is recorded unless"),
+            (json!({ "enable": true }), None, "'audit.enable' is unknown"),
+            (json!({ "sink": { "s": { "path": "/a" } } }), None, "audit.enabled is not set"),
+            (json!(true), None, "'audit' must be an object"),
+            (sink(json!({})), default, "it has no path"),
+            (sink(json!({ "path": "/agent.log" })), default, "the same as log_file"),
+            (sink(json!({ "path": "/a", "type": "syslog" })), default, "its type is not"),
+            (sink(json!({ "path": "/a", "format": "xml" })), own, "using \"json\""),
+            (sink(json!({ "path": "/a", "delivery_guarantee": "enforced" })), own, "using \"best-effort\""),
+            (sink(json!({ "path": "/a", "mode": "0644" })), own, "using \"0600\""),
+            (sink(json!({ "path": "/a", "rotate_max_files": -1 })), own, "rotate_max_files' must be"),
+            (sink(json!({ "path": "/a", "rotate_size": 1 })), own, "'audit.sink.s.rotate_size' is unknown"),
+            (
+                json!({ "enabled": true, "sink": [{ "a": { "path": "/a" } }, { "b": { "path": "/b" } }] }),
+                own,
+                "only one sink",
+            ),
+        ] {
+            let (planned, warnings) = planned(&audit, Some("/data"));
+            assert!(planned.as_deref() == path && warnings.contains(warning), "{audit}: {planned:?} {warnings}");
+        }
+        let (path, warnings) = planned(&json!({ "enabled": true }), None);
+        assert!(path.is_none() && warnings.contains("no request is recorded"), "{warnings}");
+    }
+
+    #[test]
+    fn supported_blocks_cause_no_warning() {
+        let sink = json!({ "type": "file", "format": "json", "path": "/a", "delivery_guarantee": "best-effort", "mode": "0600" });
+        let enabled = json!({ "enabled": true, "sink": { "s": sink } });
+        assert_eq!(planned(&enabled, None), (Some("/a".to_owned()), String::new()));
+        for disabled in [json!(null), json!([]), json!({}), json!({ "enabled": false, "sink": { "s": {} } })] {
+            assert_eq!(planned(&disabled, Some("/data")), (None, String::new()), "{disabled}");
+        }
     }
 }

@@ -5,13 +5,15 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use lictor_tests::agent::{Process, Signal};
-use lictor_tests::{Agent, binary, until};
+use lictor_tests::agent::Signal;
+use lictor_tests::cluster::server_of;
+use lictor_tests::{Agent, Answer, binary, until};
 use serde_json::{Value, json};
 
 use super::acl::ask;
 use super::disk_full::SmallDisk;
-use super::ui::{GUARDED, ROOT};
+use super::ui::{GUARDED, ROOT, guard};
+use super::ui_actions::post;
 
 pub(super) const PROMETHEUS: &str = r#"-hcl=telemetry { prometheus_retention_time = "1m" }"#;
 
@@ -54,6 +56,14 @@ fn records(directory: &Path) -> Vec<Value> {
 fn summary(record: &Value) -> String {
     let fields = [&record["operation"], &record["objects"][0]["name"], &record["auth"], &record["outcome"]];
     fields.map(|field| field.as_str().unwrap_or("-")).join(" ")
+}
+
+/// Returns the operation, all objects and the outcome of a record.
+fn details(record: &Value) -> String {
+    let words =
+        |value: &Value, keys: &[&str]| keys.iter().filter_map(|key| value[key].as_str()).collect::<Vec<_>>().join(" ");
+    let objects = record["objects"].as_array().unwrap().iter().map(|object| words(object, &["verb", "type", "name"]));
+    format!("{}: {}", words(record, &["operation", "outcome"]), objects.collect::<Vec<_>>().join(", "))
 }
 
 #[test]
@@ -134,6 +144,7 @@ fn records_beyond_the_queue_are_counted_in_the_log() {
     fs::create_dir(&logs).unwrap();
     let agent = Agent::start(&["-dev", PROMETHEUS, &audit(&logs, "", "")]);
     agent.wait_for_leader();
+    until("the file is open", || logs.join("audit.json").exists().then_some(()));
     fs::remove_dir_all(&logs).unwrap();
     // JSON takes six bytes for each of these characters, so few requests fill the queue.
     let operation = json!({ "KV": { "Verb": "delete", "Key": "\u{1}".repeat(500) } });
@@ -179,18 +190,155 @@ fn full_disk_refuses_writes_on_request_and_loses_no_record() {
 }
 
 #[test]
-fn settings_that_would_change_the_meaning_are_refused() {
+fn streams_rollbacks_and_purges_are_recorded_without_values() {
     let directory = tempfile::tempdir().unwrap();
-    for (option, expected) in [
-        ("-hcl=audit { enabled = true }".to_owned(), "needs exactly one sink"),
-        (audit(directory.path(), "rpc_enabled = true", ""), "audit.rpc_enabled is not supported"),
-        (audit(directory.path(), "", r#"delivery_guarantee = "enforced""#), "use \"best-effort\""),
-        (audit(directory.path(), "", r#"mode = "0644""#), "this mode is not supported"),
-        (audit(directory.path(), "", "rotate_size = 1"), "unknown key \"rotate_size\""),
-        (audit(&directory.path().join("none"), "", ""), "cannot open the audit log"),
+    let agent = Agent::start(&["-dev", GUARDED, &audit(directory.path(), "reads = true", "")]);
+    until("history is enabled", || {
+        (ask(&agent, ROOT, "PUT", "/v1/history/prefix/app/", "").status == 200).then_some(())
+    });
+    ask(&agent, ROOT, "PUT", "/v1/kv/app/a", "classified");
+    let index = ask(&agent, ROOT, "GET", "/v1/kv/app/a", "").json()[0]["ModifyIndex"].clone();
+    ask(&agent, ROOT, "PUT", "/v1/kv/app/a?ttl=1h", "classified too");
+    ask(&agent, ROOT, "PUT", "/v1/kv/app/b", "classified");
+
+    let mut stream = agent.http();
+    let request = format!("GET /v1/changes?prefix=app/&service=web&token={ROOT} HTTP/1.1\r\nHost: localhost\r\n\r\n");
+    stream.write(request.as_bytes()).unwrap();
+    until("the open stream is recorded", || text(directory.path()).contains("/v1/changes").then_some(()));
+    let rollback = format!("/v1/history/rollback/app/?recurse&to={index}");
+    for (token, method, target) in [
+        ("classified", "GET", "/v1/changes?key=app/a"),
+        ("", "PUT", &rollback),
+        (ROOT, "PUT", &format!("{rollback}&cas={index}")),
+        (ROOT, "PUT", &rollback),
+        (ROOT, "GET", "/v1/history/kv/app/a"),
+        (ROOT, "DELETE", "/v1/history/kv/app/?recurse"),
+        ("", "DELETE", "/v1/kv/app/a?purge"),
+        (ROOT, "DELETE", "/v1/kv/app/a?purge"),
     ] {
-        let mut agent = Process::agent(&["-dev", &option]);
-        assert_eq!(agent.wait().code(), Some(1));
-        assert!(agent.output().contains(expected), "{}", agent.output());
+        ask(&agent, token, method, target, "");
     }
+    drop(stream);
+    agent.end(Signal::TERM);
+
+    let records: Vec<_> = records(directory.path()).iter().map(details).collect();
+    let expected = [
+        "kv.put_with_ttl success: set key app/a",
+        "kv.put success: set key app/b",
+        "changes success: key-or-prefix app/, service web",
+        "changes denied: key-or-prefix app/a",
+        &format!("history.rollback denied: prefix app/, index {index}"),
+        &format!("history.rollback not-applied: prefix app/, index {index}"),
+        &format!("history.rollback success: prefix app/, index {index}, set key app/a, delete key app/b"),
+        "history.versions success: key app/a",
+        "history.purge success: prefix app/",
+        "history.purge denied: delete key app/a",
+        "history.purge success: delete key app/a",
+    ];
+    assert_eq!(records[records.len() - expected.len()..], expected);
+    // Values would appear in Base64.
+    let text = text(directory.path());
+    assert!(["classified", "Y2xhc3NpZmll", &ROOT[..8]].iter().all(|secret| !text.contains(secret)), "{text}");
+}
+
+#[test]
+fn actions_and_forms_of_the_web_ui_are_recorded_without_secrets() {
+    let directory = tempfile::tempdir().unwrap();
+    let agent = Agent::start(&["-dev", "-node=s1", GUARDED, &audit(directory.path(), "", "")]);
+    let reader = guard(&agent);
+    let read = |path: &str| ask(&agent, ROOT, "GET", &format!("/v1/{path}"), "").json();
+    let submit = |token: &str, page: &str, form: &str| post(&agent, page, &format!("X-Consul-Token: {token}"), form);
+    let between = |answer: &Answer, start: &str, end: char| {
+        let rest = answer.text().split_once(start).unwrap_or_else(|| panic!("{}", answer.text())).1;
+        rest.split(end).next().unwrap().to_owned()
+    };
+    until("history is enabled", || {
+        (ask(&agent, ROOT, "PUT", "/v1/history/prefix/app/", "").status == 200).then_some(())
+    });
+    until("the agent is in the catalog", || read("catalog/node/s1").is_object().then_some(()));
+    let [first, second] = ["hidden", "hidden too"].map(|value| {
+        ask(&agent, ROOT, "PUT", "/v1/kv/app/a", value);
+        read("kv/app/a")[0]["ModifyIndex"].clone()
+    });
+    let (role, session) = (read("acl/role/name/support"), read("session/list")[0]["ID"].as_str().unwrap().to_owned());
+    let (role_id, seen) = (role["ID"].as_str().unwrap(), &role["ModifyIndex"]);
+    let reader_secret = reader["SecretID"].as_str().unwrap();
+
+    submit(reader_secret, "acls/tokens/create", "seen=0&description=hidden");
+    let secret = between(&submit(ROOT, "acls/tokens/create", "seen=0&description=hidden"), "new-secret\">", '<');
+    let token = ask(&agent, &secret, "GET", "/v1/acl/token/self", "").json();
+    let accessor = token["AccessorID"].as_str().unwrap();
+    let data = r#"data=[{"key":"app/b","value":"aGlkZGVu"}]"#;
+    let previewed = between(&submit(ROOT, "keys/import", data), "name=\"seen\" value=\"", '"');
+    for (page, form) in [
+        ("keys/import", &*format!("{data}&do=import&seen={previewed}")),
+        ("keys/history?name=app/a", &format!("to={first}&index={second}")),
+        ("nodes/s1", "do=pause&node=s1&service=&reason=hidden"),
+        ("nodes/s1", "do=resume&node=s1&service="),
+        ("nodes/c1", "do=pause&node=c1&service=&reason=hidden"),
+        (&format!("locks/{session}"), "do=end"),
+        ("services/web", "do=deregister&node=c1&service=web-c1"),
+        ("acls/policies/create", "seen=0&title=new&description=hidden&rules=key+%22hidden%22+{+policy%3D%22read%22+}"),
+        (&format!("acls/roles/{role_id}/edit"), &format!("seen={seen}&title=renamed&description=hidden")),
+        (&format!("acls/tokens/{accessor}/edit"), &format!("seen={}&description=hidden+too", token["ModifyIndex"])),
+        (&format!("acls/tokens/{accessor}"), "do=delete"),
+    ] {
+        let answer = submit(ROOT, page, form);
+        assert!(answer.status < 400, "{page} {form}: {}", answer.text());
+    }
+    let (policy, own) = (read("acl/policy/name/new"), read("acl/token/self"));
+    agent.end(Signal::TERM);
+
+    let mut records = records(directory.path());
+    records.retain(|record| record["endpoint"] == "POST /ui/");
+    let expected = [
+        "acl.change.create_token denied: ",
+        &format!("acl.change.create_token success: token {accessor}"),
+        "http success: page /ui/dc1/keys/import",
+        "txn success: cas key app/b",
+        &format!("history.rollback success: key app/a, index {first}, set key app/a"),
+        "agent.node_maintenance success: maintenance on",
+        "agent.node_maintenance success: maintenance off",
+        "catalog.register_keeping_node success: node c1, check _node_maintenance",
+        &format!("session.destroy success: session {}-***", &session[..8]),
+        "catalog.deregister success: node c1, service web-c1",
+        &format!("acl.change.set_policy success: policy new, policy {}", policy["ID"].as_str().unwrap()),
+        &format!("acl.change.set_role success: role renamed, role {role_id}"),
+        &format!("acl.change.update_token success: token {}-***, token {accessor}", &accessor[..8]),
+        &format!("acl.change.delete_token success: token {}-***", &accessor[..8]),
+    ];
+    assert_eq!(records.iter().map(details).collect::<Vec<_>>(), expected);
+    assert_eq!(records[0]["accessor"], reader["AccessorID"]);
+    assert!(records[1..].iter().all(|record| record["accessor"] == own["AccessorID"]), "{records:?}");
+    let text = text(directory.path());
+    for secret in ["hidden", "aGlkZGVu", ROOT, reader_secret, &secret, &session] {
+        assert!(!text.contains(secret), "{secret}: {text}");
+    }
+}
+
+#[test]
+fn log_without_a_sink_is_written_to_the_data_directory() {
+    let directory = tempfile::tempdir().unwrap();
+    let option = "-hcl=audit { enabled = true rpc_enabled = true later_key = 1 }".to_owned();
+    let agent = Agent::start(&[server_of(1, "s1", directory.path()), vec![option]].concat());
+    agent.wait_for_leader();
+    agent.put("/v1/kv/a", b"");
+    for warning in ["has no usable sink", "requests between agents are not recorded", "'audit.later_key' is unknown"] {
+        until(warning, || agent.output().contains(warning).then_some(()));
+    }
+    until("the write is recorded", || text(&directory.path().join("s1")).contains("kv.put").then_some(()));
+}
+
+#[test]
+fn file_that_cannot_be_opened_is_reported_and_retried() {
+    let directory = tempfile::tempdir().unwrap();
+    let logs = directory.path().join("logs");
+    let agent = Agent::start(&["-dev", PROMETHEUS, &audit(&logs, "", "")]);
+    agent.wait_for_leader();
+    wait_for_status(&agent, "This agent's audit log is failing: cannot open the audit log");
+    agent.put("/v1/kv/a", b"");
+    fs::create_dir(&logs).unwrap();
+    until("the log recovers", || (metric(&agent, "lictor_audit_failing") == Some(0.0)).then_some(()));
+    agent.end(Signal::TERM);
+    assert_eq!(records(&logs).iter().map(summary).collect::<Vec<_>>(), ["kv.put a disabled success"]);
 }

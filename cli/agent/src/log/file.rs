@@ -12,7 +12,7 @@ use crate::settings::{AuditSink, PartialConfig};
 
 /// The file names that are used if `log_file` or the path of the audit log names a directory.
 const NAME: &str = "lictor.log";
-const AUDIT_NAME: &str = "audit.json";
+pub(crate) const AUDIT_NAME: &str = "audit.json";
 
 /// The age at which the audit log is rotated by default.
 const AUDIT_AGE: Duration = Duration::from_hours(24);
@@ -64,7 +64,7 @@ impl LogFile {
     }
 
     /// Returns the settings of the audit log's file.
-    pub(crate) fn for_audit(path: &str, mode: u32, sink: &AuditSink) -> Self {
+    pub(crate) fn for_audit(path: &Path, mode: u32, sink: &AuditSink) -> Self {
         Self {
             path: path.into(),
             setting: "the audit log",
@@ -76,10 +76,14 @@ impl LogFile {
         }
     }
 
+    /// Returns the path of the current file.
+    pub(crate) fn path(&self) -> PathBuf {
+        if names_directory(&self.path) { self.path.join(self.name) } else { self.path.clone() }
+    }
+
     /// Opens the file for appending.
     pub(crate) fn open(&self) -> Result<RotatingFile, String> {
-        let is_directory = self.path.as_os_str().as_encoded_bytes().ends_with(b"/") || self.path.is_dir();
-        let path = if is_directory { self.path.join(self.name) } else { self.path.clone() };
+        let path = self.path();
         let (file, begun) = open(&path, self.mode)
             .map_err(|error| format!("cannot open {} {}: {error}", self.setting, path.display()))?;
         Ok(RotatingFile { settings: Self { path, ..self.clone() }, file, begun })
@@ -163,6 +167,11 @@ impl RotatingFile {
         times.sort_unstable();
         times.iter().rev().skip(*kept).try_for_each(|time| fs::remove_file(rotated(path, *time)))
     }
+}
+
+/// Returns whether a configured path is the directory of a log instead of its file.
+pub(crate) fn names_directory(path: &Path) -> bool {
+    path.as_os_str().as_encoded_bytes().ends_with(b"/") || path.is_dir()
 }
 
 /// Opens a file for appending and returns it with its creation time.

@@ -12,7 +12,7 @@ mod time;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-pub(crate) use file::{LogFile, RotatingFile};
+pub(crate) use file::{AUDIT_NAME, LogFile, RotatingFile, names_directory};
 use json_line::json_line;
 use lictor_core::log_text::{RATE_LIMITED, redact, truncate};
 use listeners::Listeners;

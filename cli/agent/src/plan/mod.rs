@@ -144,6 +144,7 @@ impl Plan {
         let core = engine::config(&config, &endpoints.peers, settings, acl, limits)?;
         let protocol_error = validate::protocol(config.protocol, node.role.server).err();
         let definition_error = check_definitions(&core.local.definitions, &core.local).err();
+        let audit = audit::Settings::of(&config, data_dir.as_deref(), &mut warnings)?;
         let own_names = [node.name, host_name()];
         Ok(Self {
             server_port: node.role.server.then_some(config.server_port()? as u16),
@@ -156,7 +157,7 @@ impl Plan {
             log_level: Level::parse(&node.log_level)?,
             log_file: LogFile::of(&config)?,
             syslog: Syslog::of(&config)?,
-            audit: audit::Settings::of(&config, &mut warnings)?,
+            audit,
             backup: backup::Settings::of(&config, node.role.server, &mut warnings)?,
             telemetry: Telemetry::of(&config, host_name(), &mut warnings)?,
             node_id,

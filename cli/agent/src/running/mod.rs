@@ -111,7 +111,6 @@ impl Running {
         let dns_addresses: Vec<SocketAddr> = names.iter().filter_map(|sockets| sockets.address().ok()).collect();
         let debug_config = DebugConfig::new(given, &plan.tls, &dns_addresses)?;
         let http_options = http_options(plan, &config);
-        let audit_file = plan.audit.as_ref().map(audit::Settings::open).transpose()?;
         plan.pid_file.as_deref().map(pid_file::write).transpose()?;
 
         let (tls, seed) = (certificates.peers.clone(), random_seed());
@@ -127,8 +126,7 @@ impl Running {
         let (requests, reloads) = mpsc::channel(MAX_RELOADS);
         let dns = dns::Server::start(names, plan.dns.options.clone(), runtime.handle())
             .map_err(|error| format!("cannot serve DNS: {error}"))?;
-        let audit = plan.audit.clone().zip(audit_file);
-        let audit = audit.map(|(settings, file)| audit::Writer::start(settings, file, runtime.handle())).transpose()?;
+        let audit = plan.audit.clone().map(|settings| audit::Writer::start(settings, runtime.handle())).transpose()?;
         let audit_log = audit.as_ref().map(|writer| Arc::clone(&writer.0));
         let backups = plan.backup.clone().map(|settings| Backups::start(settings, runtime.handle()));
         let metrics = Metrics::start(

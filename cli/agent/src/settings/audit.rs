@@ -1,11 +1,12 @@
-//! The `sink` blocks of the `audit` setting, in Consul's format.
+//! The `audit` setting, in Consul's format. Release 0.2.0 accepted any value, so every mistake in it is a warning instead of an error.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::settings::{Kind, wrong};
+use super::kinds::{Kind, read, wrong};
+use super::{PartialConfig, SETTINGS};
 
 /// A destination of audit records. The `audit` module validates the values if the log is enabled.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,8 +25,8 @@ impl Kind for BTreeMap<String, AuditSink> {
     const NAME: &'static str = "map of objects";
 
     fn read(key: &str, value: &Value, remarks: &mut Vec<String>) -> Result<Self, String> {
-        let sinks = value.as_object().ok_or_else(|| wrong(key, "an object", value))?;
-        sinks.iter().map(|(name, it)| Ok((name.clone(), sink(&format!("{key}.{name}"), it, remarks)?))).collect()
+        let sinks = fields(key, "an object", value, remarks).into_iter();
+        Ok(sinks.map(|(name, it)| (name.clone(), sink(&format!("{key}.{name}"), it, remarks))).collect())
     }
 
     /// Replaces a sink as a whole.
@@ -35,13 +36,48 @@ impl Kind for BTreeMap<String, AuditSink> {
     }
 }
 
-fn sink(path: &str, value: &Value, remarks: &mut Vec<String>) -> Result<AuditSink, String> {
-    use super::kinds::read;
-    let fields = value.as_object().ok_or_else(|| wrong(path, "a named block such as sink \"file\" { … }", value))?;
+/// Reads the value of `audit` into `config`. Adds a remark for each part that it ignores.
+pub(super) fn read_block(config: &mut PartialConfig, value: &Value, remarks: &mut Vec<String>) {
+    let earlier = remarks.len();
+    for (name, value) in fields("audit", "an object", value, remarks) {
+        let key = format!("audit.{}", name.to_ascii_lowercase());
+        let result = match SETTINGS.iter().find(|setting| setting.keys.contains(&key.as_str())) {
+            Some(setting) => (setting.read)(config, &key, value, remarks),
+            None => Err(unknown(&key, "enabled, sink, reads and refuse_writes_on_failure")),
+        };
+        remarks.extend(result.err().map(|why| ignored(&why)));
+    }
+    if config.audit_enabled.is_none() && remarks.len() > earlier {
+        remarks.push("no request is recorded unless audit.enabled is true".to_owned());
+    }
+}
+
+fn ignored(why: &str) -> String {
+    format!("ignoring a setting of the audit log: {why}")
+}
+
+fn unknown(key: &str, known: &str) -> String {
+    format!("'{}' is unknown (the keys are {known})", key.escape_debug())
+}
+
+/// Returns the fields of an object, or of a list of objects.
+fn fields<'v>(key: &str, expected: &str, value: &'v Value, remarks: &mut Vec<String>) -> Vec<(&'v String, &'v Value)> {
+    match value {
+        Value::Object(object) => object.iter().collect(),
+        Value::Array(blocks) => blocks.iter().flat_map(|block| fields(key, expected, block, remarks)).collect(),
+        Value::Null => Vec::new(),
+        _ => {
+            remarks.push(ignored(&wrong(key, expected, value)));
+            Vec::new()
+        }
+    }
+}
+
+fn sink(path: &str, value: &Value, remarks: &mut Vec<String>) -> AuditSink {
     let mut sink = AuditSink::default();
-    for (name, value) in fields {
+    for (name, value) in fields(path, "a named block such as sink \"file\" { … }", value, remarks) {
         let key = &format!("{path}.{name}");
-        match &*name.to_ascii_lowercase() {
+        let result = match &*name.to_ascii_lowercase() {
             "type" => read(&mut sink.kind, key, value, remarks),
             "format" => read(&mut sink.format, key, value, remarks),
             "path" => read(&mut sink.path, key, value, remarks),
@@ -50,11 +86,12 @@ fn sink(path: &str, value: &Value, remarks: &mut Vec<String>) -> Result<AuditSin
             "rotate_bytes" => read(&mut sink.rotate_bytes, key, value, remarks),
             "rotate_duration" => read(&mut sink.rotate_duration, key, value, remarks),
             "rotate_max_files" => read(&mut sink.rotate_max_files, key, value, remarks),
-            _ => Err(format!(
-                "'{path}' has the unknown key {name:?}: the keys are type, format, path, delivery_guarantee, mode, \
-                 rotate_bytes, rotate_duration and rotate_max_files"
+            _ => Err(unknown(
+                key,
+                "type, format, path, delivery_guarantee, mode, rotate_bytes, rotate_duration and rotate_max_files",
             )),
-        }?;
+        };
+        remarks.extend(result.err().map(|why| ignored(&why)));
     }
-    Ok(sink)
+    sink
 }

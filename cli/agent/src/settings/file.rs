@@ -4,7 +4,7 @@ use lictor_http::spelling::nearest;
 use serde_json::{Map, Value};
 
 use super::kinds::wrong;
-use super::{PartialConfig, SETTINGS, without_effect};
+use super::{PartialConfig, SETTINGS, audit, without_effect};
 
 /// The maximum number of unknown keys that an error lists.
 pub(crate) const NAMED: usize = 20;
@@ -55,6 +55,10 @@ impl ParsedFile {
 
     /// Reads one setting, or every setting in a section.
     fn take_all(&mut self, key: &str, value: &Value) -> Result<(), String> {
+        if key == "audit" {
+            audit::read_block(&mut self.config, value, &mut self.remarks);
+            return Ok(());
+        }
         if !is_object(key) {
             return self.take(key, value);
         }
@@ -232,7 +236,8 @@ mod tests {
 
     #[test]
     fn every_supported_key_checks_its_type() {
-        for key in SETTINGS.iter().flat_map(|setting| setting.keys) {
+        // A mistake below `audit` is only a warning.
+        for key in SETTINGS.iter().flat_map(|setting| setting.keys).filter(|key| !key.starts_with("audit.")) {
             let object = key.rsplit('.').fold(json!([7]), |value, word| json!({ word: value }));
             let error = read(&object).unwrap_err();
             // An error never contains a secret, and an error about a list of services refers to its first element.

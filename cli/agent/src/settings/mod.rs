@@ -87,16 +87,16 @@ settings! {
         syslog_socket: String = "/dev/log".into();
     }
     "Audit log" {
-        /// Records every write that this agent receives through the HTTP API or the web UI. Requires `audit.sink`.
+        /// Records every write that this agent receives through the HTTP API or the web UI.
         audit_enabled as "audit.enabled": bool = false;
         /// The file of the audit log, as one named block with a `path`. The block may also have `rotate_bytes`,
-        /// `rotate_duration`, `rotate_max_files` and `mode`.
+        /// `rotate_duration`, `rotate_max_files` and `mode`. Without a sink, the file is `audit.json` in the data directory.
         audit_sink as "audit.sink": BTreeMap<String, AuditSink>;
         /// Also records reads, including saved snapshots and change streams.
         audit_reads as "audit.reads": bool = false;
         /// Refuses writes while the audit log cannot be written. Session renewals and check updates are still accepted.
         audit_refuse_writes as "audit.refuse_writes_on_failure": bool = false;
-        /// Consul's setting for recording requests between agents. Lictor accepts only false.
+        /// Consul's setting for recording requests between agents. Lictor does not record them, and warns if it is true.
         audit_rpc_enabled as "audit.rpc_enabled": bool = false;
     }
     "Scheduled snapshots" {

@@ -52,6 +52,11 @@ impl Backlog {
         Self { capacity, lines: VecDeque::new(), gap: None, writing: None, health: Health::default() }
     }
 
+    /// Handles an attempt to open the file at the start. `failure` is the cause if the attempt failed.
+    pub fn handle_opened(&mut self, failure: Option<String>) {
+        self.health.failure = failure;
+    }
+
     /// Adds a record, or counts it as lost if the queue is full.
     pub fn push(&mut self, time: SystemTime, line: String) {
         if self.health.queued_bytes + line.len() > self.capacity {

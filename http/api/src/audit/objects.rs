@@ -123,10 +123,7 @@ pub(super) fn of_request(request: &Request) -> Vec<Object> {
         Request::Kv(kv::Request::PutWithTtl(put)) => vec![Object::new("key", &put.key).with_verb(&put.mode)],
         Request::Kv(kv::Request::GetWithTtl { key, .. }) => vec![Object::new("key", key)],
         Request::Kv(kv::Request::Page { page, .. }) => vec![Object::new("prefix", &page.prefix)],
-        Request::History(request) => match request.scope() {
-            Some(history::Scope::Key(key)) => vec![Object::new("key", key)],
-            _ => vec![Object::new("prefix", request.name())],
-        },
+        Request::History(request) => of_history(request),
         Request::Txn(txn) => txn.ops.iter().map(of_operation).collect(),
         Request::Session(session::Request::Create(session)) => {
             named([("node", session.node.as_deref().unwrap_or_default())])
@@ -169,6 +166,17 @@ pub(super) fn of_request(request: &Request) -> Vec<Object> {
     }
 }
 
+fn of_history(request: &history::Request) -> Vec<Object> {
+    let kind = if matches!(request.scope(), Some(history::Scope::Key(_))) { "key" } else { "prefix" };
+    let scope = Object::new(kind, request.name());
+    match request {
+        history::Request::Prefixes { .. } => Vec::new(),
+        history::Request::Rollback { to, .. } => vec![scope, Object::new("index", to.0.to_string())],
+        history::Request::Purge { delete: true, .. } => vec![scope.with_verb(&txn::Verb::Delete)],
+        _ => vec![scope],
+    }
+}
+
 fn of_operation(op: &txn::Op) -> Object {
     match op {
         txn::Op::Kv(op) => {
@@ -186,10 +194,13 @@ fn of_operation(op: &txn::Op) -> Object {
 
 fn of_agent(request: &agent::Request) -> Vec<Object> {
     use agent::Request as Agent;
+    let maintenance = |enable: bool| ("maintenance", if enable { "on" } else { "off" });
     match request {
         Agent::Join { addresses, .. } => addresses.iter().map(|address| Object::new("address", address)).collect(),
         Agent::RegisterService(it) | Agent::ReplaceService(it) => named([("service", id_or_name(&it.id, &it.name))]),
-        Agent::DeregisterService { id } | Agent::ServiceMaintenance { id, .. } => named([("service", id)]),
+        Agent::DeregisterService { id } => named([("service", id)]),
+        Agent::ServiceMaintenance { id, enable, .. } => named([("service", id), maintenance(*enable)]),
+        Agent::NodeMaintenance { enable, .. } => named([maintenance(*enable)]),
         Agent::RegisterCheck(it) => named([("check", id_or_name(&it.id, &it.name))]),
         Agent::DeregisterCheck { id } | Agent::UpdateCheck { id, .. } => named([("check", id)]),
         Agent::ForceLeave { node, .. } => named([("node", node)]),
@@ -236,12 +247,19 @@ pub(super) fn legacy_token(request: &Request) -> Option<&str> {
     Some(secret.as_str()).filter(|secret| !secret.is_empty())
 }
 
-/// Returns the objects that a write has created or stored.
+/// Returns the objects that a write has created or changed.
 pub(super) fn of_response(response: &Response) -> Vec<Object> {
     match response {
         Response::SessionCreated(id) => vec![capability("session", &id.to_string())],
         Response::QueryCreated(id) => vec![capability("query", &id.to_string())],
         Response::Fired(event) => vec![Object::public("event", event.id)],
+        Response::History(read) => match &read.value {
+            history::Answer::Rollback { written, deleted, .. } => {
+                let written = written.iter().map(|key| Object::new("key", key).with_verb(&txn::Verb::Set));
+                written.chain(deleted.iter().map(|key| Object::new("key", key).with_verb(&txn::Verb::Delete))).collect()
+            }
+            _ => Vec::new(),
+        },
         Response::AclRecords(read) => match &read.value {
             Records::Tokens(all) => all.iter().map(|token| Object::public("token", token.accessor())).collect(),
             Records::Policies(all) => all.iter().map(|policy| Object::public("policy", policy.id)).collect(),
