@@ -65,7 +65,8 @@ impl Settings {
 
 /// Returns the file of the first usable sink, or else a file in the data directory.
 fn choose_file(config: &PartialConfig, data_dir: Option<&Path>, warnings: &mut Vec<String>) -> Option<LogFile> {
-    let (mut file, mut pathless) = (None, None);
+    let mut file: Option<LogFile> = None;
+    let mut pathless = None;
     for (name, sink) in config.audit_sink.iter().flatten() {
         let why = match sink.path.as_deref().filter(|path| !path.is_empty()) {
             _ if sink.kind.as_ref().is_some_and(|kind| kind != "file") => "its type is not \"file\"",
@@ -78,7 +79,13 @@ fn choose_file(config: &PartialConfig, data_dir: Option<&Path>, warnings: &mut V
                 "its path is the same as log_file"
             }
             Some(path) => {
-                file = Some(file_of(name, sink, Path::new(path), warnings));
+                let chosen = file.insert(file_of(name, sink, Path::new(path), warnings)).path();
+                if chosen.parent().is_some_and(|parent| !parent.as_os_str().is_empty() && !parent.is_dir()) {
+                    warnings.push(format!(
+                        "audit.sink {name:?}: no record is written until the directory of {} exists: create it",
+                        chosen.display()
+                    ));
+                }
                 continue;
             }
         };
@@ -307,6 +314,7 @@ mod tests {
             (json!({ "enable": true }), None, "'audit.enable' is unknown"),
             (json!({ "sink": { "s": { "path": "/a" } } }), None, "audit.enabled is not set"),
             (json!(true), None, "'audit' must be an object"),
+            (sink(json!({ "path": "/none/a" })), Some("/none/a"), "until the directory of /none/a exists"),
             (sink(json!({})), default, "it has no path"),
             (sink(json!({ "path": "/agent.log" })), default, "the same as log_file"),
             (sink(json!({ "path": "/a", "type": "syslog" })), default, "its type is not"),

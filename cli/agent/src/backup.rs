@@ -186,7 +186,7 @@ impl Driver {
 
 /// Returns the names of the regular files in a directory.
 fn list(directory: &Path) -> Result<Vec<String>, String> {
-    let entries = fs::read_dir(directory).map_err(|error| format!("cannot read the directory: {error}"))?;
+    let entries = fs::read_dir(directory).map_err(|error| format!("cannot read backup.directory: {error}"))?;
     let files = entries.flatten().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
     Ok(files.filter_map(|entry| entry.file_name().into_string().ok()).collect())
 }

@@ -127,10 +127,12 @@ fn reads_are_recorded_on_request_and_files_are_rotated() {
     let agent =
         Agent::start(&["-dev", &audit(directory.path(), "reads = true", "rotate_bytes = 1 rotate_max_files = 2")]);
     agent.wait_for_leader();
-    for target in ["/v1/kv/1", "/v1/kv/2", "/v1/kv/3", "/v1/snapshot"] {
-        agent.get(target);
-        let last = target.rsplit('/').next().unwrap();
-        until("the read is recorded", || text(directory.path()).contains(&format!("{last}\"")).then_some(()));
+    // Waiting for each record gives it a batch, and so a file, of its own.
+    for (target, mark) in
+        [("kv/1", r#""name":"1""#), ("kv/2", r#""name":"2""#), ("kv/3", r#""name":"3""#), ("snapshot", "save_snapshot")]
+    {
+        agent.get(&format!("/v1/{target}"));
+        until("the read is recorded", || text(directory.path()).contains(mark).then_some(()));
     }
     agent.end(Signal::TERM);
     let expected = ["kv.get 2 disabled success", "kv.get 3 disabled success", "save_snapshot - disabled success"];
@@ -215,6 +217,8 @@ fn streams_rollbacks_and_purges_are_recorded_without_values() {
         (ROOT, "DELETE", "/v1/history/kv/app/?recurse"),
         ("", "DELETE", "/v1/kv/app/a?purge"),
         (ROOT, "DELETE", "/v1/kv/app/a?purge"),
+        (ROOT, "GET", "/v1/acl/token/adf4238a-882b-9ddc-4a9d-5b6758e4159e"),
+        (ROOT, "PUT", "/v1/acl/token/adf4238a-882b-9ddc-4a9d-5b6758e4159e/clone"),
     ] {
         ask(&agent, token, method, target, "");
     }
@@ -234,6 +238,8 @@ fn streams_rollbacks_and_purges_are_recorded_without_values() {
         "history.purge success: prefix app/",
         "history.purge denied: delete key app/a",
         "history.purge success: delete key app/a",
+        "acl.query failed: token adf4238a-***",
+        "acl.change.clone_token failed: token adf4238a-***",
     ];
     assert_eq!(records[records.len() - expected.len()..], expected);
     // Values would appear in Base64.

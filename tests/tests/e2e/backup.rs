@@ -59,12 +59,12 @@ fn failure_shows_at_a_client_agent_until_a_snapshot_succeeds() {
         Agent::start(&[server_of(1, "s1", directory.path()), vec![backup(&backups), PROMETHEUS.to_owned()]].concat());
     let other = Agent::start(&joining(client("c1", directory.path()), &server));
     wait_for_status(&other, "No scheduled snapshot has been saved yet.");
-    wait_for_status(&other, "Scheduled snapshots are failing on s1: cannot read the directory: No such file");
+    wait_for_status(&other, "Scheduled snapshots are failing on s1: cannot read backup.directory: No such file");
     assert_eq!(
         (metric(&server, "lictor_backup_failing"), metric(&server, "lictor_backup_age_seconds")),
         (Some(1.0), None)
     );
-    assert!(server.output().contains("backup: cannot read the directory"), "{}", server.output());
+    assert!(server.output().contains("backup: cannot read backup.directory"), "{}", server.output());
 
     fs::create_dir(&backups).unwrap();
     wait_for_status(&other, " old, on s1.");

@@ -271,6 +271,8 @@ impl Entry {
         );
         self.conclude(if is_in_doubt && self.is_write {
             Outcome::Unknown
+        } else if matches!(error, Error::NoSuchAclRecord) {
+            Outcome::Failed
         } else {
             outcome_of(Refusal::of(error).status)
         });
@@ -280,6 +282,12 @@ impl Entry {
     pub fn note_response(&mut self, status: StatusCode, reason: Option<&Error>) {
         self.status = Some(status);
         match reason {
+            // The agent has answered, but the ACL record does not exist or the result is too large to send.
+            _ if self.outcome == Some(Outcome::Success)
+                && matches!(status, StatusCode::FORBIDDEN | StatusCode::PAYLOAD_TOO_LARGE) =>
+            {
+                self.outcome = Some(Outcome::Failed);
+            }
             _ if self.outcome.is_some() => {}
             Some(error) => self.note_error(error),
             None => self.conclude(outcome_of(status)),

@@ -161,6 +161,7 @@ pub(super) fn of_request(request: &Request) -> Vec<Object> {
         Request::Exec(request) => named([("prefix", request.prefix())]),
         Request::Agent(request) => of_agent(request),
         Request::Acl(acl::Request::Change(change)) => of_acl_change(change),
+        Request::Acl(acl::Request::Query { query, .. }) => of_acl_query(query),
         Request::Acl(acl::Request::Auth(change)) => of_auth_change(change),
         _ => Vec::new(),
     }
@@ -212,6 +213,18 @@ fn of_agent(request: &agent::Request) -> Vec<Object> {
 /// Returns the record with this ID, unless the ID is nil.
 fn with_id(kind: &'static str, id: Uuid) -> Vec<Object> {
     (!id.is_nil()).then(|| Object::new(kind, id.to_string())).into_iter().collect()
+}
+
+fn of_acl_query(query: &acl::Query) -> Vec<Object> {
+    let linked = |kind, link: &acl::Link| [with_id(kind, link.id), named([(kind, link.name.as_str())])].concat();
+    match query {
+        acl::Query::Token(accessor) => with_id("token", *accessor),
+        acl::Query::Policy(link) => linked("policy", link),
+        acl::Query::Role(link) => linked("role", link),
+        acl::Query::AuthMethod(name) => named([("auth-method", name)]),
+        acl::Query::BindingRule(id) => with_id("binding-rule", *id),
+        _ => Vec::new(),
+    }
 }
 
 fn of_acl_change(change: &Change) -> Vec<Object> {
