@@ -315,6 +315,7 @@ fn actions_and_forms_of_the_web_ui_are_recorded_without_secrets() {
     ];
     assert_eq!(records.iter().map(details).collect::<Vec<_>>(), expected);
     assert_eq!(records[0]["accessor"], reader["AccessorID"]);
+    assert_eq!(records[0]["error"], "permission_denied");
     assert!(records[1..].iter().all(|record| record["accessor"] == own["AccessorID"]), "{records:?}");
     let text = text(directory.path());
     for secret in ["hidden", "aGlkZGVu", ROOT, reader_secret, &secret, &session] {

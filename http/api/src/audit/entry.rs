@@ -235,7 +235,7 @@ impl Entry {
             Ok(response) => response,
             Err(error) => return self.note_error(error),
         };
-        let is_denial = |fault: &OpError| fault.what == Error::PermissionDenied.to_string();
+        let is_denial = |fault: &OpError| fault.what.starts_with(&Error::PermissionDenied.to_string());
         self.conclude(match response {
             Response::Done(false) => Outcome::NotApplied,
             Response::Txn(outcome) if outcome.faults.iter().any(is_denial) => Outcome::Denied,
@@ -259,7 +259,7 @@ impl Entry {
 
     fn note_error(&mut self, error: &Error) {
         // The text of an error may quote the request.
-        self.error = Some(variants(error));
+        self.error = Some(variants(if error.is_permission_denied() { &Error::PermissionDenied } else { error }));
         let is_in_doubt = matches!(
             error,
             Error::LeadershipLost
