@@ -59,7 +59,7 @@ pub(super) async fn print(mut stream: ChangeStream, is_json: bool) -> Result<(),
         match written.await.unwrap_or_else(|panic| Err(io::Error::other(panic))) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
-            Err(error) => return Err(CommandError(format!("cannot write to standard output: {error}"))),
+            Err(error) => return Err(CommandError::error(format!("Cannot write to standard output: {error}"))),
         }
     }
 }

@@ -106,6 +106,16 @@ fn index_of_another_cluster_resets_a_stale_stream() {
 }
 
 #[test]
+fn cursor_of_a_rebuilt_cluster_resets_the_stream() {
+    let (mut old, mut new, mut stream) = (cluster(8), cluster(9), stream(Consistency::Default, None));
+    let seen = next(&mut old, 1, &mut stream).position.index();
+    while new.last_index() <= seen {
+        new.put("other", "1").unwrap();
+    }
+    assert_eq!(kinds(&next(&mut new, 1, &mut stream)), [EventKind::Reset(ResetReason::UnknownIndex)]);
+}
+
+#[test]
 fn streams_are_refused_until_the_last_server_is_upgraded() {
     let mut cluster = Cluster::servers_with(6, 3, |config| config.protocol = Protocol::V9);
     cluster.start(client(4));

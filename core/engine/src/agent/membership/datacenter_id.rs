@@ -201,6 +201,11 @@ impl OwnDatacenter {
 }
 
 impl Membership {
+    /// Returns the ID of this datacenter, once its servers have agreed on one.
+    pub(in crate::agent) fn agreed_datacenter_id(&self) -> Option<Uuid> {
+        self.own_datacenter.agreed()
+    }
+
     /// Shows the state of this server's scheduled snapshots in its tags.
     pub(in crate::agent) fn show_backups(&mut self, cx: &Context, report: crate::backup::Report) {
         self.backups = Some(report);

@@ -21,7 +21,7 @@ const SMALL_BATCH_BYTES: usize = 700;
 
 impl Agent {
     /// Answers an authorized read of a change stream, blocks it, or queues it if it must search the store.
-    pub(super) fn serve_changes(&mut self, ticket: Ticket, authority: &Authority) {
+    pub(super) fn serve_changes(&mut self, ticket: Ticket, authority: &Authority, meta: ReadMeta) {
         let (now, index) = (self.cx.now, self.store.visible_index());
         let until = self.block_until(ticket).unwrap_or(now);
         let has_turn = self.calls.get(ticket).is_some_and(|open| matches!(open.stage, Stage::Queued(_)));
@@ -30,8 +30,9 @@ impl Agent {
             && request.position.as_ref().is_some_and(|at| at.index > index)
         {
             // The client has seen more than this server. Only the leader knows whether the position exists at all.
+            // The call is routed again when its hold ends, which is immediately.
             request.read.consistency = Consistency::Default;
-            return self.restart(ticket);
+            return self.calls.hold(ticket, now);
         }
         let selection = Arc::clone(&request.selection);
         if let Err(error) = self.check_stream(&selection, authority) {
@@ -42,7 +43,7 @@ impl Agent {
         let room = if has_turn { Ok(()) } else { self.calls.check_blocked(self.cx.config.limits.blocked_queries) };
         match (self.read_changes(ticket, authority, until, has_turn), room) {
             (Some(batch), _) if !batch.events.is_empty() || until <= now && batch.position.index == index => {
-                let meta = ReadMeta { index: batch.position.index, ..self.read_meta() };
+                let meta = ReadMeta { index: batch.position.index, ..meta };
                 self.calls.reply(ticket, Ok(Response::Changes(Read { meta, value: Box::new(batch) })));
             }
             (_, Err(busy)) => self.calls.reply(ticket, Err(busy)),
@@ -100,7 +101,7 @@ impl Agent {
             // The indexes of another datacenter's rules cannot be compared with a position in this one.
             Index(u64::MAX)
         };
-        let scope = scope(&config.datacenter, selection, authority);
+        let scope = scope(&config.datacenter, self.membership.agreed_datacenter_id(), request, authority);
         let source = Source { store, journal, selection, authority, scope, rules_changed, batch_bytes };
         read(&source, request.position.as_ref(), has_turn)
     }

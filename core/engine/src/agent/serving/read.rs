@@ -21,7 +21,7 @@ impl Agent {
     pub(super) fn serve_read(&mut self, ticket: Ticket, authority: &Authority) {
         let Some(OpenCall { call, caller, .. }) = self.calls.get(ticket) else { return };
         let served = match (&call.request, call.request.kind()) {
-            (Request::Changes(_), _) => return self.serve_changes(ticket, authority),
+            (Request::Changes(_), _) => return self.serve_changes(ticket, authority, self.read_meta()),
             (_, Kind::Read(Source::Table, _)) => return self.answer_or_block(ticket, authority),
             (_, Kind::Read(Source::PreparedQuery, _)) => return self.execute(ticket),
             (Request::Operator(crate::api::operator::Request::Activity { events, with_failing, .. }), _) => {

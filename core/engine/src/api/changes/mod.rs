@@ -85,7 +85,9 @@ impl Position {
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.scope {
-            Some(Scope { selectors, permissions }) => write!(f, "{}-{selectors:016x}-{permissions:016x}", self.index.0),
+            Some(Scope { selectors, permissions, cluster }) => {
+                write!(f, "{}-{selectors:016x}-{permissions:016x}-{cluster:016x}", self.index.0)
+            }
             None => self.index.0.fmt(f),
         }
     }
@@ -102,10 +104,11 @@ impl FromStr for Position {
 
     fn from_str(text: &str) -> Result<Self, InvalidCursor> {
         let digest = |hex: &str| u64::from_str_radix(hex, 16).ok().filter(|_| hex.len() == 16).ok_or(InvalidCursor);
-        let (index, scope) = match text.splitn(3, '-').collect::<Vec<_>>()[..] {
+        let (index, scope) = match text.splitn(4, '-').collect::<Vec<_>>()[..] {
             [index] => (index, None),
-            [index, selectors, permissions] => {
-                (index, Some(Scope { selectors: digest(selectors)?, permissions: digest(permissions)? }))
+            [index, selectors, permissions, cluster] => {
+                let (selectors, permissions, cluster) = (digest(selectors)?, digest(permissions)?, digest(cluster)?);
+                (index, Some(Scope { selectors, permissions, cluster }))
             }
             _ => return Err(InvalidCursor),
         };
@@ -120,6 +123,8 @@ pub(crate) struct Scope {
     pub(crate) selectors: u64,
     /// The digest of the token's read rules.
     pub(crate) permissions: u64,
+    /// The digest of the datacenter's ID, which a rebuilt cluster does not share. It is 0 until a server knows the ID.
+    pub(crate) cluster: u64,
 }
 
 /// The progress of a unit that spans several batches. The client holds everything up to `last` as of [`Position::index`], and the
@@ -217,7 +222,7 @@ pub enum ResetReason {
     Permissions,
     /// The position belongs to another selection or datacenter.
     Selectors,
-    /// The leader has not reached the position, which therefore comes from another cluster.
+    /// The position comes from another cluster: it has another datacenter ID, or the leader has not reached its index.
     UnknownIndex,
     /// Too much changed between two parts of a unit.
     Lagging,
@@ -258,12 +263,14 @@ mod tests {
 
     #[test]
     fn cursors_round_trip() {
-        let scoped =
-            Position { scope: Some(Scope { selectors: 1, permissions: u64::MAX }), ..Position::of_index(Index(7)) };
+        let scoped = Position {
+            scope: Some(Scope { selectors: 1, permissions: u64::MAX, cluster: 2 }),
+            ..Position::of_index(Index(7))
+        };
         for position in [scoped, Position::of_index(Index(u64::MAX))] {
             assert_eq!(position.to_string().parse(), Ok(position));
         }
-        for text in ["", "x", "-1", "7-1", "7-1-2", "7-0000000000000001-000000000000000g"] {
+        for text in ["", "x", "-1", "7-1", "7-1-2-3", "7-0000000000000001-0000000000000002-000000000000000g"] {
             assert_eq!(text.parse::<Position>(), Err(InvalidCursor), "{text}");
         }
     }

@@ -10,7 +10,7 @@ structs! {
     Selection { ranges, services, digest }
     KeyRange { start, is_prefix }
     Position { index, scope, partial }
-    Scope { selectors, permissions }
+    Scope { selectors, permissions, cluster }
     Partial { base, last }
     Batch { events, position }
     Event { kind, index, has_more, entries, deleted, services }

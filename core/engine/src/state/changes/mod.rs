@@ -17,19 +17,24 @@ mod tests;
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
+use uuid::Uuid;
+
 pub(crate) use journal::Journal;
 use replay::Replay;
 pub(crate) use source::{BATCH_BYTES, Source};
 
-use crate::api::changes::{Batch, EventKind, Position, ResetReason, Scope, Selection};
+use crate::api::changes::{Batch, EventKind, Position, Request, ResetReason, Scope};
 use crate::id::Index;
 use crate::rules::acl::Authority;
 
-/// Returns the scope of a stream in a datacenter.
-pub(crate) fn scope(datacenter: &str, selection: &Selection, authority: &Authority) -> Scope {
+/// Returns the scope of a stream in a datacenter. A server that does not know the datacenter's ID yet keeps the one in the position,
+/// so that a later read still notices a rebuilt cluster.
+pub(crate) fn scope(datacenter: &str, id: Option<Uuid>, request: &Request, authority: &Authority) -> Scope {
+    let former = request.position.as_ref().and_then(|position| position.scope).map_or(0, |scope| scope.cluster);
+    let cluster = id.map(|id| id.as_u64_pair()).map_or(former, |(high, low)| (high ^ low).max(1));
     let mut hasher = DefaultHasher::new();
-    (datacenter, selection.digest).hash(&mut hasher);
-    Scope { selectors: hasher.finish(), permissions: authority.read_digest() }
+    (datacenter, request.selection.digest).hash(&mut hasher);
+    Scope { selectors: hasher.finish(), permissions: authority.read_digest(), cluster }
 }
 
 /// Returns the events after a position, or the first part of the full state if there is no position.
@@ -62,13 +67,14 @@ pub(crate) fn read(source: &Source<'_>, position: Option<&Position>, may_search:
 
 /// Returns the reason why the client's state cannot be brought up to date by changes, apart from reaped tombstones.
 fn discontinuity(source: &Source<'_>, position: &Position) -> Option<ResetReason> {
+    let is_foreign = position.scope.is_some_and(|scope| scope.cluster != 0 && scope.cluster != source.scope.cluster);
     let has_other_rules = match position.scope {
         Some(scope) => scope.permissions != source.scope.permissions,
         None => source.rules_changed > position.index,
     };
     if position.scope.is_some_and(|scope| scope.selectors != source.scope.selectors) {
         Some(ResetReason::Selectors)
-    } else if position.index > source.store.visible_index() || position.index == Index(0) {
+    } else if is_foreign || position.index > source.store.visible_index() || position.index == Index(0) {
         Some(ResetReason::UnknownIndex)
     } else if position.index < source.store.restored_at() {
         Some(ResetReason::Restored)

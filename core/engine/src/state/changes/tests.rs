@@ -6,10 +6,10 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::api::catalog::{Deregistration, Node, Registration, Service};
-use crate::api::changes::Event;
+use crate::api::changes::{Event, Selection};
 use crate::api::history::Scope as Keys;
 use crate::api::kv::{Entry, Key};
-use crate::api::{ReadOptions, Response, kv};
+use crate::api::{Consistency, ReadOptions, Response, kv};
 use crate::rules::acl::{Access, Enforced, Policy};
 use crate::state::store::kv::{Command as Kv, Mode, Sweeping};
 use crate::state::store::{Command, Store, history};
@@ -21,6 +21,7 @@ struct Bench {
     journal: Journal,
     selection: Selection,
     authority: Authority,
+    cluster: Option<Uuid>,
     position: Option<Position>,
     held: BTreeMap<Key, Arc<Entry>>,
     /// The selected and readable keys at each index.
@@ -60,7 +61,7 @@ impl Bench {
         let selection = Selection::new(vec!["b".into()], vec!["a".into()], &["Web".to_owned()]).unwrap();
         let (journal, authority) = (Journal::new(&store), all_but("ab"));
         let (held, states) = Default::default();
-        let mut bench = Self { store, journal, selection, authority, position: None, held, states };
+        let mut bench = Self { store, journal, selection, authority, cluster: None, position: None, held, states };
         bench.store.sweep(Sweeping { large_change: 3, rows: 0 });
         bench.apply(put("other", 1));
         bench
@@ -99,7 +100,8 @@ impl Bench {
 
     fn source(&self) -> Source<'_> {
         let Self { store, journal, selection, authority, .. } = self;
-        let scope = scope("dc1", selection, authority);
+        let request = Request::new(selection.clone(), self.position.clone(), Consistency::Default);
+        let scope = scope("dc1", self.cluster, &request, authority);
         Source { store, journal, selection, authority, scope, rules_changed: Index(0), batch_bytes: BATCH_BYTES }
     }
 
@@ -269,4 +271,15 @@ fn changes_of_a_large_service_wait_for_a_turn_and_fill_a_batch() {
     (1..=20).for_each(|port| bench.apply(register("n0", "web", port)));
     assert_eq!(read(&bench.source(), bench.position.as_ref(), false), None);
     assert_eq!([bench.read().len(), bench.read().len()], [16, 4]);
+}
+
+#[test]
+fn rebuilt_cluster_resets_the_client_once_it_has_an_id() {
+    let mut bench = Bench::new();
+    bench.read();
+    let reset = [EventKind::Reset(ResetReason::UnknownIndex)];
+    for (id, expected) in [(Some(2), &[][..]), (None, &[]), (Some(2), &[]), (None, &[]), (Some(3), &reset)] {
+        bench.cluster = id.map(Uuid::from_u128);
+        assert_eq!(bench.read_kinds(), expected, "{id:?}");
+    }
 }
