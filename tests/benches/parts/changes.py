@@ -111,6 +111,10 @@ def memory_of_watches(options: argparse.Namespace) -> Rounds:
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     keys = [f"key/{number:08}" for number in range(WATCHED)]
+    # An agent uses half of its descriptors for HTTP, and the metrics need a connection, too. A smaller baseline only raises the ratio.
+    queries = min(WATCHED, most // 2 - 10)
+    if queries < WATCHED:
+        print(f"The open file limit of {most:,} allows only {queries:,} blocking queries in the baseline.", file=sys.stderr)
 
     def measure(is_stream: bool) -> float:
         with Site() as site:
@@ -118,7 +122,10 @@ def memory_of_watches(options: argparse.Namespace) -> Rounds:
             # Few connections leave little freed memory that the watches could reuse.
             load.put_all(server, WATCHED, lambda number: (f"/v1/kv/{keys[number]}", load.VALUE), connections=4)
             before = server.memory("RssAnon")
-            (watch_by_stream if is_stream else watch_by_queries)(site, server, keys)
+            if is_stream:
+                watch_by_stream(site, server, keys)
+            else:
+                watch_by_queries(site, server, keys[:queries])
             return float(server.memory("RssAnon") - before) * 1024
 
     results = report.in_turns(options.rounds, {is_stream: functools.partial(measure, is_stream) for is_stream in (True, False)})
