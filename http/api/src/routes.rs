@@ -178,7 +178,7 @@ pub(crate) static SUBJECTS: Table = &[
              `{\"MaxVersions\": 20, \"MaxAge\": \"720h\", \"MaxBytes\": 67108864}`."),
         row("DELETE", "history/prefix/<prefix>", history::disable, "dc", "`operator:write` and `key:write`", "guide/history.md",
             "Disables history for a prefix and discards its versions. Returns `false` if the prefix had no history."),
-        row("GET", "history/kv/<key>", history::versions, "dc stale consistent recurse limit cursor", "`key:read`. `AccessorID` needs `acl:read`.", "guide/history.md",
+        row("GET", "history/kv/<key>", history::versions, "dc stale consistent recurse limit cursor", "`key:read`. Seeing the writer's `AccessorID` also needs `acl:read`.", "guide/history.md",
             "Lists the versions of a key, newest first. With `?recurse`, lists the versions of all changed keys with \
              the prefix `<key>`."),
         row("DELETE", "history/kv/<key>", history::purge, "dc recurse cas delete", "`key:write`", "guide/history.md",
