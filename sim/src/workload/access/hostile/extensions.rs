@@ -9,7 +9,6 @@ use lictor_core::id::Index;
 
 use super::targets::Targets;
 use crate::check::history::{HIDDEN_KEY, PREFIX};
-use crate::kernel::rng::RngExt as _;
 
 impl Targets<'_> {
     /// Draws a request for a feature that Consul does not have.
