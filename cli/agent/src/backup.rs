@@ -45,7 +45,7 @@ impl Settings {
         match config.backup_directory.as_ref().filter(|directory| !directory.is_empty()) {
             Some(directory) if is_server => return Ok(Some(Self { directory: directory.into(), interval, retain })),
             Some(_) => {
-                warnings.push("backup.directory has no effect on a client agent: set it on the servers".to_owned())
+                warnings.push("backup.directory has no effect on a client agent: set it on the servers".to_owned());
             }
             None if config.backup_interval.is_some() || config.backup_retain.is_some() => {
                 warnings.push("no snapshots are scheduled, because backup.directory is not set".to_owned());

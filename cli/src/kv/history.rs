@@ -88,14 +88,14 @@ impl Args {
     }
 }
 
-pub(super) fn run(args: Args) -> Result<(), CommandError> {
+pub(super) fn run(args: &Args) -> Result<(), CommandError> {
     args.validate()?;
     let (format, words) = (&args.format, args.key.clone());
     let connect = || Client::new(args.client.clone()).map_err(CommandError::error);
     if args.list {
         list_prefixes(&connect()?, format)
     } else if args.enable {
-        enable(&connect()?, &Selection::to_change(words, true)?, &args)
+        enable(&connect()?, &Selection::to_change(words, true)?, args)
     } else if args.disable {
         disable(&connect()?, &Selection::to_change(words, true)?, format)
     } else if args.purge {

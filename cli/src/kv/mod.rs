@@ -48,7 +48,7 @@ pub(crate) fn run(args: Args) -> ExitCode {
         Commands::Delete(args) => delete::run(args),
         Commands::Export(args) => export::run(args),
         Commands::Import(args) => import::run(args),
-        Commands::History(args) => history::run(args),
+        Commands::History(args) => history::run(&args),
         Commands::Diff(args) => diff::run(args),
         Commands::Rollback(args) => rollback::run(args),
     };

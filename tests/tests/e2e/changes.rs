@@ -191,7 +191,7 @@ fn slow_reader_delays_no_write_and_gets_merged_changes() {
     stream.unit();
     // The client reads nothing while the writes exceed the socket buffers and the server's journal together.
     let value = vec![b'x'; 512 << 10];
-    (0..64).for_each(|_| _ = agent.put("/v1/kv/large", &value));
+    (0..64).for_each(|_| agent.put("/v1/kv/large", &value));
     agent.put("/v1/kv/last", b"1");
     let last = std::iter::repeat_with(|| stream.unit()).find(|event| keys(event).contains(&"last")).unwrap();
     assert_eq!((&last["Merged"], keys(&last)), (&json!(true), vec!["large", "last"]));

@@ -167,11 +167,11 @@ fn apply(
                 expected.extend(restored.clone().map(|entry| (key.clone(), entry)));
             }
         }
-        history::Command::Purge { scope, delete, cas } => {
-            if cas.zip(expected.get(scope.name())).is_none_or(|(cas, entry)| cas == entry.modify_index) {
-                expected.retain(|key, _| !(*delete && scope.contains(key)));
-                purged = Some(scope);
-            }
+        history::Command::Purge { scope, delete, cas }
+            if cas.zip(expected.get(scope.name())).is_none_or(|(cas, entry)| cas == entry.modify_index) =>
+        {
+            expected.retain(|key, _| !(*delete && scope.contains(key)));
+            purged = Some(scope);
         }
         _ => {}
     }

@@ -188,7 +188,9 @@ impl Reader {
                 bytes
             }
             (Err(response), head) => {
-                let _ = head.map(|(head, _)| head.send(Ok((*response).map(Body::from))));
+                if let Some((head, _)) = head {
+                    let _ = head.send(Ok((*response).map(Body::from)));
+                }
                 return;
             }
         };
