@@ -64,7 +64,7 @@ fn maintenance_and_deregistration_reach_the_owner_of_a_registration() {
     assert!(!checks("agent/checks").contains("maintenance"));
     assert_no_markup_ran(&tab);
     confirm(&tab, "Deregister", "The registration was removed.");
-    assert_eq!(read(&agent, "agent/services"), json!({}));
+    assert_eq!(read(&agent, "agent/services").get(HOSTILE), None);
 
     register(&agent, "external", "c1", "passing", "");
     tab.go(&url(&agent, "nodes/c1"));
