@@ -195,7 +195,7 @@ fn services(cluster: &Cluster) -> String {
     }
     let mut text = format!(" {}", counted(catalog.services, "service"));
     if critical.is_empty() {
-        return if causes.is_empty() { text + ", nothing critical.\n" } else { text + ", nothing critical:\n" + &rows };
+        return text + if causes.is_empty() { ", nothing critical.\n" } else { ", nothing critical:\n" } + &rows;
     }
     let (of_nodes, of_services): (Vec<&Check>, Vec<_>) =
         critical.iter().partition(|check| check.service_name.is_empty());
