@@ -159,9 +159,7 @@ fn state(args: State) -> Result<(), CommandError> {
     let health = client.call(|api| api.operator().health()).map_err(|error| failed(error.to_string()))?;
     show!("{}", format_health(&health));
     if !health.healthy {
-        hint::hint(
-            "The cluster is not healthy. \"lictor status\" gives the reason, and reports it in its exit status.",
-        );
+        hint::hint("The cluster is not healthy. Run \"lictor status\" to see the reason.");
     }
     Ok(())
 }

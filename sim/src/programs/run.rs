@@ -200,7 +200,10 @@ impl<'a> Run<'a> {
     fn is_over(&mut self) -> bool {
         let Parts { live, judge, injector } = &mut self.parts;
         if live.history_bytes > MAX_HISTORY_BYTES {
-            let why = format!("the program wrote more than the {} MiB that a run can hold", MAX_HISTORY_BYTES >> 20);
+            let why = format!(
+                "the program's writes to the cluster exceeded the limit of {} MiB per run",
+                MAX_HISTORY_BYTES >> 20
+            );
             match injector.fired.is_empty() {
                 true => {
                     judge.verdict =

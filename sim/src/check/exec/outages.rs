@@ -48,7 +48,7 @@ impl Outages {
             self.0.get(run).is_none_or(|(_, until)| *until <= now),
             "exec/healthy-is-real",
             [Subject::name(&run.node)],
-            "{} reported success for job {}, but its service has not recovered from the command",
+            "{} reported success for job {}, but the service that the command restarted is still down",
             run.node,
             run.job
         );
