@@ -120,13 +120,20 @@ impl Merged {
     }
 }
 
-/// Returns whether two sources differ in the bodies of functions alone.
+/// Returns whether two sources differ in the bodies of functions alone. A function that returns `impl Trait` must not
+/// differ, because its two bodies may have different types.
 fn have_same_frame(one: &[Part<'_>], other: &[Part<'_>]) -> bool {
     let is_same = |(one, other): (&Part<'_>, &Part<'_>)| match (one, other) {
         (Part::Body(_), Part::Body(_)) => true,
         (one, other) => one == other,
     };
-    one.len() == other.len() && one.iter().zip(other).all(is_same)
+    let changes_opaque_type = |(one, other): (&[Part<'_>], &[Part<'_>])| {
+        let signature = if let Part::Rest(rest) = one[0] { rest.rsplit("fn ").next() } else { None };
+        one[1] != other[1] && signature.is_some_and(|signature| signature.contains("-> impl "))
+    };
+    one.len() == other.len()
+        && one.iter().zip(other).all(is_same)
+        && !one.windows(2).zip(other.windows(2)).any(changes_opaque_type)
 }
 
 /// Splits a formatted source at the bodies of its outermost functions.
@@ -225,6 +232,14 @@ impl Sum for X {
     fn bugs_beyond_the_bodies_of_functions_are_left_out() {
         let merged = merge(&[(1, "a: u32", "a: u64"), (2, "fn nothing(&self) {}\n", ""), (4, "> 9", "> 8")]);
         assert_eq!(merged.bugs().collect::<Vec<_>>(), [4]);
+    }
+
+    #[test]
+    fn body_of_a_function_with_an_opaque_type_is_not_merged() {
+        let source = |body| format!("fn all() -> impl Iterator<Item = u8> {{\n    {body}\n}}\n");
+        let (sound, wrong) = (source("0..9"), source("(0..9).rev()"));
+        assert!(have_same_frame(&split(&sound), &split(&sound)));
+        assert!(!have_same_frame(&split(&sound), &split(&wrong)));
     }
 
     #[test]
