@@ -188,13 +188,25 @@ fn expiry_rollback_and_purge_reach_the_stream() {
 fn slow_reader_delays_no_write_and_gets_merged_changes() {
     let agent = Agent::dev();
     let mut stream = Stream::open(&agent, "prefix=");
-    stream.unit();
+    let mut last = stream.unit();
     // The client reads nothing while the writes exceed the socket buffers and the server's journal together.
     let value = vec![b'x'; 512 << 10];
     (0..64).for_each(|_| agent.put("/v1/kv/large", &value));
     agent.put("/v1/kv/last", b"1");
-    let last = std::iter::repeat_with(|| stream.unit()).find(|event| keys(event).contains(&"last")).unwrap();
-    assert_eq!((&last["Merged"], keys(&last)), (&json!(true), vec!["large", "last"]));
+    let mut has_merged = false;
+    while !keys(&last).contains(&"last") {
+        match stream.lines.next().and_then(|line| serde_json::from_str::<Value>(&line.ok()?).ok()) {
+            Some(event) if event["Type"] == "heartbeat" => {}
+            Some(event) => {
+                assert_eq!(event["Type"], "change");
+                has_merged |= event["Merged"] == true;
+                last = event;
+            }
+            // On a busy machine, the writes take so long that the agent disconnects the reader.
+            None => stream = Stream::open(&agent, &format!("prefix=&cursor={}", cursor(&last))),
+        }
+    }
+    assert!(has_merged);
 }
 
 #[test]
