@@ -72,7 +72,7 @@ fn floods_end_with_a_verdict() {
         (format!("{call}while True: print('x' * 9)"), 0, "PASSED"),
         (format!("{call}while True: os.write(1, b'x' * 99999)"), 0, "PASSED"),
         (format!("while True: {}", call.replace("/kv/a", "/missing")), 1, "FAILED busy-loop"),
-        (format!("while True: {put}"), 2, "more than the 16 MiB"),
+        (format!("while True: {put}"), 2, "exceeded the limit of 16 MiB"),
     ];
     let run = |(code, status, text): &(String, i32, &'static str)| {
         // The runs that do not pass end by themselves.
