@@ -127,7 +127,7 @@ fn reads_are_recorded_on_request_and_files_are_rotated() {
     let agent =
         Agent::start(&["-dev", &audit(directory.path(), "reads = true", "rotate_bytes = 1 rotate_max_files = 2")]);
     agent.wait_for_leader();
-    // Waiting for each record gives it a batch, and so a file, of its own.
+    // Wait for each record, so that it is written in a separate batch and to a separate file.
     for (target, mark) in
         [("kv/1", r#""name":"1""#), ("kv/2", r#""name":"2""#), ("kv/3", r#""name":"3""#), ("snapshot", "save_snapshot")]
     {

@@ -1,7 +1,7 @@
 //! The web UI's actions on the catalog, the servers and access control.
 
 use lictor_tests::browser::{Browser, Tab};
-use lictor_tests::cluster::{check_state, joining, server_of, status, wait_for_voters};
+use lictor_tests::cluster::{check_state, client, joining, server_of, status, wait_for_voters};
 use lictor_tests::{Agent, Answer, until};
 use serde_json::{Value, json};
 
@@ -231,6 +231,36 @@ fn form_on_a_page_of_another_origin_is_refused() {
     tab.click("button");
     tab.wait_for_text("body", "Cross-origin requests are not allowed");
     assert_eq!(read(&agent, "agent/checks"), json!({}));
+}
+
+#[test]
+fn force_leave_needs_permission_and_the_same_origin() {
+    let directory = tempfile::tempdir().unwrap();
+    let agent = Agent::start(&["-dev", "-node=s1", GUARDED]);
+    guard(&agent);
+    write(&agent, "/v1/acl/policy", &json!({ "Name": "read-nodes", "Rules": r#"node_prefix "" { policy = "read" }"# }));
+    let reader = write(&agent, "/v1/acl/token", &json!({ "Policies": [{ "Name": "read-nodes" }] }));
+    let has_status = |status: u8| {
+        let members = read(&agent, "agent/members");
+        members.as_array().unwrap().iter().any(|member| member["Name"] == "c9" && member["Status"] == status)
+    };
+    let (alive, failed) = (1, 4);
+    let member = Agent::start(&joining(client("c9", directory.path()), &agent));
+    until("the member has joined", || has_status(alive).then_some(()));
+    drop(member);
+    until("the member has failed", || has_status(failed).then_some(()));
+
+    let root = format!("X-Consul-Token: {ROOT}");
+    for header in [
+        format!("X-Consul-Token: {}", reader["SecretID"].as_str().unwrap()),
+        format!("{root}\r\nOrigin: http://other.example"),
+        format!("{root}\r\nSec-Fetch-Site: cross-site"),
+    ] {
+        assert_eq!(post(&agent, "servers", &header, "do=leave&node=c9").status, 403, "{header}");
+    }
+    assert!(has_status(failed));
+    post(&agent, "servers", &root, "do=leave&node=c9");
+    until("the member has left", || (!has_status(failed)).then_some(()));
 }
 
 #[test]
